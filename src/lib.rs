@@ -24,6 +24,7 @@ pub mod cluster;
 pub mod command;
 pub mod config;
 pub mod error;
+mod injected_bugs;
 pub mod net;
 pub mod node;
 pub mod peers;

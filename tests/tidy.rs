@@ -24,12 +24,13 @@ const OF_STORAGE: [&str; 4] = ["util", "wal", "storage", "fuzzing"];
 
 /// Modules with their rank: a module may import those of lower ranks. `lib.rs` and `main.rs` stand
 /// outside.
-const RANKS: [(&str, u32); 25] = [
+const RANKS: [(&str, u32); 26] = [
     ("util", 0),
     ("proto", 0),
     ("types", 1),
     ("telemetry", 1),
     ("wal", 1),
+    ("injected_bugs", 1),
     ("storage", 2),
     ("fuzzing", 3),
     ("command", 2),

@@ -77,7 +77,7 @@ impl Api {
         let started = Started::now(Op::Watch, Subject::first_of(first, names.count() - 1));
         let state = self.begin_watch(request, call).await;
         self.record(&started, None, state.as_ref().err());
-        Ok(stream::unfold(Some(state?), |state| async {
+        Ok(stream::unfold(Some(Box::new(state?)), |state| async {
             let mut state = state?;
             match state.next().await {
                 Ok(message) => Some((Ok(message), Some(state))),
@@ -184,23 +184,24 @@ impl Api {
     ) -> Result<Message> {
         let router = self.router(allowed(caller, filter)?);
         let next = self.0.stopping.run_until_cancelled(watcher.next(router, until));
-        if caller.name().is_none() {
-            // On an open node nobody loses a right, so a quiet watcher need not be woken.
-            return next.await.ok_or_else(stopping)?;
-        }
         let mut next = pin!(next);
-        loop {
+        let told = loop {
+            if caller.name().is_none() {
+                // On an open node nobody loses a right, so a quiet watcher need not be woken.
+                break next.await;
+            }
             let told = timeout(LOOK_AGAIN, next.as_mut()).await;
             self.renew(caller)?;
             allowed(caller, filter).map(drop)?;
             if let Ok(told) = told {
-                let message = told.ok_or_else(stopping)??;
-                let held = &self.0.metrics.held;
-                held.watch_events.inc_by(message.events.len() as u64);
-                held.watch_resets.inc_by(message.reset.into());
-                return Ok(message);
+                break told;
             }
-        }
+        };
+        let message = told.ok_or_else(stopping)??;
+        let held = &self.0.metrics.held;
+        held.watch_events.inc_by(message.events.len() as u64);
+        held.watch_resets.inc_by(message.reset.into());
+        Ok(message)
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{Node, ShardRoute};
 use crate::error::{Error, Reason, Result};
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 use crate::raft::replica::Replica;
 use crate::raft::types::{GroupId, LeaderId};
 use crate::types::ShardId;

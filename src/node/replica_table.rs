@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::util::fs::{FileSystem, inspect_sealed, read_sealed, write_sealed};
 

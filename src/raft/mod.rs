@@ -15,7 +15,6 @@ mod committer;
 mod encoding;
 pub(crate) mod files;
 pub(crate) mod holds;
-pub(crate) mod injected_bugs;
 pub mod log;
 pub mod message;
 mod network;

@@ -39,9 +39,9 @@ use super::types::{
     AppendReply, AppendRequest, GroupId, LogId, NodeName, ReplicaId, Snapshot, TransferRequest,
     TypeConfig, Vote, VoteReply, VoteRequest,
 };
+use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::{Failure, Lane, Transport};
 use crate::peers::{Copied, Progress};
-use crate::raft::injected_bugs::{self, Bug};
 use crate::util::fs::FileSystem;
 
 /// Most append requests to one replica that wait for their reply. The transport bounds their bytes.

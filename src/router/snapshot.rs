@@ -18,6 +18,8 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use uuid::Uuid;
 
@@ -32,6 +34,7 @@ use super::watch::{Filter, token_before};
 use crate::cluster::NodeName;
 use crate::command::{Operation, OperationResult, Txn, TxnId, TxnOutcome};
 use crate::error::{Error, Kind, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::node::{Held, hold};
 use crate::raft::types::{random_id, spawn};
 use crate::shard::{Freshness, Taken, decide};
@@ -70,6 +73,33 @@ pub struct Snapshot {
     next_changes: Vec<u64>,
 }
 
+/// A snapshot that nobody has got yet. It ends when the try fails, or its caller leaves.
+struct Unclaimed<'a> {
+    router: &'a Router,
+    id: Option<Uuid>,
+}
+
+impl Drop for Unclaimed<'_> {
+    fn drop(&mut self) {
+        // Without a runtime the node has stopped.
+        if let Some(id) = self.id.filter(|_| Handle::try_current().is_ok()) {
+            self.router.end_snapshot(id, Duration::ZERO);
+        }
+    }
+}
+
+/// The turn to hold back writes. However it ends, writes then have their time.
+struct Turn<'a> {
+    next: MutexGuard<'a, Option<Instant>>,
+    began: Instant,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        *self.next = Some(Instant::now() + self.began.elapsed() * REST);
+    }
+}
+
 impl Router {
     /// Takes a snapshot as of now.
     ///
@@ -80,6 +110,7 @@ impl Router {
         let mut pause = FIRST_PAUSE;
         loop {
             let (id, slices) = (new_id(), self.slices());
+            let mut unclaimed = Unclaimed { router: self, id: Some(id) };
             let taken = if slices.count == 1 {
                 self.step(id, Step::Take { held: false }, slices, None, deadline).await
             } else {
@@ -88,12 +119,13 @@ impl Router {
             let error = match taken.map(taken_of) {
                 Ok(taken) if taken.len() == slices.count as usize => {
                     let next_changes = taken.into_values().map(|taken| taken.next_change).collect();
+                    unclaimed.id.take();
                     return Ok(Snapshot { id, slices, next_changes });
                 }
                 Ok(_) => Error::new(Reason::NotServing, "the shards were split meanwhile"),
                 Err(error) => error,
             };
-            self.end_snapshot(id, Duration::ZERO);
+            drop(unclaimed);
             if error.kind() != Kind::Unavailable || Instant::now() + pause >= deadline {
                 return Err(error);
             }
@@ -212,24 +244,19 @@ impl Router {
         let busy =
             || Error::new(Reason::NoQuorum, "the deadline passed while others took snapshots");
         let turn = timeout_at(deadline, self.snapshots.turn.lock()).await;
-        let mut turn = turn.map_err(|_| busy())?;
-        if let Some(from) = *turn {
+        let next = turn.map_err(|_| busy())?;
+        if let Some(from) = *next {
             if from >= deadline {
                 return Err(busy());
             }
             sleep_until(from).await;
         }
-        let began = Instant::now();
-        let until = deadline.min(began + HOLD_MAX);
-        let taken = async {
-            self.step(id, Step::Hold, slices, None, until).await?;
-            // All have to hold before the first view is taken.
-            self.step(id, Step::Take { held: true }, slices, None, until).await
-        };
-        let taken = taken.await;
-        *turn = Some(Instant::now() + began.elapsed() * REST);
+        let turn = Turn { next, began: Instant::now() };
+        let until = deadline.min(turn.began + HOLD_MAX);
+        self.step(id, Step::Hold, slices, None, until).await?;
+        // All have to hold before the first view is taken.
+        let taken = self.step(id, Step::Take { held: true }, slices, None, until).await?;
         drop(turn);
-        let taken = taken?;
         self.finish_views(id, slices, &taken, deadline).await?;
         Ok(taken)
     }
@@ -296,7 +323,12 @@ impl Router {
                 let told = views.iter().map(|(shard, view)| {
                     let mut committed = Vec::new();
                     for id in ids {
-                        if let Some(decision) = decision_of(view.reader(), *id)? {
+                        let decision = if injected_bugs::is(Bug::PresentDecisions) {
+                            decision_of(&*self.shard_of_id(*shard)?.engine()?, *id)?
+                        } else {
+                            decision_of(view.reader(), *id)?
+                        };
+                        if let Some(decision) = decision {
                             committed.push((*id, decision.succeeded(), decision.votes));
                         }
                     }
@@ -339,10 +371,8 @@ impl Router {
                 answer.missing.push(self.missing(*shard));
             }
         }
-        let held = timeout_at(deadline, hold(&routes)).await.map_err(|_| {
-            Error::new(Reason::NoQuorum, "the writes that had set out were not applied in time")
-        })??;
-        self.snapshots.held.lock().entry(id).or_default().extend(led.into_iter().zip(held));
+        // The entry comes first: the snapshot may end while writes are still being applied.
+        self.snapshots.held.lock().entry(id).or_default();
         let snapshots = Arc::downgrade(&self.snapshots);
         spawn(async move {
             sleep(HOLD_MAX).await;
@@ -350,6 +380,12 @@ impl Router {
                 snapshots.held.lock().remove(&id);
             }
         });
+        let held = timeout_at(deadline, hold(&routes)).await.map_err(|_| {
+            Error::new(Reason::NoQuorum, "the writes that had set out were not applied in time")
+        })??;
+        if let Some(kept) = self.snapshots.held.lock().get_mut(&id) {
+            kept.extend(led.into_iter().zip(held));
+        }
         Ok(answer)
     }
 }

@@ -16,6 +16,13 @@ use crate::util::time::Timestamp;
 /// Most transactions that are looked at together.
 const LEFT_MAX: usize = 1_000;
 
+/// Shortest and longest time for which a transaction may hold keys, see [`patience`].
+const PATIENCE_MIN: Duration = Duration::from_millis(500);
+const PATIENCE_MAX: Duration = Duration::from_secs(5);
+
+/// No coordinator tries for longer. A transaction that seems older comes from a wrong clock.
+const TRIED_MAX: Duration = Duration::from_mins(1);
+
 impl ReadHandle {
     /// Returns the locks of transactions that may write one of `keys`. A read looks at them before
     /// it looks at documents: otherwise it would miss a transaction that ends in between.
@@ -66,17 +73,15 @@ impl ReadHandle {
 }
 
 impl Shard {
-    /// Returns the transactions that hold keys for longer than `age`, if the shard is led here.
+    /// Returns the transactions whose coordinators seem to have died, if the shard is led here.
     ///
     /// # Errors
     ///
     /// As [`ReadHandle::locks_on`].
-    pub(crate) fn held_for(&self, age: Duration) -> Result<Vec<(TxnId, Held)>> {
+    pub(crate) fn overdue(&self) -> Result<Vec<(TxnId, Held)>> {
         self.left(|replica| {
-            let upto = before(replica, age);
             let has_any = replica.state().unfinished().held > 0;
-            has_any
-                .then(|| replica.state().with_engine(|engine| held_before(engine, upto, LEFT_MAX)))
+            has_any.then(|| overdue(replica, self.route.wall_clock()?))
         })
     }
 
@@ -100,6 +105,30 @@ impl Shard {
         let replica = self.route.local_replica().filter(|replica| replica.is_leader());
         replica.and_then(|replica| find(&replica)).unwrap_or_else(|| Ok(Vec::new()))
     }
+}
+
+fn overdue(replica: &Replica, wall: Timestamp) -> Result<Vec<(TxnId, Held)>> {
+    let (engine, now) = (replica.state().engine(), replica.now());
+    let mut overdue = Vec::new();
+    for (id, held) in held_before(&*engine, before(replica, PATIENCE_MIN), LEFT_MAX)? {
+        let lock = held.keys.first().map(|key| lock_of(&*engine, key.as_bytes())).transpose()?;
+        let first_try = lock.flatten().map_or(wall, |lock| lock.first_try());
+        let held_for = now.saturating_since(held.since);
+        let tried_for = wall.saturating_since(first_try).saturating_sub(held_for);
+        if held_for >= patience(held.keys.len(), tried_for) {
+            overdue.push((id, held));
+        }
+    }
+    Ok(overdue)
+}
+
+/// Returns the time for which a transaction may hold `keys` before the leader has it aborted.
+///
+/// The time grows with the keys, and with the time of all earlier tries. With a fixed time a large
+/// transaction, or one on a slow network, would be aborted in every try.
+fn patience(keys: usize, tried_for: Duration) -> Duration {
+    let tried_for = if tried_for > TRIED_MAX { Duration::ZERO } else { tried_for };
+    PATIENCE_MIN.max(Duration::from_millis(2 * keys as u64) + 2 * tried_for).min(PATIENCE_MAX)
 }
 
 fn before(replica: &Replica, age: Duration) -> Timestamp {

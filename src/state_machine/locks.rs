@@ -30,6 +30,9 @@ pub(super) const LOCK: [u8; 2] = [RESERVED_PREFIX, b'k'];
 pub(super) const HELD: [u8; 2] = [RESERVED_PREFIX, b'l'];
 pub(super) const HELD_END: [u8; 2] = [RESERVED_PREFIX, b'l' + 1];
 
+/// The age of a transaction is the millisecond of its first try, followed by this many random bits.
+pub(crate) const AGE_RANDOM_BITS: u32 = 16;
+
 const ABORTED: u8 = 0;
 const COMMITTED: u8 = 1;
 
@@ -63,7 +66,7 @@ pub(crate) struct Held {
     pub(crate) since: Timestamp,
     pub(crate) not_after: Timestamp,
     pub(crate) home: ShardId,
-    pub(super) keys: Vec<Key>,
+    pub(crate) keys: Vec<Key>,
     /// The writes of both lists, with the versions that they were given.
     pub(super) writes: [Vec<Write>; 2],
 }
@@ -107,6 +110,11 @@ impl Unfinished {
 }
 
 impl Lock {
+    /// The time of the transaction's first try, by the wall clock of its coordinator.
+    pub(crate) const fn first_try(&self) -> Timestamp {
+        Timestamp::from_millis(self.age >> AGE_RANDOM_BITS)
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut row = self.id.0.to_be_bytes().to_vec();
         row.extend_from_slice(&self.vote.to_le_bytes());

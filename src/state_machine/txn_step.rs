@@ -22,6 +22,7 @@ use crate::command::{
     TxnId, TxnOutcome, TxnStep, Votes,
 };
 use crate::error::Result;
+use crate::injected_bugs::{self, Bug};
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
 
@@ -45,7 +46,7 @@ impl CommandBatch<'_> {
 
     /// True if a transaction over several shards has locked a key of `change`.
     pub(super) fn is_locked(&self, change: &Change) -> Result<bool> {
-        if self.head.unfinished.held == 0 {
+        if self.head.unfinished.held == 0 || injected_bugs::is(Bug::TrustedLeader) {
             return Ok(false);
         }
         for key in change.keys() {
@@ -132,7 +133,9 @@ impl CommandBatch<'_> {
         let Some(row) = self.row(&held_key(id))? else { return Ok(TxnAnswer::Done) };
         let held = Held::decode(&row).ok_or_else(malformed)?;
         let mut written = BTreeSet::new();
-        if let Some(decided) = decided.filter(|decided| decided.vote == held.vote) {
+        let is_named =
+            |it: &Decided| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
+        if let Some(decided) = decided.filter(is_named) {
             for write in &held.writes[usize::from(!decided.succeeded)] {
                 let Write { key, version, expires_at, value } = write;
                 match value {
@@ -183,7 +186,7 @@ impl CommandBatch<'_> {
             });
         }
         let latest = self.now.saturating_add(AHEAD_MAX);
-        if !(self.now..=latest).contains(&commit.not_after) {
+        if !(self.now..=latest).contains(&commit.not_after) && !injected_bugs::is(Bug::LateCommit) {
             return Ok(answered(TxnAnswer::Late { clock: self.now }));
         }
         if self.is_locked(&command.change)? {
@@ -301,7 +304,9 @@ impl CommandBatch<'_> {
     /// Keeps the document under `key` from expiring. Returns the time when it was to expire.
     fn suspend_expiry(&mut self, key: &Key) -> Result<Option<Timestamp>> {
         let Some((version, Some(expires_at))) = self.life_of(key)? else { return Ok(None) };
-        if let Some(Current { value, .. }) = self.current(key)? {
+        if let Some(Current { value, .. }) = self.current(key)?
+            && !injected_bugs::is(Bug::CheckedKeyExpires)
+        {
             self.put_document(key, &value, None, version);
         }
         Ok(Some(expires_at))

@@ -36,7 +36,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use super::heirs::Heirs;
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 use crate::raft::message::Reply;
 use crate::raft::queued::{Budget, Origin, Queued, size_bytes, unknown};
 use crate::raft::replica::Replica;

@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use super::cluster::{Cluster, Shape, newcomer};
 use super::run::simulate;
 use super::stories::{GROUP, put, shape, wait};
+use crate::injected_bugs::{self, Bug};
 use crate::node::LogLimits;
-use crate::raft::injected_bugs::{self, Bug};
 use crate::raft::types::GroupId;
 use crate::util::fs::FileSystem as _;
 

@@ -112,7 +112,7 @@ pub use self::read::READ_BYTES_MAX;
 use self::record::{Record, decode, is_known};
 use self::replay::Replay;
 use super::types::GroupId;
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 use crate::util::fs::FileSystem;
 use crate::wal::{self, Background, Level, Owner, Position, RecordRef, Wal};
 

@@ -18,7 +18,7 @@ use openraft::{OptionalSend, RaftTypeConfig};
 use super::group::GroupLog;
 use super::read::Limit;
 use super::{durable_level, io_error};
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
 /// Returns the indexes of a range.

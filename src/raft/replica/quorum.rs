@@ -32,8 +32,8 @@ use openraft::ServerState;
 use tokio::time::sleep;
 
 use super::Replica;
+use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
-use crate::raft::injected_bugs::{self, Bug};
 use crate::raft::message::{Reply, Request};
 use crate::raft::types::{LogId, Membership, NodeName, ReplicaId, StoredMembership, Vote};
 

@@ -16,8 +16,8 @@ use super::leadership::Leader;
 use super::read_rounds::ReadIndex;
 use super::{Consensus, RETRY_PAUSE, Replica};
 use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
-use crate::raft::injected_bugs::{self, Bug};
 use crate::raft::message::{Refusal, Reply, Request};
 use crate::raft::types::{LogId, ReplicaId};
 

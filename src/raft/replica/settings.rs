@@ -9,9 +9,9 @@ use uuid::Uuid;
 
 use super::APPEND_ENTRIES_MAX;
 use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Transport;
 use crate::raft::committer::Committers;
-use crate::raft::injected_bugs::{self, Bug};
 use crate::raft::queued::Budget;
 use crate::raft::room::Room;
 use crate::raft::types::NodeName;

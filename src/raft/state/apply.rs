@@ -28,7 +28,7 @@ use super::snapshot::{Snapshot, SnapshotBuilder, SnapshotData};
 use super::{ReplicaState, rows, to_io};
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 use crate::state_machine::{CommandBatch, Head};
 use crate::storage::{Durability, WriteBatch};
 use crate::util::time::Timestamp;

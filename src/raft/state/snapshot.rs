@@ -23,7 +23,7 @@ use super::super::types::{SnapshotMeta, TypeConfig};
 use super::generation::Generation;
 use super::{ReplicaState, blocking, engine_name, to_io};
 use crate::error::{Error, Reason, Result};
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 
 /// A snapshot, as openraft passes it around.
 pub(super) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;

@@ -14,7 +14,8 @@
 //! * nodes that cannot read their data (`damaged`)
 //! * the time that writes spend in each stage (`stages`)
 //! * transactions and snapshots over several shards, while nodes crash, come and go
-//!   (`txn_clusters`)
+//!   (`txn_clusters`); their order (`lists`); one fault at a time (`txn_stories`)
+//! * watchers that keep a copy of the store under the same faults (`mirror`)
 
 mod answering;
 mod damaged;
@@ -22,6 +23,8 @@ mod delete_range;
 mod elsewhere;
 mod gathered;
 mod keys;
+mod lists;
+mod mirror;
 mod nodes;
 mod pages;
 mod play;
@@ -31,6 +34,7 @@ mod stages;
 mod torn;
 mod txn;
 mod txn_clusters;
+mod txn_stories;
 mod unfit;
 mod watch;
 

@@ -20,11 +20,16 @@ use tokio::time::sleep;
 
 use super::nodes::{router_of, within};
 use super::*;
+use crate::command::{Operation, Txn};
 use crate::error::Kind;
-use crate::node::sim::{Cluster, Shape, disturb};
+use crate::injected_bugs::{self, Bug};
+use crate::node::sim::{Cluster, Shape, disturb, shape};
 
 /// Keys whose history is checked.
 pub(super) const SHARED: usize = 4;
+
+/// Seeds within which a bug must be found.
+const SEEDS_OF_BUG: u64 = 40;
 
 const OPERATIONS_MAX: usize = 50_000;
 
@@ -231,4 +236,45 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
 /// The random choices of a client.
 pub(super) fn choices(client: u32, seed: u64) -> StdRng {
     StdRng::seed_from_u64(seed ^ (u64::from(client) << 32))
+}
+
+pub(super) fn get(key: Key) -> Operation {
+    Operation::Get { key }
+}
+
+pub(super) fn put_text(key: Key, text: &str) -> Operation {
+    Operation::Put { key, value: json(text), ttl: None }
+}
+
+pub(super) fn always(operations: Vec<Operation>) -> Txn {
+    Txn { operations, found_bytes_max: 1 << 20, ..Txn::default() }
+}
+
+/// A cluster with several shards, or one that gets them.
+pub(super) fn random_shape(random: &mut StdRng) -> Shape {
+    let whole = random.random_ratio(1, 4);
+    Shape {
+        founders: random.random_range(if whole { 1..=3 } else { 3..=4 }),
+        spares: random.random_range(2..=3),
+        replication_factor: random.random_range(1..=3),
+        groups: random.random_range(2..=5),
+        whole,
+        large_memtables: random.random(),
+        follower_reads: random.random_ratio(3, 4),
+        ..shape()
+    }
+}
+
+/// Injects `bug` until `run` finds something wrong. The seed `known` comes first.
+pub(super) fn is_caught(bug: Bug, known: u64, run: fn(u64) -> Option<String>) {
+    let seeds = std::iter::once(known).chain((0..SEEDS_OF_BUG).filter(|seed| *seed != known));
+    let found = (1..).zip(seeds).find_map(|(tried, seed)| {
+        let wrong = injected_bugs::with(bug, || run(seed));
+        Some((seed, tried, wrong?))
+    });
+    let Some((seed, tried, how)) = found else {
+        panic!("{bug:?} was not caught within {SEEDS_OF_BUG} seeds");
+    };
+    let how: String = how.chars().take(300).collect();
+    println!("{bug:?} was caught by seed {seed}, {tried} tried: {how}");
 }

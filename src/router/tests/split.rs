@@ -20,8 +20,8 @@ use super::play::{self, choices, limit, seeds};
 use super::*;
 use crate::command::Split;
 use crate::error::Kind;
+use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{PATIENCE, Shape, newcomer, shape, simulate, wait};
-use crate::raft::injected_bugs::{self, Bug};
 use crate::raft::types::GroupId;
 use crate::storage::Direction;
 

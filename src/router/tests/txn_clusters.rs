@@ -16,30 +16,23 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures::future::join_all;
 use linz::{Action, Answer, Outcome as Seen};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
-use super::nodes::{Nodes, wide, within};
-use super::play::{self, SHARED, choices, limit, seeds};
+use super::nodes::within;
+use super::play::{self, SHARED, always, choices, get, limit, put_text, random_shape, seeds};
 use super::*;
-use crate::command::{
-    Condition, Operation, OperationResult, Prepare, Test, Txn, TxnAnswer, TxnId, TxnOutcome,
-    TxnStep,
-};
+use crate::command::{Condition, Operation, OperationResult, Test, Txn, TxnOutcome};
 use crate::error::Kind;
-use crate::node::sim::{PATIENCE, Shape, shape, simulate};
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::Bug;
+use crate::node::sim::{PATIENCE, simulate};
 use crate::raft::state::state_hash;
 use crate::storage::Direction;
 
 /// Seeds of `cargo test`.
 const SEEDS: u64 = 6;
-
-/// Seeds within which a bug must be found.
-const SEEDS_OF_BUG: u64 = 40;
 
 const ACCOUNTS: usize = 6;
 
@@ -52,18 +45,6 @@ const UNLOCKED_WITHIN: Duration = Duration::from_secs(15);
 
 fn account(number: usize) -> Key {
     key(&format!("account-{number}"))
-}
-
-fn get(key: Key) -> Operation {
-    Operation::Get { key }
-}
-
-fn put_text(key: Key, text: &str) -> Operation {
-    Operation::Put { key, value: json(text), ttl: None }
-}
-
-fn always(operations: Vec<Operation>) -> Txn {
-    Txn { operations, found_bytes_max: 1 << 20, ..Txn::default() }
 }
 
 fn number(value: &Value) -> i64 {
@@ -383,20 +364,6 @@ impl Play {
     }
 }
 
-fn random_shape(random: &mut StdRng) -> Shape {
-    let whole = random.random_ratio(1, 4);
-    Shape {
-        founders: random.random_range(if whole { 1..=3 } else { 3..=4 }),
-        spares: random.random_range(2..=3),
-        replication_factor: random.random_range(1..=3),
-        groups: random.random_range(2..=5),
-        whole,
-        large_memtables: random.random(),
-        follower_reads: random.random_ratio(3, 4),
-        ..shape()
-    }
-}
-
 /// Runs a seed. Returns what was wrong, and how many transactions were answered and snapshots read.
 fn run(seed: u64) -> (Option<String>, u64, u64) {
     simulate(seed, async || {
@@ -434,65 +401,8 @@ fn transactions_stay_whole_whatever_goes_wrong() {
     assert!(done > 50 * tried && snapshots > 3 * tried, "{counts}");
 }
 
-/// Has a shard take a step of a transaction, through `router`.
-async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnAnswer {
-    let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
-    let ticket = router.shards()[shard.0 as usize].propose(command).expect("there is room");
-    match wait(ticket, within(PATIENCE)).await {
-        Ok(Outcome::TxnStep(answer)) => *answer,
-        other => panic!("{other:?}"),
-    }
-}
-
-/// A node that does not lead the shard writes a locked key several times, and other keys.
-#[test]
-fn forwarded_writes_wait_for_a_lock_in_their_order() {
-    for (seed, held) in (0..).zip([10, 50, 150, 400]) {
-        simulate(seed, async || {
-            let nodes = Nodes::start(wide(), seed).await;
-            let shard = ShardId(1);
-            let (locked, free) = (nodes.key_in(shard, "locked"), nodes.key_in(shard, "free"));
-            let router = nodes.router(nodes.stranger(shard));
-            let (id, home) = (TxnId(1), ShardId(0));
-            let not_after = Timestamp::from_millis(u64::MAX / 2);
-            let part = always(vec![put_text(locked.clone(), "0")]);
-            let prepare = Prepare { id, age: 1, home, not_after, part };
-            let prepared = step(&router, shard, TxnStep::Prepare(prepare)).await;
-            assert!(matches!(prepared, TxnAnswer::Prepared { .. }), "{prepared:?}");
-            let stored = (1..=5).map(|number: u32| {
-                let put = put(locked.as_str(), &number.to_string());
-                router.put(put, within(PATIENCE)).expect("there is room")
-            });
-            let stored = tokio::spawn(join_all(stored.collect::<Vec<_>>()));
-            sleep(Duration::from_millis(held)).await;
-            let begun = Instant::now();
-            let other = router.put(put(free.as_str(), "1"), within(PATIENCE));
-            other.expect("there is room").await.expect("it is free");
-            assert!(begun.elapsed() < Duration::from_millis(200), "{:?}", begun.elapsed());
-            assert!(!stored.is_finished(), "the key is locked");
-            step(&router, shard, TxnStep::Finish { id, decided: None }).await;
-            for stored in stored.await.expect("no panic") {
-                stored.expect("the lock has gone");
-            }
-            let found = nodes.get(0, &locked).await.expect("reads");
-            assert_eq!(found.as_deref(), Some("5"), "seed {seed}");
-            nodes.end().await;
-        });
-    }
-}
-
-/// Injects `bug`, which the seed `known` is known to find.
 fn is_caught(bug: Bug, known: u64) {
-    let seeds = std::iter::once(known).chain((0..SEEDS_OF_BUG).filter(|seed| *seed != known));
-    let found = (1..).zip(seeds).find_map(|(tried, seed)| {
-        let (wrong, ..) = injected_bugs::with(bug, || run(seed));
-        Some((seed, tried, wrong?))
-    });
-    let Some((seed, tried, how)) = found else {
-        panic!("{bug:?} was not caught within {SEEDS_OF_BUG} seeds");
-    };
-    let how: String = how.chars().take(300).collect();
-    println!("{bug:?} was caught by seed {seed}, {tried} tried: {how}");
+    play::is_caught(bug, known, |seed| run(seed).0);
 }
 
 #[test]
@@ -514,4 +424,9 @@ fn lock_that_ends_by_itself_is_caught() {
 #[ignore = "long"]
 fn abort_in_doubt_is_caught() {
     is_caught(Bug::BlindAbort, 0);
+}
+
+#[test]
+fn snapshot_with_present_decisions_is_caught() {
+    is_caught(Bug::PresentDecisions, 0);
 }

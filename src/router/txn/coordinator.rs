@@ -36,8 +36,9 @@ use crate::command::{
     Votes,
 };
 use crate::error::{Error, Kind, Reason, Result};
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{random_id, spawn};
+use crate::state_machine::locks::AGE_RANDOM_BITS;
 use crate::types::{RequestId, ShardId};
 use crate::util::time::Timestamp;
 
@@ -119,7 +120,7 @@ impl Coordinator {
             if age.is_none() {
                 let millis = self.router.shard_of_id(home)?.route().wall_clock()?.as_millis();
                 // Two that begin in the same millisecond differ, too.
-                age = Some((millis << 16) | u64::from(bits(id, 0)));
+                age = Some((millis << AGE_RANDOM_BITS) | u64::from(bits(id, 0)));
             }
             let not_after = self.router.clock_of(home)?.saturating_add(COMMIT_WITHIN);
             let this = Try { id, age: age.unwrap_or_default(), home, not_after };

@@ -9,13 +9,10 @@ use tokio::time::Instant;
 use super::super::Router;
 use crate::command::{Decided, TxnId, TxnStep, Votes};
 use crate::error::Result;
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 use crate::shard::Shard;
 use crate::state_machine::locks::{Decision, Held};
 use crate::types::ShardId;
-
-/// Time after which the leader of a shard asks the home what became of a lock.
-const HELD_FOR: Duration = Duration::from_millis(500);
 
 /// Time after which the leader of a home looks after a decision itself. It is longer than any
 /// deadline, so no coordinator works on the transaction.
@@ -36,7 +33,7 @@ impl Router {
     }
 
     async fn end_left_in(&self, shard: &Shard, deadline: Instant) {
-        let found = shard.held_for(HELD_FOR).and_then(|held| {
+        let found = shard.overdue().and_then(|held| {
             let decided = shard.decided_for(DECIDED_FOR)?;
             Ok((held, decided))
         });
@@ -86,6 +83,9 @@ impl Router {
         let told = votes.into_iter().map(|(shard, vote)| {
             self.finish(shard, id, Some(Decided { succeeded, vote }), deadline)
         });
+        if injected_bugs::is(Bug::EarlyForget) {
+            self.forget(home, vec![id], deadline).await?;
+        }
         join_all(told).await.into_iter().collect::<Result<()>>()?;
         self.forget(home, vec![id], deadline).await
     }

@@ -25,7 +25,7 @@ use super::super::remote::{Decisions, MetLock, ReadRequest, ReadResult};
 use super::super::slices::Slices;
 use crate::command::{Decided, TxnId};
 use crate::error::{Error, Reason, Result};
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 use crate::shard::{Freshness, ReadHandle};
 use crate::types::ShardId;
 

@@ -25,10 +25,12 @@ mod index;
 mod token;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use futures::future::select;
+use tokio::time::{Instant, Sleep, sleep};
 
 pub(super) use self::feed::Hub;
 use self::feed::{Change, Feed, decode};
@@ -41,6 +43,7 @@ use super::remote::ShardChanges;
 use super::slices::Slices;
 use super::{Freshness, Router};
 use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::state_machine::Event;
 use crate::storage::Direction;
 use crate::types::ShardId;
@@ -97,6 +100,8 @@ pub struct Watcher {
     listed: Listed,
     /// The time at which the next token is due.
     token_due: Instant,
+    /// Wakes the watcher then. Moving a timer back costs less than a new timer for each event.
+    timer: Pin<Box<Sleep>>,
 }
 
 /// The place of a watcher in a shard.
@@ -140,6 +145,7 @@ impl Router {
             turn: 0,
             state: VecDeque::new(),
             token_due: Instant::now(),
+            timer: Box::pin(sleep(TOKEN_EVERY)),
         };
         watcher.stand_at_the_end(self, deadline).await?;
         if let Some(token) = token {
@@ -164,14 +170,15 @@ impl Watcher {
         loop {
             // Looks first: nobody is told again before that.
             self.look();
+            // Both are rare and large, and each event would pay for their size.
             if self.slices != router.slices() {
-                return self.reset(router).await;
+                return Box::pin(self.reset(router)).await;
             }
-            if let Some(query) = self.state.pop_front() {
-                return self.read_state(router, query).await;
+            if let Some(query) = self.state.front().cloned() {
+                return Box::pin(self.read_state(router, query)).await;
             }
             let Some(events) = self.read_changes(router).await? else {
-                return self.reset(router).await;
+                return Box::pin(self.reset(router)).await;
             };
             let now = Instant::now();
             let is_due = now >= self.token_due || until.is_some_and(|until| now >= until);
@@ -183,7 +190,8 @@ impl Watcher {
             // A token that is due waits for the changes that complete the state.
             let due = if is_due { now + BEGIN_POLL } else { due };
             // A token is due if nothing is new.
-            let _ = timeout_at(due, self.listed.news.wait()).await;
+            self.timer.as_mut().reset(due);
+            select(pin!(self.listed.news.wait()), self.timer.as_mut()).await;
         }
     }
 
@@ -244,27 +252,24 @@ impl Watcher {
         Ok(Message { reset: true, ..Message::default() })
     }
 
+    /// Reads a page of `query`, the first unread part of the state. An error changes nothing.
     async fn read_state(&mut self, router: &Router, query: Query) -> Result<Message> {
         let _turn = router.hub.turns.acquire().await;
         let deadline = Instant::now() + READ_WITHIN;
-        let read = router.page(query.clone(), PAGE, Freshness::Linearizable, deadline).await;
-        let Page { items, more } = match read {
-            Ok(page) => page,
-            Err(error) => {
-                self.state.push_front(query);
-                return Err(error);
-            }
-        };
-        if let Some(last) = items.last().filter(|_| more) {
-            self.state.push_front(query.after(last.key.as_bytes()));
-        }
-        if self.state.is_empty() {
+        let Page { items, more } =
+            router.page(query.clone(), PAGE, Freshness::Linearizable, deadline).await?;
+        let rest = items.last().filter(|_| more).map(|last| query.after(last.key.as_bytes()));
+        if rest.is_none() && self.state.len() == 1 && !injected_bugs::is(Bug::EarlyToken) {
             let shards: Vec<_> = self.stands.iter().map(|stand| stand.shard).collect();
             let next = router.next_changes(self.slices, &shards, deadline).await?;
             for (stand, next) in self.stands.iter_mut().zip(next) {
                 stand.whole_from = next;
             }
-            self.token_due = Instant::now();
+        }
+        self.token_due = Instant::now();
+        self.state.pop_front();
+        if let Some(rest) = rest {
+            self.state.push_front(rest);
         }
         Ok(Message { state: items, ..Message::default() })
     }
@@ -369,7 +374,7 @@ impl Stand {
             return Ok(Some(changes));
         }
         let _turn = router.hub.turns.acquire().await;
-        let told = router.changes_of(slices, self.shard, self.next, READ_WITHIN).await?;
+        let told = Box::pin(router.changes_of(slices, self.shard, self.next, READ_WITHIN)).await?;
         let ShardChanges { changes, .. } = told;
         Ok(changes.map(|changes| decode(&changes).into_iter().map(Arc::new).collect()))
     }

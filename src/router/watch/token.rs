@@ -36,7 +36,8 @@ pub(super) struct Token {
 
 impl Token {
     pub(super) fn encode(&self) -> String {
-        let mut bytes = vec![VERSION];
+        let mut bytes = Vec::with_capacity(40 + 4 * self.next.len());
+        bytes.push(VERSION);
         bytes.extend_from_slice(self.cluster.as_bytes());
         bytes.extend_from_slice(&self.fingerprint.to_le_bytes());
         put_varint(&mut bytes, self.slices.first.into());

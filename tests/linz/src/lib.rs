@@ -1,6 +1,8 @@
 //! The oracle: checks if one register for each key ([`check()`]) explains the answers that clients
 //! got ([`History`]).
 //!
+//! [`lists`] checks transactions over several keys.
+//!
 //! # Use
 //!
 //! ```
@@ -44,6 +46,7 @@
 mod check;
 mod excerpt;
 mod history;
+pub mod lists;
 mod plan;
 mod search;
 

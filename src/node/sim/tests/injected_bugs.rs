@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::super::run::{Plan, run};
-use crate::raft::injected_bugs::{self, Bug};
+use crate::injected_bugs::{self, Bug};
 
 /// Seeds within which a bug must be caught.
 const SEEDS: u64 = 60;

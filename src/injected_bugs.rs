@@ -52,6 +52,20 @@ pub(crate) enum Bug {
     BlindAbort,
     /// Locks end after some time, whatever the home has decided.
     ExpiredLocks,
+    /// A shard follows a decision that names another vote than that of its lock.
+    UncomparedVote,
+    /// A home forgets a decision that another shard has not followed yet.
+    EarlyForget,
+    /// A home commits a transaction after its time.
+    LateCommit,
+    /// The state machine trusts that leaders propose no write of a locked key.
+    TrustedLeader,
+    /// A key expires although a transaction has checked it.
+    CheckedKeyExpires,
+    /// A snapshot takes the present decisions of a home, and not those of its view.
+    PresentDecisions,
+    /// A watcher gets a token while its state has only a part of a transaction.
+    EarlyToken,
 }
 
 #[cfg(test)]

@@ -1,0 +1,256 @@
+//! Transactions and snapshots over several shards, with one fault each, on a virtual clock.
+//!
+//! Random runs seldom hit these moments. Most stories also run with a bug that has to spoil them.
+
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::nodes::{Nodes, wide, within};
+use super::play::{always, put_text};
+use super::*;
+use crate::command::{
+    Commit, Condition, Decided, Prepare, Rest, Test, Txn, TxnAnswer, TxnId, TxnStep, Vote,
+};
+use crate::injected_bugs::{self, Bug};
+use crate::node::sim::{PATIENCE, Shape, Weather, simulate};
+use crate::raft::types::GroupId;
+
+const ID: TxnId = TxnId(1);
+const HOME: ShardId = ShardId(0);
+
+/// One transaction, whose coordinator is the test. It stores `1` under two keys.
+struct Story {
+    nodes: Nodes,
+    /// The router of the node that has the home.
+    router: Router,
+    /// A shard on another node.
+    other: ShardId,
+    at_home: Key,
+    elsewhere: Key,
+    not_after: Timestamp,
+}
+
+impl Story {
+    async fn begin() -> Self {
+        let shape = Shape { founders: 3, replication_factor: 1, groups: 3, ..wide() };
+        let nodes = Nodes::start(shape, 0).await;
+        let node = nodes.leader(HOME);
+        let other = nodes.shards().find(|it| nodes.leader(*it) != node).expect("shards are spread");
+        let now = nodes.cluster.running(node).expect("up").replica(GroupId(HOME.0)).now();
+        Self {
+            router: nodes.router(node),
+            at_home: nodes.key_in(HOME, "a"),
+            elsewhere: nodes.key_in(other, "b"),
+            not_after: now.saturating_add(Duration::from_secs(10)),
+            nodes,
+            other,
+        }
+    }
+
+    async fn prepare(&self, conditions: Vec<Condition>) -> Vote {
+        let part = Txn { conditions, ..always(vec![put_text(self.elsewhere.clone(), "1")]) };
+        let prepare = Prepare { id: ID, age: 1, home: HOME, not_after: self.not_after, part };
+        match step(&self.router, self.other, TxnStep::Prepare(prepare)).await {
+            TxnAnswer::Prepared { vote, failed, .. } if failed.is_empty() => vote,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn commit(&self, vote: Vote) {
+        let commit = Commit {
+            id: ID,
+            age: 1,
+            not_after: self.not_after,
+            fingerprint: [0; 16],
+            votes: vec![(self.other, vote)],
+            part: always(vec![put_text(self.at_home.clone(), "1")]),
+            rest: Rest { lists: [vec![None], Vec::new()], ..Rest::default() },
+        };
+        step(&self.router, HOME, TxnStep::Commit(commit)).await;
+    }
+
+    async fn finish(&self, vote: Vote) {
+        let decided = Some(Decided { succeeded: true, vote });
+        step(&self.router, self.other, TxnStep::Finish { id: ID, decided }).await;
+    }
+
+    async fn put(&self, put: Put) {
+        self.router.put(put, within(PATIENCE)).expect("there is room").await.expect("stored");
+    }
+
+    async fn get(&self, key: &Key) -> Option<String> {
+        self.nodes.get(self.nodes.leader(HOME), key).await.expect("it reads")
+    }
+
+    /// Has the other shard ask the home about its lock.
+    async fn settle(&self) {
+        self.nodes.router(self.nodes.leader(self.other)).end_left_transactions().await;
+    }
+
+    async fn is_atomic(&self) -> bool {
+        self.get(&self.at_home).await == self.get(&self.elsewhere).await
+    }
+}
+
+/// Checks that `story` returns true, and false with `bug`.
+fn holds_unless(bug: Bug, story: impl AsyncFn(&Story) -> bool) {
+    let run = || {
+        simulate(0, async || {
+            let begun = Story::begin().await;
+            let holds = story(&begun).await;
+            begun.nodes.end().await;
+            holds
+        })
+    };
+    assert!(run(), "the story ends badly");
+    assert!(!injected_bugs::with(bug, run), "{bug:?} is not caught");
+}
+
+#[test]
+fn steps_that_arrive_again_change_nothing() {
+    holds_unless(Bug::UncomparedVote, async |story| {
+        let vote = story.prepare(Vec::new()).await;
+        story.commit(vote).await;
+        story.finish(vote).await;
+        story.put(put(story.elsewhere.as_str(), "2")).await;
+        story.prepare(Vec::new()).await;
+        story.finish(vote).await;
+        story.get(&story.elsewhere).await.as_deref() == Some("2")
+    });
+}
+
+#[test]
+fn commit_after_its_time_is_refused() {
+    holds_unless(Bug::LateCommit, async |story| {
+        let vote = story.prepare(Vec::new()).await;
+        sleep(Duration::from_secs(11)).await;
+        story.settle().await;
+        story.commit(vote).await;
+        story.is_atomic().await
+    });
+}
+
+#[test]
+fn decision_waits_for_a_shard_that_is_cut_off() {
+    holds_unless(Bug::EarlyForget, async |story| {
+        story.commit(story.prepare(Vec::new()).await).await;
+        let network = &story.nodes.cluster.network;
+        sleep(Duration::from_secs(130)).await;
+        network.isolate(story.nodes.leader(story.other));
+        story.router.end_left_transactions().await;
+        sleep(Duration::from_secs(10)).await;
+        network.heal();
+        story.settle().await;
+        story.is_atomic().await
+    });
+}
+
+#[test]
+fn checked_key_outlives_its_ttl_until_the_decision() {
+    holds_unless(Bug::CheckedKeyExpires, async |story| {
+        let [lease, tick] = ["lease", "tick"].map(|name| story.nodes.key_in(story.other, name));
+        story.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
+        let exists = Condition { key: lease.clone(), test: Test::Exists(true) };
+        let vote = story.prepare(vec![exists]).await;
+        sleep(Duration::from_secs(2)).await;
+        story.put(put(tick.as_str(), "1")).await;
+        let before = story.get(&lease).await;
+        story.commit(vote).await;
+        story.finish(vote).await;
+        before.is_some() && story.get(&lease).await.is_none()
+    });
+}
+
+/// Each try holds its keys for longer than a leader waits for a first try.
+#[test]
+fn transaction_on_a_slow_network_commits() {
+    simulate(0, async || {
+        let shape = Shape { election_timeout: Duration::from_secs(4), ..wide() };
+        let nodes = Nodes::start(shape, 0).await;
+        nodes.cluster.network.set_weather(Weather { delay_ms: 400..=400, lost_of_1000: 0 });
+        let leaders = nodes.all().map(async |node| {
+            loop {
+                nodes.router(node).end_left_transactions().await;
+                sleep(Duration::from_millis(50)).await;
+            }
+        });
+        let entries = nodes.shards().map(|shard| (nodes.key_in(shard, "k"), json("1"))).collect();
+        let router = nodes.router(nodes.stranger(HOME));
+        let stored = router.put_all(entries, None, None, within(Duration::from_secs(30)));
+        tokio::select! {
+            biased;
+            stored = stored.expect("there is room") => assert_eq!(stored.expect("stored"), 6),
+            _ = join_all(leaders) => {}
+        }
+        nodes.end().await;
+    });
+}
+
+#[test]
+fn snapshot_whose_caller_leaves_lets_writes_go_on() {
+    simulate(0, async || {
+        let nodes = Nodes::start(wide(), 0).await;
+        nodes.one_each("k").await;
+        nodes.cluster.network.set_weather(Weather { delay_ms: 5..=5, lost_of_1000: 0 });
+        for stays_ms in [1, 6, 11, 16] {
+            let router = nodes.router(0);
+            let taken = timeout(Duration::from_millis(stays_ms), router.snapshot(within(PATIENCE)));
+            taken.await.expect_err("the caller leaves first");
+            let left = Instant::now();
+            nodes.one_each("k").await;
+            assert!(
+                left.elapsed() < Duration::from_millis(200),
+                "{stays_ms}: {:?}",
+                left.elapsed()
+            );
+        }
+        nodes.end().await;
+    });
+}
+
+/// Has a shard take a step of a transaction, through `router`.
+async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnAnswer {
+    let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
+    let ticket = router.shards()[shard.0 as usize].propose(command).expect("there is room");
+    match wait(ticket, within(PATIENCE)).await {
+        Ok(Outcome::TxnStep(answer)) => *answer,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// A node that does not lead the shard writes a locked key several times, and other keys.
+#[test]
+fn forwarded_writes_wait_for_a_lock_in_their_order() {
+    for (seed, held) in (0..).zip([10, 50, 150, 400]) {
+        simulate(seed, async || {
+            let nodes = Nodes::start(wide(), seed).await;
+            let shard = ShardId(1);
+            let (locked, free) = (nodes.key_in(shard, "locked"), nodes.key_in(shard, "free"));
+            let router = nodes.router(nodes.stranger(shard));
+            let (id, home) = (TxnId(1), ShardId(0));
+            let not_after = Timestamp::from_millis(u64::MAX / 2);
+            let part = always(vec![put_text(locked.clone(), "0")]);
+            let prepare = Prepare { id, age: 1, home, not_after, part };
+            let prepared = step(&router, shard, TxnStep::Prepare(prepare)).await;
+            assert!(matches!(prepared, TxnAnswer::Prepared { .. }), "{prepared:?}");
+            let stored = (1..=5).map(|number: u32| {
+                let put = put(locked.as_str(), &number.to_string());
+                router.put(put, within(PATIENCE)).expect("there is room")
+            });
+            let stored = tokio::spawn(join_all(stored.collect::<Vec<_>>()));
+            sleep(Duration::from_millis(held)).await;
+            let begun = Instant::now();
+            let other = router.put(put(free.as_str(), "1"), within(PATIENCE));
+            other.expect("there is room").await.expect("it is free");
+            assert!(begun.elapsed() < Duration::from_millis(200), "{:?}", begun.elapsed());
+            assert!(!stored.is_finished(), "the key is locked");
+            step(&router, shard, TxnStep::Finish { id, decided: None }).await;
+            for stored in stored.await.expect("no panic") {
+                stored.expect("the lock has gone");
+            }
+            let found = nodes.get(0, &locked).await.expect("reads");
+            assert_eq!(found.as_deref(), Some("5"), "seed {seed}");
+            nodes.end().await;
+        });
+    }
+}
