@@ -66,6 +66,8 @@ pub(crate) enum Bug {
     PresentDecisions,
     /// A watcher gets a token while its state has only a part of a transaction.
     EarlyToken,
+    /// A replica sleeps on although no pulse names it.
+    DeepSleep,
 }
 
 #[cfg(test)]

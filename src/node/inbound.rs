@@ -119,6 +119,11 @@ impl Receiver for Inbound {
                 }
             };
         }
+        if let Request::Pulse(pulse) = &request
+            && envelope.cluster == self.0.settings.cluster
+        {
+            return reply(self.0.take_pulse(from, pulse));
+        }
         if let Request::Together(requests) = request {
             let is_question = |message: &Bytes| {
                 let request = Request::decode(message).map(|(_, request)| request);

@@ -9,6 +9,7 @@
 //! | a node by itself, and one with others | `alone` |
 //! | writes that wait while a backup or snapshot begins | `hold` |
 //! | messages of other nodes | `inbound` |
+//! | groups that sleep | `pulse` |
 //! | cutting logs, spreading leaders | `upkeep` |
 //! | the state that the cluster has agreed on | `meta` |
 //! | its users, who are the same on every node | `users` |
@@ -36,6 +37,7 @@ mod damage;
 mod hold;
 mod inbound;
 mod meta;
+mod pulse;
 mod recovery;
 mod replica_table;
 mod replicas;
@@ -243,6 +245,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).cut_logs())),
             run(Box::pin(Arc::clone(self).spread_leaders())),
             run(Box::pin(Arc::clone(self).keep_in_touch())),
+            run(Box::pin(Arc::clone(self).send_pulses())),
             run(Box::pin(controller::move_replicas(Arc::clone(self)))),
             run(Box::pin(controller::govern(Arc::clone(self)))),
             run(Box::pin(controller::split(Arc::clone(self)))),

@@ -10,16 +10,16 @@
 //! | varint | group; 0 for ask |
 //! | varint | replica that sends; 0: a node that forwards a caller's request (propose, move leader, ask) |
 //! | varint | replica that is meant; 0: whichever is on the node (the same) |
-//! | 1 | kind: `1` append, `2` vote, `3` pre-vote, `4` transfer of leadership, `5` propose, `6` read index, `7` snapshot: the header before its files, `8` move leader, `9` ask, `10` confirm, `11` read index with a vote, `12` together |
-//! | rest | append, votes, transfer and the vote of a snapshot, of confirm and of read index: see `encoding.rs`; propose: a proposal whose stamp is no time (`command/encoding.rs`): `1` asks for the stages, which older programs do not tell; read index: nothing; move leader: the node (slice); ask: bytes of the layers above; together: their number (varint), each request (slice) |
+//! | 1 | kind: `1` append, `2` vote, `3` pre-vote, `4` transfer of leadership, `5` propose, `6` read index, `7` snapshot: the header before its files, `8` move leader, `9` ask, `10` confirm, `11` read index with a vote, `12` together, `13` pulse |
+//! | rest | append, votes, transfer and the vote of a snapshot, of confirm and of read index: see `encoding.rs`; propose: a proposal whose stamp is no time (`command/encoding.rs`): `1` asks for the stages, which older programs do not tell; read index: nothing; move leader: the node (slice); ask: bytes of the layers above; together: their number (varint), each request (slice); pulse: their number (varint), for each sleeper group and replica (varints), a log id |
 //!
 //! # A reply
 //!
 //! | bytes | what |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1 | kind: `0` refused, `1` append, `2` vote, `3` transferred, `4` applied, `5` read index, `6` installed, `7` told, `8` confirmed, `9` together, `10` applied with stages |
-//! | rest | refused: a [`Refusal`], its tag (1: `1` to `8`), and for `2` the leader's node (slice, empty: not known), for the others a text (slice). append and vote: see `encoding.rs`; transferred: done (1); applied: outcomes; applied with stages: the microseconds in each stage (4 varints), outcomes; read index: a log id, maybe; installed: a vote; told: bytes of the layers above; confirmed: yes (1); together: their number (varint), each reply (slice) |
+//! | 1 | kind: `0` refused, `1` append, `2` vote, `3` transferred, `4` applied, `5` read index, `6` installed, `7` told, `8` confirmed, `9` together, `10` applied with stages, `11` awake |
+//! | rest | refused: a [`Refusal`], its tag (1: `1` to `8`), and for `2` the leader's node (slice, empty: not known), for the others a text (slice). append and vote: see `encoding.rs`; transferred: done (1); applied: outcomes; applied with stages: the microseconds in each stage (4 varints), outcomes; read index: a log id, maybe; installed: a vote; told: bytes of the layers above; confirmed: yes (1); together: their number (varint), each reply (slice); awake: their number, each group (varints) |
 //!
 //! A message that does not name this cluster, group and replica is refused before openraft sees it.
 
@@ -29,9 +29,9 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::encoding::{
-    put_append_reply, put_append_request, put_maybe_log_id, put_transfer_request, put_vote,
-    put_vote_reply, put_vote_request, read_append_reply, read_append_request, read_bool,
-    read_maybe_log_id, read_text, read_transfer_request, read_vote, read_vote_reply,
+    put_append_reply, put_append_request, put_log_id, put_maybe_log_id, put_transfer_request,
+    put_vote, put_vote_reply, put_vote_request, read_append_reply, read_append_request, read_bool,
+    read_log_id, read_maybe_log_id, read_text, read_transfer_request, read_vote, read_vote_reply,
     read_vote_request,
 };
 use super::types::{
@@ -58,6 +58,7 @@ const ASK: u8 = 9;
 const CONFIRM: u8 = 10;
 const VOTE_AND_READ_INDEX: u8 = 11;
 const TOGETHER: u8 = 12;
+const PULSE: u8 = 13;
 
 const REFUSED: u8 = 0;
 const TRANSFERRED: u8 = 3;
@@ -68,6 +69,7 @@ const TOLD: u8 = 7;
 const CONFIRMED: u8 = 8;
 const ALL_TOLD: u8 = 9;
 const APPLIED_WITH_STAGES: u8 = 10;
+const AWAKE: u8 = 11;
 
 /// The stamp of a forwarded proposal whose sender understands the stages of a write.
 pub(crate) const ASKS_FOR_STAGES: Timestamp = Timestamp::from_millis(1);
@@ -122,6 +124,19 @@ pub enum Request {
     Together(Vec<Bytes>),
     /// Asks the node and not a replica: a question of the layers above, about whatever it has.
     Ask(Bytes),
+    /// Lets these replicas of the node sleep, because their leaders are idle.
+    Pulse(Vec<Sleeper>),
+}
+
+/// A follower that may sleep.
+#[derive(Debug, Clone, Copy)]
+pub struct Sleeper {
+    /// Its group.
+    pub group: GroupId,
+    /// Its number.
+    pub replica: ReplicaId,
+    /// The last entry of the leader's log.
+    pub last: LogId,
 }
 
 /// The answer of a replica.
@@ -148,6 +163,8 @@ pub enum Reply {
     Together(Vec<Bytes>),
     /// To [`Request::Ask`]: the answer.
     Told(Bytes),
+    /// To [`Request::Pulse`]: the groups whose replicas do not sleep.
+    Awake(Vec<GroupId>),
 }
 
 /// The reason why a request was not done.
@@ -241,6 +258,15 @@ impl Request {
                 buffer.push(TOGETHER);
                 put_slices(&mut buffer, requests);
             }
+            Self::Pulse(sleepers) => {
+                buffer.push(PULSE);
+                put_varint(&mut buffer, sleepers.len() as u64);
+                for Sleeper { group, replica, last } in sleepers {
+                    put_varint(&mut buffer, group.0.into());
+                    put_varint(&mut buffer, *replica);
+                    put_log_id(&mut buffer, last);
+                }
+            }
             Self::Ask(question) => {
                 buffer.push(ASK);
                 buffer.extend_from_slice(question);
@@ -256,7 +282,7 @@ impl Request {
             return None;
         }
         let cluster = Uuid::from_slice(cursor.bytes(16)?).ok()?;
-        let group = GroupId(u32::try_from(cursor.varint()?).ok()?);
+        let group = read_group(&mut cursor)?;
         let (from, to) = (cursor.varint()?, cursor.varint()?);
         let envelope = Envelope { cluster, group, from, to };
         let request = match cursor.u8()? {
@@ -274,6 +300,7 @@ impl Request {
             SNAPSHOT => Self::Snapshot(read_vote(&mut cursor)?),
             MOVE_LEADER => Self::MoveLeader(NodeName(read_text(&mut cursor)?.to_owned())),
             TOGETHER => Self::Together(read_slices(bytes, &mut cursor)?),
+            PULSE => Self::Pulse(read_list(&mut cursor, read_sleeper)?),
             ASK => Self::Ask(bytes.slice_ref(cursor.bytes(cursor.rest().len())?)),
             _ => return None,
         };
@@ -323,6 +350,13 @@ impl Reply {
                 buffer.push(ALL_TOLD);
                 put_slices(&mut buffer, replies);
             }
+            Self::Awake(groups) => {
+                buffer.push(AWAKE);
+                put_varint(&mut buffer, groups.len() as u64);
+                for group in groups {
+                    put_varint(&mut buffer, group.0.into());
+                }
+            }
             Self::Told(answer) => {
                 buffer.reserve_exact(1 + answer.len());
                 buffer.push(TOLD);
@@ -352,6 +386,7 @@ impl Reply {
             CONFIRMED => Self::Confirmed(read_bool(&mut cursor)?),
             INSTALLED => Self::Installed(read_vote(&mut cursor)?),
             ALL_TOLD => Self::Together(read_slices(bytes, &mut cursor)?),
+            AWAKE => Self::Awake(read_list(&mut cursor, read_group)?),
             TOLD => Self::Told(bytes.slice_ref(cursor.bytes(cursor.rest().len())?)),
             _ => return None,
         };
@@ -380,9 +415,28 @@ fn put_slices(buffer: &mut Vec<u8>, slices: &[Bytes]) {
 
 /// The slices share the memory of `bytes`.
 fn read_slices(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Vec<Bytes>> {
+    read_list(cursor, |cursor| Some(bytes.slice_ref(cursor.slice()?)))
+}
+
+fn read_list<T>(
+    cursor: &mut Cursor<'_>,
+    read: impl Fn(&mut Cursor<'_>) -> Option<T>,
+) -> Option<Vec<T>> {
     let count = cursor.varint()?;
     // Nothing is reserved: the count may be wrong.
-    (0..count).map(|_| Some(bytes.slice_ref(cursor.slice()?))).collect()
+    (0..count).map(|_| read(cursor)).collect()
+}
+
+fn read_group(cursor: &mut Cursor<'_>) -> Option<GroupId> {
+    u32::try_from(cursor.varint()?).ok().map(GroupId)
+}
+
+fn read_sleeper(cursor: &mut Cursor<'_>) -> Option<Sleeper> {
+    Some(Sleeper {
+        group: read_group(cursor)?,
+        replica: cursor.varint()?,
+        last: read_log_id(cursor)?,
+    })
 }
 
 impl Refusal {
@@ -449,6 +503,11 @@ mod tests {
             Request::ReadIndex(None),
             Request::ReadIndex(Some(vote())),
             Request::Confirm(vote()),
+            Request::Pulse(vec![Sleeper {
+                group: GroupId(300),
+                replica: 7,
+                last: crate::raft::log::tests::entry(2, 9, 0).log_id,
+            }]),
             Request::Together(vec![Bytes::from_static(b"a request")]),
             Request::Snapshot(vote()),
             Request::MoveLeader(NodeName("n2".to_owned())),
@@ -475,6 +534,7 @@ mod tests {
             Reply::Applied(vec![Outcome::Put { version: Version(9) }], Some(stages)),
             Reply::ReadIndex(None),
             Reply::Confirmed(true),
+            Reply::Awake(vec![GroupId(0), GroupId(300)]),
             Reply::Together(vec![Bytes::from_static(b"a reply")]),
             Reply::Installed(vote()),
             Reply::Refused(Refusal::NotHere(text())),

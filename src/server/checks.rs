@@ -184,7 +184,8 @@ fn watch_standing(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Storag
     let open = IntGauge::new("kvstore_open", help).expect(named);
     open.set(is_open.into());
     metrics.register(Box::new(open)).expect(named);
-    let help = "Shards on this node by state; those at risk or moving have another state as well";
+    let help =
+        "Shards on this node by state; those at risk, moving or asleep have another state too";
     let shards = IntGaugeVec::new(Opts::new("kvstore_shards", help), &["state"]).expect(named);
     metrics.register(Box::new(ready.clone())).expect(named);
     metrics.register(Box::new(shards.clone())).expect(named);

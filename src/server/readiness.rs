@@ -24,10 +24,10 @@ pub(super) const META: &str = "meta group";
 pub(super) const APPLY_LAG_MAX: u64 = 10_000;
 
 /// Counts the shards on `node` by state. Each is in one of the first four. Some are also at risk:
-/// the loss of one more node would leave no majority. Some also move.
+/// the loss of one more node would leave no majority. Some also move, or sleep.
 pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
     let [mut led, mut leaderless, mut behind, mut failed] = [0; 4];
-    let [mut at_risk, mut moving] = [0; 2];
+    let [mut at_risk, mut moving, mut asleep] = [0; 3];
     let state = node.meta().state();
     for replica in node.replicas() {
         let id = ShardId(replica.group().0);
@@ -41,6 +41,7 @@ pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
             _ => &mut led,
         };
         *count += 1;
+        asleep += usize::from(replica.is_asleep());
         at_risk += usize::from(status.leader.is_some() && replica.is_at_risk());
     }
     vec![
@@ -50,6 +51,7 @@ pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
         ("failed", failed),
         ("at_risk", at_risk),
         ("moving", moving),
+        ("asleep", asleep),
     ]
 }
 

@@ -165,7 +165,10 @@ async fn keep_histories(
     let mut ticks = interval(HISTORY_TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-        let kept = join_all(router.shards().iter().map(|shard| shard.keep_history(limits)));
+        let led = router.shards().iter().filter(|shard| {
+            shard.route().local_replica().is_some_and(|replica| replica.is_leader())
+        });
+        let kept = join_all(led.map(|shard| shard.keep_history(limits)));
         // Writers are told of a full queue or a failed disk. The next tick tries again.
         for error in stopping.run_until_cancelled(kept).await.into_iter().flatten() {
             if let Err(error) = error {

@@ -73,6 +73,12 @@ impl ReadHandle {
 }
 
 impl Shard {
+    /// True if the replica here has locks or decisions.
+    pub(crate) fn has_unfinished(&self) -> bool {
+        let unfinished = self.route.local_replica().map(|replica| replica.state().unfinished());
+        unfinished.is_some_and(|it| it.held + it.decided > 0)
+    }
+
     /// Returns the transactions whose coordinators seem to have died, if the shard is led here.
     ///
     /// # Errors

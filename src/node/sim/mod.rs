@@ -17,6 +17,7 @@ mod operators;
 mod record;
 mod routes;
 mod run;
+mod sleep;
 mod stories;
 mod tests;
 mod users;

@@ -17,8 +17,7 @@ impl Replica {
     /// answered for the length of its lease.
     ///
     /// The others may hear a leader that hears nobody. Its heartbeats would keep them from electing
-    /// another one. openraft holds back such heartbeats, but not entries, which it repeats again
-    /// and again.
+    /// another one. So would its entries, which openraft repeats again and again.
     ///
     /// openraft could time the heartbeats as well. Here all groups of a node send them at the same
     /// moment. So heartbeats for one node share a message, and both nodes wake once for all groups.
@@ -26,8 +25,15 @@ impl Replica {
         let Ok(raft) = self.raft() else { return };
         let mut leads_since = None;
         let mut last_reign = None;
+        let mut last_pulse = None;
         loop {
             next_heartbeat(self.settings.heartbeat_interval).await;
+            if self.is_asleep() {
+                self.now();
+                silent.store(false, Ordering::Release);
+                self.awake().await;
+                last_pulse = Some(self.heard.at());
+            }
             // A replica that has seen the group's clock lately can go on with it as leader.
             self.now();
             let unanswered = {
@@ -43,7 +49,8 @@ impl Replica {
                 } else if leads {
                     let since = *leads_since.get_or_insert_with(Instant::now);
                     let acked = metrics.last_quorum_acked.as_ref().map(|acked| acked.elapsed());
-                    Some(acked.unwrap_or_else(|| since.elapsed()))
+                    let acked = acked.unwrap_or_else(|| since.elapsed());
+                    Some(last_pulse.map_or(acked, |pulse| acked.min(pulse.elapsed())))
                 } else {
                     leads_since = None;
                     None

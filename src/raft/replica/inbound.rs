@@ -38,6 +38,8 @@ impl Replica {
                 let reply = raft.append_entries(request).await;
                 if !matches!(reply, Ok(AppendReply::HigherVote(_))) {
                     self.heard.note(Instant::now());
+                    // Not earlier: openraft would find its election overdue.
+                    self.wake();
                 }
                 reply.map_or_else(|error| self.refuse_failed(&error), Reply::Append)
             }
@@ -48,16 +50,25 @@ impl Replica {
                 let why = format!("{}: was just restarted and does not vote yet", self.group);
                 Reply::Refused(Refusal::NotHere(why))
             }
-            Request::Vote(request) => raft
-                .vote(request)
-                .await
-                .map_or_else(|error| self.refuse_failed(&error), Reply::Vote),
+            Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
+                if self.sleeps_with_a_leader() =>
+            {
+                Reply::Refused(Refusal::NotHere(format!("{}: has a leader", self.group)))
+            }
+            Request::Vote(request) => {
+                let reply = raft.vote(request).await;
+                self.wake();
+                reply.map_or_else(|error| self.refuse_failed(&error), Reply::Vote)
+            }
             Request::PreVote(request) => raft
                 .pre_vote(request)
                 .await
                 .map_or_else(|error| self.refuse_failed(&error), Reply::Vote),
             Request::Transfer(request) => match raft.handle_transfer_leader(request).await {
-                Ok(accepted) => Reply::Transferred(accepted.is_ok()),
+                Ok(accepted) => {
+                    self.wake();
+                    Reply::Transferred(accepted.is_ok())
+                }
                 Err(error) => self.refuse_failed(&error),
             },
             Request::Confirm(vote) => Reply::Confirmed(self.confirms(vote)),
@@ -90,7 +101,11 @@ impl Replica {
                 Ok(()) => Reply::Transferred(true),
                 Err(error) => Reply::Refused(refusal(&error)),
             },
-            Request::Propose(_) | Request::Ask(_) | Request::Together(_) | Request::Snapshot(_) => {
+            Request::Propose(_)
+            | Request::Ask(_)
+            | Request::Together(_)
+            | Request::Pulse(_)
+            | Request::Snapshot(_) => {
                 let why =
                     format!("{}: no message for a replica, from {}", self.group, envelope.from);
                 Reply::Refused(Refusal::NotHere(why))

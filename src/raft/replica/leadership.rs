@@ -60,8 +60,12 @@ impl Heard {
         self.ever.store(true, Ordering::Release);
     }
 
+    pub(super) fn at(&self) -> Instant {
+        *self.at.lock()
+    }
+
     pub(super) fn silence(&self) -> Duration {
-        self.at.lock().elapsed()
+        self.at().elapsed()
     }
 
     /// Checks if the replica still has a leader.
@@ -127,6 +131,7 @@ impl Replica {
                 ));
             }
         }
+        self.wake_leader().await;
         self.raft()?
             .trigger()
             .transfer_leader(target)

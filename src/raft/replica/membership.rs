@@ -182,6 +182,7 @@ impl Replica {
         let unchanged =
             Precondition::<TypeConfig>::LastMembershipLogId { last_membership_log_id: at };
         let limit: Duration = self.settings.election_timeout * CHANGE_TIMEOUTS;
+        self.wake_leader().await;
         let changing = self.raft()?.change_membership_if(change, false, [unchanged]);
         match timeout(limit, changing).await {
             Ok(Ok(_)) => Ok(()),

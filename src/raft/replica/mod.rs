@@ -11,6 +11,7 @@
 //! | reads | `reads`, `read_rounds`, `quorum`, `together` |
 //! | who leads, handing over | `leadership` |
 //! | heartbeats | `heartbeat` |
+//! | idle groups | `sleep` |
 //! | messages of other replicas | `inbound` |
 //! | changes of the members | `membership` |
 //! | snapshots, and cutting the log behind them | `cut` |
@@ -56,6 +57,7 @@ mod quorum;
 mod read_rounds;
 mod reads;
 mod settings;
+mod sleep;
 mod status;
 mod together;
 mod writes;
@@ -82,6 +84,7 @@ pub(crate) use self::leadership::Leader;
 pub(crate) use self::membership::{Goal, Step};
 use self::read_rounds::Reads;
 pub use self::settings::Settings;
+use self::sleep::Sleep;
 pub use self::status::Status;
 pub(crate) use self::together::confirm_all;
 pub(crate) use self::writes::Attempt;
@@ -130,6 +133,7 @@ pub struct Replica {
     copies: Arc<Copies>,
     clock: GroupClock,
     heard: Heard,
+    sleep: Sleep,
     /// The voter that last confirmed this leader.
     quick_voter: AtomicU64,
     quarantined: AtomicBool,
@@ -182,6 +186,7 @@ impl Replica {
                     copies: Arc::default(),
                     clock: GroupClock::default(),
                     heard: Heard::new(),
+                    sleep: Sleep::default(),
                     quick_voter: AtomicU64::new(0),
                     quarantined: AtomicBool::new(false),
                     tasks: Mutex::default(),
@@ -227,6 +232,7 @@ impl Replica {
             copies,
             clock: GroupClock::default(),
             heard: Heard::new(),
+            sleep: Sleep::default(),
             quick_voter: AtomicU64::new(0),
             quarantined: AtomicBool::new(!pristine),
             tasks: Mutex::default(),
@@ -296,6 +302,9 @@ impl Replica {
     /// True if this replica leads and has to move the group's clock, because a key has expired or
     /// will, and the stored clock is old.
     pub fn clock_is_due(&self) -> bool {
+        if self.is_asleep() && self.state.with_engine(|engine| engine.next_expiry().is_none()) {
+            return false;
+        }
         let now = self.now();
         self.is_leader() && self.state.with_engine(|engine| clock_is_due(engine, now))
     }

@@ -93,8 +93,9 @@ impl Settings {
     /// The settings of openraft that follow from these.
     pub(super) fn openraft(&self, pristine: bool) -> Result<Arc<Config>> {
         let config = Config {
-            // `Replica::send_heartbeats` does the same for entries.
-            quorum_loss_probe_interval: Some(millis(self.silence())),
+            // `Replica::send_heartbeats` silences a leader. openraft would take sleep for a lost
+            // quorum.
+            quorum_loss_probe_interval: None,
             // The node cuts logs. A limit of openraft could contradict a cut that is about to
             // happen.
             max_in_snapshot_log_to_keep: u64::MAX,

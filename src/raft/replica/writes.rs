@@ -25,6 +25,7 @@ impl Replica {
         &self,
         commands: &[Queued],
     ) -> impl Future<Output = Result<(Outcomes, Passage), Attempt>> + Send + use<> {
+        self.wake_leader().await;
         let taken = Instant::now();
         let stamp = self.now();
         let proposal = Proposal::encode(stamp, commands.iter().flat_map(Queued::commands));

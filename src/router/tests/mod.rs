@@ -16,12 +16,14 @@
 //! * transactions and snapshots over several shards, while nodes crash, come and go
 //!   (`txn_clusters`); their order (`lists`); one fault at a time (`txn_stories`)
 //! * watchers that keep a copy of the store under the same faults (`mirror`)
+//! * groups that sleep between calls, under the same faults (`idle`)
 
 mod answering;
 mod damaged;
 mod delete_range;
 mod elsewhere;
 mod gathered;
+mod idle;
 mod keys;
 mod lists;
 mod mirror;

@@ -29,7 +29,8 @@ impl Router {
         let followed = self.txns.take_followed().into_iter();
         // The leader of the home forgets later what is not forgotten now.
         join_all(followed.map(|(home, ids)| self.forget(home, ids, deadline))).await;
-        join_all(self.shards().iter().map(|shard| self.end_left_in(shard, deadline))).await;
+        let unfinished = self.shards().iter().filter(|shard| shard.has_unfinished());
+        join_all(unfinished.map(|shard| self.end_left_in(shard, deadline))).await;
     }
 
     async fn end_left_in(&self, shard: &Shard, deadline: Instant) {

@@ -1,0 +1,74 @@
+//! Pulses: one message to each node stands for the heartbeats of all idle groups.
+//! `raft/replica/sleep.rs` has the rules.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::Node;
+use crate::peers::transport::Lane;
+use crate::raft::message::{Envelope, Reply, Request, Sleeper};
+use crate::raft::types::{GroupId, NodeName, next_heartbeat};
+
+/// Pulses in an election timeout. The next one still comes in time after one that was lost.
+const PULSES_PER_TIMEOUT: u32 = 3;
+
+impl Node {
+    /// Keeps the idle groups asleep that this node leads, and wakes replicas that miss their pulse.
+    pub(super) async fn send_pulses(self: Arc<Self>) {
+        let interval = self.settings.election_timeout / PULSES_PER_TIMEOUT;
+        loop {
+            next_heartbeat(interval).await;
+            let (now, replicas) = (Instant::now(), self.replicas.load_full());
+            let idle = replicas.values().filter_map(|it| Some((it, it.check_idle(now)?)));
+            let idle: Vec<_> = idle.collect();
+            let mut pulses = BTreeMap::<&NodeName, Vec<Sleeper>>::new();
+            for (leader, (last, members)) in &idle {
+                for (replica, node) in members.nodes().filter(|(id, _)| **id != leader.id()) {
+                    let sleeper = Sleeper { group: leader.group(), replica: *replica, last: *last };
+                    pulses.entry(node).or_default().push(sleeper);
+                }
+            }
+            let sent =
+                pulses.into_iter().map(|(node, pulse)| self.send_pulse(node, pulse, interval));
+            for group in join_all(sent).await.concat() {
+                if let Some(leader) = replicas.get(&group) {
+                    leader.wake();
+                }
+            }
+            for (leader, _) in idle {
+                leader.sleep_as_leader(now);
+            }
+        }
+    }
+
+    /// Returns the groups whose replica on `node` has not agreed.
+    async fn send_pulse(
+        &self,
+        node: &NodeName,
+        pulse: Vec<Sleeper>,
+        within: Duration,
+    ) -> Vec<GroupId> {
+        let all = pulse.iter().map(|sleeper| sleeper.group).collect();
+        let envelope = Envelope::of_caller(self.settings.cluster, GroupId(0));
+        let message = Request::Pulse(pulse).encode(&envelope);
+        let reply = self.settings.transport.call(node, Lane::Control, message, within).await;
+        match reply.ok().and_then(|reply| Reply::decode(&reply)) {
+            Some(Reply::Awake(groups)) => groups,
+            _ => all,
+        }
+    }
+
+    /// Answers the pulse of another node.
+    pub(super) fn take_pulse(&self, from: &NodeName, pulse: &[Sleeper]) -> Reply {
+        let (now, replicas) = (Instant::now(), self.replicas.load());
+        let stays_awake = |sleeper: &&Sleeper| {
+            let replica = replicas.get(&sleeper.group).filter(|it| it.id() == sleeper.replica);
+            !replica.is_some_and(|replica| replica.sleep_as_follower(from, sleeper.last, now))
+        };
+        Reply::Awake(pulse.iter().filter(stays_awake).map(|sleeper| sleeper.group).collect())
+    }
+}
