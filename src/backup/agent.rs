@@ -47,7 +47,8 @@ const HOLD_MAX: Duration = Duration::from_millis(500);
 /// Longest time that a node may take to copy its part: a flush, and links.
 const TAKE_MAX: Duration = Duration::from_mins(2);
 
-/// Most runs at a time. Each keeps tables that a compaction would remove.
+/// Most runs at a time. Each keeps tables that a compaction would remove. One more ends
+/// the run that was idle longest.
 const RUNS_MAX: usize = 8;
 
 /// See the [module](self). Clones are the same copies.
@@ -206,7 +207,7 @@ impl Agent {
         let held = timeout(HOLD_MAX, self.node()?.hold(&ids)).await.map_err(|_| {
             Error::new(Reason::NoQuorum, "the writes that had set out were not applied in time")
         })??;
-        self.begin(run)?;
+        self.begin(run);
         if let Some(run) = self.0.runs.lock().get_mut(&run) {
             run.held.extend(shards.into_iter().zip(held));
         }
@@ -223,18 +224,21 @@ impl Agent {
     }
 
     /// Notes a run, and removes it once nobody has used it for long.
-    fn begin(&self, id: Uuid) -> Result<()> {
+    fn begin(&self, id: Uuid) {
         let mut runs = self.0.runs.lock();
         if let Some(run) = runs.get_mut(&id) {
             run.used = Instant::now();
-            return Ok(());
+            return;
         }
-        if runs.len() >= RUNS_MAX {
-            let message = format!("{RUNS_MAX} backups are being made already; try again later");
-            return Err(Error::new(Reason::FailedPrecondition, message));
-        }
+        // Commands that were killed must not keep the next one from making its backup.
+        let idlest = runs.iter().min_by_key(|(_, run)| run.used).map(|(id, _)| *id);
+        let replaced = idlest.filter(|_| runs.len() >= RUNS_MAX);
         runs.insert(id, Run { used: Instant::now(), held: BTreeMap::new() });
+        runs.retain(|id, _| Some(*id) != replaced);
         drop(runs);
+        if let Some(replaced) = replaced {
+            self.remove(replaced);
+        }
         // The task must not keep the node's parts alive while the process stops.
         let inner = Arc::downgrade(&self.0);
         tokio::spawn(async move {
@@ -252,7 +256,6 @@ impl Agent {
                 sleep(left).await;
             }
         });
-        Ok(())
     }
 
     fn remove(&self, run: Uuid) {
@@ -282,7 +285,7 @@ impl Agent {
     /// Copies a shard whose replica is here, after a quorum has confirmed that it is fresh.
     async fn take(&self, run: Uuid, shard: u32, held: bool) -> Result<TakenShard> {
         let replica = self.replica(shard)?;
-        self.begin(run)?;
+        self.begin(run);
         replica.confirm().await?;
         if replica.state().is_closed() {
             return Err(Error::new(Reason::NotServing, "the shard is being split or restored"));
@@ -388,7 +391,7 @@ impl Agent {
 }
 
 fn over() -> Error {
-    let message = "the node has removed its copies: the backup is over, or nobody read them for 10 minutes; begin again";
+    let message = "the node has removed its copies: the backup is over, nobody read them for 10 minutes, or 8 other backups have begun; begin again";
     Error::new(Reason::FailedPrecondition, message)
 }
 

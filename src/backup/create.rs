@@ -10,7 +10,9 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
+use futures::future::try_join;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
+use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
 use super::claim::{Claim, Work};
@@ -20,7 +22,6 @@ use super::source::{Begun, Source};
 use super::{Progress, Trouble};
 use crate::error::{Error, Reason};
 use crate::net::Client;
-use crate::raft::blocking::blocking;
 use crate::storage::check_table;
 use crate::util::fs::RealFileSystem;
 use crate::util::time::{Clock as _, SystemClock};
@@ -178,18 +179,20 @@ async fn bring(
         bytes += part.len() as u64;
         progress.advance(part.len() as u64);
     }
-    written.sync_all().map_err(broken)?;
-    drop(written);
     if bytes != file.bytes {
         let message = format!("{} came with {bytes} bytes, not {}", file.name, file.bytes);
         return Err(Error::new(Reason::Corruption, message).into());
     }
-    // A table that is damaged on its node must not be found out when it is needed.
-    if let Some(uid) = file.uid {
-        blocking(|| check_table(&RealFileSystem, to, uid)).map_err(|error| {
-            let message = format!("{} of shard {shard} is damaged on its node: {error}", file.name);
-            Error::new(Reason::Corruption, message)
-        })?;
-    }
+    // Other files arrive meanwhile. A damaged table must not be found out when it is needed.
+    let (table, uid) = (to.to_owned(), file.uid);
+    let check = move || uid.map_or(Ok(()), |uid| check_table(&RealFileSystem, &table, uid));
+    let both = try_join(spawn_blocking(move || written.sync_all()), spawn_blocking(check)).await;
+    let (synced, checked) =
+        both.map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
+    synced.map_err(broken)?;
+    checked.map_err(|error| {
+        let message = format!("{} of shard {shard} is damaged on its node: {error}", file.name);
+        Error::new(Reason::Corruption, message)
+    })?;
     Ok(place.store(&path, to).await?)
 }

@@ -93,11 +93,14 @@ impl Agent {
         let open = shards.iter().zip(&looked).filter(|(_, looked)| looked.parts.is_none());
         let open: Vec<_> = open.map(|(shard, _)| *shard).collect();
         self.step_all(&open, &Split::Begin { attempt: first }).await?;
+        // A cluster in use is not even closed: it would stay so if the caller left then.
+        if looked.iter().any(|looked| looked.parts.is_none() && !looked.is_empty) {
+            return Err(holds_keys());
+        }
         self.step_all(&open, &Split::Close { attempt: first }).await?;
         if self.look_at(&open).await?.iter().any(|looked| !looked.is_empty) {
             self.step_all(&open, &Split::Begin { attempt: first + 1 }).await?;
-            let message = "the cluster holds keys; a whole backup goes into an empty one, and --prefix brings some keys back";
-            return Err(Error::new(Reason::FailedPrecondition, message));
+            return Err(holds_keys());
         }
         self.step_all(&shards, &Split::Receive { attempt: run }).await?;
         Ok(Loading { run, parts: vec![Some(0); shards.len()] })
@@ -149,4 +152,9 @@ impl Agent {
         let take = async |shard: &u32| self.route(*shard)?.take_step(step.clone(), PATIENCE).await;
         try_join_all(shards.iter().map(take)).await.map(drop)
     }
+}
+
+fn holds_keys() -> Error {
+    let message = "the cluster holds keys; a whole backup goes into an empty one, and --prefix brings some keys back";
+    Error::new(Reason::FailedPrecondition, message)
 }
