@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use kvstore::net::Client;
 use kvstore::proto::admin::ListShardsRequest;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use crate::process::{Process, admin, free_port};
+use crate::process::{PROGRAM, Process, admin, free_port};
 use crate::proxy::{Link, Network};
 use crate::{PATIENCE, Void};
 
@@ -24,6 +26,8 @@ pub(crate) struct Setup {
     pub(crate) whole: bool,
     /// True if the traffic between nodes goes through proxies.
     pub(crate) proxied: bool,
+    /// The program with which the nodes begin.
+    pub(crate) program: PathBuf,
     /// More settings, by their names in the environment.
     pub(crate) settings: Vec<(&'static str, &'static str)>,
 }
@@ -31,7 +35,14 @@ pub(crate) struct Setup {
 impl Setup {
     /// Returns a setup with this many nodes.
     pub(crate) fn of(nodes: usize) -> Self {
-        Self { nodes, shards: 4, whole: false, proxied: false, settings: Vec::new() }
+        Self {
+            nodes,
+            shards: 4,
+            whole: false,
+            proxied: false,
+            program: PROGRAM.into(),
+            settings: Vec::new(),
+        }
     }
 
     pub(crate) fn shards(self, shards: u32) -> Self {
@@ -101,6 +112,7 @@ impl Cluster {
         };
         for grpc in listen {
             let node = cluster.new_node(grpc);
+            cluster.nodes[node].program.clone_from(&setup.program);
             if setup.nodes > 1 {
                 cluster.nodes[node].set("KVSTORE_CLUSTER_MEMBERS", &members);
             }
@@ -276,6 +288,23 @@ impl Cluster {
                 _ => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
+    }
+
+    /// Kills the leader of a shard, and starts it again once another node leads.
+    pub(crate) async fn replace_leader(&mut self, shard: u32) {
+        let leader = self.leader_of(shard).await.expect("somebody leads");
+        self.kill_node(leader);
+        self.leader_moves(shard, leader).await.expect("another node leads");
+        self.start_node(leader);
+        self.ready().await;
+    }
+
+    /// Returns a client that repeats its calls at all nodes, and begins with the node `first`.
+    pub(crate) fn client(&self, first: usize) -> Client {
+        let nodes = self.nodes.iter().cycle().skip(first).take(self.nodes.len());
+        let endpoints =
+            nodes.map(|node| format!("http://{}", node.grpc).parse().expect("an address"));
+        Client::new(endpoints, PATIENCE)
     }
 
     /// Returns the ends of the logs, for the report of a failure.

@@ -16,6 +16,7 @@
 //! has the figures, and `story` the common part of every run. The oracle is the crate `linz`.
 
 mod alone;
+mod backups;
 mod bars;
 mod client;
 mod cluster;
@@ -23,6 +24,7 @@ mod damage;
 #[cfg(target_os = "linux")]
 mod disk;
 mod failover;
+mod lists;
 mod load;
 mod members;
 mod mirror;

@@ -1,11 +1,11 @@
-//! A mirror that watches the store while leaders are killed. It has to end up equal to the store.
+//! A mirror that watches the store while leaders are killed and shards move. It ends up equal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kvstore::net::{Client, Endpoint};
+use kvstore::net::Client;
 use kvstore::proto::v1::{
     DeleteRequest, EventKind, PutRequest, ScanRequest, WatchRequest, item, put_request,
     scan_response,
@@ -14,22 +14,16 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::cluster::{Cluster, Setup};
+use crate::story::TURN;
 use crate::{PATIENCE, seconds, seed};
 
 /// The keys that writers fight for.
 const KEYS: usize = 50;
 
 /// Keys that are written last, so many that each shard has some.
-const LAST: usize = 20;
+const LAST: usize = 40;
 
 type Documents = BTreeMap<String, (u64, String)>;
-
-fn client(cluster: &Cluster) -> Client {
-    let endpoint = |node: &crate::process::Process| -> Endpoint {
-        format!("http://{}", node.grpc).parse().expect("an address")
-    };
-    Client::new(cluster.nodes.iter().map(endpoint), PATIENCE)
-}
 
 /// Follows the store until the last keys are there. Returns its copy of the store.
 async fn mirror(client: Client) -> Documents {
@@ -77,7 +71,7 @@ async fn write(client: Client, stops: Arc<AtomicBool>, seed: u64) -> u64 {
 }
 
 /// Reads the store. True if some keys will expire.
-async fn read(client: &Client) -> (Documents, bool) {
+pub(crate) async fn read(client: &Client) -> (Documents, bool) {
     let (mut stored, mut expires) = (Documents::new(), false);
     let mut items = client.scan(ScanRequest::default());
     while let Some(item) = items.next().await.expect("it is read") {
@@ -90,29 +84,29 @@ async fn read(client: &Client) -> (Documents, bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_equals_the_store_after_leaders_were_killed() {
+    let _turn = TURN.lock().await;
     let seed = seed();
     println!("KVSTORE_TEST_CLUSTER_SEED={seed}");
-    let mut cluster = Cluster::start(&Setup::of(3).shards(2)).await;
-    let mirrors: Vec<_> = (0..2).map(|_| tokio::spawn(mirror(client(&cluster)))).collect();
+    let mut cluster = Cluster::start(&Setup::of(3).shards(4)).await;
+    let mirrors: Vec<_> = (0..2).map(|node| tokio::spawn(mirror(cluster.client(node)))).collect();
     let stops = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..3)
-        .map(|writer| tokio::spawn(write(client(&cluster), Arc::clone(&stops), seed + writer)))
+        .map(|writer| tokio::spawn(write(cluster.client(0), Arc::clone(&stops), seed ^ writer)))
         .collect();
     let (end, mut killed) = (Instant::now() + seconds(), 0);
     while Instant::now() < end || killed == 0 {
-        let leader = cluster.leader_of(0).await.expect("somebody leads");
-        cluster.kill_node(leader);
-        cluster.leader_moves(0, leader).await.expect("another node leads");
-        cluster.start_node(leader);
-        cluster.ready().await;
+        cluster.replace_leader(0).await;
         killed += 1;
     }
+    // Replicas move to a fourth node.
+    cluster.join().await;
+    cluster.all_settle().await;
     stops.store(true, Ordering::Relaxed);
     let mut writes = 0;
     for writer in writers {
         writes += writer.await.expect("it sees no failure");
     }
-    let reader = client(&cluster);
+    let reader = cluster.client(0);
     let deadline = Instant::now() + PATIENCE;
     while read(&reader).await.1 {
         assert!(Instant::now() < deadline, "keys do not expire");

@@ -9,7 +9,7 @@ use kvstore::proto::admin::{ListNodesRequest, ListShardsRequest, Node, Shard};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::process::admin;
+use crate::process::{PROGRAM, admin};
 
 /// Time limit for every shard to reach its planned place.
 pub(crate) const SETTLES_WITHIN: Duration = Duration::from_mins(3);
@@ -62,12 +62,18 @@ fn is_at_home(shard: &Shard) -> bool {
 }
 
 impl Cluster {
-    /// Runs a command of operators against the running nodes. Returns its output, or its error.
-    pub(crate) async fn kvstore(&self, arguments: &[&str]) -> Result<String, String> {
+    /// Returns a command of operators for the running nodes.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let running = self.nodes.iter().filter(|node| node.is_running() && !node.is_outside());
         let endpoints: Vec<String> = running.map(|node| format!("http://{}", node.grpc)).collect();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kvstore"));
+        let mut command = Command::new(PROGRAM);
         command.env_clear().env("KVSTORE_ENDPOINTS", endpoints.join(",")).args(arguments);
+        command
+    }
+
+    /// Runs such a command. Returns its output, or its error.
+    pub(crate) async fn kvstore(&self, arguments: &[&str]) -> Result<String, String> {
+        let mut command = self.command(arguments);
         let output = tokio::task::spawn_blocking(move || command.output());
         let output = output.await.expect("it does not panic").expect("the program is built");
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text").trim_end().to_owned();

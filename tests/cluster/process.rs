@@ -15,6 +15,9 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::PATIENCE;
 
+/// The program under test.
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
+
 /// Time limit of an answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
@@ -27,6 +30,8 @@ pub(crate) struct Process {
     pub(crate) grpc: SocketAddr,
     /// The address of its health and metrics.
     pub(crate) http: SocketAddr,
+    /// The program of its next start.
+    pub(crate) program: PathBuf,
     directory: PathBuf,
     environment: Vec<(String, String)>,
     child: Option<Child>,
@@ -45,7 +50,16 @@ impl Process {
         std::fs::create_dir_all(directory).expect("a directory for the node");
         let (name, directory) = (name.to_owned(), directory.to_owned());
         let http = (Ipv4Addr::LOCALHOST, free_port()).into();
-        Self { name, grpc, http, directory, environment, child: None, starts: 0 }
+        Self {
+            name,
+            grpc,
+            http,
+            program: PROGRAM.into(),
+            directory,
+            environment,
+            child: None,
+            starts: 0,
+        }
     }
 
     /// Gives it another address for its next start: another IP, and other ports there.
@@ -75,7 +89,7 @@ impl Process {
         assert!(self.child.is_none(), "{} runs already", self.name);
         self.starts += 1;
         let log = File::create(self.log()).expect("a file for the log");
-        let child = Command::new(env!("CARGO_BIN_EXE_kvstore"))
+        let child = Command::new(&self.program)
             .arg("serve")
             .current_dir(&self.directory)
             .env_clear()

@@ -13,7 +13,7 @@ use crate::story::{OPERATIONS_BETWEEN, Scene, run};
 const SHARDS: u32 = 4;
 
 /// A node is renewed after a silence of 30 election timeouts: 18 seconds.
-const QUICK: [(&str, &str); 2] =
+pub(crate) const QUICK: [(&str, &str); 2] =
     [("KVSTORE_RAFT_ELECTIONTIMEOUT", "600ms"), ("KVSTORE_RAFT_HEARTBEATINTERVAL", "90ms")];
 
 const WAITS: &str = "this node waits to get its name back";
@@ -65,7 +65,7 @@ async fn wipe_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
 }
 
 /// Gives a node its name back as soon as that is allowed, and waits until it has its data.
-async fn renew(cluster: &mut Cluster, node: usize) {
+pub(crate) async fn renew(cluster: &mut Cluster, node: usize) {
     let name = cluster.nodes[node].name.clone();
     cluster.kvstore_at_last(&["node", "renew", &name]).await;
     cluster.ready().await;

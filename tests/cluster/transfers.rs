@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::cluster::{Cluster, Reach, Setup};
 use crate::process::channel;
+use crate::story::TURN;
 use crate::{PATIENCE, seconds, seed};
 
 const ACCOUNTS: usize = 5;
@@ -21,7 +22,7 @@ const ACCOUNTS: usize = 5;
 /// The money in each account at the start.
 const EACH: i64 = 100;
 
-fn request(transaction: Value) -> TxnRequest {
+pub(crate) fn request(transaction: Value) -> TxnRequest {
     serde_json::from_value(transaction).expect("a transaction")
 }
 
@@ -70,10 +71,21 @@ async fn read(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transfers_keep_the_sum_while_leaders_are_killed() {
+async fn transfers_in_one_shard_keep_the_sum() {
+    transfer(Setup::of(3).whole()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn transfers_over_shards_keep_the_sum() {
+    transfer(Setup::of(3)).await;
+}
+
+async fn transfer(setup: Setup) {
+    let _turn = TURN.lock().await;
     let seed = seed();
     println!("KVSTORE_TEST_CLUSTER_SEED={seed}");
-    let mut cluster = Cluster::start(&Setup::of(3).whole()).await;
+    let mut cluster = Cluster::start(&setup).await;
     let nodes = cluster.reached();
     let puts = (0..ACCOUNTS).map(
         |account| json!({"put": {"key": format!("account/{account}"), "value": EACH.to_string()}}),
@@ -131,11 +143,7 @@ async fn transfers_keep_the_sum_while_leaders_are_killed() {
     let end = Instant::now() + seconds();
     let mut killed = 0;
     while Instant::now() < end {
-        let leader = cluster.leader_of(0).await.expect("somebody leads");
-        cluster.kill_node(leader);
-        cluster.leader_moves(0, leader).await.expect("another node leads");
-        cluster.start_node(leader);
-        cluster.ready().await;
+        cluster.replace_leader(0).await;
         killed += 1;
     }
     stops.store(true, Ordering::Relaxed);

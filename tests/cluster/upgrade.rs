@@ -1,10 +1,51 @@
-//! Upgrades a cluster node by node, with a node that speaks an older version of the cluster.
+//! Upgrades a cluster node by node, and back.
+//!
+//! `KVSTORE_TEST_EARLIER` names the older program; `scripts/earlier` builds one. Without it, this
+//! program stands in. Either speaks only version 1 of the cluster.
+
+use std::path::Path;
 
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Setup};
+use crate::members::assert_no_repeated_operation_failed;
+use crate::process::PROGRAM;
+use crate::story::{OPERATIONS_BETWEEN, Scene, TURN, run};
 
 const OLDER: &str = "KVSTORE_CLUSTER_VERSIONMAX";
+
+/// Three nodes with the older program.
+pub(crate) fn earlier() -> Setup {
+    let program = std::env::var_os("KVSTORE_TEST_EARLIER").unwrap_or_else(|| PROGRAM.into());
+    println!("the older program is {}", program.display());
+    Setup { program: program.into(), ..Setup::of(3).with(&[(OLDER, "1")]) }
+}
+
+/// Restarts a node with this program, or with an `older` one.
+pub(crate) async fn exchange(cluster: &mut Cluster, node: usize, older: Option<&Path>) {
+    assert_eq!(cluster.stop_node(node).await.code(), Some(0));
+    cluster.nodes[node].program = older.unwrap_or(Path::new(PROGRAM)).to_owned();
+    cluster.nodes[node].set(OLDER, if older.is_some() { "1" } else { "0" });
+    cluster.start_node(node);
+    cluster.ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn upgrade_there_and_back_under_load_is_linearizable() {
+    let setup = earlier();
+    let older = setup.program.clone();
+    let shared = run("there and back", setup, async |scene: &mut Scene<'_>| {
+        for program in [None, Some(older.as_path())] {
+            for node in 0..3 {
+                exchange(scene.cluster, node, program).await;
+                scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+            }
+        }
+        Ok(())
+    });
+    assert_no_repeated_operation_failed(&shared.await);
+}
 
 async fn version(cluster: &Cluster) -> u64 {
     let told = cluster.kvstore(&["cluster", "upgrade", "--output", "json"]).await;
@@ -14,16 +55,14 @@ async fn version(cluster: &Cluster) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_uses_new_features_after_its_last_node() {
+    let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3).whole().with(&[(OLDER, "1")])).await;
     let count = ["txn", "--add", "visits=1"];
     let refusal = cluster.kvstore(&count).await.expect_err("all nodes are old");
     assert!(refusal.contains("transactions need version 2 of the cluster"), "{refusal}");
     for node in 0..3 {
         assert_eq!(version(&cluster).await, 1);
-        assert_eq!(cluster.stop_node(node).await.code(), Some(0));
-        cluster.nodes[node].set(OLDER, "0");
-        cluster.start_node(node);
-        cluster.ready().await;
+        exchange(&mut cluster, node, None).await;
         if node < 2 {
             let refusal = cluster.kvstore(&["cluster", "upgrade", "--now"]).await;
             let refusal = refusal.expect_err("the last node is old");

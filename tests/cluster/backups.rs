@@ -1,0 +1,173 @@
+//! Backs up and restores clusters under load, while nodes and commands are killed.
+//!
+//! `KVSTORE_TEST_CLUSTER_ROUNDS=20` makes 200 backups.
+
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use kvstore::net::Client;
+use kvstore::proto::v1::{PutRequest, put_request};
+use kvstore::router::shard_of;
+use serde_json::Value;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::cluster::{Cluster, Setup};
+use crate::mirror::read;
+use crate::renewal::{QUICK, renew};
+use crate::story::TURN;
+use crate::upgrade::{earlier, exchange};
+use crate::{PATIENCE, rounds};
+
+/// Stores 1, 2, 3 and so on. Each put waits for the answer to the one before.
+struct Writer {
+    acknowledged: Arc<AtomicU64>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Writer {
+    /// Stores each number under its `keys`, in their order.
+    fn start(client: Client, keys: impl Fn(u64) -> Vec<String> + Send + 'static) -> Self {
+        let acknowledged = Arc::<AtomicU64>::default();
+        let last = Arc::clone(&acknowledged);
+        let task = tokio::spawn(async move {
+            for number in 1_u64.. {
+                for key in keys(number) {
+                    let content = Some(put_request::Content::Value(number.to_string()));
+                    let request_id = Some(format!("{key}={number}"));
+                    let put = PutRequest { key, content, request_id, ..PutRequest::default() };
+                    while client.put(put.clone()).await.is_err() {}
+                }
+                last.store(number, Ordering::SeqCst);
+            }
+        });
+        Self { acknowledged, _task: AbortOnDropHandle::new(task) }
+    }
+
+    /// Waits for another number, and returns it.
+    async fn goes_on(&self) -> u64 {
+        let before = self.acknowledged.load(Ordering::SeqCst);
+        let next = async {
+            while self.acknowledged.load(Ordering::SeqCst) == before {
+                tokio::time::sleep(Duration::from_millis(2)).await; // bounded poll
+            }
+        };
+        tokio::time::timeout(PATIENCE, next).await.expect("writes go on");
+        before + 1
+    }
+}
+
+/// Kills a command ever later, until it ends by itself. Returns its error, if it has one.
+async fn kill_until_done(cluster: &Cluster, arguments: &[&str]) -> Result<(), String> {
+    let (mut lives, mut kills) = (Duration::from_millis(2), 0);
+    loop {
+        let mut command = cluster.command(arguments);
+        let mut child =
+            command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("built");
+        tokio::time::sleep(lives).await;
+        child.kill().expect("it is ours");
+        let ended = child.wait_with_output().expect("it is ours");
+        if let Some(code) = ended.status.code() {
+            println!("{arguments:?} was killed {kills} times");
+            return if code == 0 {
+                Ok(())
+            } else {
+                Err(String::from_utf8_lossy(&ended.stderr).into())
+            };
+        }
+        assert!(lives < PATIENCE, "{arguments:?} does not end");
+        (lives, kills) = (lives * 5 / 4, kills + 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn backups_while_leaders_die_never_have_b_before_a() {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&Setup::of(3)).await;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let place = directory.path().to_str().expect("text");
+    let key_in = |shard: u32, writer: u32| {
+        let mut keys = (0..).map(|number| format!("pair/{writer}/{number}"));
+        keys.find(|key| shard_of(key.as_bytes(), 4).0 == shard % 4).expect("there is one")
+    };
+    let pairs = [0, 1, 2, 3].map(|writer| [key_in(writer, writer), key_in(writer + 1, writer)]);
+    let writers =
+        pairs.clone().map(|pair| Writer::start(cluster.client(0), move |_| pair.to_vec()));
+    let mut cuts = 0;
+    for cycle in 0..10 * u32::try_from(rounds()).expect("a few") {
+        let acknowledged = futures::future::join_all(writers.iter().map(Writer::goes_on)).await;
+        let name = cycle.to_string();
+        let create = ["backup", "create", place, "--name", &name, "-o", "json"];
+        let child = cluster.command(&create).stdout(Stdio::piped()).spawn().expect("built");
+        if cycle % 10 == 5 {
+            tokio::time::sleep(Duration::from_millis(cycle.into())).await;
+            cluster.replace_leader(cycle / 10 % 4).await;
+        }
+        let made = child.wait_with_output().expect("it is ours");
+        let made =
+            if made.status.success() { made.stdout } else { cluster.done(&create).await.into() };
+        let made: Value = serde_json::from_slice(&made).expect("JSON");
+        let restore = ["backup", "restore", place, "--name", &name, "--prefix", "pair/"];
+        cluster
+            .done(&[&restore[..], &["--to", "seen/pair/", "--existing", "replace"]].concat())
+            .await;
+        let (stored, _) = read(&cluster.client(0)).await;
+        for (pair, acknowledged) in pairs.iter().zip(acknowledged) {
+            let seen =
+                |key: &String| stored[&format!("seen/{key}")].1.parse::<u64>().expect("a number");
+            let [a, b] = pair.each_ref().map(seen);
+            assert!(b >= acknowledged, "backup {name} has {b}, and lacks {acknowledged}");
+            assert!(a == b || a == b + 1 || made["consistent"] == false, "{a}, {b} in {made}");
+        }
+        cuts += usize::from(made["consistent"] == true);
+    }
+    println!("{cuts} of {} backups are of one moment", 10 * rounds());
+    assert!(cuts >= 8 * rounds());
+}
+
+/// Three nodes are upgraded, lose a volume, are backed up and destroyed, all under load.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn destroyed_cluster_comes_back_in_other_sizes() {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&earlier().shards(16).with(&QUICK)).await;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let place = directory.path().to_str().expect("text");
+    let writer = Writer::start(cluster.client(0), |number| vec![format!("{number:09}")]);
+    for node in 0..3 {
+        writer.goes_on().await;
+        exchange(&mut cluster, node, None).await;
+    }
+    cluster.kvstore_at_last(&["cluster", "upgrade", "--now"]).await;
+    cluster.kill_node(1);
+    cluster.nodes[1].wipe();
+    cluster.start_node(1);
+    renew(&mut cluster, 1).await;
+    let acknowledged = usize::try_from(writer.goes_on().await).expect("a few");
+    kill_until_done(&cluster, &["backup", "create", place]).await.expect("it ends well");
+    cluster.done(&["backup", "verify", place, "--deep"]).await;
+    drop(writer);
+    let (stored, _) = read(&cluster.client(0)).await;
+    drop(cluster);
+
+    let mut counts = Vec::new();
+    for (nodes, shards) in [(1, 4), (5, 64)] {
+        let cluster = Cluster::start(&Setup::of(nodes).shards(shards)).await;
+        if let Err(why) = kill_until_done(&cluster, &["backup", "restore", place]).await {
+            // The last kill came after the last step.
+            assert!(why.contains("holds keys"), "{why}");
+        }
+        let (restored, _) = read(&cluster.client(0)).await;
+        assert!(restored.len() >= acknowledged, "{} of {acknowledged}", restored.len());
+        // A cut has the writes up to one moment, with their versions.
+        assert!(restored.iter().eq(stored.iter().take(restored.len())), "{nodes} nodes differ");
+        counts.push(restored.len());
+    }
+    println!(
+        "{acknowledged} keys before the backup, {} after it, {counts:?} restored",
+        stored.len()
+    );
+    assert_eq!(counts[0], counts[1]);
+}
