@@ -17,6 +17,7 @@ import sys
 import tempfile
 import time
 import urllib.parse
+from collections.abc import Callable
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[1]))
 
@@ -38,6 +39,7 @@ class Cluster:
     def __init__(self, program: pathlib.Path, directory: pathlib.Path) -> None:
         ports = free_ports(2 * NODES)
         self.http, grpc = ports[:NODES], ports[NODES:]
+        self.schedule = [program, "backup", "schedule", "--every", "1h", "--endpoint", f"http://127.0.0.1:{grpc[0]}"]
         names = [f"n{number}" for number in range(1, NODES + 1)]
         members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(names, grpc, strict=True))
         self.running, self.logs = [], []
@@ -45,6 +47,7 @@ class Cluster:
             log = directory / f"{name}.log"
             self.logs.append(log)
             environment = {"PATH": os.environ["PATH"], "NODE_ID": name, "KVSTORE_CLUSTER_MEMBERS": members}
+            environment["KVSTORE_BACKUP_URL"] = str(directory / "backups")
             command = [program, "serve", "--port", str(http_port), "--grpc-port", str(grpc_port), "--data-dir", directory / name]
             with open(log, "w", encoding="utf-8") as output:
                 self.running.append(subprocess.Popen(command, cwd=directory, env=environment, stdout=output, stderr=output))
@@ -85,7 +88,7 @@ def answers(port: int, path: str) -> bool:
         return False
 
 
-def wait_until(holds, why) -> None:
+def wait_until(holds: Callable[[], bool], why: Callable[[], str]) -> None:
     deadline = time.monotonic() + START_SECONDS
     while not holds():
         assert time.monotonic() < deadline, why()
@@ -129,10 +132,10 @@ def nodes_export_what_is_named(cluster: Cluster) -> None:
 class Prometheus:
     """Prometheus with the configuration of this folder, but other targets."""
 
-    def __init__(self, cluster: Cluster, directory: pathlib.Path) -> None:
+    def __init__(self, targets: list[int], directory: pathlib.Path) -> None:
         shutil.copy(HERE / "alerts.yml", directory)
         text = (HERE / "prometheus.yml").read_text(encoding="utf-8")
-        for number, port in enumerate(cluster.http, 1):
+        for number, port in enumerate(targets, 1):
             text = text.replace(f"kv-store-node{number}:8080", f"127.0.0.1:{port}")
         text = re.sub(r"(scrape|evaluation)_interval: \w+", rf"\1_interval: {SCRAPE_SECONDS}s", text)
         (directory / "prometheus.yml").write_text(text, encoding="utf-8")
@@ -165,17 +168,20 @@ class Prometheus:
 
 
 def every_expression_is_evaluated(cluster: Cluster, directory: pathlib.Path) -> None:
-    with Prometheus(cluster, directory) as prometheus:
+    with Prometheus(cluster.http, directory) as prometheus:
         prometheus.wait()
+        subprocess.run(cluster.schedule, check=True, stdout=subprocess.DEVNULL)
 
         def has_scraped() -> bool:
             cluster.use()
             return len(prometheus.ask(f"sum_over_time(up[1m]) >= {SCRAPES}")) == NODES
 
         wait_until(has_scraped, lambda: f"the nodes are not scraped: {prometheus.ask('up')}")
-        silent = [name for name, expression in expressions().items() if name.startswith("panel") and not prometheus.ask(expression)]
-        # Nobody has made a backup.
-        assert silent == ["panel Age of the newest backup, A"], f"these have no data: {silent}"
+
+        def silent() -> list[str]:
+            return [name for name, expression in expressions().items() if name.startswith("panel") and not prometheus.ask(expression)]
+
+        wait_until(lambda: not silent(), lambda: f"these have no data: {silent()}")
         groups = prometheus.get("/api/v1/rules")["groups"]
         broken = [rule["name"] for group in groups for rule in group["rules"] if rule["health"] == "err"]
         assert groups and not broken, broken

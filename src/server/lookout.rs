@@ -84,7 +84,13 @@ impl Lookout {
         let mut lookout = self;
         let mut ticks = interval(LOOK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
+        let mut goes_on = true;
+        while goes_on {
+            goes_on = stopping.run_until_cancelled(ticks.tick()).await.is_some();
+            // A failed disk stops the node between two looks. A last one logs its alarm.
+            if !goes_on && !lookout.is_read_only() {
+                return;
+            }
             let look = move || {
                 lookout.look(Instant::now());
                 lookout
@@ -95,6 +101,10 @@ impl Lookout {
                 Err(_) => return,
             };
         }
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.environment.failure().is_some() || self.cluster.log().poison.is_some()
     }
 
     fn look(&mut self, now: Instant) {
@@ -129,8 +139,7 @@ impl Lookout {
         let certificates = self.security.as_ref().map(|it| it.current().ends().to_vec());
         let mut figures = Figures {
             now: SystemClock.now(),
-            is_read_only: self.environment.failure().is_some()
-                || self.cluster.log().poison.is_some(),
+            is_read_only: self.is_read_only(),
             disk,
             disk_reserve: reserve,
             disk_full_in: disk.and_then(|disk| self.trend.note(now, disk.available, reserve)),

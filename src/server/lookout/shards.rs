@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{ClusterState, NodeName};
+use crate::cluster::{ClusterState, NodeName, Program};
 use crate::node::Node;
 use crate::raft::Status;
 use crate::raft::types::GroupId;
@@ -34,10 +34,16 @@ pub(super) fn describe(
     }
     figures.behind =
         statuses.iter().flat_map(|status| behind(status, node.name(), state, is_up)).collect();
-    let releases = state.members.values().map(|member| member.program.clone().unwrap_or_default());
-    let releases: BTreeSet<String> = releases.map(|program| program.release).collect();
+    let programs = state.members.values().map(|member| member.program.as_ref());
+    let releases: BTreeSet<String> =
+        programs.map(|it| it.map(release).unwrap_or_default()).collect();
     figures.releases = releases.into_iter().collect();
     statuses.iter().filter(|status| status.leads && is_led(status)).count()
+}
+
+/// Names a program. Builds between two releases differ only in the versions that they speak.
+fn release(program: &Program) -> String {
+    format!("{} (cluster version {})", program.release, program.newest)
 }
 
 fn shard(status: &Status) -> ShardId {

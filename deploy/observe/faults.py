@@ -1,0 +1,393 @@
+#!/usr/bin/env python3
+"""Raises and clears each alarm by a real fault: deploy/observe/faults.py PROGRAM [STORY]...
+
+Prometheus also has to show a killed node, a slow disk and a full one by the expressions of the board.
+The nodes run in namespaces of their own: each has a small disk, and no other machine reaches them.
+faults.c slows their syncs, and moves their clocks where an alarm waits for minutes or days. So
+PROGRAM has to be linked dynamically.
+"""
+
+import http.client
+import itertools
+import json
+import os
+import re
+import resource
+import shutil
+import ssl
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+import urllib.error
+import urllib.request
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from check import Prometheus, expressions
+
+HERE = Path(__file__).resolve().parent
+MINUTE, HOUR, DAY = 60, 3_600, 86_400
+PATIENCE = 180
+MIB = 1 << 20
+PORTS = itertools.count(20_000)
+#: The alarms that were raised and cleared.
+TRIED: set[str] = set()
+
+
+def wait(what: str, holds: Callable[[], object], meanwhile: Callable[[], object] = lambda: None) -> None:
+    """Waits until a condition holds."""
+    deadline = time.monotonic() + PATIENCE
+    while not holds():
+        assert time.monotonic() < deadline, f"not in time: {what}"
+        meanwhile()
+        time.sleep(0.3)
+
+
+class Node:
+    """One process with its disk and its faults."""
+
+    def __init__(self, stage: "Stage", name: str) -> None:
+        self.stage, self.home = stage, stage.home / name
+        self.http, self.grpc = next(PORTS), next(PORTS)
+        self.instance = f"127.0.0.1:{self.http}"
+        self.disk = self.home / "disk"
+        self.disk.mkdir(parents=True)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=300m", "none", self.disk], check=True)
+        stage.callback(subprocess.run, ["umount", "--lazy", self.disk])
+        self.environment = {"NODE_ID": name, "LD_PRELOAD": str(stage.library), "FAULTS": str(self.home / "faults")}
+        self.wall = self.steady = self.sync_ms = 0
+        (self.home / "faults").touch()
+        self.leap(0)
+
+    def start(self, **settings: str) -> "Node":
+        """Starts the process. Settings stay for later starts."""
+        self.environment |= settings
+        command = [self.stage.program, "serve", f"--port={self.http}", f"--grpc-port={self.grpc}", "--data-dir=disk/data"]
+        with open(self.home / "log", "a", encoding="utf-8") as log:
+            self.process = subprocess.Popen(command, cwd=self.home, env=self.environment, stdout=log, stderr=log)
+        self.stage.callback(self.kill)
+        return self
+
+    def kill(self) -> None:
+        """Ends the process as a crash does."""
+        self.process.kill()
+        self.process.wait()
+
+    def leap(self, seconds: int, *, steady: bool = True) -> None:
+        """Lets time pass for the node."""
+        self.wall += seconds
+        self.steady += seconds * steady
+        with open(self.home / "faults", "r+b") as faults:
+            faults.write(struct.pack("3q", self.wall, self.steady, self.sync_ms))
+
+    def delay_syncs(self, milliseconds: int) -> None:
+        """Makes the disk slow. With -1 it fails."""
+        self.sync_ms = milliseconds
+        self.leap(0)
+
+    def fill(self, name: str, size: int) -> None:
+        """Takes room on the disk, as another program would."""
+        with open(self.disk / name, "ab") as file:
+            os.posix_fallocate(file.fileno(), file.tell(), size)
+
+    def run(self, *arguments: str) -> None:
+        """Runs a command of operators, at the node's time."""
+        environment = {name: self.environment[name] for name in ("LD_PRELOAD", "FAULTS")}
+        environment |= {"KVSTORE_ENDPOINTS": f"http://127.0.0.1:{self.grpc}", "KVSTORE_TIMEOUT": "30s"}
+        subprocess.run([self.stage.program, *arguments], cwd=self.home, env=environment, check=True, stdout=subprocess.DEVNULL)
+
+    def ask(self, path: str, body: bytes | None = None) -> str:
+        """Returns the answer to a GET or PUT, whatever its status. Empty if there is none."""
+        scheme = "https" if "KVSTORE_SECURITY_DIR" in self.environment else "http"
+        request = urllib.request.Request(f"{scheme}://{self.instance}{path}", body, method="PUT" if body else "GET")
+        # The node has to be heard when its certificate has ended.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        with suppress(OSError, http.client.HTTPException):
+            try:
+                with urllib.request.urlopen(request, timeout=10, context=context) as answer:
+                    return bytes(answer.read()).decode()
+            except urllib.error.HTTPError as refusal:
+                return refusal.read().decode()
+        return ""
+
+    def put(self) -> str:
+        """Stores a document."""
+        return self.ask("/api/v1/json/k", b"1")
+
+    def ready(self) -> "Node":
+        """Waits until the node serves."""
+        wait("the node is ready", lambda: '"UP"' in self.ask("/actuator/health/readiness"))
+        return self
+
+    def has(self, alarm: str) -> bool | None:
+        """Tells if health names an alarm; None without an answer."""
+        health = json.loads(self.ask("/actuator/health") or "{}")
+        return alarm in health["components"]["alarms"].get("details", {}) if "components" in health else None
+
+    def raises(self, alarm: str, meanwhile: Callable[[], object] = lambda: None) -> None:
+        """Waits for an alarm."""
+        wait(f"{alarm} is raised", lambda: self.has(alarm), meanwhile)
+
+    def clears(self, alarm: str, meanwhile: Callable[[], object] = lambda: None) -> None:
+        """Waits for the end of an alarm."""
+        wait(f"{alarm} is cleared", lambda: self.has(alarm) is False, meanwhile)
+        TRIED.add(alarm)
+
+
+class Stage(ExitStack):
+    """The processes and files of one story."""
+
+    def __init__(self, program: str, library: Path, name: str) -> None:
+        super().__init__()
+        self.program, self.library, self.home = program, library, library.parent / name
+
+    def one(self, **settings: str) -> Node:
+        """Starts a node by itself."""
+        return Node(self, "n1").start(**settings).ready()
+
+    def three(self, **settings: str) -> list[Node]:
+        """Starts a cluster."""
+        nodes = [Node(self, f"n{number}") for number in (1, 2, 3)]
+        members = ",".join(f"{node.home.name}=127.0.0.1:{node.grpc}" for node in nodes)
+        for node in nodes:
+            node.start(KVSTORE_CLUSTER_MEMBERS=members, **settings)
+        return [node.ready() for node in nodes]
+
+    def board(self, nodes: list[Node]) -> Callable[[str, Callable[[float], bool], dict[str, str]], None]:
+        """Returns a function that waits until a panel has a series with such a value and labels."""
+        if not shutil.which("prometheus"):
+            print("not installed: prometheus; so NOT CHECKED: the board")
+            return lambda *_: None
+        prometheus = self.enter_context(Prometheus([node.http for node in nodes], self.home))
+        prometheus.wait()
+
+        def shows(panel: str, holds: Callable[[float], bool], labels: dict[str, str]) -> None:
+            def is_shown() -> bool:
+                series = prometheus.ask(expressions()[f"panel {panel}, A"])
+                return any(labels.items() <= it["metric"].items() and holds(float(it["value"][1])) for it in series)
+
+            wait(f"the panel {panel} shows {labels}", is_shown)
+
+        shows("Alarms", lambda value: value == 0, {"name": "none"})
+        return shows
+
+
+def killed_nodes(stage: Stage) -> None:
+    """Kills one node of three, and then another."""
+    first, second, third = nodes = stage.three()
+    shows = stage.board(nodes)
+    third.kill()
+    shows("Nodes", lambda value: value == -1, {"instance": third.instance})
+    shows("Nodes", lambda value: value == 1, {"instance": first.instance})
+    first.raises("at_risk")
+    second.kill()
+    first.raises("no_leader")
+    shows("Nodes", lambda value: value == 0, {"instance": first.instance})
+    second.start()
+    third.start()
+    first.clears("no_leader")
+    first.clears("at_risk")
+
+
+def slow_and_full_disks(stage: Stage) -> None:
+    """Slows the disk of one node down, and fills that of another."""
+    slow, full, well = nodes = stage.three()
+    shows = stage.board(nodes)
+    slow.delay_syncs(200)
+    slow.raises("slow_disk", well.put)
+    shows("Alarms", bool, {"name": "slow_disk", "instance": slow.instance})
+    shows("Time of a sync", lambda seconds: seconds > 0.1, {"instance": slow.instance})
+    assert well.has("slow_disk") is False
+    slow.delay_syncs(0)
+    full.fill("ballast", shutil.disk_usage(full.disk).free - 60 * MIB)
+    full.raises("disk_full")
+    shows("Alarms", bool, {"name": "disk_full", "instance": full.instance})
+    shows("Disk", lambda free: free < 100 * MIB, {"instance": full.instance})
+    (full.disk / "ballast").unlink()
+    full.clears("disk_full")
+    slow.clears("slow_disk", well.put)
+
+
+def stalled_follower(stage: Stage) -> None:
+    """Stops the disk of a follower while the others go on."""
+    nodes = stage.three()
+    leads = re.compile(r"^kvstore_raft_is_leader\S* 1", re.MULTILINE)
+    follower, _, leader = sorted(nodes, key=lambda node: bool(leads.search(node.ask("/actuator/prometheus"))))
+    follower.delay_syncs(1_000 * HOUR)
+    connection = http.client.HTTPConnection(leader.instance)
+    for _ in range(10_500):
+        connection.request("PUT", "/api/v1/json/k", b"1")
+        connection.getresponse().read()
+    leader.raises("behind")
+    follower.delay_syncs(0)
+    leader.clears("behind")
+
+
+def filling_disk(stage: Stage) -> None:
+    """Takes 1 MiB of the disk every two minutes."""
+    node = stage.one()
+
+    def fill() -> None:
+        node.fill("ballast", MIB)
+        node.leap(2 * MINUTE)
+
+    node.raises("disk_filling", fill)
+    assert node.has("disk_full") is False
+    (node.disk / "ballast").unlink()
+    node.clears("disk_filling", lambda: node.leap(2 * MINUTE))
+
+
+def failed_disk(stage: Stage) -> None:
+    """Lets a sync fail. The node ends at once, so only its log has the alarm."""
+    node = stage.one()
+    node.delay_syncs(-1)
+    node.put()
+    assert node.process.wait(PATIENCE) == 5
+    assert 'alarm="read_only"' in (node.home / "log").read_text()
+    node.delay_syncs(0)
+    assert "version" in node.start().ready().put()
+    node.clears("read_only")
+
+
+def flipped_bit(stage: Stage) -> None:
+    """Damages the tables of a shard, and removes them once the node has set them aside."""
+    node = stage.three()[2]
+    node.put()
+    node.ask("/api/v1/json/k")
+    node.run("flush")
+    node.kill()
+    for table in node.disk.glob("data/lsm/engine-*/*.sst"):
+        content = bytearray(table.read_bytes())
+        content[-1] ^= 1
+        table.write_bytes(content)
+    node.start().raises("damaged")
+
+    def tidy() -> None:
+        for aside in list(node.disk.rglob("*.damaged")):
+            shutil.rmtree(aside)
+
+    node.ready().clears("damaged", tidy)
+
+
+def blocked_backups(stage: Stage) -> None:
+    """Puts a file where backups need a directory."""
+    place = stage.home / "place"
+    node = stage.one(KVSTORE_BACKUP_URL=str(place / "backups"))
+    place.touch()
+    node.run("backup", "schedule", "--every", "1h")
+    node.raises("backup_failed")
+    node.raises("backup_late", lambda: node.leap(MINUTE))
+    place.unlink()
+    node.leap(6 * MINUTE)
+    node.clears("backup_failed")
+    node.clears("backup_late")
+
+
+def unfinished_upgrade(stage: Stage) -> None:
+    """Upgrades one node, and the others a day later."""
+    first, *others = nodes = stage.three(KVSTORE_CLUSTER_VERSIONMAX="1")
+
+    def upgrade(node: Node) -> None:
+        node.kill()
+        node.start(KVSTORE_CLUSTER_VERSIONMAX="0").ready()
+
+    def pass_a_day() -> None:
+        for node in nodes:
+            node.leap(DAY)
+        wait("the cluster takes writes", lambda: "version" in first.put())
+
+    upgrade(first)
+    first.raises("mixed_versions", pass_a_day)
+    for node in others:
+        upgrade(node)
+    first.clears("mixed_versions")
+
+
+def old_certificate(stage: Stage) -> None:
+    """Lets the 800 days of a certificate pass, and renews it."""
+    node = Node(stage, "n1")
+    node.run("cert", "create", "n1=127.0.0.1")
+    node.start(KVSTORE_SECURITY_DIR="security/n1").ready()
+    assert node.has("certificate_ends") is False
+    node.leap(790 * DAY, steady=False)
+    node.raises("certificate_ends")
+    node.leap(20 * DAY, steady=False)
+    node.raises("certificate_ended")
+    node.run("cert", "create", "--renew")
+    node.clears("certificate_ended")
+    node.clears("certificate_ends")
+
+
+def few_files(stage: Stage) -> None:
+    """Lowers the limit of open files to little more than the node uses."""
+    node = stage.one()
+    pid, files = node.process.pid, resource.RLIMIT_NOFILE
+    limits = resource.prlimit(pid, files)
+    connections = [http.client.HTTPConnection(node.instance) for _ in range(100)]
+    for connection in connections:
+        connection.request("GET", "/actuator/info")
+        connection.getresponse().read()
+    resource.prlimit(pid, files, (len(os.listdir(f"/proc/{pid}/fd")) + 15, limits[1]))
+    node.raises("few_files")
+    resource.prlimit(pid, files, limits)
+    node.clears("few_files")
+
+
+def open_address(stage: Stage) -> None:
+    """Listens on all addresses, first without a secret."""
+    node = stage.one(SERVER_ADDRESS="0.0.0.0")
+    node.raises("no_secret")
+    node.kill()
+    node.start(KVSTORE_CLUSTER_SECRET=os.urandom(24).hex()).ready().clears("no_secret")
+
+
+STORIES = [
+    *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit),
+    *(blocked_backups, unfinished_upgrade, old_certificate, few_files, open_address),
+]
+
+
+def tell(story: Callable[[Stage], None], stage: Stage) -> bool:
+    """Runs a story. Returns True if it passed."""
+    try:
+        with stage:
+            story(stage)
+    except (AssertionError, OSError, subprocess.SubprocessError):
+        logs = "\n".join(f"{log}:\n{log.read_text()[-2_000:]}" for log in stage.home.glob("*/log"))
+        print(f"FAILED: {story.__name__}\n{traceback.format_exc()}{logs}", flush=True)
+        return False
+    print(f"passed: {story.__name__}", flush=True)
+    return True
+
+
+def main() -> None:
+    """Runs the stories side by side: they mostly wait."""
+    if len(sys.argv) < 2:
+        sys.exit(__doc__)
+    if "IN_NAMESPACES" not in os.environ:
+        unshare = ["unshare", "--map-root-user", "--mount", "--net", sys.executable, *sys.argv]
+        os.execvpe("unshare", unshare, {"PATH": os.environ["PATH"], "IN_NAMESPACES": "1"})
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    program, names = os.path.abspath(sys.argv[1]), sys.argv[2:]
+    known = {story.__name__: story for story in STORIES}
+    if set(names) - known.keys():
+        sys.exit(f"the stories are: {', '.join(known)}")
+    with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(len(STORIES)) as pool:
+        library = Path(directory, "faults.so")
+        subprocess.run(["cc", "-Wall", "-Werror", "-shared", "-fPIC", "-o", library, HERE / "faults.c", "-ldl"], check=True)
+        passed = list(pool.map(lambda name: tell(known[name], Stage(program, library, name)), names or known))
+        with Stage(program, library, "names") as stage:
+            alarms = set(re.findall(r'kvstore_alarms\{name="(\w+)"', stage.one().ask("/actuator/prometheus")))
+    assert all(passed), "a story has failed"
+    assert names or alarms == TRIED, f"no story has {alarms - TRIED}"
+    print(f"{len(TRIED)} of {len(alarms)} alarms were raised and cleared")
+
+
+if __name__ == "__main__":
+    main()
