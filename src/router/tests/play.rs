@@ -33,6 +33,10 @@ const SEEDS_OF_BUG: u64 = 40;
 
 const OPERATIONS_MAX: usize = 50_000;
 
+/// Most calls in one virtual millisecond. A node by itself answers in no time, so a client without
+/// a pause would stop the clock for ever.
+const CALLS_AT_ONCE_MAX: u32 = 1_000;
+
 /// Time in which the cluster has to be as it should, once nothing goes wrong.
 const SETTLED_WITHIN: Duration = Duration::from_mins(1);
 
@@ -57,6 +61,8 @@ pub(super) struct Play<T> {
     pub(super) history: History,
     /// Each value is stored once.
     pub(super) next: AtomicU64,
+    /// The millisecond of the last call, and the calls in it.
+    calls: Mutex<(u64, u32)>,
     over: AtomicBool,
     wrong: Mutex<Option<String>>,
     /// The state of one test.
@@ -71,6 +77,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
             routers: Mutex::default(),
             history: History::new(OPERATIONS_MAX),
             next: AtomicU64::new(1),
+            calls: Mutex::default(),
             over: AtomicBool::new(false),
             wrong: Mutex::default(),
             own: T::default(),
@@ -142,12 +149,19 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         }
     }
 
+    fn count_call(&self) {
+        let (now, mut calls) = (self.cluster.now_ms(), self.calls.lock());
+        *calls = (now, if calls.0 == now { calls.1 + 1 } else { 1 });
+        assert!(calls.1 <= CALLS_AT_ONCE_MAX, "a client calls without a pause");
+    }
+
     /// Runs a request at a random node. A node that crashes does not answer.
     pub(super) async fn ask<A>(
         &self,
         random: &mut StdRng,
         request: impl AsyncFnOnce(Router) -> Result<A>,
     ) -> Result<A> {
+        self.count_call();
         let present = self.cluster.present();
         let node = present[random.random_range(0..present.len())];
         let down = |reason| Error::new(reason, "the node is down");

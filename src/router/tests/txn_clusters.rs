@@ -311,6 +311,7 @@ impl Play {
                 sleep(Duration::from_millis(random.random_range(1..50))).await;
             }
             count += 1;
+            sleep(Duration::from_millis(1)).await;
         }
         count
     }
@@ -350,6 +351,7 @@ impl Play {
         let audits = self.own.audits.load(Ordering::SeqCst);
         while self.own.audits.load(Ordering::SeqCst) == audits && !self.is_wrong() {
             self.audit(&mut random).await;
+            sleep(Duration::from_millis(1)).await;
         }
         for name in ["left", "right"] {
             let found = self.ask(&mut random, async |router: Router| {
