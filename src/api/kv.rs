@@ -47,15 +47,24 @@ impl Started {
 
 impl Api {
     /// Runs `work` and records its outcome and time. `subject` names its keys.
-    pub(super) async fn observed<T>(
-        &self,
+    pub(super) fn observed<'a, T: 'a>(
+        &'a self,
         op: Op,
         subject: Subject,
+        work: impl Future<Output = Result<T>> + Send + 'a,
+    ) -> impl Future<Output = Result<T>> + 'a {
+        // Each future around `work` would hold another copy of its state.
+        self.observed_since(Started::now(op, subject), Box::pin(work))
+    }
+
+    /// As [`Self::observed`], for a write that was queued before.
+    pub(super) async fn observed_since<T>(
+        &self,
+        started: Started,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let started = Started::now(op, subject);
         let (result, stages) = match self.check_serving() {
-            Ok(()) => stages::timed(work).await,
+            Ok(()) => stages::timed(std::pin::pin!(work)).await,
             Err(error) => (Err(error), None),
         };
         self.record(&started, stages, result.as_ref().err());
@@ -101,14 +110,14 @@ impl Api {
         request: PutRequest,
         call: Call,
     ) -> impl Future<Output = Result<PutResponse>> + use<> {
-        let subject = Subject::of(&request.key);
+        let started = Started::now(Op::Put, Subject::of(&request.key));
         let proposed = self.checked_put(request, &call).and_then(|put| {
             self.router(allow(&call.caller, Need::Write(&put.key))?).put(put, call.deadline)
         });
         let api = self.clone();
         async move {
             let stored = async { Ok(PutResponse { version: proposed?.await?.0 }) };
-            api.observed(Op::Put, subject, stored).await
+            api.observed_since(started, stored).await
         }
     }
 
@@ -140,7 +149,7 @@ impl Api {
         request: DeleteRequest,
         call: Call,
     ) -> impl Future<Output = Result<DeleteResponse>> + use<> {
-        let subject = Subject::of(&request.key);
+        let started = Started::now(Op::Delete, Subject::of(&request.key));
         let proposed = self.check_serving().and_then(|()| {
             let DeleteRequest { key, if_version, request_id } = request;
             let key = validate::key(key, &self.0.limits)?;
@@ -151,7 +160,7 @@ impl Api {
         let api = self.clone();
         async move {
             let deleted = async { Ok(DeleteResponse { deleted: proposed?.await? }) };
-            api.observed(Op::Delete, subject, deleted).await
+            api.observed_since(started, deleted).await
         }
     }
 
@@ -163,6 +172,7 @@ impl Api {
     ) -> impl Future<Output = Result<BatchPutResponse>> + use<> {
         let BatchPutRequest { entries, ttl, request_id, per_shard } = request;
         let subject = Subject::first_of(entries.keys().next().map(String::as_str), entries.len());
+        let started = Started::now(Op::BatchPut, subject);
         let proposed = self.check_serving().and_then(|()| {
             let entries = self.checked_entries(entries)?;
             let ttl = validate::ttl(ttl)?;
@@ -178,7 +188,7 @@ impl Api {
         let api = self.clone();
         async move {
             let stored = async { Ok(BatchPutResponse { count: proposed?.await? }) };
-            api.observed(Op::BatchPut, subject, stored).await
+            api.observed_since(started, stored).await
         }
     }
 
@@ -288,7 +298,7 @@ impl Api {
             let router = self.router(allow(&call.caller, Need::ReadAll(&keys))?);
             let items = if validate::is_snapshot(request.consistency) {
                 self.0.cluster.check_feature(Feature::Snapshots)?;
-                router.get_all(keys, limits.page_bytes, call.deadline).await?
+                Box::pin(router.get_all(keys, limits.page_bytes, call.deadline)).await?
             } else {
                 router.batch_get(keys, limits.page_bytes, freshness, call.deadline).await?
             };
@@ -325,7 +335,7 @@ impl Api {
             let mut watch_token = None;
             if is_first && wants_snapshot {
                 self.0.cluster.check_feature(Feature::Snapshots)?;
-                let snapshot = router.snapshot(call.deadline).await?;
+                let snapshot = Box::pin(router.snapshot(call.deadline)).await?;
                 let prefix = prefix.unwrap_or_default();
                 let has_bounds = !start_key.is_empty() || !end_key.is_empty();
                 if !has_bounds || prefix.is_empty() {

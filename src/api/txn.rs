@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::future::Future;
 
+use super::kv::Started;
 use super::{Api, call::Call, validate};
 use crate::access::{Need, allow};
 use crate::cluster::Feature;
@@ -28,10 +29,11 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<TxnResponse>> + use<> {
         let subject = Subject::first_of(written(&request).next(), written(&request).count());
+        let started = Started::now(Op::Txn, subject);
         let proposed = self.checked_txn(request, &call);
         let api = self.clone();
         async move {
-            api.observed(Op::Txn, subject, async {
+            api.observed_since(started, async {
                 let (names, outcome) = proposed?;
                 answer(outcome.await?, names, api.limits())
             })

@@ -115,7 +115,7 @@ impl Api {
 
     /// Waits for the next changes.
     pub(super) async fn poll(&self, request: PollRequest, call: Call) -> Result<PollResponse> {
-        self.observed(Op::Poll, Subject::of(&request.start_key), Box::pin(async {
+        self.observed(Op::Poll, Subject::of(&request.start_key), async {
             let PollRequest { keys, prefixes, start_key, end_key, token, keys_only, wait } = request;
             let wait = wait.map_or(POLL_WAIT, |seconds| Duration::from_secs(seconds.into()));
             let until = Instant::now() + wait.min(self.0.limits.deadline_max);
@@ -135,7 +135,7 @@ impl Api {
                     return Ok(PollResponse { events: events.collect(), token });
                 }
             }
-        }))
+        })
         .await
     }
 
