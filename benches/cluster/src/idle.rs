@@ -14,8 +14,8 @@ const SETTINGS: [&str; 2] =
     ["kvstore.hash-ring.shards=64", "kvstore.hash-ring.split-at-start=true"];
 
 /// The bars for each node of kvstore.
-const CPU_PERCENT_BAR: f64 = 5.0;
-const RESIDENT_MIB_BAR: f64 = 150.0;
+const CPU_PERCENT_BAR: f64 = 3.0;
+const RESIDENT_MIB_BAR: f64 = 120.0;
 
 /// A cluster is quiet when it uses no less in a window than in the one before, to a tenth and a few ticks of the clock.
 const WINDOW: Duration = Duration::from_secs(2);

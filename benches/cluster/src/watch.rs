@@ -34,11 +34,14 @@ struct Load {
     /// True if all watch one key, and each put is an event for every watcher.
     is_shared: bool,
     puts_per_second: u32,
+    /// More watchers, which want all keys and read nothing.
+    stalled: usize,
 }
 
-const LOADS: [Load; 2] = [
-    Load { name: "a key for each watcher", is_shared: false, puts_per_second: 2_000 },
-    Load { name: "one key for all", is_shared: true, puts_per_second: 50 },
+const LOADS: [Load; 3] = [
+    Load { name: "a key for each watcher", is_shared: false, puts_per_second: 2_000, stalled: 0 },
+    Load { name: "beside 100 stalled", is_shared: false, puts_per_second: 2_000, stalled: 100 },
+    Load { name: "one key for all", is_shared: true, puts_per_second: 50, stalled: 0 },
 ];
 
 /// The times of the puts, in microseconds since the beginning.
@@ -79,11 +82,14 @@ enum Events {
 }
 
 impl Events {
-    /// Begins to watch `key`. Returns once changes from now on are told.
-    async fn open(system: System, channel: Channel, key: &str) -> Result<Self, Status> {
+    /// Watches `key`, or the range from it to an `end` that is not empty. Returns once it has begun.
+    async fn open(system: System, channel: Channel, key: &str, end: &str) -> Result<Self, Status> {
         let mut events = match system {
             System::Etcd => {
-                let create = etcd::WatchCreateRequest { key: key.to_owned().into() };
+                let create = etcd::WatchCreateRequest {
+                    key: key.to_owned().into(),
+                    range_end: end.to_owned().into(),
+                };
                 let union = etcd::watch_request::RequestUnion::CreateRequest(create);
                 let request = etcd::WatchRequest { request_union: Some(union) };
                 // The stream ends with its requests.
@@ -95,8 +101,12 @@ impl Events {
                 Self::Etcd(client.watch(requests).await?.into_inner())
             }
             System::Kvstore => {
-                let request =
-                    kvstore::WatchRequest { keys: vec![key.to_owned()], ..Default::default() };
+                let mut request = kvstore::WatchRequest::default();
+                if end.is_empty() {
+                    request.keys.push(key.to_owned());
+                } else {
+                    (request.start_key, request.end_key) = (key.to_owned(), end.to_owned());
+                }
                 let mut client = kvstore::kv_service_client::KvServiceClient::new(channel);
                 Self::Kvstore(client.watch(request).await?.into_inner())
             }
@@ -135,6 +145,7 @@ pub async fn measure(system: System, watchers: usize, options: &Options) -> Outc
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is small")]
         let times = Arc::new(Times::new(puts as usize));
         let mut watching = watch_all(&cluster, load, watchers, &times).await?;
+        let stalled = stall(&cluster, &connections, load.stalled).await?;
         let before = cluster.usages()?;
         let took = put_all(&connections, load, watchers, &times).await?;
         let all = times.answered.len() * if load.is_shared { watchers } else { 1 };
@@ -151,10 +162,26 @@ pub async fn measure(system: System, watchers: usize, options: &Options) -> Outc
         }
         let used = cluster.usages()?.into_iter().zip(before).map(|(after, before)| after - before);
         print(system, load, &times, took, used.sum::<Usage>().cpu);
+        drop(stalled);
         watching.shutdown().await;
         cluster.stop()?;
     }
     Ok(())
+}
+
+/// Opens watchers of all keys, and fills their buffers.
+async fn stall(cluster: &Cluster, connections: &Connections, count: usize) -> Outcome<Vec<Events>> {
+    let mut stalled = Vec::new();
+    for node in cluster.nodes.iter().cycle().take(count) {
+        let endpoint = Endpoint::from_shared(node.address.clone())?;
+        let channel = endpoint.initial_stream_window_size(1 << 16).connect().await?;
+        stalled.push(Events::open(cluster.system, channel, "watched/", "watched0").await?);
+    }
+    let (mut choice, key) = (connections.of_caller(0, Spread::All), "watched/filler");
+    for _ in 0..100 {
+        choice.next(key).clone().put(key.to_owned(), format!("\"{:20000}\"", "").into()).await?;
+    }
+    Ok(stalled)
 }
 
 async fn watch_all(
@@ -172,7 +199,7 @@ async fn watch_all(
         }
         let channel = channels[number / STREAMS].clone();
         let key = key(load, number);
-        let mut events = Events::open(cluster.system, channel, &key).await?;
+        let mut events = Events::open(cluster.system, channel, &key, "").await?;
         let times = Arc::clone(times);
         watching.spawn(async move {
             loop {
