@@ -105,9 +105,9 @@ class Node:
         """Returns the answer to a GET or PUT, whatever its status. Empty if there is none."""
         scheme = "https" if "KVSTORE_SECURITY_DIR" in self.environment else "http"
         request = urllib.request.Request(f"{scheme}://{self.instance}{path}", body, method="PUT" if body else "GET")
-        # The node has to be heard when its certificate has ended.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        if scheme == "https":
+            context.load_verify_locations(self.home / "security/n1/ca.crt")
         with suppress(OSError, http.client.HTTPException):
             try:
                 with urllib.request.urlopen(request, timeout=10, context=context) as answer:
@@ -127,6 +127,10 @@ class Node:
 
     def has(self, alarm: str) -> bool | None:
         """Tells if health names an alarm; None without an answer."""
+        if "KVSTORE_SECURITY_DIR" in self.environment:
+            # Health tells strangers no details, and the certificates of users end with that of the node.
+            lines = [line for line in (self.home / "log").read_text().splitlines() if f'alarm="{alarm}"' in line]
+            return bool(lines) and "is over" not in lines[-1]
         health = json.loads(self.ask("/actuator/health") or "{}")
         return alarm in health["components"]["alarms"].get("details", {}) if "components" in health else None
 

@@ -13,6 +13,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use openraft::async_runtime::Instant as _;
 use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_adv};
 use openraft::type_config::{AsyncRuntime, alias};
@@ -222,7 +223,7 @@ fn with_random<T>(draw: impl FnOnce(&mut dyn RngCore) -> T) -> T {
 
 /// Runs `task` and ends the process if it panics. A simulation only loses the task, and reports the
 /// panic with its seed.
-async fn ending_on_panic<T: Future>(task: T) -> T::Output {
+async fn ending_on_panic<T>(task: BoxFuture<'static, T>) -> T {
     match AssertUnwindSafe(task).catch_unwind().await {
         Ok(output) => output,
         Err(panic) if SEEDED.with_borrow(Option::is_some) => resume_unwind(panic),
@@ -240,7 +241,8 @@ where
     T: Future + Send + 'static,
     T::Output: Send + 'static,
 {
-    tokio::spawn(ending_on_panic(task))
+    // Boxed, all tasks share one copy of tokio's code, and none takes its memory twice.
+    tokio::spawn(ending_on_panic(task.boxed()))
 }
 
 impl AsyncRuntime for Runtime {

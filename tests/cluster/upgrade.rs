@@ -24,7 +24,7 @@ pub(crate) fn earlier() -> Setup {
 /// Restarts a node with this program, or with an `older` one.
 pub(crate) async fn exchange(cluster: &mut Cluster, node: usize, older: Option<&Path>) {
     assert_eq!(cluster.stop_node(node).await.code(), Some(0));
-    cluster.nodes[node].program = older.unwrap_or(Path::new(PROGRAM)).to_owned();
+    cluster.nodes[node].program = older.unwrap_or(Path::new(PROGRAM)).into();
     cluster.nodes[node].set(OLDER, if older.is_some() { "1" } else { "0" });
     cluster.start_node(node);
     cluster.ready().await;

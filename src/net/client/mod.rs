@@ -21,6 +21,7 @@ mod watch;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -77,12 +78,15 @@ macro_rules! unary {
     ($($(#[$doc:meta])* $name:ident: $service:ident($request:ty) -> $response:ty, $calling:ident;)+) => {
         $(
             $(#[$doc])*
-            pub async fn $name(&self, request: $request) -> Result<$response, Failure> {
-                let calling = Calling::$calling(self.timeout);
-                self.call(calling, &request, |channel, request| async move {
-                    $service(channel).$name(request).await
+            pub fn $name(&self, request: $request) -> BoxFuture<'_, Result<$response, Failure>> {
+                // Boxed, the call is compiled once and not for each command that makes it.
+                Box::pin(async move {
+                    let calling = Calling::$calling(self.timeout);
+                    self.call(calling, &request, |channel, request| async move {
+                        $service(channel).$name(request).await
+                    })
+                    .await
                 })
-                .await
             }
         )+
     };
