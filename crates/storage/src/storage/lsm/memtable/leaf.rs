@@ -2,12 +2,13 @@
 //!
 //! The writer appends an entry by writing its slot, and then the length (release). So a reader that
 //! loads the length (acquire) sees all slots below it, while more are appended. Only a walk through
-//! the entries sorts them, once for a whole leaf.
+//! the entries sorts them. It leaves their [`Order`] behind, so the next walk sorts only new
+//! entries.
 
 #![expect(unsafe_code, reason = "slots and nodes lie in an arena")]
 
 use std::cmp::Ordering;
-use std::sync::atomic::{AtomicU32, Ordering as Memory};
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering as Memory, fence};
 
 use super::arena::{Arena, Place};
 use super::node::Node;
@@ -69,7 +70,41 @@ impl Entry {
 #[repr(C)]
 pub(super) struct Slots {
     length: AtomicU32,
+    order: Order,
     slots: [Slot; ENTRIES_MAX],
+}
+
+/// The numbers of the first slots, in the order of their entries. Readers write it, and never wait.
+///
+/// `known` works as a sequence lock: it only grows, and is [`CHANGING`] in between. So a reader
+/// that finds the same value before and after has read whole numbers of one order.
+#[repr(C)]
+struct Order {
+    known: AtomicU8,
+    numbers: [AtomicU8; ENTRIES_MAX],
+}
+
+const CHANGING: u8 = u8::MAX;
+
+impl Order {
+    /// Copies the order of at most `length` slots into `numbers`. Returns how many it has.
+    fn read(&self, numbers: &mut [u8; ENTRIES_MAX], length: u8) -> u8 {
+        let known = self.known.load(Memory::Acquire);
+        *numbers = self.numbers.each_ref().map(|number| number.load(Memory::Relaxed));
+        fence(Memory::Acquire);
+        if known <= length && self.known.load(Memory::Relaxed) == known { known } else { 0 }
+    }
+
+    /// Replaces the order of `known` slots by that of more, unless another thread was first.
+    fn extend(&self, known: u8, numbers: &[u8; ENTRIES_MAX], length: u8) {
+        if self.known.compare_exchange(known, CHANGING, Memory::Acquire, Memory::Relaxed).is_ok() {
+            fence(Memory::Release);
+            for (kept, number) in self.numbers.iter().zip(numbers) {
+                kept.store(*number, Memory::Relaxed);
+            }
+            self.known.store(length, Memory::Release);
+        }
+    }
 }
 
 /// An [`Entry`] that is written while others are read, in twelve bytes: the upper half of its head,
@@ -83,7 +118,7 @@ impl Slots {
         let slots = arena.at(arena.allocate(size_of::<Self>())).cast::<Self>();
         // SAFETY: the arena gave out as many bytes, initialised, to no other caller, and any bytes
         // are legal numbers.
-        unsafe { (*slots).length.store(0, Memory::Relaxed) };
+        unsafe { (*slots).replace(&[]) };
         slots
     }
 
@@ -102,24 +137,43 @@ impl Slots {
         self.length.store(length + 1, Memory::Release);
     }
 
-    /// Replaces all entries by these. No other thread may be reading.
+    /// Replaces all entries by these, which are in order. No other thread may be reading.
     pub(super) fn replace(&self, entries: &[Entry]) {
         self.length.store(0, Memory::Relaxed);
-        for entry in entries {
+        self.order.known.store(0, Memory::Relaxed);
+        for (number, entry) in (0_u8..).zip(entries) {
             self.push(*entry);
+            self.order.numbers[usize::from(number)].store(number, Memory::Relaxed);
+            self.order.known.store(number + 1, Memory::Relaxed);
         }
     }
 
     /// Copies the present entries into `entries`, in order. `arena` is that of their list.
     pub(super) fn sort_into(&self, entries: &mut Vec<Entry>, arena: &Arena) {
-        let entry = |slot: &Slot| {
+        let entry = |number: &u8| {
+            let slot = &self.slots[usize::from(*number)];
             let [upper, lower, place] = slot.each_ref().map(|part| part.load(Memory::Relaxed));
             let head = u64::from(upper) << u32::BITS | u64::from(lower);
             Entry { head, place: Place::new(place).expect("a slot below the length has a place") }
         };
+        let length = u8::try_from(self.length()).expect("a leaf has few entries");
+        let mut numbers = [0; ENTRIES_MAX];
+        let known = self.order.read(&mut numbers, length);
+        for number in known..length {
+            let (new, count) = (entry(&number), usize::from(number));
+            let is_before = |other: &u8| entry(other).order(&new, arena).is_lt();
+            let mut position = count;
+            if !numbers[..count].last().is_none_or(is_before) {
+                position = numbers[..count].partition_point(is_before);
+                numbers.copy_within(position..count, position + 1);
+            }
+            numbers[position] = number;
+        }
+        if known < length {
+            self.order.extend(known, &numbers, length);
+        }
         entries.clear();
-        entries.extend(self.slots[..self.length()].iter().map(entry));
-        entries.sort_unstable_by(|a, b| a.order(b, arena));
+        entries.extend(numbers[..usize::from(length)].iter().map(entry));
     }
 
     fn length(&self) -> usize {

@@ -154,6 +154,10 @@ struct Writer {
     /// first leaf. The next insertion begins there, so entries that come in order cost one
     /// comparison.
     splice: [Option<Leaf>; HEIGHT_MAX],
+    /// The first byte of that entry's key, and the splice of the last key with another one. So keys
+    /// that come in order stay cheap between keys of another kind.
+    first_byte: Option<u8>,
+    other_splice: [Option<Leaf>; HEIGHT_MAX],
     random: u64,
     /// Slots that were taken from their leaf. Those in `retired` may still have readers, those in
     /// `free` have none.
@@ -227,6 +231,8 @@ impl List {
     pub(super) fn new(heads: Heads, full_bytes: usize) -> Self {
         let writer = Writer {
             splice: [None; HEIGHT_MAX],
+            first_byte: None,
+            other_splice: [None; HEIGHT_MAX],
             random: 0x9e37_79b9_7f4a_7c15,
             retired: Vec::new(),
             free: Vec::new(),
@@ -249,6 +255,10 @@ impl List {
         let writer = &mut *writer;
         let place = Node::write(&self.arena, entry);
         let target = self.target(entry.key, entry.ordinal());
+        let first_byte = entry.key.first().copied();
+        if std::mem::replace(&mut writer.first_byte, first_byte) != first_byte {
+            std::mem::swap(&mut writer.splice, &mut writer.other_splice);
+        }
         self.find_splice(&mut writer.splice, &target);
         self.put(writer, Entry { head: target.head, place }, &target);
         let is_key = |other| self.node(other).key() == entry.key;
@@ -298,6 +308,8 @@ impl List {
     /// set, the splice ends with the new leaf afterwards.
     fn link_leaf(&self, writer: &mut Writer, entries: &[Entry], follow: bool) -> *mut Slots {
         let fence = entries[0];
+        // The new leaf may lie between the leaves of the other splice.
+        writer.other_splice = [None; HEIGHT_MAX];
         let slots = writer.take_slots(self, entries);
         let height = writer.random_height();
         let leaf = Leaf::new(&self.arena, fence, slots, height);
