@@ -114,7 +114,8 @@ impl Api {
         let proposed = self.checked_put(request, &call).and_then(|put| {
             self.router(allow(&call.caller, Need::Write(&put.key))?).put(put, call.deadline)
         });
-        let api = self.clone();
+        // Boxed, the write is not copied into each future around it.
+        let (api, proposed) = (self.clone(), proposed.map(Box::pin));
         async move {
             let stored = async { Ok(PutResponse { version: proposed?.await?.0 }) };
             api.observed_since(started, stored).await
@@ -211,7 +212,7 @@ impl Api {
     pub(super) async fn get(&self, request: GetRequest, call: Call) -> Result<GetResponse> {
         match self.get_now(request, &call.caller)? {
             GetNow::Done(response) => Ok(response),
-            GetNow::Wait(read) => self.get_fresh(read, call).await,
+            GetNow::Wait(read) => Box::pin(self.get_fresh(read, call)).await,
         }
     }
 

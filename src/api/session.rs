@@ -21,7 +21,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures::stream::FuturesUnordered;
-use futures::{Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Status, Streaming};
 
@@ -253,16 +253,12 @@ impl Session {
             Operation::Put(put) => {
                 let written = Keys::written([&*put.key]);
                 let answer = api.put(put, call);
-                self.wait_for(id, bytes, written, async {
-                    answer.await.map(session_response::Result::Put)
-                });
+                self.wait_for(id, bytes, written, answer.map_ok(session_response::Result::Put));
             }
             Operation::Delete(delete) => {
                 let written = Keys::written([&*delete.key]);
                 let answer = api.delete(delete, call);
-                self.wait_for(id, bytes, written, async {
-                    answer.await.map(session_response::Result::Delete)
-                });
+                self.wait_for(id, bytes, written, answer.map_ok(session_response::Result::Delete));
             }
             Operation::BatchPut(batch) => {
                 let mut keys = Keys::written(batch.entries.keys().map(String::as_str));
@@ -271,17 +267,13 @@ impl Session {
                     keys.transacted.clone_from(&keys.written);
                 }
                 let answer = api.batch_put(batch, call);
-                self.wait_for(id, bytes, keys, async {
-                    answer.await.map(session_response::Result::BatchPut)
-                });
+                self.wait_for(id, bytes, keys, answer.map_ok(session_response::Result::BatchPut));
             }
             Operation::Txn(txn) => {
                 let transacted = txn::touched(&txn).map(hash).collect();
                 let keys = Keys { transacted, ..Keys::written(txn::written(&txn)) };
                 let answer = api.txn(txn, call);
-                self.wait_for(id, bytes, keys, async {
-                    answer.await.map(session_response::Result::Txn)
-                });
+                self.wait_for(id, bytes, keys, answer.map_ok(session_response::Result::Txn));
             }
             Operation::BatchGet(batch) => self.wait_for(id, bytes, Keys::default(), async move {
                 api.batch_get(batch, call).await.map(session_response::Result::BatchGet)
@@ -323,11 +315,11 @@ impl Session {
         self.writing.add(&keys.written);
         self.transacting.add(&keys.transacted);
         let running = self.running.take();
-        self.in_flight.push(Box::pin(async move {
-            let answer = answer.await;
+        // An async block would hold the state of `answer` twice.
+        self.in_flight.push(Box::pin(answer.map(move |answer| {
             drop(running);
             Finished { id, bytes, keys, answer }
-        }));
+        })));
     }
 
     fn finish(&mut self, finished: Finished) -> SessionResponse {

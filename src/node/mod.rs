@@ -332,7 +332,8 @@ impl Node {
             // A restart would meet the same damage again.
             Some(_) => None,
         };
-        self.log.failure().or_else(|| replicas.values().find_map(why))
+        // A replica that sleeps does no work that could fail.
+        self.log.failure().or_else(|| replicas.values().filter(|it| !it.is_asleep()).find_map(why))
     }
 
     /// Hands leadership of all groups that this node leads to other nodes, at the same time.

@@ -264,9 +264,11 @@ where
     fn execute(&self, call: F) {
         self.0.calls.fetch_add(1, Ordering::Relaxed);
         let running = Running(Arc::clone(&self.0));
+        // Boxed, the call is not copied at each step into its task.
+        let call = Box::pin(call);
         tokio::spawn(async move {
             let _running = running;
-            call.await;
+            super::relay::relayed(call).await;
         });
     }
 }

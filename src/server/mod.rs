@@ -24,6 +24,7 @@ mod ports;
 mod process;
 mod readiness;
 mod recover;
+mod relay;
 mod restore;
 mod storage;
 mod tls;
@@ -204,6 +205,10 @@ impl Server {
 
         let workers = Workers::start(Threads::new().serving);
         let workers = Arc::new(workers.map_err(Error::Thread)?);
+        if !storage.cluster.is_alone() {
+            // Peers and callers connect before the node has joined, and stay.
+            workers.share(Threads::new().serving_in_company());
+        }
         let shared = Shared {
             connections: Arc::new(Semaphore::new(config.http2.connections_max)),
             in_flight,

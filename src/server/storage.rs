@@ -149,7 +149,8 @@ fn lsm_options(config: &Config) -> LsmOptions {
     }
 }
 
-/// Keeps the changes of all shards that are led here, once all nodes understand them.
+/// Keeps the changes of all shards that are led here, once all nodes understand them. Also ends
+/// snapshots that nobody reads.
 async fn keep_histories(
     cluster: Arc<Cluster>,
     router: Router,
@@ -165,6 +166,7 @@ async fn keep_histories(
     let mut ticks = interval(HISTORY_TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
+        router.end_old_views();
         let led = router.shards().iter().filter(|shard| {
             shard.route().local_replica().is_some_and(|replica| replica.is_leader())
         });
@@ -178,13 +180,12 @@ async fn keep_histories(
     }
 }
 
-/// Ends transactions over several shards that are left over, and snapshots that nobody reads.
+/// Ends transactions over several shards that are left over.
 async fn end_transactions(router: Router, stopping: CancellationToken) {
     let mut ticks = interval(TRANSACTIONS_TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
         let _ = stopping.run_until_cancelled(router.end_left_transactions()).await;
-        router.end_old_views();
     }
 }
 

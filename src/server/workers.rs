@@ -64,6 +64,7 @@ impl Workers {
             workers.handles.push(runtime.handle().clone());
             let stopping = workers.stopping.clone();
             let run = move || {
+                runtime.spawn(super::relay::run());
                 runtime.block_on(stopping.cancelled());
                 // A read that blocks on a disk must not delay the end of the node.
                 runtime.shutdown_background();

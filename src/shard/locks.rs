@@ -73,9 +73,13 @@ impl ReadHandle {
 }
 
 impl Shard {
-    /// True if the replica here has locks or decisions.
+    /// True if the replica here may lead, and has locks or decisions.
     pub(crate) fn has_unfinished(&self) -> bool {
-        let unfinished = self.route.local_replica().map(|replica| replica.state().unfinished());
+        let unfinished = self
+            .route
+            .local_replica()
+            .filter(|replica| !replica.follows_asleep())
+            .map(|replica| replica.state().unfinished());
         unfinished.is_some_and(|it| it.held + it.decided > 0)
     }
 

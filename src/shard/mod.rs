@@ -188,7 +188,7 @@ impl Shard {
     pub async fn prepare(&self, handle: &ReadHandle, freshness: Freshness) -> Result<()> {
         match freshness {
             Freshness::Linearizable => handle.0.confirm().await?,
-            Freshness::Lease => handle.0.confirm_by_lease().await?,
+            Freshness::Lease => Box::pin(handle.0.confirm_by_lease()).await?,
             Freshness::Stale => return handle.0.check_stale(),
         }
         if handle.0.state().is_closed() && !injected_bugs::is(Bug::ReadClosed) {

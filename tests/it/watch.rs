@@ -234,3 +234,14 @@ async fn command_prints_changes_and_ends_with_its_node() {
     let ended = tokio::time::timeout(Duration::from_mins(1), ended).await.expect("it gives up");
     assert!(!ended.expect("no panic").expect("it ends").success());
 }
+
+#[tokio::test]
+async fn events_of_an_open_node_are_counted() {
+    let node = TestNode::start().await;
+    let mut client = node.client().await;
+    let mut watch = client.watch(below("a/", "")).await.expect("it begins").into_inner();
+    client.put(put("a/1", "1")).await.expect("stored");
+    while watch.message().await.expect("it goes on").expect("a message").events.is_empty() {}
+    let metrics = reqwest::get(node.url("/actuator/prometheus")).await.expect("it answers");
+    assert!(metrics.text().await.expect("text").contains("\nkvstore_watch_events_total 1\n"));
+}

@@ -77,7 +77,10 @@ impl Heard {
 impl Replica {
     /// True if this replica leads the group, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        matches!(self.leader(), Some(Leader::Here))
+        !self.follows_asleep()
+            && self.with_server(|it| {
+                it.state == ServerState::Leader && it.current_leader == Some(self.id)
+            })
     }
 
     /// The term in which this replica leads, if it does. While that stays the same, no entry of a
@@ -192,6 +195,7 @@ impl Replica {
     /// that elected it.
     pub(super) fn is_led(&self) -> bool {
         self.is_alone()
+            || self.is_asleep()
             || self.heard.silence() <= self.settings.patience()
                 && (self.heard.ever.load(Ordering::Acquire) || self.is_leader())
     }

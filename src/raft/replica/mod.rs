@@ -268,7 +268,8 @@ impl Replica {
 
     /// True if this replica does not know that the group was founded.
     pub fn is_new(&self) -> bool {
-        self.with_metrics(|metrics| metrics.membership_config.log_id().is_none())
+        !self.is_asleep()
+            && self.with_metrics(|metrics| metrics.membership_config.log_id().is_none())
     }
 
     /// The group of the replica.
@@ -302,7 +303,8 @@ impl Replica {
     /// True if this replica leads and has to move the group's clock, because a key has expired or
     /// will, and the stored clock is old.
     pub fn clock_is_due(&self) -> bool {
-        if self.is_asleep() && self.state.with_engine(|engine| engine.next_expiry().is_none()) {
+        let never_expires = || self.state.with_engine(|engine| engine.next_expiry().is_none());
+        if self.follows_asleep() || self.is_asleep() && never_expires() {
             return false;
         }
         let now = self.now();

@@ -44,6 +44,11 @@ impl Replica {
         self.sleep.is_asleep.load(Ordering::Acquire)
     }
 
+    /// True if the replica sleeps and does not lead. Regular work passes over it at little cost.
+    pub(crate) fn follows_asleep(&self) -> bool {
+        self.is_asleep() && self.sleep.idle.lock().is_none()
+    }
+
     /// Returns the last entry and the members if this replica leads an idle group. Wakes the
     /// replica if its pulses have stopped.
     pub(crate) fn check_idle(&self, now: Instant) -> Option<(LogId, Arc<StoredMembership>)> {
@@ -60,10 +65,10 @@ impl Replica {
             }
             return None;
         }
-        let mut idle = self.sleep.idle.lock();
-        if self.is_asleep() && idle.is_none() {
+        if self.follows_asleep() {
             return None;
         }
+        let mut idle = self.sleep.idle.lock();
         let members = self.with_server(|metrics| {
             (metrics.state == ServerState::Leader).then(|| Arc::clone(&metrics.membership_config))
         })?;

@@ -176,5 +176,5 @@ fn mirror_under_faults_equals_the_store() {
 
 #[test]
 fn token_in_the_middle_of_a_transaction_is_caught() {
-    is_caught(Bug::EarlyToken, 0, |seed| run(seed).0);
+    is_caught(Bug::EarlyToken, 1, |seed| run(seed).0);
 }

@@ -161,6 +161,38 @@ fn checked_key_outlives_its_ttl_until_the_decision() {
     });
 }
 
+/// The home's view is taken at once, the other one a message later.
+#[test]
+fn snapshot_has_no_write_without_the_one_before() {
+    holds_unless(Bug::NoHold, async |story| {
+        story.nodes.cluster.network.set_weather(Weather { delay_ms: 40..=40, lost_of_1000: 0 });
+        let there = story.nodes.router(story.nodes.leader(story.other));
+        let writes = async {
+            for number in (1..=60).map(|number| number.to_string()) {
+                story.put(put(story.at_home.as_str(), &number)).await;
+                let second = there.put(put(story.elsewhere.as_str(), &number), within(PATIENCE));
+                second.expect("there is room").await.expect("stored");
+                sleep(Duration::from_millis(3)).await;
+            }
+        };
+        let taken = async {
+            sleep(Duration::from_millis(20)).await;
+            story.router.snapshot(within(PATIENCE)).await.expect("taken")
+        };
+        let ((), snapshot) = futures::future::join(Box::pin(writes), Box::pin(taken)).await;
+        let all = Query::new("", "", "", storage::Direction::Forward, false).expect("all keys");
+        let (query, limits) = (all.within(snapshot.id), PageLimits { items: 2, bytes: 1 << 10 });
+        let page =
+            story.router.page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
+        let items = page.expect("it is kept").items;
+        let number = |key: &Key| {
+            let value = items.iter().find(|item| item.key == *key).and_then(|it| it.value.as_ref());
+            value.map_or(0, |value| text(value).parse::<u32>().expect("a number"))
+        };
+        number(&story.elsewhere) <= number(&story.at_home)
+    });
+}
+
 /// Each try holds its keys for longer than a leader waits for a first try.
 #[test]
 fn transaction_on_a_slow_network_commits() {
