@@ -6,7 +6,7 @@
 # It needs no library.
 ARG BUILDER_IMAGE=rust:1.95-bookworm
 ARG RUNTIME_IMAGE=busybox:1.37
-# The profile of Cargo.toml. `release` compiles faster and runs a little slower.
+# The profile of Cargo.toml. `dist` is the one that is given out.
 ARG BUILD_PROFILE=dist
 
 FROM ${BUILDER_IMAGE} AS builder
