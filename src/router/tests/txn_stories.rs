@@ -196,10 +196,20 @@ fn snapshot_has_no_write_without_the_one_before() {
 /// Each try holds its keys for longer than a leader waits for a first try.
 #[test]
 fn transaction_on_a_slow_network_commits() {
+    commits_with_delays(400..=400);
+}
+
+/// Some shards have unlocked the keys of a try long before the others.
+#[test]
+fn transaction_on_an_uneven_network_commits() {
+    commits_with_delays(100..=500);
+}
+
+fn commits_with_delays(delay_ms: std::ops::RangeInclusive<u64>) {
     simulate(0, async || {
         let shape = Shape { election_timeout: Duration::from_secs(4), ..wide() };
         let nodes = Nodes::start(shape, 0).await;
-        nodes.cluster.network.set_weather(Weather { delay_ms: 400..=400, lost_of_1000: 0 });
+        nodes.cluster.network.set_weather(Weather { delay_ms, lost_of_1000: 0 });
         let leaders = nodes.all().map(async |node| {
             loop {
                 nodes.router(node).end_left_transactions().await;

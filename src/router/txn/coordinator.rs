@@ -27,7 +27,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::super::{Router, refusal, wait};
 use super::parts::{Part, Prepared, cut, rest, with_found};
@@ -146,9 +147,13 @@ impl Coordinator {
         let shards: Vec<_> = others.keys().copied().collect();
         let others = match self.prepare(this, others).await {
             Ok(Some(others)) => others,
-            other => {
+            Ok(None) => {
+                self.unlock(this.id, &shards).await;
+                return Ok(None);
+            }
+            Err(error) => {
                 self.abort(this.id, &shards);
-                return other.map(|_| None);
+                return Err(error);
             }
         };
         let votes: Votes = others.iter().map(|other| (other.shard, other.vote)).collect();
@@ -175,15 +180,23 @@ impl Coordinator {
             self.follow(this, &outcome, votes);
             return Ok(Some(with_found(outcome, others)));
         }
-        self.abort(this.id, &shards);
-        match answer {
-            TxnAnswer::Answered { outcome, .. } => Ok(Some(with_found(outcome, others))),
-            TxnAnswer::Late { clock } => {
-                self.router.txns.clocks.lock().insert(this.home, (clock, Instant::now()));
-                Ok(None)
-            }
-            _ => Ok(None),
+        if let TxnAnswer::Answered { outcome, .. } = answer {
+            self.abort(this.id, &shards);
+            return Ok(Some(with_found(outcome, others)));
         }
+        if let TxnAnswer::Late { clock } = answer {
+            self.router.txns.clocks.lock().insert(this.home, (clock, Instant::now()));
+        }
+        self.unlock(this.id, &shards).await;
+        Ok(None)
+    }
+
+    /// Aborts a try, and waits until its locks have gone. The next try would be refused by them,
+    /// and leave locks for the one after it.
+    async fn unlock(&self, id: TxnId, shards: &[ShardId]) {
+        let until = self.deadline.min(Instant::now() + PREPARE_WITHIN);
+        // The next try finds out if a shard is away.
+        let _ = timeout_at(until, self.abort(id, shards)).await;
     }
 
     /// Has the other shards lock their keys. Returns `None` if one could not.
@@ -279,7 +292,7 @@ impl Coordinator {
     }
 
     /// Has the other shards unlock their keys. Commands that set out later come after it.
-    fn abort(&self, id: TxnId, shards: &[ShardId]) {
+    fn abort(&self, id: TxnId, shards: &[ShardId]) -> JoinHandle<()> {
         let finish = |shard: &ShardId| {
             let change = Change::TxnStep(Box::new(TxnStep::Finish { id, decided: None }));
             let command = Command { change, request_id: None };
@@ -287,7 +300,7 @@ impl Coordinator {
         };
         // A shard that is not told asks.
         let told: Vec<_> = shards.iter().filter_map(finish).collect();
-        spawn(async move { drop(join_all(told).await) });
+        spawn(async move { drop(join_all(told).await) })
     }
 }
 
