@@ -170,6 +170,10 @@ impl Replica {
         {
             tracing::warn!(group = %self.group, %error, "leadership was not handed over");
         }
+        if !self.is_leader() {
+            // Callers wait for its last entries, and a node that stops hears of no more commits.
+            let _ = self.wait_applied(self.log.last_log_id()).await;
+        }
     }
 
     pub(crate) fn refuse_not_leader(&self) -> Reply {
