@@ -71,7 +71,7 @@ impl Entry {
 pub(super) struct Slots {
     length: AtomicU32,
     order: Order,
-    slots: [Slot; ENTRIES_MAX],
+    entries: [Slot; ENTRIES_MAX],
 }
 
 /// The numbers of the first slots, in the order of their entries. Readers write it, and never wait.
@@ -96,7 +96,7 @@ impl Order {
     }
 
     /// Replaces the order of `known` slots by that of more, unless another thread was first.
-    fn extend(&self, known: u8, numbers: &[u8; ENTRIES_MAX], length: u8) {
+    fn extend(&self, known: u8, numbers: &[u8], length: u8) {
         if self.known.compare_exchange(known, CHANGING, Memory::Acquire, Memory::Relaxed).is_ok() {
             fence(Memory::Release);
             for (kept, number) in self.numbers.iter().zip(numbers) {
@@ -129,7 +129,7 @@ impl Slots {
     /// Appends an entry; there is room for it.
     pub(super) fn push(&self, entry: Entry) {
         let length = self.length.load(Memory::Relaxed);
-        let [upper, lower, place] = &self.slots[length as usize];
+        let [upper, lower, place] = &self.entries[length as usize];
         let [head_upper, head_lower] = halves(entry.head);
         upper.store(head_upper, Memory::Relaxed);
         lower.store(head_lower, Memory::Relaxed);
@@ -151,7 +151,7 @@ impl Slots {
     /// Copies the present entries into `entries`, in order. `arena` is that of their list.
     pub(super) fn sort_into(&self, entries: &mut Vec<Entry>, arena: &Arena) {
         let entry = |number: &u8| {
-            let slot = &self.slots[usize::from(*number)];
+            let slot = &self.entries[usize::from(*number)];
             let [upper, lower, place] = slot.each_ref().map(|part| part.load(Memory::Relaxed));
             let head = u64::from(upper) << u32::BITS | u64::from(lower);
             Entry { head, place: Place::new(place).expect("a slot below the length has a place") }
