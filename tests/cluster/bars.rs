@@ -169,7 +169,8 @@ async fn fill(cluster: &Cluster, mebibytes: u64) {
             for keys in keys.chunks(BATCH) {
                 let entry = |key: &usize| (format!("fill/{key}"), text(&mut random));
                 let entries = keys.iter().map(entry).collect();
-                let put = BatchPutRequest { entries, ..BatchPutRequest::default() };
+                let put =
+                    BatchPutRequest { entries, per_shard: true, ..BatchPutRequest::default() };
                 client.batch_put(put).await.expect("it is stored");
             }
         });

@@ -420,7 +420,7 @@ fn lock_that_ends_by_itself_is_caught() {
 #[test]
 #[ignore = "long"]
 fn abort_in_doubt_is_caught() {
-    is_caught(Bug::BlindAbort, 5);
+    is_caught(Bug::BlindAbort, 6);
 }
 
 #[test]
