@@ -17,8 +17,8 @@ pub struct LsmOptions {
     /// A memtable of this size is flushed. Default 100 MiB, at most 1 GiB: it must fit into one
     /// table.
     pub memtable_bytes: usize,
-    /// All memtables of all engines together; above it the largest is flushed. Entries that newer
-    /// ones have replaced may take a twelfth of it. Default four times a memtable.
+    /// All memtables of all engines together; above it the largest is flushed. Replaced entries
+    /// and those of reserved keys may take a twelfth of it. Default four times a memtable.
     pub memtables_bytes_max: usize,
     /// Size of the block cache. Default 256 MiB.
     pub cache_bytes: usize,

@@ -11,8 +11,8 @@ use crate::storage::limits::check_batch;
 use crate::storage::{Durability, Error, Result, Seqno, WriteBatch};
 use crate::wal::{Level, Position};
 
-/// Replaced entries may take one part in this many of the limit for all memtables.
-const REPLACED_PARTS_MIN: usize = 12;
+/// Cold entries may take one part in this many of the limit for all memtables.
+const COLD_PARTS_MIN: usize = 12;
 
 impl Engine {
     /// See [`StorageEngine::write`](crate::storage::StorageEngine::write).
@@ -170,8 +170,8 @@ impl Engine {
     ///
     /// * Above the memory limit, the engine with the largest active memtable is flushed. This is
     ///   skipped if sealed memtables, which are on their way out, take half of the limit.
-    /// * If replaced entries take a part of that limit, the engine with most of them is flushed.
-    ///   Its table is small, because it has only the newest entry of each key.
+    /// * If cold entries take a part of that limit, the engine with most of them is flushed.
+    ///   Replaced entries are cold, and so are those of reserved keys.
     /// * Above the log limit, the engine that needs the oldest segment is flushed.
     fn keep_budgets(&self) {
         let options = &self.shared.options;
@@ -185,10 +185,10 @@ impl Engine {
         {
             largest.want_flush();
         }
-        let replaced_bytes = |engine: &Engine| engine.tree().active.replaced_bytes();
-        if engines.iter().map(|engine| replaced_bytes(engine)).sum::<usize>()
-            > bytes_max / REPLACED_PARTS_MIN
-            && let Some(most) = engines.iter().max_by_key(|engine| replaced_bytes(engine))
+        let cold_bytes = |engine: &Engine| engine.tree().active.cold_bytes();
+        if engines.iter().map(|engine| cold_bytes(engine)).sum::<usize>()
+            > bytes_max / COLD_PARTS_MIN
+            && let Some(most) = engines.iter().max_by_key(|engine| cold_bytes(engine))
         {
             most.want_flush();
         }

@@ -48,10 +48,11 @@ use std::sync::atomic::{AtomicPtr, AtomicU64, AtomicUsize, Ordering as Memory};
 use parking_lot::Mutex;
 
 use super::arena::{Arena, Place};
+use super::heads::Heads;
 use super::index::{Found, Index};
 use super::leaf::{ENTRIES_MAX, Entry, Slots, Target};
 use super::node::Node;
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal, common_prefix};
+use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
 use crate::util::interleave;
 
 /// Levels of the list. Each level has a quarter of the leaves of the one below, so this suffices
@@ -61,8 +62,8 @@ const HEIGHT_MAX: usize = 10;
 /// One leaf in this many reaches the next level; a power of two.
 const BRANCHING: u64 = 4;
 
-/// Fences in the sample that finds the common beginning of most keys.
-const SAMPLE_FENCES: usize = 8;
+/// Fences that suffice to find the common beginnings of most keys.
+const SAMPLE_FENCES: usize = 64;
 
 #[repr(C)]
 struct Header {
@@ -103,37 +104,6 @@ struct Leaf(*const Header);
 unsafe impl Send for Leaf {}
 // SAFETY: as above.
 unsafe impl Sync for Leaf {}
-
-/// Heads of keys: eight bytes as a number. Heads that differ are ordered like their keys.
-///
-/// Most keys of a memtable have the same beginning, which they share with the memtable before.
-/// These bytes are left out. A key with another beginning has the least or the greatest head,
-/// depending on its order.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Heads {
-    shared: Box<[u8]>,
-}
-
-impl Heads {
-    #[inline]
-    fn of(&self, key: &[u8]) -> u64 {
-        match key.strip_prefix(&*self.shared) {
-            Some(rest) => prefix_of(rest),
-            None if key < &*self.shared => 0,
-            None => u64::MAX,
-        }
-    }
-}
-
-/// Returns the first eight bytes of a key as a number of the same order.
-fn prefix_of(key: &[u8]) -> u64 {
-    if let Some(head) = key.first_chunk() {
-        return u64::from_be_bytes(*head);
-    }
-    let mut head = [0; 8];
-    head[..key.len()].copy_from_slice(key);
-    u64::from_be_bytes(head)
-}
 
 /// See the [module](self).
 pub(super) struct List {
@@ -387,21 +357,19 @@ impl List {
         true
     }
 
-    /// Returns heads that suit keys like those in this list. They leave out the common beginning of
-    /// the middle half of some fences.
+    /// Returns heads that suit keys like those in this list.
     pub(super) fn suited_heads(&self) -> Heads {
+        let mut sample = Vec::new();
         for level in (0..HEIGHT_MAX).rev() {
             let leaves = std::iter::successors(self.start[level].next(), |leaf| {
                 self.link(Some(*leaf), level).next()
             });
-            let fences: Vec<_> = leaves.map(|leaf| self.fence(leaf).node(&self.arena)).collect();
-            if fences.len() >= SAMPLE_FENCES {
-                let (early, late) = (fences[fences.len() / 4], fences[fences.len() * 3 / 4]);
-                let shared = common_prefix(early.key(), late.key());
-                return Heads { shared: early.key()[..shared].into() };
+            sample = leaves.map(|leaf| self.fence(leaf).node(&self.arena).key()).collect();
+            if sample.len() >= SAMPLE_FENCES {
+                break;
             }
         }
-        Heads::default()
+        Heads::suited_to(&sample)
     }
 
     /// Returns the node at a place of this list.

@@ -14,6 +14,7 @@
 mod arena;
 mod cursor;
 mod deletions;
+mod heads;
 mod index;
 mod leaf;
 mod list;
@@ -26,7 +27,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
 pub(super) use self::cursor::MemtableCursor;
 use self::deletions::Deletions;
 pub(super) use self::deletions::Runs;
-use self::list::{Heads, Inserted, List};
+use self::heads::Heads;
+use self::list::{Inserted, List};
 pub(super) use super::compaction::rules::Moment;
 use super::key::{InternalEntry, KeyHash, Kind, Ordinal};
 use crate::storage::{Operation, RESERVED_PREFIX, Seqno, WriteBatch};
@@ -62,7 +64,7 @@ pub(super) struct Memtable {
     // Written by the one writer.
     bytes: AtomicUsize,
     used_bytes: AtomicUsize,
-    replaced_bytes: AtomicUsize,
+    cold_bytes: AtomicUsize,
     counts: [AtomicU64; 5],
     /// Earliest expiry, and the latest plus one; `u64::MAX` and 0 when nothing expires.
     earliest_expiry: AtomicU64,
@@ -92,7 +94,7 @@ impl Memtable {
             deletions: Deletions::new(),
             bytes: AtomicUsize::new(0),
             used_bytes: AtomicUsize::new(0),
-            replaced_bytes: AtomicUsize::new(0),
+            cold_bytes: AtomicUsize::new(0),
             counts: Default::default(),
             earliest_expiry: AtomicU64::new(u64::MAX),
             latest_expiry: AtomicU64::new(0),
@@ -195,10 +197,10 @@ impl Memtable {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns about how much of it older entries of its keys take, in bytes. A flush leaves them
-    /// out.
-    pub(super) fn replaced_bytes(&self) -> usize {
-        self.replaced_bytes.load(Ordering::Relaxed)
+    /// Returns about how many bytes its cold entries take: those that were replaced, and those of
+    /// reserved keys. Reads of users' keys gain nothing from having them in memory.
+    pub(super) fn cold_bytes(&self) -> usize {
+        self.cold_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the present figures.
@@ -219,13 +221,14 @@ impl Memtable {
         let hash = KeyHash::of(entry.key);
         let Inserted { allocated_bytes, used_bytes, replaced } = self.list.insert(entry, hash);
         self.note_bytes(allocated_bytes, used_bytes);
-        if let Some(replaced) = &replaced {
-            let bytes = replaced.key.len() + replaced.value.len() + ENTRY_OVERHEAD_BYTES;
-            self.replaced_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let is_reserved = entry.key.first() == Some(&RESERVED_PREFIX);
+        if let Some(cold) = if is_reserved { Some(entry) } else { replaced.as_ref() } {
+            let bytes = cold.key.len() + cold.value.len() + ENTRY_OVERHEAD_BYTES;
+            self.cold_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         let [entries, ..] = &self.counts;
         add(entries, 1);
-        if entry.key.first() != Some(&RESERVED_PREFIX) {
+        if !is_reserved {
             self.count(entry, replaced);
         }
         if let Some(expires_at) = entry.expires_at.map(Timestamp::as_millis) {

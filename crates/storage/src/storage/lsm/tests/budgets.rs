@@ -91,6 +91,17 @@ fn memtables_of_all_engines_keep_within_their_budget() {
 
 #[test]
 fn replaced_entries_take_a_small_part_of_the_budget() {
+    assert_flushed_early(|number| (number % 800).to_be_bytes().to_vec());
+}
+
+#[test]
+fn reserved_keys_take_a_small_part_of_the_budget() {
+    let prefix = [crate::storage::RESERVED_PREFIX];
+    assert_flushed_early(|number| [&prefix[..], &number.to_be_bytes()].concat());
+}
+
+/// Writes 40 MB under the keys that `key` makes, and checks that little of it stays in memory.
+fn assert_flushed_early(key: impl Fn(u32) -> Vec<u8>) {
     const BUDGET: usize = 24 << 20;
     let options = LsmOptions {
         memtable_bytes: BUDGET,
@@ -104,7 +115,7 @@ fn replaced_entries_take_a_small_part_of_the_budget() {
         (0..8).map(|number| environment.open(&format!("e-{number}")).expect("opens")).collect();
     let mut most = 0;
     for number in 0..40_000u32 {
-        let batch = put(&(number % 800).to_be_bytes(), &[7; 1000]);
+        let batch = put(&key(number), &[7; 1000]);
         engines[number as usize % engines.len()].write(&batch, Durability::None).expect("writes");
         environment.drive();
         if number % 16 == 0 {
@@ -112,7 +123,7 @@ fn replaced_entries_take_a_small_part_of_the_budget() {
         }
     }
     // Memory is taken in pieces of 256 KiB.
-    assert!(most < BUDGET as u64 / 4, "{most} bytes for 800 KB of live data");
+    assert!(most < BUDGET as u64 / 4, "{most} bytes in memory");
     let flushes: f64 = engines.iter().map(|engine| engine.status().figures["flushes"]).sum();
     assert!((20.0..300.0).contains(&flushes), "{flushes} flushes of 40 MB");
 }
