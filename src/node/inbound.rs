@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, Either, join_all};
 
 use super::{Node, users};
 use crate::peers::transport::Receiver;
@@ -15,6 +15,7 @@ use crate::raft::message::{Envelope, Refusal, Reply, Request};
 use crate::raft::replica::Replica;
 use crate::raft::state::StateLog;
 use crate::raft::types::{NodeName, ReplicaId};
+use crate::raft::{FollowerRead, confirm_followers};
 use crate::types::ShardId;
 
 impl Node {
@@ -90,6 +91,29 @@ impl StateLog for GroupLog {
 /// Receives the messages of other nodes.
 pub struct Inbound(pub Arc<Node>);
 
+impl Inbound {
+    /// Answers the questions of a read of several groups.
+    async fn answer_together(&self, from: &NodeName, questions: Vec<Bytes>) -> Reply {
+        let mut reads = Vec::with_capacity(questions.len());
+        for question in &questions {
+            reads.push(match Request::decode(question) {
+                Some((envelope, request @ Request::ReadIndex(Some(vote)))) => {
+                    let leader = self.0.addressed(from, &envelope, &request).ok();
+                    leader.map(|leader| FollowerRead { leader, follower: envelope.from, vote })
+                }
+                Some((_, Request::Confirm(_) | Request::ReadIndex(None))) => None,
+                _ => return malformed(),
+            });
+        }
+        let indexes = confirm_followers(&reads).await;
+        let replies = questions.into_iter().zip(indexes).map(|(question, index)| match index {
+            Some(_) => Either::Left(std::future::ready(Reply::ReadIndex(index).encode())),
+            None => Either::Right(self.receive(from, question)),
+        });
+        Reply::Together(join_all(replies).await)
+    }
+}
+
 impl Receiver for Inbound {
     fn receive(&self, from: &NodeName, message: Bytes) -> BoxFuture<'static, Bytes> {
         let reply = |reply: Reply| -> BoxFuture<'static, Bytes> {
@@ -125,16 +149,10 @@ impl Receiver for Inbound {
             return reply(self.0.take_pulse(from, pulse));
         }
         if let Request::Together(requests) = request {
-            let is_question = |message: &Bytes| {
-                let request = Request::decode(message).map(|(_, request)| request);
-                matches!(request, Some(Request::Confirm(_) | Request::ReadIndex(_)))
-            };
-            if !requests.iter().all(is_question) {
-                return reply(malformed());
-            }
-            let replies: Vec<_> =
-                requests.into_iter().map(|request| self.receive(from, request)).collect();
-            return Box::pin(async move { Reply::Together(join_all(replies).await).encode() });
+            let (inbound, from) = (Self(Arc::clone(&self.0)), from.clone());
+            return Box::pin(
+                async move { inbound.answer_together(&from, requests).await.encode() },
+            );
         }
         match self.0.addressed(from, &envelope, &request) {
             Err(refusal) => reply(Reply::Refused(refusal)),

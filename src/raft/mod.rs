@@ -28,6 +28,6 @@ pub mod types;
 pub use self::clock::clock_is_due;
 pub use self::committer::{Committers, Runs};
 pub use self::queued::Budget;
-pub(crate) use self::replica::confirm_all;
+pub(crate) use self::replica::{FollowerRead, confirm_all, confirm_followers};
 pub use self::replica::{Lead, Replica, Settings, Status};
 pub use self::room::Room;

@@ -20,6 +20,7 @@ mod run;
 mod sleep;
 mod stories;
 mod tests;
+mod together;
 mod users;
 mod wiped;
 

@@ -86,7 +86,7 @@ use self::read_rounds::Reads;
 pub use self::settings::Settings;
 use self::sleep::Sleep;
 pub use self::status::Status;
-pub(crate) use self::together::confirm_all;
+pub(crate) use self::together::{FollowerRead, confirm_all, confirm_followers};
 pub(crate) use self::writes::Attempt;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};

@@ -1,0 +1,71 @@
+//! Reads of many groups share their messages, with any number of replicas.
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{Cluster, Shape};
+use super::run::simulate;
+use super::stories::{PATIENCE, shape};
+use crate::raft::confirm_all;
+
+const GROUPS: u32 = 40;
+
+/// Starts a cluster whose nodes all hold every group, and lets it come to rest.
+async fn at_rest(nodes: u8) -> Arc<Cluster> {
+    let (founders, replication_factor) = (nodes.into(), nodes.into());
+    let cluster =
+        Cluster::new(Shape { founders, replication_factor, groups: GROUPS, ..shape() }, 0);
+    cluster.start_all().await.expect("empty disks that work");
+    sleep(PATIENCE).await;
+    cluster
+}
+
+/// Confirms all groups at the first node, but those that `spared` leads.
+async fn confirm(cluster: &Cluster, spared: Option<usize>) -> Vec<bool> {
+    let running = cluster.running(0).expect("up");
+    let groups = cluster.groups().filter(|group| cluster.leader(*group) != spared);
+    let replicas: Vec<_> = groups.map(|group| running.replica(group)).collect();
+    assert!(replicas.len() > GROUPS as usize / 2);
+    confirm_all(&replicas).await
+}
+
+#[test]
+fn read_of_all_groups_costs_a_message_for_a_pair_of_nodes() {
+    for (nodes, most) in [(3, 2), (5, 4 + 4 * 3), (7, 6 + 6 * 5)] {
+        simulate(0, async || {
+            let cluster = at_rest(nodes).await;
+            // Pulses are messages too, but they do not meet every read.
+            let mut fewest = u64::MAX;
+            for _ in 0..10 {
+                let before = cluster.network.traffic().delivered;
+                assert!(!confirm(&cluster, None).await.contains(&false));
+                fewest = fewest.min(cluster.network.traffic().delivered - before);
+            }
+            assert!(fewest <= most, "{fewest} messages among {nodes} nodes");
+            cluster.end().await;
+        });
+    }
+}
+
+#[test]
+fn silent_voter_of_five_delays_no_read() {
+    simulate(0, async || {
+        let cluster = at_rest(5).await;
+        cluster.network.isolate(1);
+        let begun = Instant::now();
+        assert!(!confirm(&cluster, Some(1)).await.contains(&false));
+        assert!(begun.elapsed().as_millis() < 20, "{:?}", begun.elapsed());
+        cluster.end().await;
+    });
+}
+
+#[test]
+fn two_voters_of_five_confirm_no_read() {
+    simulate(0, async || {
+        let cluster = at_rest(5).await;
+        (2..5).for_each(|node| cluster.network.isolate(node));
+        assert!(!confirm(&cluster, None).await.contains(&true));
+        cluster.end().await;
+    });
+}
