@@ -218,7 +218,8 @@ impl Bench {
             Arc::clone(&cluster) as _,
             CancellationToken::new(),
         );
-        let agent = Agent::new(Arc::default(), Arc::new(RealFileSystem), std::env::temp_dir());
+        let agent =
+            Agent::new(Arc::default(), Arc::new(RealFileSystem), std::env::temp_dir(), u64::MAX);
         let (health_of, config) = (Arc::clone(&health), Vec::new());
         let observer = Observer::new("n1".to_owned(), Arc::default());
         let operations = Operations { health: health_of, config, backups: None, agent, observer };

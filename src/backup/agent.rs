@@ -7,7 +7,7 @@
 //! The node that a caller asks passes questions on to the node that has the shard. It remembers
 //! nothing of the run, so a caller may go on with another node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
@@ -22,6 +22,7 @@ use uuid::Uuid;
 
 use super::place::is_name;
 use super::question::{self, Question, decode_answer, encode_answer, from_json, to_json};
+use super::throttle::Throttle;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::node::{Held, Node};
@@ -60,6 +61,7 @@ struct Inner {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
     runs: Mutex<BTreeMap<Uuid, Run>>,
+    throttle: Throttle,
 }
 
 struct Run {
@@ -116,13 +118,16 @@ pub struct FilePart {
 }
 
 impl Agent {
-    /// Keeps copies in `directory`, which is empty at the start of the node.
+    /// Keeps copies in `directory`, which is empty at the start of the node. Gives out `rate` bytes
+    /// of them a second.
     pub fn new(
         node: Arc<OnceLock<Arc<Node>>>,
         fs: Arc<dyn FileSystem>,
         directory: PathBuf,
+        rate: u64,
     ) -> Self {
-        Self(Arc::new(Inner { node, fs, directory, runs: Mutex::default() }))
+        let throttle = Throttle::new(rate);
+        Self(Arc::new(Inner { node, fs, directory, runs: Mutex::default(), throttle }))
     }
 
     pub(super) fn node(&self) -> Result<&Arc<Node>> {
@@ -172,6 +177,8 @@ impl Agent {
                 tracing::info!(%node, %error, "it removes its copies for a backup later");
             }
         };
+        // Callers name a node once for each of its shards.
+        let nodes: BTreeSet<_> = nodes.into_iter().collect();
         futures::future::join_all(nodes.into_iter().map(end)).await;
     }
 
@@ -192,7 +199,9 @@ impl Agent {
                 self.take(run, shard, held).await.map(|taken| to_json(&taken))
             }
             Question::Read { run, shard, file, offset } => {
-                self.read_here(run, shard, &file, offset)
+                let part = self.read_here(run, shard, &file, offset)?;
+                self.0.throttle.pass(part.len()).await;
+                Ok(part)
             }
             Question::End { run } => {
                 self.remove(run);

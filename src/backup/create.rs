@@ -12,7 +12,7 @@ use std::path::Path;
 
 use futures::future::try_join;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use uuid::Uuid;
 
 use super::claim::{Claim, Work};
@@ -28,6 +28,10 @@ use crate::util::time::{Clock as _, SystemClock};
 
 /// Files that are read at a time.
 const FILES_MAX: usize = 4;
+
+/// Bytes of a file that are written before a sync. A larger sync would delay the log of a node on
+/// the same disk.
+const UNSYNCED_BYTES_MAX: usize = 2 << 20;
 
 /// A finished backup.
 #[derive(Debug)]
@@ -173,11 +177,18 @@ async fn bring(
     };
     let mut written = File::create(to).map_err(broken)?;
     let mut read = source.read(run, node, shard, file.name.clone());
-    let mut bytes = 0;
+    let panicked = |error: JoinError| Error::new(Reason::Internal, error.to_string());
+    let (mut bytes, mut unsynced) = (0, 0);
     while let Some(part) = read.next().await? {
         written.write_all(&part).map_err(broken)?;
         bytes += part.len() as u64;
         progress.advance(part.len() as u64);
+        unsynced += part.len();
+        if unsynced >= UNSYNCED_BYTES_MAX {
+            unsynced = 0;
+            let synced = spawn_blocking(move || written.sync_data().map(|()| written));
+            written = synced.await.map_err(panicked)?.map_err(broken)?;
+        }
     }
     if bytes != file.bytes {
         let message = format!("{} came with {bytes} bytes, not {}", file.name, file.bytes);
@@ -187,8 +198,7 @@ async fn bring(
     let (table, uid) = (to.to_owned(), file.uid);
     let check = move || uid.map_or(Ok(()), |uid| check_table(&RealFileSystem, &table, uid));
     let both = try_join(spawn_blocking(move || written.sync_all()), spawn_blocking(check)).await;
-    let (synced, checked) =
-        both.map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
+    let (synced, checked) = both.map_err(panicked)?;
     synced.map_err(broken)?;
     checked.map_err(|error| {
         let message = format!("{} of shard {shard} is damaged on its node: {error}", file.name);

@@ -44,6 +44,7 @@ mod schedule;
 mod source;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod unfinished;
 
 use std::fmt;

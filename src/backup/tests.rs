@@ -78,7 +78,7 @@ impl Play {
             let Some(play) = of_play.upgrade() else { return };
             let known = Arc::new(OnceLock::from(Arc::clone(node)));
             let fs = Arc::new(play.cluster.fs(index));
-            let agent = Agent::new(known, fs, PathBuf::from("/node/copies"));
+            let agent = Agent::new(known, fs, PathBuf::from("/node/copies"), u64::MAX);
             node.answer_with(Arc::new(Answering::new(&agent, Nobody)));
             play.agents.lock().insert(index, agent);
         });
@@ -447,6 +447,22 @@ fn restore_that_is_given_up_leaves_an_empty_cluster() {
         let deadline = Instant::now() + PATIENCE;
         assert!(play.put(&mut random, groups[0], "first", 1).await && Instant::now() < deadline);
         assert_eq!(play.look(&mut random, groups[0], "k").await, None);
+        play.cluster.end().await;
+    });
+}
+
+#[test]
+fn restore_killed_at_any_moment_leaves_a_used_cluster_open() {
+    simulate(1, async || {
+        let play = Play::start(shape(), 1).await;
+        let group = GroupId(0);
+        wait("it is led", || play.cluster.leader(group).is_some()).await;
+        let agent = play.agents.lock()[&0].clone();
+        for millis in 0..60 {
+            assert!(play.put_at(0, group, "k", millis).await.is_some(), "before {millis} ms");
+            let begun = timeout(Duration::from_millis(millis), agent.begin_load(7)).await;
+            assert!(!matches!(begun, Ok(Ok(_))), "it holds a key");
+        }
         play.cluster.end().await;
     });
 }

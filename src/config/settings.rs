@@ -460,6 +460,8 @@ pub struct Backup {
     pub url: Option<String>,
     /// `key-file`: the file with the key that encrypts them; `None` (when empty): nothing does.
     pub key_file: Option<PathBuf>,
+    /// `rate`: the bytes a second that this node reads for all backups together.
+    pub rate: u64,
 }
 
 /// `kvstore.security.*`.

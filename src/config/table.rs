@@ -566,6 +566,12 @@ pub static KEYS: &[Key] = &[
         Kind::Path(false, |c, v| c.backup.key_file = v),
     ),
     key(
+        "kvstore.backup.rate",
+        "64MB",
+        "bytes a second that this node reads for all backups together",
+        Kind::Size(MB, TB, |c, v| c.backup.rate = v),
+    ),
+    key(
         "kvstore.security.dir",
         "",
         "directory with certificates and secrets: both ports then speak TLS; none when empty",

@@ -160,7 +160,12 @@ impl Cluster {
             log: Arc::new(log),
             routes,
             router,
-            agent: Agent::new(Arc::clone(&node), Arc::new(RealFileSystem), copies),
+            agent: Agent::new(
+                Arc::clone(&node),
+                Arc::new(RealFileSystem),
+                copies,
+                config.backup.rate,
+            ),
             observer: Observer::new(config.node.id.clone(), Arc::clone(&node)),
             node,
             metrics: Arc::default(),

@@ -121,6 +121,7 @@ async fn backups_while_leaders_die_never_have_b_before_a() {
             assert!(b >= acknowledged, "backup {name} has {b}, and lacks {acknowledged}");
             assert!(a == b || a == b + 1 || made["consistent"] == false, "{a}, {b} in {made}");
         }
+        assert!(cycle >= 5 || !cluster.nodes.iter().any(|node| node.has_logged("not removed")));
         cuts += usize::from(made["consistent"] == true);
     }
     println!("{cuts} of {} backups are of one moment", 10 * rounds());
