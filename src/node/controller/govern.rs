@@ -88,7 +88,9 @@ impl Watch {
             self.parting.entry(node.clone()).or_insert_with(Instant::now);
         }
         let stays = |(node, since): &(&NodeName, &Instant)| {
-            reached.contains(*node) && since.elapsed() < time
+            // A new leader has heard of no node yet.
+            let leaves = state.members[*node].life == Life::Leaving;
+            (leaves || reached.contains(*node)) && since.elapsed() < time
         };
         self.parting.iter().filter(stays).map(|(node, _)| node.clone()).collect()
     }
@@ -192,4 +194,24 @@ async fn give_up(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Settings;
+    use crate::node::sim::newcomer;
+
+    #[tokio::test(start_paused = true)]
+    async fn leaving_node_gets_its_time_from_a_new_leader() {
+        let names: [NodeName; 4] = ["n1", "n2", "n3", "n4"].map(Into::into);
+        let founders = names.iter().map(newcomer).collect();
+        let mut state = ClusterState::found(founders, 1, Settings::default());
+        state.remove(&names[0]).expect("three are left");
+        state.shards.clear();
+        let (mut watch, time) = (Watch::default(), Duration::from_secs(3));
+        assert_eq!(watch.parting(&state, &BTreeSet::new(), time), names[..1]);
+        tokio::time::advance(time).await;
+        assert!(watch.parting(&state, &BTreeSet::new(), time).is_empty());
+    }
 }
