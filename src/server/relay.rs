@@ -64,3 +64,29 @@ impl Wake for Relayed {
         self.relay.arrived.notify_one();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::future::try_join_all;
+    use tokio::sync::oneshot;
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_answered_by_another_thread_wake_together() {
+        tokio::spawn(run());
+        let call = |_| {
+            let (answer, answered) = oneshot::channel();
+            (answer, tokio::spawn(relayed(Box::pin(answered))))
+        };
+        let (answers, calls): (Vec<_>, Vec<_>) = (0..8).map(call).unzip();
+        yield_now().await;
+        let answer = || answers.into_iter().try_for_each(|answer| answer.send(7));
+        std::thread::spawn(answer).join().expect("it ends").expect("the calls wait");
+        let gathered = RELAY.with(|relay| relay.get().expect("it runs").woken.lock().len());
+        assert_eq!(gathered, 8);
+        let ended = tokio::time::timeout(std::time::Duration::from_secs(1), try_join_all(calls));
+        assert_eq!(ended.await.expect("they wake").expect("none panics"), vec![Ok(7); 8]);
+    }
+}
