@@ -26,7 +26,7 @@ def lintian_finds_nothing(package: pathlib.Path) -> None:
     if not shutil.which("lintian"):
         print("lintian is not installed: the form of the package is not checked")
         return
-    command = ["lintian", "--allow-root", "--fail-on=error,warning", "--tag-display-limit=0", package]
+    command = ["lintian", "--allow-root", "--fail-on=error,warning", "--tag-display-limit=0", str(package)]
     subprocess.run(command, check=True)
 
 
@@ -37,8 +37,8 @@ class Machine:
         self.root = directory / "root"
         subprocess.run(["mount", "-t", "tmpfs", "tmpfs", directory], check=True)
         upper, work = directory / "upper", directory / "work"
-        for path in (self.root, upper, work):
-            path.mkdir()
+        for folder in (self.root, upper, work):
+            folder.mkdir()
         layers = f"lowerdir=/,upperdir={upper},workdir={work}"
         subprocess.run(["mount", "-t", "overlay", "overlay", "-o", layers, self.root], check=True)
         for path in ("dev", "proc"):

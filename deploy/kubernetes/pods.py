@@ -65,7 +65,7 @@ class Pod:
 
     def environment(self) -> dict[str, str]:
         """Returns the environment of the image, and over it that of the container."""
-        of_image = re.search(r"^ENV (.+)$", DOCKERFILE.read_text(), re.MULTILINE)[1]
+        of_image = re.findall(r"^ENV (.+)$", DOCKERFILE.read_text(), re.MULTILINE)[0]
         found = dict(pair.split("=", 1) for pair in of_image.split())
         for entry in self.container["env"]:
             if "value" in entry:
@@ -198,8 +198,8 @@ def main(words: list[str]) -> None:
         case ["delete", claim, pod, "--wait=false"] if claim == f"pvc/data-{pod.removeprefix('pod/')}":
             delete(Pod(pod.removeprefix("pod/")), with_volume=True)
         case ["stop", "all"]:
-            for pod in reversed(pods()):
-                pod.stop()
+            for running in reversed(pods()):
+                running.stop()
         case _:
             sys.exit(f"this stand-in does not know: kubectl {' '.join(words)}")
 

@@ -39,7 +39,7 @@ class Cluster:
     def __init__(self, program: pathlib.Path, directory: pathlib.Path) -> None:
         ports = free_ports(2 * NODES)
         self.http, grpc = ports[:NODES], ports[NODES:]
-        self.schedule = [program, "backup", "schedule", "--every", "1h", "--endpoint", f"http://127.0.0.1:{grpc[0]}"]
+        self.schedule: list[str | pathlib.Path] = [program, "backup", "schedule", "--every", "1h", "--endpoint", f"http://127.0.0.1:{grpc[0]}"]
         names = [f"n{number}" for number in range(1, NODES + 1)]
         members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(names, grpc, strict=True))
         self.running, self.logs = [], []
@@ -48,7 +48,7 @@ class Cluster:
             self.logs.append(log)
             environment = {"PATH": os.environ["PATH"], "NODE_ID": name, "KVSTORE_CLUSTER_MEMBERS": members}
             environment["KVSTORE_BACKUP_URL"] = str(directory / "backups")
-            command = [program, "serve", "--port", str(http_port), "--grpc-port", str(grpc_port), "--data-dir", directory / name]
+            command: list[str | pathlib.Path] = [program, "serve", "--port", str(http_port), "--grpc-port", str(grpc_port), "--data-dir", directory / name]
             with open(log, "w", encoding="utf-8") as output:
                 self.running.append(subprocess.Popen(command, cwd=directory, env=environment, stdout=output, stderr=output))
 
@@ -63,7 +63,7 @@ class Cluster:
 
     def wait(self) -> None:
         for port, log in zip(self.http, self.logs, strict=True):
-            wait_until(lambda port=port: answers(port, "/actuator/health/readiness"), lambda log=log: f"a node is not ready:\n{log.read_text()}")
+            wait_until(lambda: answers(port, "/actuator/health/readiness"), lambda: f"a node is not ready:\n{log.read_text()}")
 
     def use(self) -> None:
         """One call of each kind, at each node, and a refused one."""
@@ -78,7 +78,7 @@ class Cluster:
     def exported(self) -> set[str]:
         """The names of all samples."""
         pages = [ask(port, "GET", "/actuator/prometheus")[1].decode() for port in self.http]
-        return {re.match(r"\w+", line)[0] for page in pages for line in page.splitlines() if line and line[0] != "#"}
+        return {re.split(r"\W", line)[0] for page in pages for line in page.splitlines() if line and line[0] != "#"}
 
 
 def answers(port: int, path: str) -> bool:

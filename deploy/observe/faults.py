@@ -58,7 +58,7 @@ class Node:
         self.disk = self.home / "disk"
         self.disk.mkdir(parents=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=300m", "none", self.disk], check=True)
-        stage.callback(subprocess.run, ["umount", "--lazy", self.disk])
+        stage.callback(subprocess.run, ["umount", "--lazy", str(self.disk)])
         self.environment = {"NODE_ID": name, "LD_PRELOAD": str(stage.library), "FAULTS": str(self.home / "faults")}
         self.wall = self.steady = self.sync_ms = 0
         (self.home / "faults").touch()

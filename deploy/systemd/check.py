@@ -43,7 +43,7 @@ def systemd_finds_nothing_wrong(text: str, program: pathlib.Path, directory: pat
     copy.write_text(text.replace(INSTALLED, str(program)), encoding="utf-8")
 
     def analyze(*words: str) -> subprocess.CompletedProcess[str]:
-        command = ["systemd-analyze", "--no-pager", *words, copy]
+        command = ["systemd-analyze", "--no-pager", *words, str(copy)]
         return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
 
     found = analyze("verify", "--man=no")
