@@ -198,7 +198,7 @@ impl Memtable {
     }
 
     /// Returns about how many bytes its cold entries take: those that were replaced, and those of
-    /// reserved keys. Reads of users' keys gain nothing from having them in memory.
+    /// reserved keys beside other keys. Reads gain little from having them in memory.
     pub(super) fn cold_bytes(&self) -> usize {
         self.cold_bytes.load(Ordering::Relaxed)
     }
@@ -222,11 +222,13 @@ impl Memtable {
         let Inserted { allocated_bytes, used_bytes, replaced } = self.list.insert(entry, hash);
         self.note_bytes(allocated_bytes, used_bytes);
         let is_reserved = entry.key.first() == Some(&RESERVED_PREFIX);
-        if let Some(cold) = if is_reserved { Some(entry) } else { replaced.as_ref() } {
+        let [entries, _, keys, ..] = &self.counts;
+        // Some callers have reserved keys only: big-endian numbers begin with a zero.
+        let is_bookkeeping = is_reserved && keys.load(Ordering::Relaxed) > 0;
+        if let Some(cold) = if is_bookkeeping { Some(entry) } else { replaced.as_ref() } {
             let bytes = cold.key.len() + cold.value.len() + ENTRY_OVERHEAD_BYTES;
             self.cold_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
-        let [entries, ..] = &self.counts;
         add(entries, 1);
         if !is_reserved {
             self.count(entry, replaced);

@@ -91,13 +91,16 @@ fn memtables_of_all_engines_keep_within_their_budget() {
 
 #[test]
 fn replaced_entries_take_a_small_part_of_the_budget() {
-    assert_flushed_early(|number| (number % 800).to_be_bytes().to_vec());
+    assert_flushed_early(|number| (number % 800).to_string().into_bytes());
 }
 
 #[test]
 fn reserved_keys_take_a_small_part_of_the_budget() {
-    let prefix = [crate::storage::RESERVED_PREFIX];
-    assert_flushed_early(|number| [&prefix[..], &number.to_be_bytes()].concat());
+    // Numbers begin with a zero. Each engine gets some other keys between them.
+    assert_flushed_early(|number| match number % 5 {
+        0 => b"document".to_vec(),
+        _ => number.to_be_bytes().to_vec(),
+    });
 }
 
 /// Writes 40 MB under the keys that `key` makes, and checks that little of it stays in memory.
