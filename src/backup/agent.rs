@@ -400,7 +400,7 @@ impl Agent {
 }
 
 fn over() -> Error {
-    let message = "the node has removed its copies: the backup is over, nobody read them for 10 minutes, or 8 other backups have begun; begin again";
+    let message = "the node has removed its copies: the backup is over, the node has restarted, nobody read them for 10 minutes, or 8 other backups have begun; begin again";
     Error::new(Reason::FailedPrecondition, message)
 }
 

@@ -42,9 +42,9 @@ use crate::node::ShardRoute;
 use crate::raft::types::GroupId;
 
 /// How often all shards are tried at one moment.
-const TRIES: usize = 5;
+const TRIES: u32 = 7;
 
-/// Pause between two tries: a leader that was lost has a successor soon.
+/// Growth of the pause between two tries. All pauses together outlast a few elections.
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// Most nodes that are asked for the leader of a shard.
@@ -86,7 +86,7 @@ impl Agent {
                     self.end(run, self.members()).await;
                     run = Uuid::new_v4();
                     if number < TRIES {
-                        sleep(PAUSE).await;
+                        sleep(PAUSE * number).await;
                     } else if shards.len() == 1 {
                         return Err(error);
                     }

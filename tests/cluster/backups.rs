@@ -95,7 +95,6 @@ async fn backups_while_leaders_die_never_have_b_before_a() {
     let pairs = [0, 1, 2, 3].map(|writer| [key_in(writer, writer), key_in(writer + 1, writer)]);
     let writers =
         pairs.clone().map(|pair| Writer::start(cluster.client(0), move |_| pair.to_vec()));
-    let mut cuts = 0;
     for cycle in 0..10 * u32::try_from(rounds()).expect("a few") {
         let acknowledged = futures::future::join_all(writers.iter().map(Writer::goes_on)).await;
         let name = cycle.to_string();
@@ -119,13 +118,11 @@ async fn backups_while_leaders_die_never_have_b_before_a() {
                 |key: &String| stored[&format!("seen/{key}")].1.parse::<u64>().expect("a number");
             let [a, b] = pair.each_ref().map(seen);
             assert!(b >= acknowledged, "backup {name} has {b}, and lacks {acknowledged}");
-            assert!(a == b || a == b + 1 || made["consistent"] == false, "{a}, {b} in {made}");
+            assert!(a == b || a == b + 1, "{a}, {b} in {made}");
         }
         assert!(cycle >= 5 || !cluster.nodes.iter().any(|node| node.has_logged("not removed")));
-        cuts += usize::from(made["consistent"] == true);
+        assert_eq!(made["consistent"], true, "{made}");
     }
-    println!("{cuts} of {} backups are of one moment", 10 * rounds());
-    assert!(cuts >= 8 * rounds());
 }
 
 /// Three nodes are upgraded, lose a volume, are backed up and destroyed, all under load.
