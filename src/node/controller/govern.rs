@@ -88,7 +88,7 @@ impl Watch {
             self.parting.entry(node.clone()).or_insert_with(Instant::now);
         }
         let stays = |(node, since): &(&NodeName, &Instant)| {
-            // A new leader has heard of no node yet.
+            // A new leader has heard of no node yet, and no leader hears a former voter.
             let leaves = state.members[*node].life == Life::Leaving;
             (leaves || reached.contains(*node)) && since.elapsed() < time
         };
@@ -148,9 +148,12 @@ async fn look(
     for node in watch.parting(state, &reached, election_timeout * PARTING_TIMEOUTS) {
         nodes.extend(state.members.get(&node).map(|member| (member.meta, node)));
     }
-    replica.step_towards(&Goal { voters, nodes }).await?;
+    let goal = Goal { voters, nodes };
+    replica.step_towards(&goal).await?;
 
-    let members = members.nodes().map(|(replica, name)| (*replica, name.clone())).collect();
+    // A voter that leaves is outside the group for a moment, until it comes back as a learner.
+    let present = members.nodes().map(|(replica, name)| (*replica, name.clone()));
+    let members = present.chain(goal.nodes).collect();
     if state.clone().forget(&members) {
         node.meta().change(|state| Ok(state.forget(&members))).await?;
     }
