@@ -1,11 +1,15 @@
 // A cache that follows a prefix, so reading it costs no call: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/cache.mjs
+import { realpathSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
 
 import { applyChange, Client } from "@kvstore/client";
 
 /** The entries below a prefix. */
-class Cache {
+export class Cache {
   #entries = new Map();
+  /** The same map, except while a state arrives. */
+  #newest = new Map();
   #end = new AbortController();
 
   /** Resolves when all entries are there. From then on the cache follows the changes until `close`. */
@@ -13,7 +17,7 @@ class Cache {
     const changes = kv.watch({ prefixes: [prefix], state: true, progress: true, signal: this.#end.signal });
     for (let change; change?.kind !== "progress"; ) {
       change = (await changes.next()).value;
-      applyChange(this.#entries, change);
+      this.#apply(change);
     }
     this.followed = this.#follow(changes);
   }
@@ -22,12 +26,22 @@ class Cache {
   async #follow(changes) {
     try {
       for await (const change of changes) {
-        applyChange(this.#entries, change);
+        this.#apply(change);
       }
     } catch (error) {
       if (!this.#end.signal.aborted) {
         throw error;
       }
+    }
+  }
+
+  #apply(change) {
+    if (change.kind === "reset") {
+      this.#newest = new Map(); // Readers keep the old entries until the new ones are complete.
+    } else if (change.kind === "progress") {
+      this.#entries = this.#newest;
+    } else {
+      applyChange(this.#newest, change);
     }
   }
 
@@ -40,22 +54,27 @@ class Cache {
   }
 }
 
-const kv = new Client();
-const color = "example/settings/color";
-await kv.put(color, "red");
-const settings = new Cache();
-await settings.open(kv, "example/settings/");
-console.log("at first:", settings.get(color));
+async function main() {
+  const kv = new Client();
+  const color = "example/settings/color";
+  await kv.put(color, "red");
+  const settings = new Cache();
+  await settings.open(kv, "example/settings/");
+  console.log("at first:", settings.get(color));
 
-await kv.put(color, "blue", { ttl: 1 });
-while (settings.get(color) !== "blue") {
-  await setTimeout(10);
+  await kv.put(color, "blue", { ttl: 1 });
+  while (settings.get(color) !== "blue") {
+    await setTimeout(10);
+  }
+  console.log("changed: blue");
+  while (settings.get(color) !== undefined) {
+    await setTimeout(10);
+  }
+  console.log("expired: true");
+  settings.close();
+  await settings.followed;
+  kv.close();
 }
-console.log("changed: blue");
-while (settings.get(color) !== undefined) {
-  await setTimeout(10);
-}
-console.log("expired: true");
-settings.close();
-await settings.followed;
-kv.close();
+
+// Another module may import the class alone.
+if (realpathSync(process.argv[1]) === fileURLToPath(import.meta.url)) await main();

@@ -16,8 +16,14 @@ const prefix = "example/settings/"
 // cache has the entries below a prefix.
 type cache struct {
 	mutex    sync.RWMutex
-	entries  map[string]*kvstore.Entry
-	complete chan struct{} // closed once all entries are there
+	entries  map[string]*kvstore.Entry // readers see these
+	newest   map[string]*kvstore.Entry // the same map, except while a state arrives
+	complete chan struct{}             // closed once all entries are there
+	once     sync.Once
+}
+
+func newCache() *cache {
+	return &cache{newest: make(map[string]*kvstore.Entry), complete: make(chan struct{})}
 }
 
 // follow keeps the cache up to date until ctx ends or the watch is refused. Run it in a goroutine.
@@ -34,14 +40,15 @@ func (c *cache) follow(ctx context.Context, client *kvstore.Client) error {
 func (c *cache) apply(change *kvstore.Change) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	if change.Kind != kvstore.ChangeProgress {
-		change.ApplyTo(c.entries)
-		return
-	}
-	select {
-	case <-c.complete:
+	switch change.Kind {
+	case kvstore.ChangeReset:
+		// Readers keep the old entries until the new ones are complete.
+		c.newest = make(map[string]*kvstore.Entry)
+	case kvstore.ChangeProgress:
+		c.entries = c.newest
+		c.once.Do(func() { close(c.complete) })
 	default:
-		close(c.complete)
+		change.ApplyTo(c.newest)
 	}
 }
 
@@ -67,7 +74,7 @@ func run(ctx context.Context, client *kvstore.Client) error {
 	if _, err := client.Put(ctx, prefix+"color", "red"); err != nil {
 		return err
 	}
-	settings := &cache{entries: make(map[string]*kvstore.Entry), complete: make(chan struct{})}
+	settings := newCache()
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() { cancel(settings.follow(ctx, client)) }()
 	select {
