@@ -1,14 +1,26 @@
 package kvstore_test
 
 import (
+	"bufio"
+	"context"
+	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // The examples run as a reader would run them.
 func TestExamplesRun(t *testing.T) {
-	serve(t)
+	client := serve(t)
+	built := t.TempDir()
+	build := exec.Command("go", "build", "-buildvcs=false", "-o", built, "./examples/...")
+	if output, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("%v; printed:\n%s", err, output)
+	}
 	for name, want := range map[string]string{
 		"quickstart": "Ada is 36; stored as {\"name\":\"Ada\",\"age\":36}, expires in 1h0m0s\nsomebody was faster: read again, then decide\ndeleted: true still there: false\n",
 		"ranges":     "planet/1 \"Mercury\"\nplanet/2 \"Venus\"\nplanet/3 \"Earth\"\nplanet/4 \"Mars\"\nthe last key is planet/5\n",
@@ -21,10 +33,99 @@ func TestExamplesRun(t *testing.T) {
 		"transfer": "refused: there is not enough money\nexample/account/ada 40\nexample/account/bob 60\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			output, err := exec.Command("go", "run", "./examples/"+name).CombinedOutput()
+			output, err := exec.Command(filepath.Join(built, name)).CombinedOutput()
 			if err != nil || !strings.HasSuffix(string(output), want) {
 				t.Fatalf("%v; printed:\n%s\nwant at the end:\n%s", err, output, want)
 			}
 		})
+	}
+	for name, c := range map[string]struct {
+		key string
+		ttl []string
+	}{"election": {"example/leader", []string{"1"}}, "lock": {"example/lock", nil}} {
+		t.Run(name+"_killed_another_follows_without_overlap", func(t *testing.T) {
+			t.Parallel()
+			program := filepath.Join(built, name)
+			first := compete(t, program, "n1", c.ttl)
+			first.winsAfter(t, 0)
+			second := compete(t, program, "n2", c.ttl)
+			if !second.read() {
+				t.Fatal("n2 has ended")
+			}
+			first.kill(t)
+			second.winsAfter(t, time.Now().UnixMilli())
+			second.kill(t)
+			if _, err := client.Delete(context.Background(), c.key); err != nil {
+				t.Fatal(err)
+			}
+			for _, one := range first.terms {
+				for _, other := range second.terms {
+					if max(one.from, other.from) < min(one.until, other.until) {
+						t.Fatalf("two have won at once: %v and %v", one, other)
+					}
+				}
+			}
+		})
+	}
+}
+
+// term is a span of milliseconds in which a candidate has claimed to be the only one.
+type term struct{ from, until int64 }
+
+// candidate is an example that competes for a key until it is killed.
+type candidate struct {
+	process *exec.Cmd
+	lines   *bufio.Scanner
+	terms   []term
+}
+
+func compete(t *testing.T, program, name string, ttl []string) *candidate {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	t.Cleanup(cancel)
+	process := exec.CommandContext(ctx, program, append([]string{name}, ttl...)...)
+	process.Stderr = os.Stderr
+	output, err := process.StdoutPipe()
+	if err == nil {
+		err = process.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = process.Process.Kill() })
+	return &candidate{process: process, lines: bufio.NewScanner(output)}
+}
+
+// read takes the outcome of one round. It returns false when the process has ended.
+func (c *candidate) read() bool {
+	if !c.lines.Scan() {
+		return false
+	}
+	var won term
+	_, span, _ := strings.Cut(c.lines.Text(), " from ")
+	if _, err := fmt.Sscanf(span, "%d until %d", &won.from, &won.until); err == nil {
+		c.terms = append(c.terms, won)
+	}
+	return true
+}
+
+func (c *candidate) winsAfter(t *testing.T, moment int64) {
+	t.Helper()
+	fits := func(won term) bool { return moment < won.from && won.from < won.until }
+	for !slices.ContainsFunc(c.terms, fits) {
+		if !c.read() {
+			t.Fatal("the candidate has ended, or has not won in a minute")
+		}
+	}
+}
+
+// kill sends SIGKILL, and reads the rest of the output.
+func (c *candidate) kill(t *testing.T) {
+	t.Helper()
+	_ = c.process.Process.Kill()
+	for c.read() {
+	}
+	if err := c.process.Wait(); c.process.ProcessState.Exited() {
+		t.Fatalf("the candidate has ended by itself: %v", err)
 	}
 }

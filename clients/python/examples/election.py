@@ -1,15 +1,22 @@
-"""An election: one of several processes leads, and another one when it stops. Needs a server, by default at 127.0.0.1:9090."""
+"""An election: one of several processes leads, and another one when it stops.
+
+Needs a server, by default at 127.0.0.1:9090. `election.py NAME [TTL_SECONDS]` runs one candidate.
+Start several, and kill the leader.
+"""
+
+import sys
+import time
 
 from kvstore import Client, absent, delete, get, has_value, put
 
 LEADER, TTL_SECONDS = "examples/leader", 15
 
 
-def campaign(kv: Client, me: str) -> str:
+def campaign(kv: Client, me: str, ttl: int = TTL_SECONDS) -> str:
     """Tells who leads: `me` if nobody else does. Every process calls it every third of the ttl."""
-    if kv.txn(when=[has_value(LEADER, me)], do=[put(LEADER, me, ttl=TTL_SECONDS)]):
+    if kv.txn(when=[has_value(LEADER, me)], do=[put(LEADER, me, ttl=ttl)]):
         return me
-    vote = kv.txn(when=[absent(LEADER)], do=[put(LEADER, me, ttl=TTL_SECONDS)], otherwise=[get(LEADER)])
+    vote = kv.txn(when=[absent(LEADER)], do=[put(LEADER, me, ttl=ttl)], otherwise=[get(LEADER)])
     other = None if vote else vote.results[0].entry
     return str(other.json()) if other else me
 
@@ -19,8 +26,24 @@ def resign(kv: Client, me: str) -> None:
     kv.txn(when=[has_value(LEADER, me)], do=[delete(LEADER)])
 
 
+def stand(kv: Client, me: str, ttl: int) -> None:
+    """Campaigns until the process ends."""
+    while True:
+        # Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+        until = time.time() + 0.9 * ttl
+        leader = campaign(kv, me, ttl)
+        if leader == me:
+            print(f"{me} leads from {time.time():.3f} until {until:.3f}", flush=True)
+        else:
+            print(f"{me} follows {leader}", flush=True)
+        time.sleep(ttl / 3)
+
+
 def main() -> None:
     with Client() as kv:
+        if len(sys.argv) > 1:
+            stand(kv, sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else TTL_SECONDS)
+            return
         print("leaders seen:", [campaign(kv, me) for me in ("n1", "n2", "n3", "n1")])
         resign(kv, "n1")
         print("leaders seen:", [campaign(kv, me) for me in ("n2", "n3", "n1")])

@@ -1,5 +1,10 @@
-"""A lock that a killed holder loses. Needs a server, by default at 127.0.0.1:9090."""
+"""A lock that a killed holder loses.
 
+Needs a server, by default at 127.0.0.1:9090. `lock.py NAME` waits for the lock and keeps it.
+Start several, and kill the holder.
+"""
+
+import sys
 import time
 
 from kvstore import Client, absent, delete, has_value, put
@@ -22,8 +27,23 @@ def give_back(kv: Client, me: str) -> None:
     kv.txn(when=[has_value(LOCK, me)], do=[delete(LOCK)])
 
 
+def hold(kv: Client, me: str) -> None:
+    """Waits for the lock, and keeps it until the process ends."""
+    while True:
+        # Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+        until = time.time() + 0.9 * TTL_SECONDS
+        if keep(kv, me) or take(kv, me):
+            print(f"{me} holds the lock from {time.time():.3f} until {until:.3f}", flush=True)
+        else:
+            print(f"{me} waits", flush=True)
+        time.sleep(TTL_SECONDS / 3)
+
+
 def main() -> None:
     with Client() as kv:
+        if len(sys.argv) > 1:
+            hold(kv, sys.argv[1])
+            return
         print("n1 takes the lock:", take(kv, "n1"))
         print("n2 takes the lock:", take(kv, "n2"))
         # Here n1 is killed: it neither keeps the lock nor gives it back.

@@ -1,11 +1,16 @@
 """Every example runs as it stands and prints what it should."""
 
 import os
+import re
+import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
+
+from kvstore import Client
 
 FOLDER = Path(__file__).parents[1] / "examples"
 PRINTED = {
@@ -45,3 +50,51 @@ def test_example_prints_what_it_should(name: str, endpoints: str) -> None:
     )
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.splitlines() == PRINTED[name]
+
+
+class Candidate(subprocess.Popen[str]):
+    """An example that competes for a key until it is killed."""
+
+    def __init__(self, endpoints: str, example: str, *arguments: str) -> None:
+        command = [sys.executable, str(FOLDER / f"{example}.py"), *arguments]
+        environment = {**os.environ, "KVSTORE_ENDPOINTS": endpoints}
+        super().__init__(command, env=environment, stdout=subprocess.PIPE, text=True)
+        self.deadline = time.monotonic() + 60
+        #: The spans of time in which it has claimed to be the only one.
+        self.terms: list[tuple[float, float]] = []
+
+    def read(self) -> bool:
+        """Reads the outcome of one round. Returns false when the process has ended."""
+        assert self.stdout
+        assert time.monotonic() < self.deadline, "the candidate does not win"
+        line = self.stdout.readline()
+        if term := re.search(r" from (\S+) until (\S+)$", line):
+            self.terms.append((float(term[1]), float(term[2])))
+        return bool(line)
+
+    def wins_after(self, moment: float) -> None:
+        while not any(moment < start < end for start, end in self.terms):
+            assert self.read(), "the candidate has ended"
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        self.communicate()
+
+
+@pytest.mark.parametrize("example", ["election", "lock"])
+def test_winner_killed_another_follows_without_overlap(example: str, endpoints: str) -> None:
+    key, *ttl = {"election": ["examples/leader", "1"], "lock": ["examples/lock"]}[example]
+    with Candidate(endpoints, example, "n1", *ttl) as first:
+        first.wins_after(0)
+        with Candidate(endpoints, example, "n2", *ttl) as second:
+            assert second.read()
+            first.kill()
+            while first.read():
+                pass
+            assert first.wait() == -signal.SIGKILL
+            second.wins_after(time.time())
+    with Client(endpoints.split(",")) as kv:
+        kv.delete(key)
+    for one in first.terms:
+        for other in second.terms:
+            assert max(one[0], other[0]) >= min(one[1], other[1]), "two have won at once"

@@ -1,12 +1,18 @@
 // One of several processes leads, and another one when it stops: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/election.mjs
+//
+// `election.mjs NAME [TTL_SECONDS]` runs one candidate. Start several, and kill the leader.
+import { setTimeout } from "node:timers/promises";
+
 import { Client } from "@kvstore/client";
 
 const kv = new Client();
 const key = "example/leader";
+const [name, seconds = "15"] = process.argv.slice(2);
+const ttl = Number(seconds);
 
 /** Tells who leads: `me` if nobody else does. Every process calls it every third of the ttl. */
 async function campaign(me) {
-  const lead = [{ put: key, value: me, ttl: 15 }];
+  const lead = [{ put: key, value: me, ttl }];
   if ((await kv.txn({ when: [{ key, value: me }], do: lead })).succeeded) return me;
   const vote = await kv.txn({ when: [{ key, exists: false }], do: lead, otherwise: [{ get: key }] });
   return vote.succeeded ? me : vote.results[0].entry.json();
@@ -16,6 +22,20 @@ async function campaign(me) {
 async function resign(me) {
   await kv.txn({ when: [{ key, value: me }], do: [{ delete: key }] });
 }
+
+/** Campaigns until the process ends. */
+async function stand(me) {
+  for (;;) {
+    // Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+    const until = Date.now() + 900 * ttl;
+    const leader = await campaign(me);
+    if (leader === me) console.log(`${me} leads from ${Date.now()} until ${until}`);
+    else console.log(`${me} follows ${leader}`);
+    await setTimeout((1000 * ttl) / 3);
+  }
+}
+
+if (name !== undefined) await stand(name);
 
 for (const names of [["n1", "n2", "n3", "n1"], ["n2", "n3", "n1"]]) {
   for (const me of names) console.log(`${me} sees that ${await campaign(me)} leads`);

@@ -1,4 +1,6 @@
 // A lock that a killed holder loses: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/lock.mjs
+//
+// `lock.mjs NAME` waits for the lock and keeps it. Start several, and kill the holder.
 import { setTimeout } from "node:timers/promises";
 
 import { Client } from "@kvstore/client";
@@ -21,6 +23,19 @@ async function keep(me) {
 async function giveBack(me) {
   await kv.txn({ when: [{ key, value: me }], do: [{ delete: key }] });
 }
+
+/** Waits for the lock, and keeps it until the process ends. */
+async function hold(me) {
+  for (;;) {
+    // Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+    const until = Date.now() + 900 * ttl;
+    const held = (await keep(me)) || (await take(me));
+    console.log(held ? `${me} holds the lock from ${Date.now()} until ${until}` : `${me} waits`);
+    await setTimeout((1000 * ttl) / 3);
+  }
+}
+
+if (process.argv[2] !== undefined) await hold(process.argv[2]);
 
 console.log("n1 takes the lock:", await take("n1"));
 console.log("n2 takes the lock:", await take("n2"));

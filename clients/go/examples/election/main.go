@@ -1,20 +1,29 @@
 // Election lets one of several processes lead, and another one when it stops.
+//
+// `election NAME [TTL_SECONDS]` runs one candidate. Start several, and kill the leader.
 package main
 
 import (
 	"context"
 	"fmt"
 	"log"
+	"os"
+	"strconv"
 	"time"
 
 	kvstore "github.com/kvstore/kvstore/clients/go"
 )
 
-const leader = "example/leader"
+const (
+	leader   = "example/leader"
+	usualTTL = 15 * time.Second
+)
 
 // campaign tells who leads: `me` if nobody else does. Every process calls it every third of the ttl.
-func campaign(ctx context.Context, client *kvstore.Client, me string) (string, error) {
-	lead := kvstore.Do(kvstore.OpPut(leader, me, kvstore.WithTTL(15*time.Second)))
+func campaign(
+	ctx context.Context, client *kvstore.Client, me string, ttl time.Duration,
+) (string, error) {
+	lead := kvstore.Do(kvstore.OpPut(leader, me, kvstore.WithTTL(ttl)))
 	stays, err := client.Txn(ctx, kvstore.When(kvstore.HasValue(leader, me)), lead)
 	if err != nil || stays.Succeeded {
 		return me, err
@@ -34,6 +43,23 @@ func resign(ctx context.Context, client *kvstore.Client, me string) error {
 	return err
 }
 
+// stand campaigns until the process ends or a call fails.
+func stand(ctx context.Context, client *kvstore.Client, me string, ttl time.Duration) error {
+	for ; ; time.Sleep(ttl / 3) {
+		// Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+		until := time.Now().Add(ttl - ttl/10)
+		leads, err := campaign(ctx, client, me, ttl)
+		if err != nil {
+			return err
+		}
+		if leads == me {
+			fmt.Printf("%s leads from %d until %d\n", me, time.Now().UnixMilli(), until.UnixMilli())
+		} else {
+			fmt.Printf("%s follows %s\n", me, leads)
+		}
+	}
+}
+
 func main() {
 	client, err := kvstore.New(kvstore.Config{})
 	if err != nil {
@@ -46,9 +72,20 @@ func main() {
 }
 
 func run(ctx context.Context, client *kvstore.Client) error {
+	if len(os.Args) > 1 {
+		ttl := usualTTL
+		if len(os.Args) > 2 {
+			seconds, err := strconv.Atoi(os.Args[2])
+			if err != nil {
+				return fmt.Errorf("the ttl is a number of seconds: %w", err)
+			}
+			ttl = time.Duration(seconds) * time.Second
+		}
+		return stand(ctx, client, os.Args[1], ttl)
+	}
 	for _, names := range [][]string{{"n1", "n2", "n3", "n1"}, {"n2", "n3", "n1"}} {
 		for _, me := range names {
-			leads, err := campaign(ctx, client, me)
+			leads, err := campaign(ctx, client, me, usualTTL)
 			if err != nil {
 				return err
 			}

@@ -1,10 +1,13 @@
 // Lock is taken by one holder at a time. A killed holder loses it after its ttl.
+//
+// `lock NAME` waits for the lock and keeps it. Start several, and kill the holder.
 package main
 
 import (
 	"context"
 	"fmt"
 	"log"
+	"os"
 	"time"
 
 	kvstore "github.com/kvstore/kvstore/clients/go"
@@ -34,6 +37,26 @@ func done(result *kvstore.TxnResult, err error) (bool, error) {
 	return err == nil && result.Succeeded, err
 }
 
+// hold waits for the lock, and keeps it until the process ends or a call fails.
+func hold(ctx context.Context, client *kvstore.Client, me string) error {
+	for ; ; time.Sleep(ttl / 3) {
+		// Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+		until := time.Now().Add(ttl - ttl/10).UnixMilli()
+		held, err := keep(ctx, client, me)
+		if err == nil && !held {
+			held, err = take(ctx, client, me)
+		}
+		if err != nil {
+			return err
+		}
+		if held {
+			fmt.Printf("%s holds the lock from %d until %d\n", me, time.Now().UnixMilli(), until)
+		} else {
+			fmt.Println(me, "waits")
+		}
+	}
+}
+
 func main() {
 	client, err := kvstore.New(kvstore.Config{})
 	if err != nil {
@@ -46,6 +69,9 @@ func main() {
 }
 
 func run(ctx context.Context, client *kvstore.Client) error {
+	if len(os.Args) > 1 {
+		return hold(ctx, client, os.Args[1])
+	}
 	for _, me := range []string{"n1", "n2"} {
 		taken, err := take(ctx, client, me)
 		if err != nil {

@@ -1,0 +1,133 @@
+// The examples run as they stand against a running server (KVSTORE_ENDPOINTS).
+
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+import { describe, test, type TestContext } from "node:test";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+
+import { Client } from "../src/node.js";
+import { server } from "./suite.js";
+
+const PATIENCE_MS = 60_000;
+
+const example = (name: string): URL => new URL(`../../examples/${name}.mjs`, import.meta.url);
+
+const PRINTED = {
+  node: [
+    'user/1 is {"name":"Ada","langs":["en"]}, version N, N s left',
+    "a missing key is undefined",
+    "refused: version-mismatch, VERSION_MISMATCH",
+    "user/1: Ada",
+    "user/2: Grace",
+    "user/3: Edsger",
+    "removed user/3: true",
+    "removed user/2: true",
+    "removed user/1: true",
+  ],
+  lock: [
+    "n1 takes the lock: true",
+    "n2 takes the lock: false",
+    "n2 takes the lock after n1 was killed: true",
+    "n1 keeps the lock: false",
+  ],
+  election: [
+    ...["n1", "n2", "n3", "n1"].map((name) => `${name} sees that n1 leads`),
+    ...["n2", "n3", "n1"].map((name) => `${name} sees that n2 leads`),
+  ],
+  counter: ["every visit has a number of its own: true", "visits: 100"],
+  transfer: [
+    "refused: example/account/ada has less than 50",
+    "example/account/ada 40",
+    "example/account/bob 60",
+  ],
+  cache: ["at first: red", "changed: blue", "expired: true"],
+};
+
+for (const [name, lines] of Object.entries(PRINTED)) {
+  test(`the example ${name} prints what it should`, async () => {
+    const options = { timeout: PATIENCE_MS, env: { ...process.env, FORCE_COLOR: "0" } };
+    const program = fileURLToPath(example(name));
+    const { stdout, stderr } = await promisify(execFile)(process.execPath, [program], options);
+    assert.equal(stderr, "");
+    const printed = stdout.replace(/version \d+, \d+ s/, "version N, N s");
+    assert.deepEqual(printed.trimEnd().split("\n"), lines);
+  });
+}
+
+/** Starts an example that competes for a key until it is killed. */
+function compete(t: TestContext, name: string, ...words: string[]) {
+  const child = spawn(process.execPath, [fileURLToPath(example(name)), ...words], {
+    stdio: ["ignore", "pipe", "inherit"],
+    timeout: PATIENCE_MS,
+  });
+  t.after(() => void child.kill("SIGKILL"));
+  const ended = once(child, "exit");
+  const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
+  /** The spans of time in which it has claimed to be the only one. */
+  const terms: { from: number; until: number }[] = [];
+
+  /** Reads the outcome of one round. Returns false when the process has ended. */
+  async function read(): Promise<boolean> {
+    const { done, value } = await lines.next();
+    const term = / from (\d+) until (\d+)$/.exec(value ?? "");
+    if (term) terms.push({ from: Number(term[1]), until: Number(term[2]) });
+    return !done;
+  }
+
+  async function winsAfter(moment: number): Promise<void> {
+    while (!terms.some(({ from, until }) => moment < from && from < until)) {
+      assert.ok(await read(), "the candidate has ended, or has not won in time");
+    }
+  }
+
+  async function kill(): Promise<void> {
+    child.kill("SIGKILL");
+    while (await read());
+    assert.deepEqual(await ended, [null, "SIGKILL"]);
+  }
+
+  return { terms, read, winsAfter, kill };
+}
+
+describe("a killed winner", { concurrency: true }, () => {
+  const contests = [["election", "example/leader", "1"], ["lock", "example/lock"]] as const;
+  for (const [name, key, ...ttl] of contests) {
+    test(`of the ${name} is followed without overlap`, async (t) => {
+      const first = compete(t, name, "n1", ...ttl);
+      await first.winsAfter(0);
+      const second = compete(t, name, "n2", ...ttl);
+      assert.ok(await second.read());
+      await first.kill();
+      await second.winsAfter(Date.now());
+      await second.kill();
+      const kv = new Client({ endpoints: server("KVSTORE_ENDPOINTS").split(",") });
+      await kv.delete(key).finally(() => kv.close());
+      for (const one of first.terms) {
+        for (const other of second.terms) {
+          const overlap = Math.min(one.until, other.until) - Math.max(one.from, other.from);
+          assert.ok(overlap <= 0, `two have won at once for ${overlap} ms`);
+        }
+      }
+    });
+  }
+});
+
+test("the cache after a reset keeps its entries until complete", async () => {
+  const { Cache } = await import(example("cache").href);
+  const cache = new Cache();
+  const put = (key: string) => ({ kind: "put", key, entry: { json: () => key } });
+  const [reset, progress] = [{ kind: "reset" }, { kind: "progress" }];
+  const seen: string[] = [];
+  async function* watch() {
+    for (const change of [put("a"), progress, reset, put("b"), progress, put("c")]) {
+      yield change;
+      seen.push(["a", "b", "c"].map((key) => cache.get(key)).join(""));
+    }
+  }
+  await cache.open({ watch }, "");
+  await cache.followed;
+  assert.deepEqual(seen, ["", "a", "a", "a", "b", "bc"]);
+});
