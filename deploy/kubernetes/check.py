@@ -2,6 +2,7 @@
 """Checks the manifests beside this file: deploy/kubernetes/check.py [PROGRAM]
 
 kubectl builds them, and the schemas of the oldest and the newest supported Kubernetes have to fit.
+The pods need room on disk for the tables that a backup stages.
 Then docs/kubernetes.md is typed as its reader would. `pods.py` takes the place of kubectl and runs
 the pods as processes, with the settings, environment and probes that the manifests give them.
 PROGRAM is target/release/kvstore by default.
@@ -9,6 +10,7 @@ PROGRAM is target/release/kvstore by default.
 
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -19,10 +21,12 @@ ROOT = HERE.parents[1]
 RELEASE = ROOT / "target/release/kvstore"
 PAGE = ROOT / "docs/kubernetes.md"
 VERSIONS = ("1.32", "1.37")
+# A backup stages four tables of 100 MB, and an encrypted copy of each.
+STAGED_BYTES = 2 * 4 * 100 * 10**6
+UNITS = {"": 1, "M": 10**6, "G": 10**9, "Mi": 2**20, "Gi": 2**30}
 
 
-def schemas_fit(kubectl: str) -> None:
-    built = subprocess.run([kubectl, "kustomize", HERE], stdout=subprocess.PIPE, text=True, check=True).stdout
+def schemas_fit(built: str) -> None:
     try:
         import kubernetes_validate
         import yaml
@@ -34,17 +38,37 @@ def schemas_fit(kubectl: str) -> None:
             kubernetes_validate.validate(found, version, strict=True)
 
 
+def backups_have_room(built: str) -> None:
+    import yaml
+
+    nodes = next(found for found in yaml.safe_load_all(built) if found["kind"] == "StatefulSet")
+    pod = nodes["spec"]["template"]["spec"]
+    container = pod["containers"][0]
+    path = {entry["name"]: entry.get("value") for entry in container["env"]}.get("TMPDIR", "/tmp")
+    mounts = {mount["mountPath"]: mount for mount in container["volumeMounts"]}
+    if path not in mounts or mounts[path].get("readOnly"):
+        sys.exit(f"statefulset.yaml: backups need a writable volume at {path}")
+    volumes = {volume["name"]: volume for volume in pod["volumes"]}
+    room = volumes.get(mounts[path]["name"], {}).get("emptyDir") or {}
+    limit = re.fullmatch(r"(\d+)([MG]i?|)", str(room.get("sizeLimit")))
+    if room.get("medium") or not limit or int(limit[1]) * UNITS[limit[2]] < STAGED_BYTES:
+        wanted = f"an emptyDir on disk with a sizeLimit of {STAGED_BYTES // 10**6}M or more"
+        sys.exit(f"statefulset.yaml: backups need {wanted} at {path}")
+
+
 def page_is_true(kubectl: str, program: pathlib.Path) -> None:
     with tempfile.TemporaryDirectory() as directory:
         state = pathlib.Path(directory)
         (state / "bin").mkdir()
         (state / "bin/kubectl").symlink_to(HERE / "pods.py")
+        # The page calls the program `kvstore`, whatever its file is named.
+        (state / "bin/kvstore").symlink_to(program)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("KVSTORE_")}
         environment |= {
             "KUBECTL": kubectl,
-            "KVSTORE": str(program),
+            "KVSTORE": str(state / "bin/kvstore"),
             "POD_STATE": directory,
-            "PATH": f"{state / 'bin'}:{program.parent}:{os.environ['PATH']}",
+            "PATH": f"{state / 'bin'}:{os.environ['PATH']}",
             # The page never leaves the pods.
             "KVSTORE_ENDPOINTS": "http://127.0.0.1:9090",
             "KVSTORE_HTTP": "http://127.0.0.1:8080",
@@ -62,8 +86,11 @@ def main() -> None:
     if not kubectl:
         print("kubectl is not installed: the manifests are not checked")
         return
-    schemas_fit(kubectl)
+    built = subprocess.check_output([kubectl, "kustomize", HERE], text=True)
+    schemas_fit(built)
     print("passed: schemas_fit")
+    backups_have_room(built)
+    print("passed: backups_have_room")
     page_is_true(kubectl, program)
     print("passed: page_is_true")
 

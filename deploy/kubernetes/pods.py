@@ -25,6 +25,8 @@ PROGRAM = os.environ["KVSTORE"]
 DOCKERFILE = HERE.parents[1] / "Dockerfile"
 READY_SECONDS = 60
 HTTP_PORT, GRPC_PORT = 8080, 9090
+# A pod without its volume waits 30 election timeouts. These settings make that 6 seconds.
+HASTE = {"KVSTORE_RAFT_ELECTIONTIMEOUT": "200ms", "KVSTORE_RAFT_HEARTBEATINTERVAL": "40ms"}
 
 
 def manifests() -> dict[str, dict]:
@@ -53,14 +55,23 @@ class Pod:
         self.number = int(name.rpartition("-")[2])
         self.home = STATE / name
         self.volume = STATE / f"data-{name}"
+        #: Exists while the claim is deleted and the pod still uses it.
+        self.released = STATE / f"released-{name}"
         self.spec = manifests()["StatefulSet"]["spec"]["template"]["spec"]
         self.container = self.spec["containers"][0]
 
+    def directory(self, volume: str) -> Path:
+        return self.volume if volume == "data" else self.home / volume
+
     def placed(self, text: str) -> str:
         """Puts the directories of this pod in place of those in its container."""
-        for mount in self.container["volumeMounts"]:
-            here = self.volume if mount["name"] == "data" else self.home / mount["name"]
-            text = re.sub(rf"{mount['mountPath']}(?=/|$)", str(here), text, flags=re.MULTILINE)
+        places = {
+            mount["mountPath"]: self.directory(mount["name"])
+            for mount in self.container["volumeMounts"]
+        }
+        # Replace in one pass: the directories of a pod may be below /tmp themselves.
+        paths = rf"({'|'.join(places)})(?=/|$)"
+        text = re.sub(paths, lambda path: str(places[path[1]]), text, flags=re.MULTILINE)
         return by_address(text)
 
     def environment(self) -> dict[str, str]:
@@ -75,15 +86,15 @@ class Pod:
                 # Labels that the pod does not have are empty.
                 value = {"metadata.name": self.name}.get(path, "")
             found[entry["name"]] = value
+        found.setdefault("TMPDIR", "/tmp")
         found = {name: self.placed(value) for name, value in found.items()}
-        return {**found, "SERVER_ADDRESS": address(self.number), "PATH": os.environ["PATH"]}
+        return found | HASTE | {"SERVER_ADDRESS": address(self.number), "PATH": os.environ["PATH"]}
 
     def mount(self) -> None:
         """Lays out what Kubernetes mounts."""
-        self.volume.mkdir(exist_ok=True)
         settings, secret = self.home / "settings", self.home / "secret"
-        for directory in (settings, secret):
-            directory.mkdir(parents=True, exist_ok=True)
+        for mount in self.container["volumeMounts"]:
+            self.directory(mount["name"]).mkdir(parents=True, exist_ok=True)
         for file, text in manifests()["ConfigMap"]["data"].items():
             (settings / file).write_text(self.placed(text))
         wanted = next(volume["secret"] for volume in self.spec["volumes"] if "secret" in volume)
@@ -168,11 +179,11 @@ def rollout_status() -> None:
     print(f"partitioned roll out complete: {replicas()} new pods have been updated...")
 
 
-def delete(pod: Pod, with_volume: bool) -> None:
+def delete(pod: Pod) -> None:
     pod.stop()
-    if with_volume:
+    if pod.released.exists():
         shutil.rmtree(pod.volume)
-        print(f'persistentvolumeclaim "data-{pod.name}" deleted')
+        pod.released.unlink()
     print(f'pod "{pod.name}" deleted')
     pod.start()
 
@@ -194,9 +205,11 @@ def main(words: list[str]) -> None:
         case ["exec", name, "--", *command]:
             Pod(name).exec(command)
         case ["delete", "pod", name]:
-            delete(Pod(name), with_volume=False)
-        case ["delete", claim, pod, "--wait=false"] if claim == f"pvc/data-{pod.removeprefix('pod/')}":
-            delete(Pod(pod.removeprefix("pod/")), with_volume=True)
+            delete(Pod(name))
+        case ["delete", "pvc", claim, "--wait=false"] if (STATE / claim).is_dir():
+            # Kubernetes keeps a claim until its pod has gone.
+            Pod(claim.removeprefix("data-")).released.touch()
+            print(f'persistentvolumeclaim "{claim}" deleted')
         case ["stop", "all"]:
             for running in reversed(pods()):
                 running.stop()

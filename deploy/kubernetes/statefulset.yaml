@@ -88,9 +88,14 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
+            - { name: tmp, mountPath: /tmp }
             - { name: settings, mountPath: /etc/kvstore, readOnly: true }
             - { name: secret, mountPath: /run/kvstore, readOnly: true }
       volumes:
+        # A backup into a bucket stages four tables of 100 MB here, twice that when it encrypts.
+        # The rest is for files that a killed container left. Memory would count against the limit.
+        - name: tmp
+          emptyDir: { sizeLimit: 2Gi }
         - name: settings
           configMap: { name: kvstore }
         - name: secret
