@@ -29,6 +29,8 @@ x-hardened: &hardened
 x-node: &node
   <<: *hardened
   image: ${KV_STORE_IMAGE:-kvstore}
+  # Backups into a bucket stage up to 800 MB in /tmp. So each node has a volume there, not memory.
+  tmpfs: []
   init: true
   restart: unless-stopped
   # Memtables, cache and requests follow from it; a node works with 256m.
@@ -74,21 +76,30 @@ services:
     <<: *node
     container_name: kv-store-node1
     environment: { <<: *environment, NODE_ID: node1, NODE_HOST: kv-store-node1 }
-    volumes: ["node1-data:/data", "${KV_STORE_SECRET_DIR:-cluster-secret}:/run/kvstore:ro"]
+    volumes:
+      - node1-data:/data
+      - node1-tmp:/tmp
+      - ${KV_STORE_SECRET_DIR:-cluster-secret}:/run/kvstore:ro
     networks: { kv-store: { ipv4_address: "${KV_STORE_NETWORK:-172.30.57}.11" } }
 
   kv-store-node2:
     <<: *node
     container_name: kv-store-node2
     environment: { <<: *environment, NODE_ID: node2, NODE_HOST: kv-store-node2 }
-    volumes: ["node2-data:/data", "${KV_STORE_SECRET_DIR:-cluster-secret}:/run/kvstore:ro"]
+    volumes:
+      - node2-data:/data
+      - node2-tmp:/tmp
+      - ${KV_STORE_SECRET_DIR:-cluster-secret}:/run/kvstore:ro
     networks: { kv-store: { ipv4_address: "${KV_STORE_NETWORK:-172.30.57}.12" } }
 
   kv-store-node3:
     <<: *node
     container_name: kv-store-node3
     environment: { <<: *environment, NODE_ID: node3, NODE_HOST: kv-store-node3 }
-    volumes: ["node3-data:/data", "${KV_STORE_SECRET_DIR:-cluster-secret}:/run/kvstore:ro"]
+    volumes:
+      - node3-data:/data
+      - node3-tmp:/tmp
+      - ${KV_STORE_SECRET_DIR:-cluster-secret}:/run/kvstore:ro
     networks: { kv-store: { ipv4_address: "${KV_STORE_NETWORK:-172.30.57}.13" } }
 
   nginx:
@@ -129,6 +140,9 @@ volumes:
   node1-data:
   node2-data:
   node3-data:
+  node1-tmp:
+  node2-tmp:
+  node3-tmp:
   cluster-secret:
 
 networks:
