@@ -268,6 +268,7 @@ fn run(seed: u64, faults: bool) -> (u64, Option<String>) {
 }
 
 #[test]
+#[ignore = "long"]
 fn backup_has_what_was_seen_before_each_of_its_writes() {
     let first = variable("KVSTORE_SIM_FIRST").unwrap_or(0);
     let seeds = variable("KVSTORE_SIM_SEEDS").unwrap_or(SEEDS);

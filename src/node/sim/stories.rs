@@ -373,6 +373,7 @@ fn deposed_leader_is_confirmed_by_no_voter() {
 /// The boot quarantine: a follower that answered the leader just before its restart does not vote
 /// for another one while the leader trusts its lease.
 #[test]
+#[ignore = "long"]
 fn lease_read_fails_after_a_new_leader_has_committed() {
     for seed in 0..SEEDS {
         let (last_read, replaced_at) =

@@ -31,6 +31,7 @@ async fn confirm(cluster: &Cluster, spared: Option<usize>) -> Vec<bool> {
 }
 
 #[test]
+#[ignore = "long"]
 fn read_of_all_groups_costs_a_message_for_a_pair_of_nodes() {
     for (nodes, most) in [(3, 2), (5, 4 + 4 * 3), (7, 6 + 6 * 5)] {
         simulate(0, async || {

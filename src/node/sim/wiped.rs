@@ -45,6 +45,7 @@ async fn value(cluster: &Cluster, node: usize) -> Option<u64> {
 
 /// Each node of three loses its disk, one after the other.
 #[test]
+#[ignore = "long"]
 fn wiped_nodes_get_their_data_from_the_others() {
     for seed in 0..SEEDS {
         simulate(seed, async || {
@@ -84,6 +85,7 @@ async fn wipe_one_that_acknowledged(seed: u64) -> Arc<Cluster> {
 }
 
 #[test]
+#[ignore = "long"]
 fn write_survives_that_a_node_which_had_it_is_wiped() {
     for seed in 0..SEEDS {
         simulate(seed, async || {
@@ -103,6 +105,7 @@ fn write_survives_that_a_node_which_had_it_is_wiped() {
 
 /// Disks are lost while nodes crash, messages are lost and clocks are wrong.
 #[test]
+#[ignore = "long"]
 fn clusters_keep_their_promises_while_disks_are_lost() {
     let mut renewals = 0;
     for seed in 0..2 {

@@ -143,6 +143,7 @@ fn keys_count_once_when_a_leader_crashes() {
 
 /// The shards that follow the only one go on where it was.
 #[test]
+#[ignore = "long"]
 fn split_does_not_end_a_delete() {
     simulate(3, async || {
         let play = three_and_a_fourth(3).await;

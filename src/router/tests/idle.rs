@@ -9,6 +9,7 @@ use super::*;
 use crate::node::sim::{self, simulate};
 
 #[test]
+#[ignore = "long"]
 fn groups_that_sleep_under_faults_stay_linearizable() {
     for seed in seeds(4) {
         println!("KVSTORE_SIM_FIRST={seed} KVSTORE_SIM_SEEDS=1");

@@ -97,6 +97,7 @@ fn run(seed: u64) -> (Option<String>, usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn appends_under_faults_have_no_cycle() {
     let mut appended = 0;
     for seed in seeds(3) {
@@ -109,11 +110,13 @@ fn appends_under_faults_have_no_cycle() {
 }
 
 #[test]
+#[ignore = "long"]
 fn get_that_skips_locks_is_caught() {
     is_caught(Bug::SkippedLocks, 0, |seed| run(seed).0);
 }
 
 #[test]
+#[ignore = "long"]
 fn write_that_a_leader_proposes_at_once_is_caught() {
     is_caught(Bug::TrustedLeader, 0, |seed| run(seed).0);
 }

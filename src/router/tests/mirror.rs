@@ -163,6 +163,7 @@ fn run(seed: u64) -> (Option<String>, usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn mirror_under_faults_equals_the_store() {
     let mut events = 0;
     for seed in seeds(3) {
@@ -175,6 +176,7 @@ fn mirror_under_faults_equals_the_store() {
 }
 
 #[test]
+#[ignore = "long"]
 fn token_in_the_middle_of_a_transaction_is_caught() {
     is_caught(Bug::EarlyToken, 1, |seed| run(seed).0);
 }

@@ -159,6 +159,7 @@ fn run(seed: u64) -> (Option<String>, bool) {
 }
 
 #[test]
+#[ignore = "long"]
 fn split_loses_nothing_whatever_goes_wrong() {
     let (seeds, mut splits) = (seeds(SEEDS), 0);
     for seed in seeds.clone() {

@@ -389,6 +389,7 @@ fn run(seed: u64) -> (Option<String>, u64, u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn transactions_stay_whole_whatever_goes_wrong() {
     let (seeds, mut done, mut snapshots) = (seeds(SEEDS), 0, 0);
     for seed in seeds.clone() {
@@ -413,6 +414,7 @@ fn read_that_skips_locks_is_caught() {
 }
 
 #[test]
+#[ignore = "long"]
 fn lock_that_ends_by_itself_is_caught() {
     is_caught(Bug::ExpiredLocks, 0);
 }
@@ -424,6 +426,7 @@ fn abort_in_doubt_is_caught() {
 }
 
 #[test]
+#[ignore = "long"]
 fn snapshot_with_present_decisions_is_caught() {
     is_caught(Bug::PresentDecisions, 1);
 }

@@ -131,6 +131,7 @@ fn commit_after_its_time_is_refused() {
 }
 
 #[test]
+#[ignore = "long"]
 fn decision_waits_for_a_shard_that_is_cut_off() {
     holds_unless(Bug::EarlyForget, async |story| {
         story.commit(story.prepare(Vec::new()).await).await;

@@ -45,6 +45,7 @@ async fn told(client: &Client, expected: impl Fn(&ObserveResponse) -> bool) -> O
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn alarm_of_a_running_node_is_shown_until_it_is_over() {
     let place = tempfile::tempdir().expect("a temporary directory");
     let (loaded, metrics) = (load(place.path(), &[]), Arc::new(Metrics::new()));

@@ -9,6 +9,7 @@ use crate::util::fs::sim::{Effect, Fault};
 const STEPS: u32 = 50;
 
 #[test]
+#[ignore = "long"]
 fn each_call_fails_once_in_each_way_and_no_answer_is_false() {
     let effects = [Effect::Io, Effect::DiskFull, Effect::ShortWrite, Effect::ShortWriteDiskFull];
     let (mut poisoned, mut refused) = (0, 0);

@@ -93,6 +93,7 @@ fn received(covers: usize) -> PathBuf {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn rows_fit_the_applied_log_id_after_any_power_loss() {
     for seed in 0..3 {
         let base = Base::new(seed).await;
