@@ -14,6 +14,9 @@ const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 const EVENTS: &str = "text/event-stream";
 
+/// The line of a `WatchResponse` that says `reset` only.
+const RESET: &[u8] = b"{\"events\":[],\"token\":\"\",\"reset\":true}\n";
+
 /// The form in which a caller takes a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
@@ -40,6 +43,13 @@ impl Form {
         let token = token.unwrap_or_default();
         let id = if token.is_empty() { String::new() } else { format!("id: {token}\n") };
         [id.as_bytes(), b"data: ", &line, b"\n"].concat()
+    }
+
+    /// Returns the message before all others. A browser that loses the stream before its first id
+    /// asks for the state again, and has to forget the part that it got.
+    pub(super) fn opening(self, query: &str) -> Option<Vec<u8>> {
+        let wants_state = query.split('&').any(|pair| pair == "state=true");
+        (self == Self::Events && wants_state).then(|| self.wrap(RESET.to_vec()))
     }
 
     /// Marks the answer as a stream.

@@ -79,6 +79,8 @@ impl Transcoded {
                         Some(form) => form.wrap(frame),
                         None => frame,
                     });
+                    let opening = form.and_then(|form| form.opening(&query));
+                    let frames = futures::stream::iter(opening.map(Ok)).chain(frames);
                     let mut response = Response::new(Body::from_stream(frames));
                     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
                     if let Some(form) = form {

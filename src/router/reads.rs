@@ -287,8 +287,10 @@ impl Router {
             // The rest of the time is for the answer.
             let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
             for (_, handle) in &handles {
-                // The answer tells that there is no change yet.
-                let _ = timeout_at(until, handle.changed(from)).await;
+                if timeout_at(until, handle.changed(from)).await.is_err() {
+                    // The answer tells that there is no change yet.
+                    handle.check_majority()?;
+                }
             }
         }
         let read = async {

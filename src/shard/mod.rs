@@ -97,6 +97,15 @@ impl ReadHandle {
         let _ = self.0.state().next_change().wait_for(|next| *next == 0 || *next > number).await;
     }
 
+    /// Fails if this replica knows that it has no majority. Others may have later changes then.
+    ///
+    /// # Errors
+    ///
+    /// NO_QUORUM.
+    pub fn check_majority(&self) -> Result<()> {
+        self.0.check_majority()
+    }
+
     /// The changes from number `from` on, and about `bytes_max` bytes. `None` if that one is not
     /// kept, or was never made.
     ///

@@ -204,6 +204,25 @@ async fn browsers_and_curl_watch_and_poll_over_rest() {
     }
 }
 
+#[tokio::test]
+async fn browser_that_asks_for_the_state_forgets_its_keys_first() {
+    let node = TestNode::start().await;
+    node.client().await.put(put("a/1", "1")).await.expect("stored");
+    let request = reqwest::Client::new().get(node.url("/api/v1/watch?prefixes=a/&state=true"));
+    let mut answer = request.header("accept", "text/event-stream").send().await.expect("an answer");
+    let mut text = String::new();
+    while !text.contains("id: ") {
+        let piece = answer.chunk().await.expect("it goes on").expect("it does not end");
+        text.push_str(str::from_utf8(&piece).expect("text"));
+    }
+    let mut messages = text.lines().filter_map(|line| line.strip_prefix("data: "));
+    let mut next = || -> WatchResponse {
+        serde_json::from_str(messages.next().expect("a message")).expect("one of the API")
+    };
+    assert_eq!(next(), WatchResponse { reset: true, ..WatchResponse::default() });
+    assert_eq!(next().events.len(), 1);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn command_prints_changes_and_ends_with_its_node() {
     let mut node = TestNode::start().await;

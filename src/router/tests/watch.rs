@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Context;
 
-use super::nodes::{Nodes, wide};
+use super::nodes::{Nodes, wide, within};
 use super::*;
 use crate::node::sim::{PATIENCE, simulate};
 use crate::shard::HistoryLimits;
@@ -202,4 +202,53 @@ async fn quiet_watcher_stays_near_the_last_change() {
     let mut later = watch(router, "quiet/", Start::Token(&token)).await.expect("its own token");
     let expected = format!("{}=2", quiet.as_str());
     assert_eq!(events(&mut later, router, 1).await.0, [expected]);
+}
+
+#[test]
+fn watcher_on_a_node_that_is_cut_off_is_told_so() {
+    simulate(1, async || {
+        let nodes = Nodes::start(wide(), 1).await;
+        let routers: Vec<_> = nodes.all().map(|node| nodes.router(node)).collect();
+        for router in &routers {
+            begin(router).await;
+        }
+        let key = nodes.key_in(ShardId(0), "k");
+        let filter = Arc::new(Filter::new(vec![key.clone()], &[], "", "").expect("it is a key"));
+        for node in [nodes.leader(ShardId(0)), nodes.stranger(ShardId(0))] {
+            let router = &routers[node];
+            let watcher = router.watch(Arc::clone(&filter), false, Start::Now, within(PATIENCE));
+            let mut watcher = watcher.await.expect("it begins");
+            next(&mut watcher, router).await;
+            nodes.cluster.network.isolate(node);
+            let told = tokio::time::timeout(Duration::from_secs(15), watcher.next(router, None));
+            let error = told.await.expect("before the next token").expect_err("it may be behind");
+            assert_eq!(error.kind(), crate::error::Kind::Unavailable, "{error}");
+            nodes.cluster.network.heal();
+            tokio::time::sleep(Duration::from_secs(15)).await;
+            nodes.store(node, vec![(key.clone(), json("1"))]).await;
+            assert_eq!(events(&mut watcher, router, 1).await.0, [format!("{}=1", key.as_str())]);
+        }
+        drop(routers);
+        nodes.end().await;
+    });
+}
+
+/// A transport polls a stream once more, and then waits for room that its caller never makes.
+#[tokio::test]
+async fn watchers_that_nobody_polls_hold_up_no_state() {
+    let bench = Bench::new(1);
+    let router = &bench.router;
+    begin(router).await;
+    bench.put("a/1", "1").await;
+    let mut watchers = Vec::new();
+    for _ in 0..40 {
+        watchers.push(watch(router, "a/", Start::State).await.expect("it begins"));
+    }
+    let mut stalled: Vec<_> =
+        watchers.iter_mut().map(|it| Box::pin(it.next(router, None))).collect();
+    for next in &mut stalled {
+        drop(futures::poll!(next));
+    }
+    let mut watcher = watch(router, "a/", Start::State).await.expect("it begins");
+    assert_eq!(next(&mut watcher, router).await.state.len(), 1);
 }

@@ -6,6 +6,8 @@
 //!
 //! A change wakes only watchers that want it ([`Index`]). Nothing waits for a watcher: who falls
 //! behind a feed reads the shard's own rows.
+//!
+//! A node that is cut off hears of no changes. Its feeds then fail, so that watchers go elsewhere.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +17,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::index::Index;
 use crate::error::{Error, Reason, Result};
@@ -49,7 +52,7 @@ pub(in crate::router) struct Hub {
     /// All watchers.
     pub(super) index: RwLock<Index>,
     /// Turns of those who read the state or old changes.
-    pub(super) turns: Semaphore,
+    turns: Semaphore,
 }
 
 /// The newest changes of a shard.
@@ -57,6 +60,8 @@ pub(super) struct Feed {
     recent: RwLock<Recent>,
     /// All who want a change before this number were told of it.
     told: AtomicU64,
+    /// The reason why the feed may lack later changes.
+    failure: Mutex<Option<Error>>,
 }
 
 struct Recent {
@@ -85,7 +90,7 @@ impl Default for Hub {
 }
 
 impl Hub {
-    /// Returns the feed of `shard`. A new one begins with the change `next`.
+    /// Returns the feed of `shard`, whose next change a quorum has just confirmed as `next`.
     pub(super) fn feed(
         &self,
         router: &Router,
@@ -95,6 +100,7 @@ impl Hub {
     ) -> Arc<Feed> {
         let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(&shard).and_then(Weak::upgrade) {
+            *feed.failure.lock() = None;
             return feed;
         }
         let bytes_max = (RECENT_BYTES / slices.count.max(1) as usize).max(FEED_BYTES_MIN);
@@ -112,6 +118,9 @@ async fn follow(router: Router, slices: Slices, shard: ShardId, feed: Weak<Feed>
         let told = router.changes_of(slices, shard, next, FOLLOW_WITHIN).await;
         let Some(feed) = feed.upgrade() else { return };
         let index = &router.hub.index;
+        let is_cut_off =
+            |error: &&Error| [Reason::NoQuorum, Reason::NoLeader].contains(&error.reason());
+        *feed.failure.lock() = told.as_ref().err().filter(is_cut_off).cloned();
         match told {
             Ok(ShardChanges { changes: Some(changes), .. }) if changes.rows.is_empty() => continue,
             Ok(ShardChanges { changes: Some(changes), .. }) => {
@@ -127,6 +136,9 @@ async fn follow(router: Router, slices: Slices, shard: ShardId, feed: Weak<Feed>
                 return index.read().tell_all(shard, 0);
             }
             Ok(_) | Err(_) => {
+                if feed.check().is_err() {
+                    index.read().tell_all(shard, next);
+                }
                 drop(feed);
                 sleep(PAUSE).await;
                 continue;
@@ -139,12 +151,17 @@ async fn follow(router: Router, slices: Slices, shard: ShardId, feed: Weak<Feed>
 impl Feed {
     fn new(next: u64, bytes_max: usize) -> Self {
         let recent = Recent { first: next, changes: VecDeque::new(), bytes: 0, bytes_max };
-        Self { recent: RwLock::new(recent), told: AtomicU64::new(next) }
+        Self { recent: RwLock::new(recent), told: AtomicU64::new(next), failure: Mutex::default() }
     }
 
     /// The number up to which a watcher knows of all changes that it wants.
     pub(super) fn told(&self) -> u64 {
         self.told.load(Ordering::Acquire)
+    }
+
+    /// Fails while no node with a majority tells the feed of changes.
+    pub(super) fn check(&self) -> Result<()> {
+        self.failure.lock().clone().map_or(Ok(()), Err)
     }
 
     /// The number that the next change gets.
@@ -210,6 +227,25 @@ pub(super) fn decode(changes: &Changes) -> Vec<Change> {
 }
 
 impl Router {
+    /// Runs `read` in its turn, as a task. Nobody polls a watcher whose caller reads nothing, and
+    /// it must not keep a turn meanwhile.
+    pub(super) async fn in_turn<T, F>(
+        &self,
+        read: impl FnOnce(Self) -> F + Send + 'static,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send,
+    {
+        let router = self.clone();
+        let task = tokio::spawn(async move {
+            let _turn = router.hub.turns.acquire().await;
+            read(router.clone()).await
+        });
+        let stopping = |_| Err(Error::new(Reason::NotServing, "the node is stopping"));
+        AbortOnDropHandle::new(task).await.unwrap_or_else(stopping)
+    }
+
     /// Returns the changes of a shard from number `from` on. Waits for one if there is none yet.
     pub(super) async fn changes_of(
         &self,

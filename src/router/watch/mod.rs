@@ -254,10 +254,12 @@ impl Watcher {
 
     /// Reads a page of `query`, the first unread part of the state. An error changes nothing.
     async fn read_state(&mut self, router: &Router, query: Query) -> Result<Message> {
-        let _turn = router.hub.turns.acquire().await;
+        let asked = query.clone();
+        let page = router.in_turn(|router| async move {
+            router.page(asked, PAGE, Freshness::Linearizable, Instant::now() + READ_WITHIN).await
+        });
+        let Page { items, more } = page.await?;
         let deadline = Instant::now() + READ_WITHIN;
-        let Page { items, more } =
-            router.page(query.clone(), PAGE, Freshness::Linearizable, deadline).await?;
         let rest = items.last().filter(|_| more).map(|last| query.after(last.key.as_bytes()));
         if rest.is_none() && self.state.len() == 1 && !injected_bugs::is(Bug::EarlyToken) {
             let shards: Vec<_> = self.stands.iter().map(|stand| stand.shard).collect();
@@ -371,11 +373,16 @@ impl Stand {
             return Ok(None);
         }
         if let Some(changes) = self.feed.read(self.next, bytes_max) {
+            if changes.is_empty() {
+                self.feed.check()?;
+            }
             return Ok(Some(changes));
         }
-        let _turn = router.hub.turns.acquire().await;
-        let told = Box::pin(router.changes_of(slices, self.shard, self.next, READ_WITHIN)).await?;
-        let ShardChanges { changes, .. } = told;
+        let (shard, next) = (self.shard, self.next);
+        let told = router.in_turn(move |router| async move {
+            router.changes_of(slices, shard, next, READ_WITHIN).await
+        });
+        let ShardChanges { changes, .. } = told.await?;
         Ok(changes.map(|changes| decode(&changes).into_iter().map(Arc::new).collect()))
     }
 }
