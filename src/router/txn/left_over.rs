@@ -14,9 +14,13 @@ use crate::shard::Shard;
 use crate::state_machine::locks::{Decision, Held};
 use crate::types::ShardId;
 
-/// Time after which the leader of a home looks after a decision itself. It is longer than any
-/// deadline, so no coordinator works on the transaction.
-const DECIDED_FOR: Duration = Duration::from_mins(2);
+/// Longest time for which a coordinator works, whatever the deadline of its call is. A later one
+/// could find its decision forgotten, and do the transaction again.
+pub(super) const COORDINATED_MAX: Duration = Duration::from_mins(1);
+
+/// Time after which the leader of a home looks after a decision itself. No coordinator works on the
+/// transaction then.
+const DECIDED_FOR: Duration = COORDINATED_MAX.saturating_mul(2);
 
 /// Longest wait for one shard. The next call tries again.
 const WITHIN: Duration = Duration::from_secs(2);

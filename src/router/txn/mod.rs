@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use self::coordinator::Coordinator;
 pub(super) use self::coordinator::Transactions;
+use self::left_over::COORDINATED_MAX;
 pub(super) use self::met::{decisions_of, met_locks};
 use super::{Router, refusal, wait};
 use crate::command::{Change, Command, Outcome, Txn, TxnOutcome};
@@ -75,6 +76,7 @@ impl Router {
             return Err(Error::new(Reason::Internal, "it is a transaction"));
         };
         let (router, fingerprint) = (self.clone(), fingerprint.bytes());
+        let deadline = deadline.min(Instant::now() + COORDINATED_MAX);
         let coordinator = Coordinator { router, txn: *txn, fingerprint, request_id, deadline };
         let outcome = spawn(coordinator.run());
         Ok(async move {
