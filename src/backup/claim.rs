@@ -19,14 +19,8 @@ use crate::error::{Error, Reason, Result};
 
 const FOLDER: &str = "running";
 
-/// Time after which a file counts no longer.
-const LEFT_AFTER: Duration = Duration::from_mins(30);
-
 /// Time between two renewals.
-const RENEW_AFTER: Duration = Duration::from_mins(5);
-
-/// Longest time without a renewal. It leaves the others some time.
-const UNRENEWED_MAX: Duration = Duration::from_mins(20);
+const RENEW_AFTER: Duration = Duration::from_secs(30);
 
 /// Longest time for which a backup waits for a prune.
 const PRUNE_MAX: Duration = Duration::from_mins(10);
@@ -43,14 +37,24 @@ pub(super) enum Work {
     Prune,
 }
 
+impl Work {
+    /// Time after which its file counts no longer. A backup outwaits a prune that was killed.
+    const fn left_after(self) -> Duration {
+        match self {
+            Self::Create => Duration::from_mins(30),
+            Self::Prune => Duration::from_mins(4),
+        }
+    }
+}
+
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct Claim(String);
+pub(super) struct Claim(String, Work);
 
 impl Claim {
     /// Tells all others of this work.
     pub(super) async fn new(place: &Place, work: Work) -> Result<Self> {
-        let claim = Self(format!("{}{}", prefix(work), Uuid::new_v4()));
+        let claim = Self(format!("{}{}", prefix(work), Uuid::new_v4()), work);
         place.write(&claim.0, b"").await?;
         Ok(claim)
     }
@@ -65,7 +69,7 @@ impl Claim {
         let prefix = prefix(work);
         Ok(there.iter().any(|(path, other)| {
             let age = own.changed.duration_since(other.changed).unwrap_or_default();
-            *path != self.0 && path.starts_with(&prefix) && age < LEFT_AFTER
+            *path != self.0 && path.starts_with(&prefix) && age < work.left_after()
         }))
     }
 
@@ -95,7 +99,8 @@ impl Claim {
                 sleep(RENEW_AFTER).await;
                 match place.write(&self.0, b"").await {
                     Ok(()) => renewed = Instant::now(),
-                    Err(error) if renewed.elapsed() > UNRENEWED_MAX => return error,
+                    // The work ends well before the others take it for ended.
+                    Err(error) if renewed.elapsed() > self.1.left_after() / 2 => return error,
                     Err(_) => {}
                 }
             }
@@ -119,4 +124,24 @@ fn prefix(work: Work) -> String {
         Work::Prune => "prune",
     };
     format!("{FOLDER}/{work}-")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn killed_prune_is_outwaited_by_a_backup() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let place = Place::open(directory.path().to_str().expect("text"), None).await;
+        let place = place.expect("it opens");
+        let killed = Claim::new(&place, Work::Prune).await.expect("it is written");
+        let creates = Claim::new(&place, Work::Create).await.expect("it is written");
+        let file = std::fs::File::open(directory.path().join(&killed.0)).expect("it is there");
+        let written = file.metadata().and_then(|facts| facts.modified()).expect("it has a time");
+        for (age, counts) in [(RENEW_AFTER * 2, true), (PRUNE_MAX / 2, false)] {
+            file.set_modified(written - age).expect("it is ours");
+            assert_eq!(creates.sees(&place, Work::Prune).await.expect("it is listed"), counts);
+        }
+    }
 }

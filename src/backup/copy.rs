@@ -184,7 +184,7 @@ fn check_all_here(shards: &[Shard]) -> Result<()> {
     }
     let has = if here.is_empty() { "none".to_owned() } else { here.join(", ") };
     let message = format!(
-        "a backup is of all {} shards of a cluster, and this node has {has} of them; make it on a node that has all",
+        "a backup is of all {} shards of a cluster, and this node has {has} of them; make it on a node that has all, or name a directory or bucket: kvstore backup create PLACE",
         shards.len()
     );
     Err(Error::new(Reason::FailedPrecondition, message))

@@ -119,6 +119,8 @@ async fn prune_now(place: &Place, keep: Keep, claim: Option<&Claim>) -> Result<P
         let unneeded: Vec<_> = unneeded.into_keys().collect();
         for files in unneeded.chunks(FILES_MAX) {
             place.remove(files).await?;
+            // A directory never makes this task wait, and the claim has to be renewed.
+            tokio::task::yield_now().await;
         }
         place.tidy();
     }

@@ -213,6 +213,9 @@ impl From<HowExisting> for Existing {
 impl Command {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
         match self {
+            Self::Create { place: None, key, .. } if key.key_file.is_some() => Err(Error::Usage(
+                "a copy of one node is not encrypted; name a directory or bucket, or leave the key file out".into(),
+            )),
             Self::Create { place: None, name, form, connection, .. } => {
                 super::block_on(create_copy(name, &form, &connection, output))
             }
@@ -233,6 +236,12 @@ impl Command {
                 verify(&key.open(&place).await?, name, deep, &form, output).await
             }),
             Self::Restore(restore) if backup::is_copy(Path::new(&restore.place)) => {
+                if restore.prefix.is_some() || restore.give_up || restore.name.is_some() {
+                    return Err(Error::Usage(format!(
+                        "{} is a copy of one node, which is restored whole: leave out --prefix, --name and --give-up",
+                        restore.place
+                    )));
+                }
                 let loaded = restore.config.load()?;
                 let manifest = server::restore(Path::new(&restore.place), &loaded.config)?;
                 let directory = loaded.config.storage.data_dir.display();
@@ -403,6 +412,11 @@ async fn verify(
             let backups: Vec<_> = damage.backups.iter().map(String::as_str).collect();
             say(&format!("CORRUPTION: {}; it belongs to {}", damage.what, backups.join(", ")));
         }
+        if !damage.is_empty() {
+            say(
+                "remove the damaged files and make a backup: until then, new backups count on them",
+            );
+        }
     }
     if damage.is_empty() { Ok(()) } else { Err(Error::Told) }
 }
@@ -411,6 +425,8 @@ impl Restore {
     async fn run(self, output: &mut Output) -> Result<()> {
         let Self { place, name, prefix, to, existing, give_up, key, form, connection, .. } = self;
         let place = key.open(&place).await?;
+        // The tables of all shards are open at a time.
+        server::raise_open_files();
         let bar = Bar::of_bytes();
         bar.0.set_message("checking");
         let name = match name {

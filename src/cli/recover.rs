@@ -43,6 +43,7 @@ impl Recover {
                 "members": left.members.iter().map(|node| &node.0).collect::<Vec<_>>(),
                 "shards": left.shards,
                 "lostShards": left.lost,
+                "damaged": left.damaged,
                 "uncertainEntries": left.uncertain,
             }))?;
         } else {
@@ -89,6 +90,7 @@ fn tell(left: &Left) -> Vec<String> {
             lost.join(", ")
         )
     });
+    lines.extend(left.damaged.iter().map(|damage| format!("a replica is passed over: {damage}")));
     lines.push("writes that only lost nodes had acknowledged are gone".to_owned());
     if left.uncertain > 0 {
         lines.push(format!(
@@ -117,6 +119,7 @@ mod tests {
             members: names(&["n1", "n2", "n3"]),
             shards: 1,
             lost: Vec::new(),
+            damaged: Vec::new(),
             uncertain: 2,
         };
         let told = tell(&left);

@@ -78,6 +78,10 @@ impl Recovery {
         };
         let (state, users) = meta.map_or(Ok((None, None)), |meta| documents(&meta))?;
         let state = state.ok_or_else(|| {
+            if let Some(damage) = left.iter().flat_map(|left| left.remains.damaged()).next() {
+                let message = format!("no node has the state of the cluster whole: {damage}");
+                return Error::new(Reason::Corruption, message);
+            }
             let message = "none of these nodes has heard what its cluster has agreed on, so no data is there to recover";
             Error::new(Reason::FailedPrecondition, message)
         })?;
@@ -109,6 +113,11 @@ impl Recovery {
     /// Shards that no node has.
     pub fn lost(&self) -> Vec<ShardId> {
         self.shards.iter().filter(|found| found.from.is_none()).map(|found| found.shard).collect()
+    }
+
+    /// The damage of each replica that was passed over.
+    pub fn damaged(&self) -> Vec<String> {
+        self.left.iter().flat_map(|left| left.remains.damaged()).cloned().collect()
     }
 
     /// Writes that may come back although nobody was told that they succeeded: the entries at the

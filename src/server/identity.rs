@@ -435,7 +435,7 @@ fn check_empty(fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
     match names.iter().find(|name| !is_expected(name)) {
         None => Ok(()),
         Some(name) => Err(Error::Foreign(format!(
-            "{} holds {name:?} but no {FILE}: it is not a data directory, or a restore or recovery into it was cut off; empty it or set another kvstore.storage.data-dir",
+            "{} holds {name:?} but no {FILE}: it is not a data directory, or a restore or recovery into it was cut off; run that again, empty it, or set another kvstore.storage.data-dir",
             directory.display()
         ))),
     }

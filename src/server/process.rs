@@ -81,16 +81,17 @@ pub fn run(loaded: &Loaded) -> Result<(), Error> {
     runtime.block_on(serve(loaded, metrics, stop))
 }
 
-/// Raises the limit of open files to the system's maximum. Warns when `tables` of them leave few
-/// for the rest.
-fn allow_open_files(tables: u64) {
+/// Raises the limit of open files to the system's maximum, and returns the limit.
+pub(crate) fn raise_open_files() -> u64 {
     let limit = getrlimit(Resource::Nofile);
-    let Some(current) = limit.current else { return };
     let raised = Rlimit { current: limit.maximum, ..limit };
-    let allowed = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => limit.maximum.unwrap_or(u64::MAX),
-        Err(_) => current,
-    };
+    let allowed = if setrlimit(Resource::Nofile, raised).is_ok() { raised } else { limit };
+    allowed.current.unwrap_or(u64::MAX)
+}
+
+/// Raises the limit of open files. Warns when `tables` of them leave few for the rest.
+fn allow_open_files(tables: u64) {
+    let allowed = raise_open_files();
     if allowed < tables.saturating_add(FILES_BESIDE_TABLES) {
         tracing::warn!(
             "this process may open {allowed} files (ulimit -n), of which tables may take {tables} (kvstore.storage.open-files-max): connections may be refused"

@@ -1,34 +1,22 @@
 //! Recovers a cluster that has lost its majority for good, into one node by itself.
 //!
 //! The data comes from the directories of the nodes that are left (`node/recovery`), which stay as
-//! they are. It goes into an empty data directory. So a recovery that was cut off costs nothing,
-//! and begins anew.
-//!
-//! | step | after a crash then |
-//! |---|---|
-//! | the directory [`SCRATCH`] marks the recovery | the next one clears what it finds, and a start refuses the directory |
-//! | shards and users are written | the same |
-//! | the identity is written | the node starts, and the next recovery says that this one is over |
+//! they are. It goes into an empty data directory (`filling`). So a recovery that was cut off costs
+//! nothing, and begins anew.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use uuid::Uuid;
 
 use super::Error;
+use super::filling::{self, Room};
 use super::identity::{self, Identity, Place};
 use super::log::LOG;
-use super::restore::{USERS, write_users};
-use super::storage::open_environment;
-use super::unused;
 use crate::cluster::{NodeName, Standing};
 use crate::config::{Config, Engine};
 use crate::node::{self, Recovery};
 use crate::util::fs::{FileSystem, RealFileSystem};
-
-/// The part of a data directory with the checkpoints of a recovery.
-const SCRATCH: &str = "recovery";
 
 /// The part of a cluster that is left.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +29,8 @@ pub struct Left {
     pub shards: usize,
     /// The numbers of shards that are lost with all their keys.
     pub lost: Vec<u32>,
+    /// The damage of each replica that was passed over.
+    pub damaged: Vec<String>,
     /// Entries of the logs that may hold writes which were never acknowledged.
     pub uncertain: u64,
 }
@@ -85,16 +75,22 @@ pub fn recover(
         members: recovery.members().cloned().collect(),
         shards: recovery.count(),
         lost: recovery.lost().iter().map(|shard| shard.0).collect(),
+        damaged: recovery.damaged(),
         uncertain: recovery.uncertain(),
     };
     let data = &config.storage.data_dir;
-    let is_complete = check_room(data)?;
-    if is_confirmed && !is_complete {
-        fill(&recovery, &identity, config)?;
+    let room = filling::room(data)?;
+    if room == Room::Taken {
+        return Err(Error::Foreign(format!(
+            "{} is not empty; a cluster is recovered into an empty data directory: set another kvstore.storage.data-dir",
+            data.display()
+        )));
     }
     if is_confirmed {
-        let scratch = data.join(SCRATCH);
-        std::fs::remove_dir(&scratch).map_err(|error| Error::file("remove", &scratch, error))?;
+        if room == Room::Free {
+            fill(&recovery, &identity, config)?;
+        }
+        filling::finish(data)?;
     }
     Ok(left)
 }
@@ -124,60 +120,11 @@ fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
     Ok((formed.cluster, identity))
 }
 
-/// Refuses a data directory that is in use. Returns true if a recovery has filled it.
-fn check_room(data: &Path) -> Result<bool, Error> {
-    let names = match RealFileSystem.list(data) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        names => names.map_err(|error| Error::file("list", data, error))?,
-    };
-    let has = |name: &str| names.iter().any(|other| other == name);
-    if has(SCRATCH) {
-        return Ok(has(identity::FILE));
-    }
-    if names.iter().all(|name| name == "lost+found") {
-        return Ok(false);
-    }
-    Err(Error::Foreign(format!(
-        "{} is not empty; a cluster is recovered into an empty data directory: set another kvstore.storage.data-dir",
-        data.display()
-    )))
-}
-
 fn fill(recovery: &Recovery, identity: &Identity, config: &Config) -> Result<(), Error> {
     let mut config = config.clone();
     config.storage.engine = Engine::Lsm;
-    let data = &config.storage.data_dir;
-    let scratch = data.join(SCRATCH);
-    let failed = |path: &Path| {
-        let path = path.to_owned();
-        move |error| Error::file("write", &path, error)
-    };
-    RealFileSystem.create_dir_all(&scratch).map_err(failed(&scratch))?;
-    RealFileSystem.sync_dir(data).map_err(failed(data))?;
-    // An earlier recovery may have been cut off.
-    unused::clear(data)?;
-    clear(&scratch).map_err(failed(&scratch))?;
-    match std::fs::remove_file(data.join(USERS)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(Error::file("remove", &data.join(USERS), error));
-        }
-        _ => {}
-    }
-    let environment = open_environment(&config)?;
-    recovery.fill(&*environment, &scratch).map_err(|error| Error::Storage(error.to_string()))?;
-    drop(environment);
-    if let Some(users) = recovery.users() {
-        write_users(data, users)?;
-    }
-    clear(&scratch).map_err(failed(&scratch))?;
-    // The identity comes last. A start refuses a directory without it.
-    identity.recovered(&RealFileSystem, data)
-}
-
-/// Removes the directories in `scratch`.
-fn clear(scratch: &Path) -> io::Result<()> {
-    for name in RealFileSystem.list(scratch)? {
-        std::fs::remove_dir_all(scratch.join(name))?;
-    }
-    Ok(())
+    filling::fill(&config, recovery.users(), |environment, scratch| {
+        recovery.fill(environment, scratch).map_err(|error| error.to_string())
+    })?;
+    identity.recovered(&RealFileSystem, &config.storage.data_dir)
 }

@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 
 use super::Error;
+use super::filling::{self, Room};
 use super::identity::Identity;
-use super::storage::open_environment;
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
 use crate::config::{Config, Engine};
@@ -37,8 +37,8 @@ pub(super) fn write_users(directory: &Path, users: &Document) -> Result<(), Erro
 /// # Errors
 ///
 /// When the backup is damaged, or has another engine or number of shards than configured. When the
-/// directory is not empty, or a write fails. A directory that was filled in part has no identity
-/// and is refused at start.
+/// directory is not empty, or a write fails. A directory that was filled in part is refused at
+/// start, and the next restore clears it.
 pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
     let manifest = backup::verify(path).map_err(|error| Error::Foreign(error.to_string()))?;
     let directory = &config.storage.data_dir;
@@ -60,32 +60,20 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
             manifest.shards, manifest.shards
         )));
     }
-    match RealFileSystem.list(directory) {
-        Ok(names) if !names.is_empty() => {
-            let message = format!(
-                "{} is not empty; a backup goes into an empty data directory",
-                directory.display()
-            );
-            return Err(Error::Foreign(message));
-        }
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(Error::file("list", directory, error));
-        }
-        _ => {}
+    if filling::room(directory)? != Room::Free {
+        return Err(Error::Foreign(format!(
+            "{} is not empty; a backup goes into an empty data directory",
+            directory.display()
+        )));
     }
-    let environment = open_environment(config)?;
     let first = if manifest.shards == slices { 0 } else { slices };
-    for shard in 0..manifest.shards {
-        environment
-            .install(&shard_directory(first + shard), &path.join(shard_directory(shard)))
-            .map_err(|error| Error::Storage(error.to_string()))?;
-    }
-    drop(environment);
-    if let Some(users) = &manifest.users {
-        write_users(directory, users)?;
-    }
-    // Write the identity last. A start refuses a directory without it, and so an interrupted
-    // restore.
+    filling::fill(config, manifest.users.as_ref(), |environment, _| {
+        let install = |shard| {
+            environment.install(&shard_directory(first + shard), &path.join(shard_directory(shard)))
+        };
+        (0..manifest.shards).try_for_each(install).map_err(|error| error.to_string())
+    })?;
     Identity::restored(&RealFileSystem, directory, config)?;
+    filling::finish(directory)?;
     Ok(manifest)
 }

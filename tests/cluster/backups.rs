@@ -2,7 +2,7 @@
 //!
 //! `KVSTORE_TEST_CLUSTER_ROUNDS=20` makes 200 backups.
 
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -59,24 +59,25 @@ impl Writer {
 }
 
 /// Kills a command ever later, until it ends by itself. Returns its error, if it has one.
-async fn kill_until_done(cluster: &Cluster, arguments: &[&str]) -> Result<(), String> {
-    let (mut lives, mut kills) = (Duration::from_millis(2), 0);
+pub(crate) async fn until_done(command: impl Fn() -> Command) -> Result<(), String> {
+    let (mut lives, mut kills) = (Duration::from_millis(1), 0);
     loop {
-        let mut command = cluster.command(arguments);
+        let mut command = command();
         let mut child =
             command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("built");
         tokio::time::sleep(lives).await;
         child.kill().expect("it is ours");
         let ended = child.wait_with_output().expect("it is ours");
         if let Some(code) = ended.status.code() {
-            println!("{arguments:?} was killed {kills} times");
+            println!("{command:?} was killed {kills} times");
+            assert!(kills > 0, "no kill came in time");
             return if code == 0 {
                 Ok(())
             } else {
                 Err(String::from_utf8_lossy(&ended.stderr).into())
             };
         }
-        assert!(lives < PATIENCE, "{arguments:?} does not end");
+        assert!(lives < PATIENCE, "{command:?} does not end");
         (lives, kills) = (lives * 5 / 4, kills + 1);
     }
 }
@@ -144,7 +145,7 @@ async fn destroyed_cluster_comes_back_in_other_sizes() {
     cluster.start_node(1);
     renew(&mut cluster, 1).await;
     let acknowledged = usize::try_from(writer.goes_on().await).expect("a few");
-    kill_until_done(&cluster, &["backup", "create", place]).await.expect("it ends well");
+    until_done(|| cluster.command(&["backup", "create", place])).await.expect("it ends well");
     cluster.done(&["backup", "verify", place, "--deep"]).await;
     drop(writer);
     let (stored, _) = read(&cluster.client(0)).await;
@@ -153,7 +154,7 @@ async fn destroyed_cluster_comes_back_in_other_sizes() {
     let mut counts = Vec::new();
     for (nodes, shards) in [(1, 4), (5, 64)] {
         let cluster = Cluster::start(&Setup::of(nodes).shards(shards)).await;
-        if let Err(why) = kill_until_done(&cluster, &["backup", "restore", place]).await {
+        if let Err(why) = until_done(|| cluster.command(&["backup", "restore", place])).await {
             // The last kill came after the last step.
             assert!(why.contains("holds keys"), "{why}");
         }

@@ -3,23 +3,18 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
-
+use crate::PATIENCE;
+use crate::backups::until_done;
 use crate::cluster::{Cluster, Setup};
 use crate::standing::{get, put};
 use crate::story::TURN;
-use crate::{PATIENCE, seed};
 
 const SHARDS: u32 = 8;
 
 const KEYS: u32 = 50;
-
-/// How often a recovery is killed before one may end.
-const KILLS: usize = 4;
 
 fn key(number: u32) -> String {
     format!("kept/{number}")
@@ -58,7 +53,6 @@ fn recover(from: &[PathBuf], to: &Path, more: &[&str]) -> Result<String, String>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_of_four_are_recovered_and_take_others_in() {
     let _turn = TURN.lock().await;
-    let mut random = SmallRng::seed_from_u64(seed());
     let mut cluster = Cluster::start(&Setup::of(4).shards(SHARDS)).await;
     for number in 0..KEYS {
         put(cluster.nodes[0].grpc, &key(number)).await.expect("all nodes are there");
@@ -77,25 +71,26 @@ async fn two_nodes_of_four_are_recovered_and_take_others_in() {
     assert!(refused.contains("is not empty"), "{refused}");
     assert!(!to.exists() && before == left.each_ref().map(|directory| files(directory)));
 
-    let mut killed = 0;
-    for _ in 0..KILLS {
-        let mut running = recovery(&left, &to, &["--accept-loss"]);
-        let mut running = running.stdout(Stdio::null()).spawn().expect("the program is built");
-        std::thread::sleep(Duration::from_millis(random.random_range(0..150)));
-        killed += usize::from(running.try_wait().expect("it is ours").is_none());
-        running.kill().expect("it is ours");
-        running.wait().expect("it is ours");
-        if to.join("identity.json").exists() {
-            break;
-        }
-    }
-    println!("{killed} recoveries were killed");
-    if !to.join("identity.json").exists() {
-        let told = recover(&left, &to, &["--accept-loss"]).expect("it begins anew");
-        assert!(told.contains("n1 and n2 are left; n3 and n4 are lost"), "{told}");
-        assert!(told.contains(&format!("{SHARDS} of {SHARDS} shards can be recovered")), "{told}");
-    }
+    let killed = until_done(|| recovery(&left, &to, &["--accept-loss"])).await;
+    // The last kill may have come after the last step.
+    assert!(killed.as_ref().err().is_none_or(|why| why.contains("is not empty")), "{killed:?}");
     assert!(before == left.each_ref().map(|directory| files(directory)), "they stay as they were");
+
+    // A damaged replica costs no other one.
+    let copy = cluster.nodes[0].path("damaged");
+    let manifests =
+        before[1].keys().filter(|path| path.extension().is_some_and(|it| it == "manifest"));
+    let victim = manifests.max().expect("it has shards");
+    for (path, content) in &before[1] {
+        let to = copy.join(path.strip_prefix(&left[1]).expect("it is below"));
+        std::fs::create_dir_all(to.parent().expect("a directory")).expect("writable");
+        let flip = |byte: &u8| byte ^ u8::from(path == victim);
+        std::fs::write(to, content.iter().map(flip).collect::<Vec<_>>()).expect("writable");
+    }
+    let other = cluster.nodes[0].path("other");
+    let told = recover(&[left[0].clone(), copy], &other, &["--accept-loss"]).expect("the rest");
+    assert!(told.contains("n1 and n2 are left; n3 and n4 are lost"), "{told}");
+    assert!(told.contains("a replica is passed over") && told.contains(".manifest"), "{told}");
 
     // The first node goes on with what was recovered, and the second one joins it.
     std::fs::rename(&left[0], cluster.nodes[0].path("old")).expect("one file system");

@@ -142,6 +142,17 @@ async fn damaged_backup_is_found_and_nothing_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_a_node_refuses_options_that_it_would_ignore() {
+    let place = tempfile::tempdir().expect("a temporary directory");
+    let node = TestNode::with(&[&format!("kvstore.backup.dir={}", place.path().display())]).await;
+    let refused = kvstore(&node, &["backup", "create", "--key-file", "key"], b"").failed(2);
+    assert!(refused.contains("not encrypted") && files(place.path()).is_empty(), "{refused}");
+    let made = kvstore(&node, &["backup", "create", "-o", "json"], b"").json();
+    let restore = ["backup", "restore", made["path"].as_str().expect("a path"), "--prefix", "a/"];
+    assert!(kvstore(&node, &restore, b"").failed(2).contains("is restored whole"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prefix_comes_back_into_a_running_cluster() {
     let place = tempfile::tempdir().expect("a temporary directory");
     let directory = place.path().to_str().expect("a text").to_owned();

@@ -243,7 +243,15 @@ async fn backs_up_and_restores(engine: &str) {
     let fresh = tempfile::tempdir().expect("a temporary directory");
     let mut loaded = crate::node::load(&fresh, &[engine.to_owned()]);
     loaded.config.storage.data_dir = fresh.path().join("restored");
+    let data = &loaded.config.storage.data_dir;
+    std::fs::create_dir_all(data.join("lost+found")).expect("as on a new volume");
     kvstore::server::restore(&path, &loaded.config).expect("restored");
+    // A kill before the last step leaves all shards and the mark.
+    for identity in ["identity.json", "identity.json.copy"] {
+        std::fs::remove_file(data.join(identity)).expect("it was written");
+    }
+    std::fs::create_dir(data.join("recovery")).expect("the mark was removed");
+    kvstore::server::restore(&path, &loaded.config).expect("it begins anew");
     assert!(
         kvstore::server::restore(&path, &loaded.config).is_err(),
         "the directory is not empty now"

@@ -19,7 +19,7 @@ use crate::raft::log::ClosedLog;
 use crate::raft::types::{GroupId, LogId, ReplicaId};
 use crate::state_machine::{last_version, record};
 use crate::storage::lsm::{ClosedEngine, Inspection};
-use crate::storage::{Durability, Environment, WriteBatch};
+use crate::storage::{self, Durability, Environment, WriteBatch};
 use crate::types::Version;
 use crate::util::fs::FileSystem;
 
@@ -33,6 +33,8 @@ pub struct Remains {
     log: ClosedLog,
     held: BTreeMap<GroupId, ReplicaId>,
     engines: BTreeMap<String, ClosedEngine>,
+    /// Engines that cannot be opened, each with its damage. Their replicas count as lost.
+    damaged: BTreeMap<String, String>,
 }
 
 /// The data of one replica.
@@ -63,11 +65,23 @@ impl Remains {
         log: PathBuf,
         held: BTreeMap<GroupId, ReplicaId>,
     ) -> Result<Self> {
-        let inspection = Inspection::open(Arc::clone(fs), engines)?;
+        let inspection =
+            Inspection::open(Arc::clone(fs), engines).map_err(|error| match error {
+                storage::Error::Locked { .. } => {
+                    Error::new(Reason::FailedPrecondition, format!("{error}; stop all nodes first"))
+                }
+                other => other.into(),
+            })?;
         let log = ClosedLog::open(Arc::clone(fs), log)?;
-        let engines = inspection.engines()?.into_iter();
-        let engines = engines.map(|engine| (engine.name().to_owned(), engine)).collect();
-        Ok(Self { inspection, log, held, engines })
+        let (engines, damaged) = inspection.engines_left()?;
+        let engines = engines.into_iter().map(|it| (it.name().to_owned(), it)).collect();
+        let damaged = damaged.into_iter().map(|(name, why)| (name, why.to_string())).collect();
+        Ok(Self { inspection, log, held, engines, damaged })
+    }
+
+    /// The damage of each engine that cannot be opened.
+    pub fn damaged(&self) -> impl Iterator<Item = &String> {
+        self.damaged.values()
     }
 
     /// Returns the replica of `id`; `None` if the node has none, or one without data.
@@ -141,7 +155,7 @@ impl Remains {
         let generation = self.log.groups().get(&id).map_or(0, |group| group.generation);
         let name = engine_name(id, generation);
         let engine = self.engines.get(&name);
-        if engine.is_none() && generation > 0 {
+        if engine.is_none() && generation > 0 && !self.damaged.contains_key(&name) {
             let message = format!("{id}: its state is in the engine {name}, which is gone");
             return Err(Error::new(Reason::Corruption, message));
         }
