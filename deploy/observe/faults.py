@@ -313,6 +313,17 @@ def unfinished_upgrade(stage: Stage) -> None:
     first.clears("mixed_versions")
 
 
+def wrong_clock(stage: Stage) -> None:
+    """Sets the clock of one node an hour ahead, and back."""
+    first, _, wrong = stage.three()
+    wrong.leap(HOUR, steady=False)
+    first.raises("clocks_apart")
+    offset = re.search(r'^kvstore_peer_clock_offset_seconds\{peer="n3"\} (\S+)', first.ask("/actuator/prometheus"), re.MULTILINE)
+    assert offset and abs(float(offset[1]) - HOUR) < 5, offset
+    wrong.leap(-HOUR, steady=False)
+    first.clears("clocks_apart")
+
+
 def old_certificate(stage: Stage) -> None:
     """Lets the 800 days of a certificate pass, and renews it."""
     node = Node(stage, "n1")
@@ -353,7 +364,7 @@ def open_address(stage: Stage) -> None:
 
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit),
-    *(blocked_backups, unfinished_upgrade, old_certificate, few_files, open_address),
+    *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address),
 ]
 
 

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,19 +18,23 @@ use super::handshake::{Calling, Peer};
 use super::local::Local;
 use super::refusal::{Refusal, describe};
 use super::secured::Secured;
+use super::wire::{Io, Reader, Writer, greet};
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
 use crate::cluster::NodeName;
 use crate::net::tls::{connect_secured, speaks_no_tls};
 use crate::net::{Endpoint, KeepAlive, connect, open_over};
 use crate::proto::raft::raft_service_client::RaftServiceClient;
 use crate::proto::raft::{
-    HandshakeRequest, HandshakeResponse, handshake_request, handshake_response,
+    ExchangeResponse, HandshakeRequest, HandshakeResponse, handshake_request, handshake_response,
 };
 
 /// Time for a connection and its handshake, and then for a stream.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A silent node is found within two seconds.
+/// Silence after which a direct lane is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// gRPC finds a silent node in the same time.
 const KEEP_ALIVE: KeepAlive = KeepAlive {
     interval: Duration::from_secs(1),
     timeout: Duration::from_secs(1),
@@ -39,6 +44,13 @@ const KEEP_ALIVE: KeepAlive = KeepAlive {
 /// A node that was reached.
 pub(super) struct Dialled {
     pub(super) client: RaftServiceClient<Channel>,
+    pub(super) peer: Peer,
+}
+
+/// A direct lane whose stream is open.
+pub(super) struct Direct {
+    pub(super) reader: Reader,
+    pub(super) writer: Writer,
     pub(super) peer: Peer,
 }
 
@@ -76,32 +88,61 @@ impl From<Status> for DialError {
     }
 }
 
-/// Connects to `node`, or to whichever node answers at `endpoint`. Both prove who they are.
+/// Connects to `node`, or to whichever node answers at `endpoint`, by gRPC. Both prove who they
+/// are.
 pub(super) async fn dial(
     local: &Local,
     node: Option<&NodeName>,
     endpoint: &Endpoint,
 ) -> Result<Dialled, DialError> {
     within(async {
-        let (channel, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
+        let (io, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
+        let channel = open_over(endpoint, KEEP_ALIVE, io).await.map_err(DialError::Unreachable)?;
         let client = |bytes_max| {
             RaftServiceClient::new(channel.clone())
                 .max_decoding_message_size(bytes_max)
                 .max_encoding_message_size(bytes_max)
         };
-        let peer = handshake(local, node, secured.as_ref(), client(HANDSHAKE_BYTES_MAX)).await?;
+        let mut steps = GrpcSteps::new(client(HANDSHAKE_BYTES_MAX));
+        let peer = handshake(local, node, secured.as_ref(), &mut steps).await?;
         Ok(Dialled { client: client(MESSAGE_BYTES_MAX), peer })
     })
     .await
 }
 
-/// Opens a connection to a node, over TLS if both have it. The channel ends with it.
-async fn open(local: &Local, endpoint: &Endpoint) -> Result<(Channel, Option<Secured>), String> {
+/// Opens a direct lane to `node`. Both prove who they are. Returns `None` if the server at
+/// `endpoint` knows no direct lanes.
+pub(super) async fn dial_direct(
+    local: &Local,
+    node: &NodeName,
+    endpoint: &Endpoint,
+) -> Result<Option<Direct>, DialError> {
+    let greeted = within(async {
+        let (io, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
+        Ok((greet(io, SILENCE_MAX).await, secured))
+    });
+    let (Some(mut halves), secured) = greeted.await? else { return Ok(None) };
+    within(async move {
+        let peer = handshake(local, Some(node), secured.as_ref(), &mut halves).await?;
+        let (mut reader, writer) = halves;
+        reader.trust();
+        let opened = reader.messages::<ExchangeResponse>().next().await;
+        opened.ok_or_else(|| Refusal::malformed("the first reply"))??;
+        Ok(Some(Direct { reader, writer, peer }))
+    })
+    .await
+}
+
+/// Opens a connection to a node, over TLS if both have it.
+async fn open(
+    local: &Local,
+    endpoint: &Endpoint,
+) -> Result<(Box<dyn Io>, Option<Secured>), String> {
     if let Some(security) = local.security() {
         match connect_secured(endpoint, &security.peer_client()).await {
             Ok(stream) => {
                 let secured = Secured::of(&stream)?;
-                return Ok((open_over(endpoint, KEEP_ALIVE, stream).await?, Some(secured)));
+                return Ok((stream, Some(secured)));
             }
             Err(error) if !speaks_no_tls(&error) => return Err(error.to_string()),
             Err(_) if security.expected().is_required => {
@@ -112,7 +153,7 @@ async fn open(local: &Local, endpoint: &Endpoint) -> Result<(Channel, Option<Sec
         }
     }
     let stream = connect(endpoint).await.map_err(|error| error.to_string())?;
-    Ok((open_over(endpoint, KEEP_ALIVE, stream).await?, None))
+    Ok((Box::new(stream), None))
 }
 
 /// Waits for `step` of reaching a node, within its time limit.
@@ -122,43 +163,72 @@ pub(super) async fn within<T>(
     timeout(DIAL_TIMEOUT, step).await.unwrap_or(Err(DialError::Late))
 }
 
+/// Carries the steps of a handshake.
+trait Steps {
+    /// Sends a step and returns its answer; `None` if the other side ends without one.
+    async fn ask(&mut self, step: HandshakeRequest) -> Result<Option<HandshakeResponse>, Status>;
+}
+
+impl Steps for (Reader, Writer) {
+    async fn ask(&mut self, step: HandshakeRequest) -> Result<Option<HandshakeResponse>, Status> {
+        self.1.send(&step).await?;
+        self.0.messages().next().await.transpose()
+    }
+}
+
+/// The call `Handshake`, which begins with the first step.
+struct GrpcSteps {
+    client: RaftServiceClient<Channel>,
+    steps: mpsc::Sender<HandshakeRequest>,
+    unsent: Option<mpsc::Receiver<HandshakeRequest>>,
+    answers: Option<Streaming<HandshakeResponse>>,
+}
+
+impl GrpcSteps {
+    fn new(client: RaftServiceClient<Channel>) -> Self {
+        let (steps, unsent) = mpsc::channel(1);
+        Self { client, steps, unsent: Some(unsent), answers: None }
+    }
+}
+
+impl Steps for GrpcSteps {
+    async fn ask(&mut self, step: HandshakeRequest) -> Result<Option<HandshakeResponse>, Status> {
+        let broken = || Status::unavailable("the connection broke during the handshake");
+        self.steps.send(step).await.map_err(|_| broken())?;
+        if let Some(unsent) = self.unsent.take() {
+            let answers = self.client.handshake(ReceiverStream::new(unsent)).await?;
+            self.answers = Some(answers.into_inner());
+        }
+        self.answers.as_mut().ok_or_else(broken)?.message().await
+    }
+}
+
 async fn handshake(
     local: &Local,
     node: Option<&NodeName>,
     secured: Option<&Secured>,
-    mut client: RaftServiceClient<Channel>,
+    steps: &mut impl Steps,
 ) -> Result<Peer, DialError> {
     let standing = local.standing();
     let calling = Calling::new(&local.who, &standing, node);
     let calling = if secured.is_some() { calling.over_tls() } else { calling };
     let secret = &local.secrets(secured)[0];
-    // Room for both steps.
-    let (steps, outgoing) = mpsc::channel(2);
-    let step = |step| HandshakeRequest { step: Some(step) };
-    let broken = |_| DialError::Unreachable("the connection broke during the handshake".to_owned());
-    steps.send(step(handshake_request::Step::Hello(calling.hello()))).await.map_err(broken)?;
-    let answers = client.handshake(ReceiverStream::new(outgoing)).await;
-    let mut answers = answers.map_err(|status| refused(local, status))?.into_inner();
-    let handshake_response::Step::Challenge(challenge) = next(local, &mut answers).await? else {
+    let request = |step| HandshakeRequest { step: Some(step) };
+    let step = |answer: Result<Option<HandshakeResponse>, Status>| {
+        answer.map(|answer| answer?.step).map_err(|status| refused(local, status))
+    };
+    let answer = steps.ask(request(handshake_request::Step::Hello(calling.hello()))).await;
+    let Some(handshake_response::Step::Challenge(challenge)) = step(answer)? else {
         return Err(Refusal::malformed("the handshake").into());
     };
     let proof = calling.prove(secret, &challenge)?;
-    steps.send(step(handshake_request::Step::Proof(proof))).await.map_err(broken)?;
-    let handshake_response::Step::Welcome(welcome) = next(local, &mut answers).await? else {
+    let answer = steps.ask(request(handshake_request::Step::Proof(proof))).await;
+    let Some(handshake_response::Step::Welcome(welcome)) = step(answer)? else {
         return Err(Refusal::malformed("the handshake").into());
     };
     let peer = calling.check(secret, &standing, &challenge, &welcome)?;
     local.check_certificate(&peer.node, secured)?;
     Ok(peer)
-}
-
-async fn next(
-    local: &Local,
-    answers: &mut Streaming<HandshakeResponse>,
-) -> Result<handshake_response::Step, DialError> {
-    let answer = answers.message().await.map_err(|status| refused(local, status))?;
-    let step = answer.and_then(|answer| answer.step);
-    step.ok_or_else(|| Refusal::malformed("the handshake").into())
 }
 
 /// Takes the other node's error. Only the other node can tell that this one was removed: a refusal

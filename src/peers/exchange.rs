@@ -1,13 +1,13 @@
 //! The receiving end of a lane: takes messages in order, works on them at the same time, and
 //! answers each when it is done.
 //!
-//! tonic asks this stream for replies, and that drives it. Each time it begins new messages, then
-//! gives out finished replies.
+//! The connection asks this stream for replies, and that drives it. Each time it begins new
+//! messages, then gives out finished replies.
 //!
 //! * The future of a message is polled once before the next message's is made. So order is kept up
 //!   to the point where the work on a message first waits.
-//! * Messages of at most [`IN_FLIGHT_BYTES_MAX`] are worked on. Above that none is read, and HTTP/2
-//!   flow control holds the sender back.
+//! * Messages of at most [`IN_FLIGHT_BYTES_MAX`] are worked on. Above that none is read, and flow
+//!   control holds the sender back.
 //! * When the sender ends its side, messages that were begun are answered, then the stream ends.
 //! * When this node stops, or the sender was removed from the cluster, no more messages are read.
 //!   Those that were begun are answered, and the stream ends with the reason.
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
 use super::refusal::Refusal;
@@ -32,12 +32,12 @@ use crate::peers::transport::{IN_FLIGHT_BYTES_MAX, Receiver};
 use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
 use crate::telemetry::Tracer;
 
-/// The replies to one peer's messages, as a stream.
-pub struct Exchange {
+/// The replies to one peer's messages `M`, as a stream.
+pub struct Exchange<M> {
     from: NodeName,
     receiver: Arc<dyn Receiver>,
     tracer: Tracer,
-    messages: Streaming<ExchangeRequest>,
+    messages: M,
     /// Messages that have arrived and are not begun yet.
     arrived: vec::IntoIter<Frame>,
     working: FuturesUnordered<Working>,
@@ -71,11 +71,11 @@ impl Future for Working {
     }
 }
 
-impl Exchange {
+impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
     pub(super) fn new(
         from: NodeName,
         (receiver, tracer): (Arc<dyn Receiver>, Tracer),
-        messages: Streaming<ExchangeRequest>,
+        messages: M,
         over: BoxFuture<'static, Refusal>,
     ) -> Self {
         Self {
@@ -129,7 +129,7 @@ impl Exchange {
     }
 }
 
-impl Stream for Exchange {
+impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Stream for Exchange<M> {
     type Item = Result<ExchangeResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -1,5 +1,5 @@
-//! [`Transport`] over gRPC. Each node and lane has a [`Link`] with a connection of its own, so no
-//! lane can hold up another. Each transfer of files has one, too.
+//! [`Transport`] over the gRPC port. Each node and lane has a [`Link`] with a connection of its
+//! own, so no lane can hold up another. Each transfer of files has one, too.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -82,9 +82,18 @@ impl GrpcTransport {
 
     /// The time that a short message to each node and its reply were on their way lately.
     pub fn round_trips(&self) -> Vec<(NodeName, Duration)> {
+        self.of_each_node(Link::round_trip)
+    }
+
+    /// The seconds by which the time of day of each node is ahead of this one's.
+    pub fn clock_offsets(&self) -> Vec<(NodeName, f64)> {
+        self.of_each_node(Link::clock_offset)
+    }
+
+    fn of_each_node<T>(&self, figure: impl Fn(&Link) -> Option<T>) -> Vec<(NodeName, T)> {
         let links = self.links.lock();
         let control = links.iter().filter(|((_, lane), _)| *lane == Lane::Control);
-        control.filter_map(|((node, _), link)| Some((node.clone(), link.round_trip()?))).collect()
+        control.filter_map(|((node, _), link)| Some((node.clone(), figure(link)?))).collect()
     }
 
     /// Sends a message over the link of its node and lane.

@@ -26,17 +26,18 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::Stream;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Streaming;
+use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
-use super::dial::{DialError, dial, within};
+use super::dial::{DialError, Direct, dial, dial_direct, within};
 use super::grpc::Sent;
 use super::local::Local;
 use super::refusal::describe;
@@ -45,6 +46,7 @@ use crate::cluster::NodeName;
 use crate::net::Endpoint;
 use crate::peers::transport::{Failure, IN_FLIGHT_BYTES_MAX, Lane};
 use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
+use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// A late call ends the stream after this silence.
 const STALL: Duration = Duration::from_secs(2);
@@ -91,6 +93,8 @@ struct State {
     /// The moment since which nothing came back although calls are in flight.
     silent_since: Instant,
     round_trip: RoundTrip,
+    /// Seconds by which the node's time of day is ahead, as its last sign of life told.
+    clock_offset: Option<f64>,
     /// The waker of a stream that waits for something to write.
     writer: Option<Waker>,
     /// True if the last attempt to make a stream has failed.
@@ -147,6 +151,7 @@ impl Link {
             streams: 0,
             silent_since: Instant::now(),
             round_trip: RoundTrip::new(),
+            clock_offset: None,
             writer: None,
             failed: false,
         };
@@ -181,6 +186,11 @@ impl Link {
     /// The time that a message and its reply were on their way lately.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         self.shared.state.lock().round_trip.get()
+    }
+
+    /// Seconds by which the node's time of day is ahead of this one's. Only a direct lane knows it.
+    pub(super) fn clock_offset(&self) -> Option<f64> {
+        self.shared.state.lock().clock_offset
     }
 
     /// See [`Transport::call_for`](crate::peers::transport::Transport::call_for).
@@ -300,6 +310,15 @@ impl Shared {
         }
     }
 
+    /// Notes the time of day that the node has sent half a round trip ago.
+    fn note_clock(&self, theirs: Timestamp) {
+        let mut state = self.state.lock();
+        let way = state.round_trip.get().unwrap_or_default() / 2;
+        let (theirs, ours) = (theirs.saturating_add(way), SystemClock.now());
+        let (ahead, behind) = (theirs.saturating_since(ours), ours.saturating_since(theirs));
+        state.clock_offset = Some(ahead.as_secs_f64() - behind.as_secs_f64());
+    }
+
     /// Hands out replies.
     fn complete(&self, frames: Vec<Frame>) {
         let mut state = self.state.lock();
@@ -328,6 +347,7 @@ impl Shared {
         state.streams += 1;
         (state.in_flight_bytes, state.waiting_bytes) = (0, 0);
         state.round_trip.give_up();
+        state.clock_offset = None;
         state.writer = None;
         let (waiting, in_flight) =
             (std::mem::take(&mut state.waiting), std::mem::take(&mut state.in_flight));
@@ -498,35 +518,40 @@ async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Makes a stream and returns its replies.
-async fn connect(
-    shared: &Arc<Shared>,
-    endpoint: &Endpoint,
-) -> Result<Streaming<ExchangeResponse>, DialError> {
-    let dialled = dial(&shared.local, Some(&shared.node), endpoint).await?;
-    let outgoing = Outgoing {
+type Replies = BoxStream<'static, Result<ExchangeResponse, Status>>;
+
+/// Makes a stream and returns its replies: over a direct lane, or else over gRPC.
+async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, DialError> {
+    let outgoing = |age: Option<Duration>| Outgoing {
         shared: Arc::clone(shared),
         stream: shared.state.lock().streams,
-        until: dialled.peer.stream_age.map(|age| Instant::now() + age),
+        until: age.map(|age| Instant::now() + age),
         gathered: false,
     };
-    let request = dialled.request(outgoing);
+    if let Some(direct) = dial_direct(&shared.local, &shared.node, endpoint).await? {
+        let Direct { mut reader, mut writer, peer } = direct;
+        let (calls, noting) = (outgoing(peer.stream_age).map(Ok), Arc::clone(shared));
+        reader.tell_clock(move |theirs| noting.note_clock(theirs));
+        // The task that reads replies writes the calls, too.
+        let sending = stream::once(async move { writer.send_all(calls).await });
+        let sending = sending.filter_map(|sent| std::future::ready(sent.err().map(Err)));
+        let replies = stream::poll_fn(move |context| reader.poll_message(context));
+        return Ok(stream::select(replies, sending).boxed());
+    }
+    let dialled = dial(&shared.local, Some(&shared.node), endpoint).await?;
+    let request = dialled.request(outgoing(dialled.peer.stream_age));
     let mut client = dialled.client;
-    within(async { Ok(client.exchange(request).await?.into_inner()) }).await
+    within(async { Ok(client.exchange(request).await?.into_inner().boxed()) }).await
 }
 
 /// Hands out replies until the stream ends.
-async fn serve(
-    shared: &Arc<Shared>,
-    endpoint: &Endpoint,
-    mut replies: Streaming<ExchangeResponse>,
-) -> Ended {
+async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) -> Ended {
     shared.open();
     let mut moved = pin!(shared.local.left(&shared.node, endpoint));
     let mut replied = false;
     let why = loop {
         tokio::select! {
-            reply = replies.message() => match reply {
+            reply = replies.next() => match reply.transpose() {
                 Ok(Some(response)) => {
                     replied = true;
                     shared.complete(response.frames);

@@ -1,5 +1,5 @@
-//! Connections between the nodes of a cluster, over gRPC. They decide who may speak to whom, and
-//! carry messages and files. The layers above send through [`transport`].
+//! Connections between the nodes of a cluster, on the gRPC port. They decide who may speak to whom,
+//! and carry messages and files. The layers above send through [`transport`].
 //!
 //! | file | what |
 //! |---|---|
@@ -10,6 +10,7 @@
 //! | `local` | this node: its name, its cluster, the addresses of the others |
 //! | `dial`, `link`, `grpc` | the side that sends: [`GrpcTransport`] |
 //! | `sessions`, `exchange`, `service` | the side that is called: [`PeerService`] |
+//! | `wire` | the bytes of a direct lane |
 //! | `files/` | files from one node to another |
 //! | `form` | the first meeting of a cluster's members: [`form()`] |
 //! | `join` | a node that becomes a member of an existing cluster: [`join()`] |
@@ -22,9 +23,10 @@
 //! # A stream, step by step
 //!
 //! 1. The sender opens a connection for each node and lane.
-//! 2. Both sides shake hands over it. The handshake ends with a token.
-//! 3. The sender opens a stream with the token in its metadata. From then on both sides know each
-//!    other, and messages need no proof.
+//! 2. It greets as a **direct lane** does (`wire`). An older node, or a proxy for HTTP/2, answers
+//!    otherwise. The sender then opens another connection, and speaks gRPC.
+//! 3. Both sides shake hands. The handshake ends with a token, which opens one stream. From then on
+//!    both sides know each other, and messages need no proof.
 //!
 //! Messages are opaque here (`raft/message.rs`). Each names cluster, group, sender and receiver,
 //! and the receiver checks them once more.
@@ -60,6 +62,7 @@ mod service;
 mod sessions;
 mod traced;
 pub mod transport;
+mod wire;
 
 pub use self::admit::{Admits, Admitted};
 pub use self::form::form;
@@ -73,6 +76,7 @@ pub use self::secured::Secured;
 pub use self::service::{PeerServer, PeerService};
 pub use self::transport::Answers;
 use self::transport::IN_FLIGHT_BYTES_MAX;
+pub use self::wire::{GREETING, Io};
 
 /// Largest message on the wire: the bytes that may be in flight, and what is around them.
 const MESSAGE_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX + (1 << 20);

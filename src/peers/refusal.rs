@@ -85,6 +85,10 @@ impl Reason {
         }
     }
 
+    fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| reason.as_str() == name)
+    }
+
     const fn code(self) -> Code {
         match self {
             Self::Malformed => Code::InvalidArgument,
@@ -150,8 +154,18 @@ impl Refusal {
     pub(super) fn of_status(status: &Status) -> Option<Self> {
         let details = status.get_error_details();
         let info = details.error_info().filter(|info| info.domain == DOMAIN)?;
-        let reason = Reason::ALL.into_iter().find(|reason| reason.as_str() == info.reason)?;
-        Some(Self::new(reason, status.message()))
+        Some(Self::new(Reason::named(&info.reason)?, status.message()))
+    }
+
+    /// The refusal as a direct lane carries it: the name of the reason, a space, and the sentence.
+    pub(super) fn encode(&self) -> String {
+        format!("{} {}", self.reason.as_str(), self.message)
+    }
+
+    /// Reads the text of [`Self::encode`].
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (name, message) = str::from_utf8(bytes).ok()?.split_once(' ')?;
+        Some(Self::new(Reason::named(name)?, message))
     }
 }
 
@@ -184,6 +198,7 @@ mod tests {
     fn refusal_is_the_same_on_the_other_side() {
         for reason in Reason::ALL {
             let refusal = Refusal::new(reason, "no: try n2");
+            assert_eq!(Refusal::decode(refusal.encode().as_bytes()).as_ref(), Some(&refusal));
             assert_eq!(Refusal::of_status(&refusal.to_status()), Some(refusal));
         }
         assert_eq!(Refusal::of_status(&Status::unavailable("broken pipe")), None);

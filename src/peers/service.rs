@@ -7,6 +7,9 @@
 //! The limits of public calls do not count these requests. Members are few, and this module bounds
 //! what they have in flight.
 
+mod direct;
+mod handshakes;
+
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -18,8 +21,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, stream};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::{Body, StdError};
 use tonic::metadata::MetadataMap;
@@ -27,10 +30,10 @@ use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 use tower::Service;
 
+use self::handshakes::{HANDSHAKES_MAX, Handshake};
 use super::admit::{Admits, newcomer};
 use super::exchange::Exchange;
 use super::files::{Receiving, Transfer};
-use super::handshake::{Called, Claim};
 use super::local::Local;
 use super::refusal::{Reason, Refusal};
 use super::secured::Secured;
@@ -39,17 +42,11 @@ use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
 use crate::peers::transport::Receiver;
 use crate::proto::raft::raft_service_server::{RaftService, RaftServiceServer};
 use crate::proto::raft::{
-    ExchangeRequest, HandshakeRequest, HandshakeResponse, JoinRequest, JoinResponse, Proof,
-    SendFilesRequest, SendFilesResponse, handshake_request, handshake_response,
+    ExchangeRequest, HandshakeRequest, HandshakeResponse, JoinRequest, JoinResponse,
+    SendFilesRequest, SendFilesResponse,
 };
 use crate::telemetry::Tracer;
 use crate::util::fs::FileSystem;
-
-/// Most handshakes at a time.
-const HANDSHAKES_MAX: usize = 64;
-
-/// Time limit of a handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Most nodes that join at a time.
 const ADMISSIONS_MAX: usize = 8;
@@ -145,11 +142,22 @@ impl PeerService {
     }
 
     /// The sender of a stream and the receiver of its messages, if the stream is allowed.
-    fn enter(&self, metadata: &MetadataMap) -> Result<(Session, Arc<dyn Receiver>), Refusal> {
-        let session = self.0.sessions.open(&token(metadata))?;
+    fn enter(&self, token: &[u8]) -> Result<(Session, Arc<dyn Receiver>), Refusal> {
+        let session = self.0.sessions.open(token)?;
         let receiver = self.0.receiver.get().ok_or_else(|| self.0.starts())?;
         session.check(&self.0.local.standing())?;
         Ok((session, Arc::clone(receiver)))
+    }
+
+    /// Returns the replies to `messages`, if `token` allows the stream.
+    fn replies<M>(&self, token: &[u8], messages: M) -> Result<Exchange<M>, Refusal>
+    where
+        M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin,
+    {
+        let (session, receiver) = self.enter(token)?;
+        let node = session.node.clone();
+        let tracer = self.0.tracer.get().cloned().unwrap_or_default();
+        Ok(Exchange::new(node, (receiver, tracer), messages, self.0.over(session)))
     }
 }
 
@@ -260,72 +268,6 @@ impl Inner {
     }
 }
 
-/// One handshake, between its steps.
-struct Handshake {
-    service: Arc<Inner>,
-    steps: Streaming<HandshakeRequest>,
-    called: Option<Called>,
-    /// The TLS connection, if it is one.
-    secured: Option<Secured>,
-    deadline: Instant,
-    over: bool,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Handshake {
-    /// Answers the caller's next step.
-    async fn step(&mut self) -> Result<handshake_response::Step, Refusal> {
-        let late =
-            |_| Refusal::new(Reason::Busy, format!("no handshake within {HANDSHAKE_TIMEOUT:?}"));
-        let step = timeout_at(self.deadline, self.steps.message()).await.map_err(late)?;
-        let step = step.ok().flatten().and_then(|request| request.step);
-        match (step, self.called.take()) {
-            (Some(handshake_request::Step::Hello(hello)), None) => {
-                let called = Called::new(hello, self.secured.is_some())?;
-                let challenge = called.challenge();
-                self.called = Some(called);
-                Ok(handshake_response::Step::Challenge(challenge))
-            }
-            (Some(handshake_request::Step::Proof(proof)), Some(called)) => {
-                self.over = true;
-                self.welcome(&called, &proof)
-            }
-            _ => Err(Refusal::malformed("the handshake")),
-        }
-    }
-
-    fn welcome(&self, called: &Called, proof: &Proof) -> Result<handshake_response::Step, Refusal> {
-        let service = &self.service;
-        let (local, standing) = (&service.local, service.local.standing());
-        let secrets = local.secrets(self.secured.as_ref());
-        // The answer proves the secret that the caller knows.
-        let secret = secrets.iter().find(|secret| called.proves(secret, proof));
-        let secret = secret.unwrap_or(&secrets[0]);
-        if called.proves(secret, proof) && !matches!(called.claim(), Claim::Member { .. }) {
-            local.note_directory(&called.node, called.incarnation);
-        }
-        called.check(secret, &local.who, &standing, proof)?;
-        local.check_certificate(&called.node, self.secured.as_ref())?;
-        if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
-            return Err(Refusal::new(Reason::NotAdmitted, why));
-        }
-        // Founders take over the cluster that they are told of, and come again as members.
-        let token = if called.claim() == Claim::Founder {
-            Bytes::new()
-        } else {
-            service.sessions.begin(Session {
-                node: called.node.clone(),
-                incarnation: called.incarnation,
-                claim: called.claim(),
-                addressed: called.is_addressed(),
-            })
-        };
-        let age = service.stream_age;
-        let welcome = called.welcome(secret, &local.who, &standing, token, age);
-        Ok(handshake_response::Step::Welcome(welcome))
-    }
-}
-
 #[tonic::async_trait]
 impl RaftService for PeerService {
     type HandshakeStream = Steps<HandshakeResponse>;
@@ -334,49 +276,22 @@ impl RaftService for PeerService {
         &self,
         request: Request<Streaming<HandshakeRequest>>,
     ) -> Result<Response<Self::HandshakeStream>, Status> {
-        let Ok(permit) = Arc::clone(&self.0.handshakes).try_acquire_owned() else {
-            let message = format!("{HANDSHAKES_MAX} handshakes are going on");
-            return Err(Refusal::new(Reason::Busy, message).into());
-        };
-        if self.0.stopping.is_cancelled() {
-            return Err(self.0.stops().into());
-        }
-        let handshake = Handshake {
-            service: Arc::clone(&self.0),
-            secured: request.extensions().get().cloned(),
-            steps: request.into_inner(),
-            called: None,
-            deadline: Instant::now() + HANDSHAKE_TIMEOUT,
-            over: false,
-            _permit: permit,
-        };
-        let steps = stream::try_unfold(handshake, |mut handshake| async move {
-            if handshake.over {
-                return Ok(None);
-            }
-            match handshake.step().await {
-                Ok(step) => Ok(Some((HandshakeResponse { step: Some(step) }, handshake))),
-                Err(refusal) => {
-                    handshake.service.log(&refusal);
-                    Err(Status::from(refusal))
-                }
-            }
+        let handshake = Handshake::begin(&self.0, request.extensions().get().cloned())?;
+        let steps = stream::try_unfold((handshake, request.into_inner()), |mut state| async move {
+            let (handshake, steps) = &mut state;
+            Ok(handshake.answer(steps).await?.map(|answer| (answer, state)))
         });
         Ok(Response::new(steps.boxed()))
     }
 
-    type ExchangeStream = Exchange;
+    type ExchangeStream = Exchange<Streaming<ExchangeRequest>>;
 
     async fn exchange(
         &self,
         request: Request<Streaming<ExchangeRequest>>,
-    ) -> Result<Response<Exchange>, Status> {
-        let (session, receiver) = self.enter(request.metadata())?;
-        let node = session.node.clone();
-        let over = self.0.over(session);
-        let tracer = self.0.tracer.get().cloned().unwrap_or_default();
-        let messages = request.into_inner();
-        Ok(Response::new(Exchange::new(node, (receiver, tracer), messages, over)))
+    ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let token = token(request.metadata());
+        Ok(Response::new(self.replies(&token, request.into_inner())?))
     }
 
     type SendFilesStream = Steps<SendFilesResponse>;
@@ -385,7 +300,7 @@ impl RaftService for PeerService {
         &self,
         request: Request<Streaming<SendFilesRequest>>,
     ) -> Result<Response<Self::SendFilesStream>, Status> {
-        let (session, receiver) = self.enter(request.metadata())?;
+        let (session, receiver) = self.enter(&token(request.metadata()))?;
         let receiving = Arc::clone(&self.0.receiving);
         let node = session.node.clone();
         let transfer = Transfer::new(receiving, node, receiver, request.into_inner());
@@ -426,7 +341,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::{Formed, Incarnation, Newcomer, NodeName, Standing};
-    use crate::peers::handshake::MEMBERS_MAX;
+    use crate::peers::handshake::{Claim, MEMBERS_MAX};
     use crate::peers::{Admitted, Secret, Who};
     use crate::util::fs::RealFileSystem;
 

@@ -255,6 +255,11 @@ impl Cluster {
         self.transport.round_trips()
     }
 
+    /// The seconds by which the time of day of each other node is ahead.
+    pub(super) fn clock_offsets(&self) -> Vec<(NodeName, f64)> {
+        self.transport.clock_offsets()
+    }
+
     /// Returns the counts of bytes sent to other nodes.
     pub(super) fn sent(&self) -> &Sent {
         self.transport.sent()

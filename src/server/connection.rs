@@ -42,7 +42,7 @@ use crate::api::{self, Leaving};
 use crate::config::Http2;
 
 /// Time for the first bytes of a connection: all of the preface with HTTP/2.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Time between the first byte of an HTTP/1.1 request and the last of its headers.
 const HEAD_MAX: Duration = Duration::from_secs(10);

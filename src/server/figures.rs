@@ -44,6 +44,15 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     });
     register(metrics, peers);
 
+    let cluster = Arc::clone(&storage.cluster);
+    let help = "Time by which the clock of another node is ahead of this node's";
+    let clocks =
+        KeptGauges::new([("kvstore_peer_clock_offset_seconds", help)], "peer", move || {
+            let offsets = cluster.clock_offsets().into_iter();
+            offsets.map(|(node, seconds)| (node.0, [Some(seconds)])).collect()
+        });
+    register(metrics, clocks);
+
     let environment = Arc::clone(&storage.environment);
     let help = "Blocks that were looked up in the cache; an estimate";
     let cache = ("kvstore_cache_lookups_total", help);

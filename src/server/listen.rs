@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::body::Body;
@@ -19,6 +19,7 @@ use tower::Service;
 
 use super::Error;
 use super::connection::{self, End, Protocol};
+use super::lanes::{Lanes, is_lane};
 use super::tls::{Arrived, Stream, Tls};
 use super::workers::Workers;
 use crate::api::InFlight;
@@ -51,6 +52,7 @@ pub(super) struct Shared {
     pub(super) tls: Option<Arc<Tls>>,
     /// Counts connections.
     pub(super) held: Held,
+    pub(super) lanes: Lanes,
 }
 
 /// A port that is open but not served yet.
@@ -143,11 +145,20 @@ async fn work<M, S>(
         let (protocol, shared) = (Arc::clone(&protocol), shared.clone());
         connections.spawn(async move {
             let greeted = greet(stream, peer, &protocol, &shared).await;
-            let Some((stream, arrived)) = greeted.filter(|(_, it)| !is_spare || it.is_peer())
+            let Some((mut stream, arrived)) = greeted.filter(|(_, it)| !is_spare || it.is_peer())
             else {
                 return;
             };
             let _counted = shared.held.connection(matches!(stream, Stream::Right(_)));
+            // Peers meet on the gRPC port only.
+            if !protocol.http1 {
+                let looked = timeout(connection::SILENCE_MAX, is_lane(&mut stream, &arrived.kind));
+                match shared.stopping.run_until_cancelled(looked).await {
+                    Some(Ok(Ok(false))) => {}
+                    Some(Ok(Ok(true))) => return shared.lanes.serve(stream, arrived.kind).await,
+                    _ => return,
+                }
+            }
             let service = service(&arrived);
             // Nobody asks who calls an open node.
             let caller = shared.tls.is_some().then_some(arrived.connection);

@@ -137,6 +137,7 @@ impl Lookout {
             trouble: backups.trouble,
         });
         let certificates = self.security.as_ref().map(|it| it.current().ends().to_vec());
+        let offsets = self.cluster.clock_offsets().into_iter();
         let mut figures = Figures {
             now: SystemClock.now(),
             is_read_only: self.is_read_only(),
@@ -146,6 +147,7 @@ impl Lookout {
             sync_p99: pace.sync_p99,
             backups,
             certificates: certificates.unwrap_or_default(),
+            clock_offsets: offsets.map(|(node, seconds)| (node.0, seconds)).collect(),
             handles: Handles::now(),
             is_open: self.is_open,
             ..Figures::default()

@@ -17,6 +17,7 @@ mod figures;
 mod filling;
 mod forming;
 mod identity;
+mod lanes;
 mod listen;
 mod log;
 mod lookout;
@@ -38,6 +39,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -49,6 +51,7 @@ use tower::util::Either;
 
 use self::connection::Protocol;
 pub(crate) use self::identity::FILE as IDENTITY;
+use self::lanes::Lanes;
 use self::listen::{Listener, Shared};
 use self::lookout::Lookout;
 pub(crate) use self::process::{FILES_BESIDE_TABLES, raise_open_files};
@@ -204,12 +207,7 @@ impl Server {
         let web = api::http_router(&api, routes.clone(), actuator);
         let web = Web::new(web, &api.gate(), &in_flight, &config.cors, &config.node.host);
 
-        let workers = Workers::start(Threads::new().serving);
-        let workers = Arc::new(workers.map_err(Error::Thread)?);
-        if !storage.cluster.is_alone() {
-            // Peers and callers connect before the node has joined, and stay.
-            workers.share(Threads::new().serving_in_company());
-        }
+        let workers = start_workers(&storage)?;
         let shared = Shared {
             connections: Arc::new(Semaphore::new(config.http2.connections_max)),
             in_flight,
@@ -217,6 +215,7 @@ impl Server {
             stopping: stopping.clone(),
             tls: tls.clone(),
             held,
+            lanes: Lanes { service: storage.cluster.service(), runtime: Handle::current() },
         };
         let (http_address, grpc_address) = (http.address, grpc.as_ref().map(|grpc| grpc.address));
         let protocol = |http1| Protocol {
@@ -332,6 +331,16 @@ impl Server {
             .await
             .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))
     }
+}
+
+/// Starts the threads that serve connections.
+fn start_workers(storage: &Storage) -> Result<Arc<Workers>, Error> {
+    let workers = Workers::start(Threads::new().serving).map_err(Error::Thread)?;
+    if !storage.cluster.is_alone() {
+        // Callers connect before the node has joined, and stay.
+        workers.share(Threads::new().serving_in_company());
+    }
+    Ok(Arc::new(workers))
 }
 
 /// Has peers and the rights of callers follow the files of the security directory.

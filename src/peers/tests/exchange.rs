@@ -1,6 +1,5 @@
 //! Messages and replies: order, matching, silence, restarts, limits.
 
-use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
@@ -32,6 +31,23 @@ async fn lane_keeps_order_and_replies_find_their_call() {
         assert_eq!(reply.expect("a reply"), format!("re: {message}"));
     }
     assert_eq!(receiver.received(), messages);
+}
+
+#[tokio::test]
+async fn older_node_is_reached_by_grpc_and_a_newer_one_directly() {
+    for has_direct_lanes in [true, false] {
+        let sender = Node::start(member("n1", 1), &Double::new());
+        let receiving = Node::start(Setup { has_direct_lanes, ..member("n2", 2) }, &Double::new());
+        sender.knows(&[&receiving]);
+        let reply = sender.call("n2", Lane::Control, "hello", PATIENCE).await;
+        assert_eq!(reply.expect("the first call gets through"), "re: hello");
+        // Only a direct lane tells the clock, with a sign of life.
+        let until = Instant::now() + PATIENCE;
+        while sender.transport.clock_offsets().len() != usize::from(has_direct_lanes) {
+            assert!(Instant::now() < until, "{:?}", sender.transport.clock_offsets());
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
 }
 
 #[tokio::test]
@@ -94,11 +110,7 @@ async fn silent_port_makes_calls_unreachable_in_time() {
         failure.expect_err("nobody is there"),
         Failure::Unreachable("node n2: it took no message within 200ms".into())
     );
-    // The probe of the connection and the wait for the handshake end at about the same time.
-    let why = sender.refusal("n2").await;
-    let either = ["no answer within 2s", "operation timed out"];
-    let whys = either.map(|why| format!("node n2 at {address}: {why}"));
-    assert!(whys.contains(&why), "{why}");
+    assert_eq!(sender.refusal("n2").await, format!("node n2 at {address}: no answer within 2s"));
 }
 
 #[tokio::test]
@@ -238,10 +250,17 @@ async fn stopping_node_answers_messages_it_has_begun() {
 
 #[tokio::test]
 async fn old_streams_are_replaced_without_loss() {
+    for has_direct_lanes in [true, false] {
+        replaces_old_streams(has_direct_lanes).await;
+    }
+}
+
+async fn replaces_old_streams(has_direct_lanes: bool) {
     let receiver = Double::new();
     let sender = Node::start(member("n1", 1), &Double::new());
     let age = Some(Duration::from_millis(20));
-    let receiving = Node::start(Setup { connection_age: age, ..member("n2", 2) }, &receiver);
+    let setup = Setup { connection_age: age, has_direct_lanes, ..member("n2", 2) };
+    let receiving = Node::start(setup, &receiver);
     sender.knows(&[&receiving]);
     let began = Instant::now();
     let (mut calls, mut made) = (FuturesUnordered::new(), 0);

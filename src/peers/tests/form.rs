@@ -9,7 +9,7 @@ const THREE: [&str; 3] = ["n1", "n2", "n3"];
 /// A node that forms a cluster of `members`.
 fn forming(name: &'static str, incarnation: u128, members: &[&str]) -> Setup {
     let standing = Standing::Forming(names(members));
-    Setup { name, incarnation, secret: "s3cret", shards: SHARDS, standing, connection_age: None }
+    Setup { standing, ..member(name, incarnation) }
 }
 
 /// Starts a node that knows all addresses, and forms the cluster.

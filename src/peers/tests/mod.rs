@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -45,6 +46,8 @@ struct Setup {
     shards: u32,
     standing: Standing,
     connection_age: Option<Duration>,
+    /// False for an older node, which speaks gRPC only.
+    has_direct_lanes: bool,
 }
 
 fn name(name: &str) -> NodeName {
@@ -84,7 +87,16 @@ fn fs() -> Arc<dyn FileSystem> {
 /// A member of [`three`].
 fn member(name: &'static str, incarnation: u128) -> Setup {
     let standing = Standing::Formed(three());
-    Setup { name, incarnation, secret: "s3cret", shards: SHARDS, standing, connection_age: None }
+    let (connection_age, has_direct_lanes) = (None, true);
+    Setup {
+        name,
+        incarnation,
+        secret: "s3cret",
+        shards: SHARDS,
+        standing,
+        connection_age,
+        has_direct_lanes,
+    }
 }
 
 /// A node that is served.
@@ -107,6 +119,27 @@ fn bind(address: SocketAddr) -> std::net::TcpListener {
             Err(_) => std::thread::yield_now(),
         }
     }
+}
+
+/// Has `service` serve the direct lanes among `incoming`, and returns the other connections.
+fn without_lanes(
+    incoming: TcpListenerStream,
+    service: Option<PeerService>,
+) -> impl Stream<Item = std::io::Result<TcpStream>> {
+    let sort = move |stream: std::io::Result<TcpStream>| {
+        let service = service.clone();
+        async move {
+            let (stream, mut first) = (stream.ok()?, [0]);
+            stream.set_nodelay(true).ok()?;
+            stream.peek(&mut first).await.ok()?;
+            let Some(service) = service.filter(|_| first[0] == GREETING[0]) else {
+                return Some(Ok(stream));
+            };
+            tokio::spawn(service.serve_direct(Box::new(stream), None));
+            None
+        }
+    };
+    incoming.map(sort).buffer_unordered(1_000).filter_map(std::future::ready)
 }
 
 impl Node {
@@ -139,6 +172,7 @@ impl Node {
         let service =
             PeerService::new(Arc::clone(&local), fs(), setup.connection_age, stopping.clone());
         let incoming = TcpListenerStream::new(TcpListener::from_std(listener).expect("a listener"));
+        let incoming = without_lanes(incoming, setup.has_direct_lanes.then(|| service.clone()));
         let serving = tonic::transport::Server::builder()
             .add_service(service.clone().into_server())
             .serve_with_incoming_shutdown(incoming, stopping.clone().cancelled_owned());

@@ -103,6 +103,10 @@ impl Node {
             stopping: stopping.clone(),
             tls: tls.clone(),
             held: Metrics::new().held,
+            lanes: crate::server::Lanes {
+                service: service.clone(),
+                runtime: tokio::runtime::Handle::current(),
+            },
         };
         let listener = Listener::bind("gRPC", ([127, 0, 0, 1], 0).into()).await.expect("a port");
         let endpoint = listener.address.to_string().parse().expect("an address");

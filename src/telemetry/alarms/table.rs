@@ -22,6 +22,9 @@ const SYNC_MAX: [Duration; 2] = [Duration::from_millis(100), Duration::from_mill
 /// Part of the open files from which on there are few left, and the part that ends the alarm.
 const FILES_MAX: [f64; 2] = [0.8, 0.7];
 
+/// Seconds between two clocks above which they are apart, and those that end the alarm.
+const CLOCKS_APART: [f64; 2] = [2.0, 1.0];
+
 /// Time before the end of a certificate from which on it is an alarm.
 const ENDS_WITHIN: Duration = Duration::from_hours(14 * 24);
 
@@ -55,6 +58,8 @@ pub struct Figures {
     pub releases: Vec<String>,
     /// Files with certificates, each with its end.
     pub certificates: Vec<(&'static str, Timestamp)>,
+    /// Other nodes, each with the seconds by which its time of day is ahead.
+    pub clock_offsets: Vec<(String, f64)>,
     /// The open files of the process.
     pub handles: Option<Handles>,
     /// True if other machines reach the node, and nobody has to know a secret.
@@ -83,7 +88,7 @@ pub(super) struct Row {
     pub(super) remedy: &'static str,
 }
 
-pub(super) static TABLE: [Row; 15] = [
+pub(super) static TABLE: [Row; 16] = [
     Row {
         name: "no_leader",
         severity: Page,
@@ -206,6 +211,19 @@ pub(super) static TABLE: [Row; 15] = [
             (releases.len() > 1).then(text)
         },
         remedy: "upgrade the other nodes: kvstore cluster upgrade tells which",
+    },
+    Row {
+        name: "clocks_apart",
+        severity: Warn,
+        after: Duration::from_secs(30),
+        condition: |figures, is_raised| {
+            let offsets = figures.clock_offsets.iter();
+            let (node, seconds) = offsets.max_by(|a, b| a.1.abs().total_cmp(&b.1.abs()))?;
+            let way = if *seconds > 0.0 { "ahead" } else { "behind" };
+            let text = || format!("the clock of {node} is {:.0} s {way}", seconds.abs());
+            (seconds.abs() > CLOCKS_APART[usize::from(is_raised)]).then(text)
+        },
+        remedy: "let all machines follow a time server: tokens, certificates and backups go by the clock",
     },
     Row {
         name: "certificate_ended",

@@ -27,6 +27,7 @@ fn well() -> Figures {
         }),
         releases: vec!["0.4.0".to_owned()],
         certificates: vec![("tls.crt", NOW.saturating_add(90 * DAY))],
+        clock_offsets: vec![("n2".to_owned(), -0.5)],
         handles: Some(Handles { open: 100.0, max: 1_000.0 }),
         ..Figures::default()
     }
@@ -78,6 +79,11 @@ fn troubles() -> Vec<(&'static str, &'static str, Figures)> {
         ),
         ("backup_late", "no backup was finished", backups(|it| it.made = None)),
         ("mixed_versions", "an earlier one, 0.4.0", but(|it| it.releases = some(&["", "0.4.0"]))),
+        (
+            "clocks_apart",
+            "of n3 is 6 s behind",
+            but(|it| it.clock_offsets = vec![("n2".into(), 0.1), ("n3".into(), -6.0)]),
+        ),
         ("certificate_ended", "tls.crt has ended", but(|it| it.certificates = ends(yesterday))),
         (
             "certificate_ends",

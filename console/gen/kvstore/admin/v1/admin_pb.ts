@@ -164,7 +164,7 @@ export const StatusResponseSchema: GenMessage<StatusResponse> = /*@__PURE__*/
 export type Alarm = Message<"kvstore.admin.v1.Alarm"> & {
   /**
    * A word that never changes: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind, damaged, backup_failed,
-   * backup_late, mixed_versions, certificate_ended, certificate_ends, few_files, no_secret. Later versions have more.
+   * backup_late, mixed_versions, clocks_apart, certificate_ended, certificate_ends, few_files, no_secret. Later versions have more.
    *
    * @generated from field: string name = 1;
    */

@@ -246,7 +246,7 @@ func (x *StatusResponse) GetNowMs() uint64 {
 type Alarm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A word that never changes: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind, damaged, backup_failed,
-	// backup_late, mixed_versions, certificate_ended, certificate_ends, few_files, no_secret. Later versions have more.
+	// backup_late, mixed_versions, clocks_apart, certificate_ended, certificate_ends, few_files, no_secret. Later versions have more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// page: somebody has to act now. warn: somebody has to act within days.
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`

@@ -137,7 +137,7 @@ class Alarm(google.protobuf.message.Message):
     NODES_FIELD_NUMBER: builtins.int
     name: builtins.str
     """A word that never changes: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind, damaged, backup_failed,
-    backup_late, mixed_versions, certificate_ended, certificate_ends, few_files, no_secret. Later versions have more.
+    backup_late, mixed_versions, clocks_apart, certificate_ended, certificate_ends, few_files, no_secret. Later versions have more.
     """
     severity: builtins.str
     """page: somebody has to act now. warn: somebody has to act within days."""

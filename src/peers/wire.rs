@@ -1,0 +1,241 @@
+//! The bytes of a direct lane: messages between two nodes, without HTTP/2 around them.
+//!
+//! gRPC costs a message between nodes more than the work that it asks for. A direct lane uses the
+//! same port, TLS, handshake and protobuf messages. Both sides begin with [`GREETING`]. Packets
+//! follow: the length of the rest (4 bytes, big-endian), a kind (1 byte), and a body.
+//!
+//! | kind | body |
+//! |---|---|
+//! | 0, message | a protobuf message: first those of `Handshake`, then those of `Exchange` |
+//! | 1, sign of life | the sender's time of day in milliseconds (8 bytes, big-endian) |
+//! | 2, end | none; the sender has no more messages |
+//! | 3, refusal | see [`Refusal::encode`]; nothing follows |
+//!
+//! A reader passes over other kinds, so later versions may add some.
+//!
+//! Callers: `dial` and `link` for the side that sends, `service` for the side that is called.
+
+use std::io;
+use std::marker::PhantomData;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use futures::{Stream, StreamExt as _};
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{ReadHalf, WriteHalf};
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+use tonic::Status;
+
+use super::refusal::Refusal;
+use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX};
+use crate::util::time::{Clock as _, SystemClock, Timestamp};
+
+/// The first bytes of both sides. Neither HTTP/2 nor TLS begins with a `k`. Other servers take the
+/// line for a bad request, and answer at once.
+pub const GREETING: &[u8; 18] = b"kvstore lane 1\r\n\r\n";
+
+const MESSAGE: u8 = 0;
+const LIFE: u8 = 1;
+const END: u8 = 2;
+const REFUSAL: u8 = 3;
+
+/// Time between two signs of life.
+const LIFE_EVERY: Duration = Duration::from_millis(700);
+
+/// Longest time in which the other side takes no byte.
+const BLOCKED_MAX: Duration = Duration::from_secs(10);
+
+/// Bytes that the buffers have from the beginning, and that the writer's keeps.
+const BUFFER_BYTES: usize = 32 << 10;
+
+/// A connection, plain or with TLS.
+pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Io for T {}
+
+/// Exchanges greetings. Returns `None` if the other side says something else, or hangs up. The
+/// reader gives up after `silence_max` without a byte.
+pub(super) async fn greet(mut io: Box<dyn Io>, silence_max: Duration) -> Option<(Reader, Writer)> {
+    io.write_all(GREETING).await.ok()?;
+    io.flush().await.ok()?;
+    let mut heard = [0; GREETING.len()];
+    // Another server may answer with fewer bytes, and wait.
+    heard[0] = io.read_u8().await.ok().filter(|first| *first == GREETING[0])?;
+    io.read_exact(&mut heard[1..]).await.ok().filter(|_| heard == *GREETING)?;
+    let (reading, writing) = tokio::io::split(io);
+    let codec = LengthDelimitedCodec::builder().max_frame_length(HANDSHAKE_BYTES_MAX).new_codec();
+    let reader = Reader {
+        packets: FramedRead::with_capacity(reading, codec, BUFFER_BYTES),
+        silence_max,
+        silence: Box::pin(sleep(silence_max)),
+        buffered: None,
+        on_clock: Box::new(|_| {}),
+    };
+    Some((reader, Writer { io: writing, buffer: Vec::new() }))
+}
+
+/// Reads the packets of the other side.
+pub(super) struct Reader {
+    packets: FramedRead<ReadHalf<Box<dyn Io>>, LengthDelimitedCodec>,
+    silence_max: Duration,
+    silence: Pin<Box<Sleep>>,
+    /// Bytes of an unfinished packet when the silence began; `None` if a packet came since.
+    buffered: Option<usize>,
+    on_clock: Box<dyn Fn(Timestamp) + Send>,
+}
+
+impl Reader {
+    /// Takes large messages from now on. The other side has proven who it is.
+    pub(super) fn trust(&mut self) {
+        self.packets.decoder_mut().set_max_frame_length(MESSAGE_BYTES_MAX);
+    }
+
+    /// Tells `on_clock` the time of day in each sign of life.
+    pub(super) fn tell_clock(&mut self, on_clock: impl Fn(Timestamp) + Send + 'static) {
+        self.on_clock = Box::new(on_clock);
+    }
+
+    /// Returns the messages as a stream. It ends without an error only if the other side says so.
+    pub(super) fn messages<M>(&mut self) -> Messages<'_, M> {
+        Messages(self, PhantomData)
+    }
+
+    /// Reads until the other side hangs up. A socket that is closed with unread bytes would be
+    /// reset, and drop the bytes that it has yet to send.
+    pub(super) async fn drain(self) {
+        // The connection is over in either case.
+        let _ = tokio::io::copy(&mut self.packets.into_inner(), &mut tokio::io::sink()).await;
+    }
+
+    /// Returns the next message, as [`Self::messages`] does.
+    pub(super) fn poll_message<M: Message + Default>(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<M, Status>>> {
+        loop {
+            let mut body = ready!(self.poll_packet(context))?;
+            let malformed = || Refusal::malformed("a message");
+            match body.try_get_u8().map_err(|_| Status::from(malformed()))? {
+                MESSAGE => {
+                    return Poll::Ready(Some(M::decode(body).map_err(|_| malformed().into())));
+                }
+                END => return Poll::Ready(None),
+                REFUSAL => {
+                    let refusal = Refusal::decode(&body).unwrap_or_else(malformed);
+                    return Poll::Ready(Some(Err(refusal.into())));
+                }
+                LIFE if body.len() >= 8 => (self.on_clock)(Timestamp::from_millis(body.get_u64())),
+                _ => {}
+            }
+        }
+    }
+
+    fn poll_packet(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
+        if let Poll::Ready(packet) = self.packets.poll_next_unpin(context) {
+            self.buffered = None;
+            let packet = packet.ok_or_else(|| Status::unavailable("the connection has ended"))?;
+            return Poll::Ready(packet.map(Bytes::from).map_err(|error| broken(&error)));
+        }
+        // A large packet may take long on a slow network. Each of its bytes ends the silence.
+        let buffered = self.packets.read_buffer().len();
+        if self.buffered.replace(buffered) != Some(buffered) {
+            self.silence.as_mut().reset(Instant::now() + self.silence_max);
+        }
+        ready!(self.silence.as_mut().poll(context));
+        let why = format!("no sign of life for {:?}", self.silence_max);
+        Poll::Ready(Err(Status::unavailable(why)))
+    }
+}
+
+/// See [`Reader::messages`].
+pub(super) struct Messages<'a, M>(&'a mut Reader, PhantomData<fn() -> M>);
+
+impl<M: Message + Default> Stream for Messages<'_, M> {
+    type Item = Result<M, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_message(context)
+    }
+}
+
+/// Writes packets, each with one call of the system.
+pub(super) struct Writer {
+    io: WriteHalf<Box<dyn Io>>,
+    buffer: Vec<u8>,
+}
+
+impl Writer {
+    /// Sends one message.
+    pub(super) async fn send(&mut self, message: &impl Message) -> Result<(), Status> {
+        self.begin(MESSAGE, message.encoded_len());
+        message.encode(&mut self.buffer).expect("a vector grows");
+        self.write().await
+    }
+
+    /// Sends `messages` with signs of life between them, and then their end or error.
+    pub(super) async fn send_all<M: Message>(
+        &mut self,
+        messages: impl Stream<Item = Result<M, Status>>,
+    ) -> Result<(), Status> {
+        let (mut messages, mut life) = (pin!(messages), pin!(sleep(Duration::ZERO)));
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut life => {
+                    life.as_mut().reset(Instant::now() + LIFE_EVERY);
+                    self.send_packet(LIFE, &SystemClock.now().as_millis().to_be_bytes()).await?;
+                }
+                message = messages.next() => match message {
+                    Some(Ok(message)) => self.send(&message).await?,
+                    Some(Err(status)) => return self.refuse(status).await,
+                    None => return self.send_packet(END, &[]).await,
+                },
+            }
+        }
+    }
+
+    /// Tells the refusal in `status`. Returns any other error: that of a broken connection.
+    pub(super) async fn refuse(&mut self, status: Status) -> Result<(), Status> {
+        let refusal = Refusal::of_status(&status).ok_or(status)?;
+        self.send_packet(REFUSAL, refusal.encode().as_bytes()).await
+    }
+
+    async fn send_packet(&mut self, kind: u8, body: &[u8]) -> Result<(), Status> {
+        self.begin(kind, body.len());
+        self.buffer.extend_from_slice(body);
+        self.write().await
+    }
+
+    fn begin(&mut self, kind: u8, body_bytes: usize) {
+        self.buffer.clear();
+        self.buffer.reserve(5 + body_bytes);
+        // The reader refuses a length that was cut.
+        self.buffer.put_u32(u32::try_from(1 + body_bytes).unwrap_or(u32::MAX));
+        self.buffer.put_u8(kind);
+    }
+
+    async fn write(&mut self) -> Result<(), Status> {
+        let blocked = |_| Status::unavailable(format!("it took no byte for {BLOCKED_MAX:?}"));
+        let mut rest = &self.buffer[..];
+        while !rest.is_empty() {
+            let written = timeout(BLOCKED_MAX, self.io.write_buf(&mut rest)).await;
+            if written.map_err(blocked)?.map_err(|error| broken(&error))? == 0 {
+                return Err(broken(&io::ErrorKind::WriteZero.into()));
+            }
+        }
+        self.buffer.clear();
+        self.buffer.shrink_to(BUFFER_BYTES);
+        timeout(BLOCKED_MAX, self.io.flush()).await.map_err(blocked)?.map_err(|it| broken(&it))
+    }
+}
+
+fn broken(error: &io::Error) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+#[cfg(test)]
+mod tests;
