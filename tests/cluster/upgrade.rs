@@ -1,6 +1,6 @@
 //! Upgrades a cluster node by node, and back.
 //!
-//! `KVSTORE_TEST_EARLIER` names the older program: `cargo build` of an earlier commit makes it.
+//! `KVSTORE_TEST_EARLIER` names the older program: `scripts/earlier-program` makes it.
 //! Without it, this program stands in. Either speaks only version 1 of the cluster.
 
 use std::path::Path;
