@@ -23,6 +23,7 @@ mod engine;
 mod first_steps;
 mod frames;
 mod health;
+mod library;
 mod metrics;
 mod node;
 mod process;

@@ -1,0 +1,32 @@
+//! Programs that use the library go on compiling. The benchmark of engines has the calls that it had
+//! at commit b71431e: do not adapt it to a change.
+
+#[allow(unreachable_pub, dead_code, reason = "it belongs to another package")]
+#[path = "../../benches/engines/src/contestants/contract.rs"]
+mod contract;
+#[allow(unreachable_pub, reason = "it belongs to another package")]
+#[path = "../../benches/engines/src/contestants/kvstore.rs"]
+mod program;
+
+#[allow(unused_imports, reason = "the benchmark of the log named these at that commit")]
+use kvstore::wal::{Error, Kind, Level, Options, Owner, Wal};
+
+use self::contract::{Budget, Class, Contestant, Outcome};
+
+#[test]
+fn benchmark_of_b71431e_stores_and_reads() -> Outcome<()> {
+    let directory = tempfile::tempdir()?;
+    let budget = Budget { cache_bytes: 1 << 20, memtable_bytes: 1 << 20 };
+    let engine = program::Kvstore::open(directory.path(), budget)?;
+    engine.put(b"a", b"1", Class::Synced)?;
+    engine
+        .put_batch(&[(b"b".into(), b"2".into()), (b"c".into(), b"3".into())], Class::PageCache)?;
+    engine.delete(b"b", Class::PageCache)?;
+    engine.settle()?;
+    let mut seen = Vec::new();
+    engine.get(b"c", &mut |value| seen.extend_from_slice(value))?;
+    engine.scan(b"", 9, &mut |_, value| seen.extend_from_slice(value))?;
+    engine.scan_reverse(9, &mut |key, _| seen.extend_from_slice(key))?;
+    assert_eq!(seen, b"313ca");
+    Ok(())
+}
