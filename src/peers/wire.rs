@@ -11,7 +11,8 @@
 //! | 2, end | none; the sender has no more messages |
 //! | 3, refusal | see [`Refusal::encode`]; nothing follows |
 //!
-//! A reader passes over other kinds, so later versions may add some.
+//! After the handshake a reader passes over other kinds, so later versions may add some. Before, it
+//! takes no sign of life either: a stranger must not keep the runtime of the replicas busy.
 //!
 //! Callers: `dial` and `link` for the side that sends, `service` for the side that is called.
 
@@ -73,6 +74,7 @@ pub(super) async fn greet(mut io: Box<dyn Io>, silence_max: Duration) -> Option<
         silence_max,
         silence: Box::pin(sleep(silence_max)),
         buffered: None,
+        is_trusted: false,
         on_clock: Box::new(|_| {}),
     };
     Some((reader, Writer { io: writing, buffer: Vec::new() }))
@@ -85,12 +87,14 @@ pub(super) struct Reader {
     silence: Pin<Box<Sleep>>,
     /// Bytes of an unfinished packet when the silence began; `None` if a packet came since.
     buffered: Option<usize>,
+    is_trusted: bool,
     on_clock: Box<dyn Fn(Timestamp) + Send>,
 }
 
 impl Reader {
-    /// Takes large messages from now on. The other side has proven who it is.
+    /// Takes large messages and all kinds from now on. The other side has proven who it is.
     pub(super) fn trust(&mut self) {
+        self.is_trusted = true;
         self.packets.decoder_mut().set_max_frame_length(MESSAGE_BYTES_MAX);
     }
 
@@ -107,8 +111,10 @@ impl Reader {
     /// Reads until the other side hangs up. A socket that is closed with unread bytes would be
     /// reset, and drop the bytes that it has yet to send.
     pub(super) async fn drain(self) {
+        let bytes_max = self.packets.decoder().max_frame_length() as u64;
+        let mut rest = self.packets.into_inner().take(bytes_max);
         // The connection is over in either case.
-        let _ = tokio::io::copy(&mut self.packets.into_inner(), &mut tokio::io::sink()).await;
+        let _ = tokio::io::copy(&mut rest, &mut tokio::io::sink()).await;
     }
 
     /// Returns the next message, as [`Self::messages`] does.
@@ -128,6 +134,7 @@ impl Reader {
                     let refusal = Refusal::decode(&body).unwrap_or_else(malformed);
                     return Poll::Ready(Some(Err(refusal.into())));
                 }
+                _ if !self.is_trusted => return Poll::Ready(Some(Err(malformed().into()))),
                 LIFE if body.len() >= 8 => (self.on_clock)(Timestamp::from_millis(body.get_u64())),
                 _ => {}
             }

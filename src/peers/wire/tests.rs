@@ -56,6 +56,7 @@ async fn idle_lane_lives_by_signs_that_tell_the_clock() {
     let [near, far] = <[_; 2]>::try_from(futures::future::join_all(greeted).await).ok().expect("2");
     let ((mut reader, _), (_, mut writer)) = (near.expect("greeted"), far.expect("greeted"));
     let (told, clock) = tokio::sync::watch::channel(Timestamp::from_millis(0));
+    reader.trust();
     reader.tell_clock(move |time| _ = told.send(time));
     let before = SystemClock.now();
     let late = stream::once(async {
@@ -109,8 +110,18 @@ async fn large_message_is_taken_only_after_the_handshake() {
 }
 
 #[tokio::test]
+async fn stranger_may_send_nothing_but_messages() {
+    for kind in [LIFE, 9] {
+        let (mut reader, _writer, mut far) = lane().await;
+        far.write_all(&[0, 0, 0, 1, kind, 0, 0, 0, 1, END]).await.expect("it has room");
+        assert!(all(&mut reader).await.is_err());
+    }
+}
+
+#[tokio::test]
 async fn unknown_kind_is_passed_over_and_a_cut_is_an_error() {
     let (mut reader, _writer, mut far) = lane().await;
+    reader.trust();
     far.write_all(b"\0\0\0\x02\x09x\0\0\0\x03\0\x08\x07").await.expect("it has room");
     drop(far);
     assert_eq!(reader.messages().next().await.and_then(Result::ok), Some(frame(7)));
@@ -126,6 +137,7 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let read = runtime.expect("a runtime").block_on(async {
             let (mut reader, _writer, mut far) = lane().await;
+            reader.trust();
             for (kind, body) in &packets {
                 far.write_u32(1 + u32::try_from(body.len()).expect("a few")).await.expect("room");
                 far.write_all(&[&[*kind], &body[..]].concat()).await.expect("it has room");
