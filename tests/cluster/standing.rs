@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use kvstore::proto::admin::StatusRequest;
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
-use kvstore::proto::v1::{GetRequest, PutRequest, put_request};
+use kvstore::proto::v1::{GetRequest, PutRequest, WatchRequest, put_request};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tonic_health::pb::HealthCheckRequest;
@@ -203,6 +203,15 @@ async fn a_node_that_is_cut_off_leaves_and_the_others_stay() {
     // A replica knows the other voters once it has entries.
     let has_entries = |shard: &serde_json::Value| shard["details"]["lastIndex"] != 0;
     every_shard_is(cluster.nodes[0].http, 200, has_entries).await;
+    let mut watching = client(cluster.nodes[0].grpc).await.expect("it listens");
+    let deadline = Instant::now() + PATIENCE;
+    let mut watch = loop {
+        match watching.watch(WatchRequest::default()).await {
+            Ok(watch) => break watch.into_inner(),
+            Err(status) => assert!(Instant::now() < deadline, "no history begins: {status}"),
+        }
+        tokio::time::sleep(LOOK_AGAIN).await;
+    };
     cut(true);
     let deadline = Instant::now() + PATIENCE;
     while is_ready(cluster.nodes[0].http).await {
@@ -214,6 +223,17 @@ async fn a_node_that_is_cut_off_leaves_and_the_others_stay() {
     }
     says_that_it_has_no_majority(&cluster, 0, "n2, n3").await;
     puts_all(cluster.nodes[1].grpc).await;
+    // Its watcher cannot hear of these puts, and must not take the silence for no change.
+    let ended = async {
+        loop {
+            match watch.message().await {
+                Ok(message) => assert!(message.is_some_and(|it| it.events.is_empty())),
+                Err(status) => return status,
+            }
+        }
+    };
+    let ended = tokio::time::timeout(PATIENCE, ended).await.expect("the watch ends");
+    assert_eq!(reason(&ended), "NO_QUORUM", "{ended}");
     cut(false);
     readiness_is(&cluster, 0, true).await;
     puts_all(cluster.nodes[0].grpc).await;
