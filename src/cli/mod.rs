@@ -37,6 +37,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
+use futures::future::LocalBoxFuture;
 
 use self::args::ConfigArgs;
 use self::error::{Error, Result};
@@ -252,8 +253,12 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
     }
 }
 
-/// Runs a client's command.
+/// Runs a client's command. Boxed, all commands share one copy of the runtime's code.
 fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    block_on_boxed(Box::pin(work))
+}
+
+fn block_on_boxed<T>(work: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
@@ -36,6 +37,9 @@ const KEEP_ALIVE: KeepAlive = KeepAlive {
     timeout: Duration::from_secs(20),
     while_idle: false,
 };
+
+/// Sends one try of a call: it adds the message to the request, and keeps the answer.
+type Sender<'a> = dyn Fn(Channel, Request<()>) -> BoxFuture<'a, Result<(), Status>> + Sync + 'a;
 
 /// The rules of a call: retries and deadline.
 #[derive(Debug, Clone, Copy)]
@@ -232,17 +236,33 @@ impl Client {
         method: C,
     ) -> Result<A, Failure>
     where
-        M: Clone,
-        C: Fn(Channel, Request<M>) -> F,
-        F: Future<Output = Result<Response<A>, Status>>,
+        M: Clone + Sync,
+        A: Send,
+        C: Fn(Channel, Request<M>) -> F + Sync,
+        F: Future<Output = Result<Response<A>, Status>> + Send,
     {
+        let answer = parking_lot::Mutex::new(None);
+        let send = |channel, request: Request<()>| -> BoxFuture<'_, Result<(), Status>> {
+            let sent = method(channel, request.map(|()| message.clone()));
+            Box::pin(async {
+                let response = sent.await?;
+                *answer.lock() = Some(response.into_inner());
+                Ok(())
+            })
+        };
+        self.until_answered(calling, &send).await?;
+        Ok(answer.lock().take().expect("a try that succeeds keeps its answer"))
+    }
+
+    /// Makes the tries of a call. It knows no messages, so all methods share its code.
+    async fn until_answered(&self, calling: Calling, send: &Sender<'_>) -> Result<(), Failure> {
         let deadline = calling.timeout.map(|timeout| Instant::now() + timeout);
         let (mut waits, mut maybe_applied) = (Waits::default(), false);
         let (mut unheard, give_up) = (0, self.connects_within.map(|time| Instant::now() + time));
         loop {
             let (turn, peer) = self.peer();
-            let mut failure = match self.attempt(peer, calling, deadline, message, &method).await {
-                Ok(answer) => return Ok(answer),
+            let mut failure = match Self::attempt(peer, calling, deadline, send).await {
+                Ok(()) => return Ok(()),
                 Err(failure) => failure,
             };
             if failure.is_transport() {
@@ -272,19 +292,12 @@ impl Client {
         }
     }
 
-    async fn attempt<M, A, C, F>(
-        &self,
+    async fn attempt(
         peer: &Peer,
         calling: Calling,
         deadline: Option<Instant>,
-        message: &M,
-        method: &C,
-    ) -> Result<A, Failure>
-    where
-        M: Clone,
-        C: Fn(Channel, Request<M>) -> F,
-        F: Future<Output = Result<Response<A>, Status>>,
-    {
+        send: &Sender<'_>,
+    ) -> Result<(), Failure> {
         let Open { channel, authorization } = match by(deadline, peer.open()).await {
             Some(open) => open?,
             None => return Err(Failure::unconnected(&peer.endpoint, "the time is over")),
@@ -293,15 +306,15 @@ impl Client {
             let timeout = calling.timeout.unwrap_or_default();
             Failure::late(&peer.endpoint, timeout, calling.is_change())
         };
-        let mut request = Request::new(message.clone());
+        let mut request = Request::new(());
         if let Some(authorization) = authorization {
             request.metadata_mut().insert("authorization", authorization);
         }
         if let Some(deadline) = deadline.filter(|_| calling.announce) {
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         }
-        match by(deadline, method(channel, request)).await {
-            Some(Ok(answer)) => Ok(answer.into_inner()),
+        match by(deadline, send(channel, request)).await {
+            Some(Ok(())) => Ok(()),
             Some(Err(status)) if Failure::is_own_deadline(&status) => Err(late()),
             Some(Err(status)) => Err(Failure::of_status(&status, &peer.endpoint)),
             None => Err(late()),
