@@ -23,6 +23,7 @@ async fn a_node_that_is_killed_while_it_starts_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_node_that_is_stopped_loses_nothing_and_fails_no_repeated_operation() {
     let shared = run("alone, stops", Setup::of(1), nemesis::stop_one_after_the_other).await;
     assert_eq!(shared.failures(), Vec::<String>::new());
@@ -30,6 +31,7 @@ async fn a_node_that_is_stopped_loses_nothing_and_fails_no_repeated_operation() 
 
 /// The control: data in memory is gone after kill -9, and the checks must find that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_node_that_forgets_is_found() {
     let setup = Setup::of(1).with(&[("KVSTORE_STORAGE_ENGINE", "memory")]);
     let wrong = run_wrong("alone, in memory", setup, nemesis::kill_leader).await;

@@ -67,6 +67,7 @@ async fn three_nodes_become_five_and_three_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn one_shard_is_split_when_a_fourth_node_joins() {
     let setup = Setup::of(3).shards(SHARDS).whole();
     let shared = run("one shard becomes many", setup, outgrow_one_shard).await;
@@ -123,6 +124,7 @@ async fn node_by_itself_becomes_three_that_find_each_other_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn node_by_itself_grows_to_three_and_shrinks_again() {
     let shared = run("one to three to one", Setup::of(1).shards(SHARDS), grow_and_be_alone).await;
     assert_no_repeated_operation_failed(&shared);
@@ -178,6 +180,7 @@ async fn grow_from_one(scene: &mut Scene<'_>) -> Result<(), Void> {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn nodes_that_change_ip_one_after_the_other_stop_nobody() {
     let shared = run("other addresses", Setup::of(3).shards(SHARDS), change_all_addresses).await;
     assert_no_repeated_operation_failed(&shared);

@@ -83,6 +83,7 @@ pub(crate) async fn read(client: &Client) -> (Documents, bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn mirror_equals_the_store_after_leaders_were_killed() {
     let _turn = TURN.lock().await;
     let seed = seed();

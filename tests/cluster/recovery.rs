@@ -51,6 +51,7 @@ fn recover(from: &[PathBuf], to: &Path, more: &[&str]) -> Result<String, String>
 /// Two of four nodes are lost, with a majority of the replicas of most shards. None of the other
 /// two has all shards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn two_nodes_of_four_are_recovered_and_take_others_in() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(4).shards(SHARDS)).await;

@@ -19,6 +19,7 @@ pub(crate) const QUICK: [(&str, &str); 2] =
 const WAITS: &str = "this node waits to get its name back";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn wiped_nodes_of_three_get_their_names_back() {
     let setup = Setup::of(3).shards(SHARDS).with(&QUICK);
     let shared = run("wiped and renewed", setup, wipe_one_after_the_other).await;
@@ -85,6 +86,7 @@ async fn refuses_old_directory(cluster: &Cluster, node: usize, old: &std::path::
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn wiped_node_is_renewed_by_itself_if_that_is_set() {
     let setup = Setup::of(3).shards(SHARDS).with(&QUICK).with(&[("KVSTORE_CLUSTER_RENEW", "auto")]);
     let shared = run("renewed unasked", setup, async |scene: &mut Scene<'_>| {

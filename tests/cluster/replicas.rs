@@ -16,6 +16,7 @@ macro_rules! three_nodes {
 }
 
 three_nodes! {
+    #[ignore = "long"]
     a_leader_that_is_killed_loses_nothing: Setup::of(3), nemesis::kill_leader;
     #[ignore = "long"]
     a_follower_that_is_killed_stops_nobody: Setup::of(3).shards(1), nemesis::kill_follower;

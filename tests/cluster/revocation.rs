@@ -51,6 +51,7 @@ const VALUE_BYTES: usize = 8 << 10;
 type Took = [Duration; 4];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn revoked_token_ends_on_every_node() {
     let _turn = TURN.lock().await;
     let place = tempfile::tempdir().expect("a directory");

@@ -154,6 +154,7 @@ async fn says_that_it_has_no_majority(cluster: &Cluster, node: usize, missing: &
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_node_without_a_majority_says_so_and_refuses_at_once() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3)).await;

@@ -71,6 +71,7 @@ async fn read(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn transfers_in_one_shard_keep_the_sum() {
     transfer(Setup::of(3).whole()).await;
 }

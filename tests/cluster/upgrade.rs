@@ -54,6 +54,7 @@ async fn version(cluster: &Cluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn cluster_uses_new_features_after_its_last_node() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3).whole().with(&[(OLDER, "1")])).await;

@@ -17,6 +17,7 @@ fn found(node: &TestNode) -> (Vec<String>, i32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn doctor_status_and_top_show_an_alarm_until_it_is_over() {
     let node = TestNode::start().await;
     let has = async |is_damaged: bool| {

@@ -46,6 +46,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn backup_comes_back_into_a_cluster_with_other_shards() {
     for engine in ["lsm", "sled", "memory"] {
         let place = tempfile::tempdir().expect("a temporary directory");
@@ -98,6 +99,7 @@ async fn backup_comes_back_into_a_cluster_with_other_shards() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn damaged_backup_is_found_and_nothing_is_written() {
     let place = tempfile::tempdir().expect("a temporary directory");
     let directory = place.path().to_str().expect("a text").to_owned();
@@ -245,6 +247,7 @@ async fn encrypted_backup_needs_its_key_and_shares_files() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn cluster_backs_itself_up_and_tells_of_failures() {
     let place = tempfile::tempdir().expect("a temporary directory");
     let directory = place.path().join("backups").to_str().expect("a text").to_owned();

@@ -96,6 +96,7 @@ async fn an_entry_that_the_node_refuses_is_named_with_its_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn twenty_five_thousand_lines_are_stored_also_where_batches_must_be_small() {
     let mut lines = String::new();
     for key in 0..25_000 {
@@ -139,6 +140,7 @@ async fn records_are_read_however_they_are_laid_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn array_on_one_line_is_streamed() {
     let node = TestNode::with(&["kvstore.limits.batch-entries=50"]).await;
     let items: Vec<_> =

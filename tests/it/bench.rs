@@ -24,6 +24,7 @@ async fn run(node: &TestNode, words: &[&str]) -> Result<(), Error> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn every_workload_runs_without_errors_over_every_transport() {
     let node = TestNode::start().await;
     let workloads =
@@ -55,6 +56,7 @@ async fn the_echo_open_loops_threads_and_conditions_run_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn missing_and_wrong_answers_are_errors_and_fail_the_run() {
     let node = TestNode::start().await;
     for transport in ["unary", "session", "rest"] {

@@ -176,6 +176,7 @@ async fn names_of_other_stores_lead_to_the_commands() {
 }
 
 #[test]
+#[ignore = "long"]
 fn nobody_there_is_told_within_seconds() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();

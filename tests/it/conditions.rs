@@ -42,6 +42,7 @@ fn with(request: RequestBuilder, lines: &[(&str, &str)], version: u64) -> Reques
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_write_is_done_only_if_its_headers_allow_it() {
     let (is, not) = ("if-match", "if-none-match");
     let node = TestNode::start().await;

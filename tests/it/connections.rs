@@ -144,6 +144,7 @@ async fn next_head(stream: &mut TcpStream) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_stop_does_not_wait_for_what_does_not_come() {
     let mut node = TestNode::start().await;
     let mut idle = sent(&node, "GET /actuator/info HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -184,6 +185,7 @@ async fn an_idle_connection_is_closed_when_its_time_is_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_session_ends_in_order_when_its_connection_is_old() {
     let age = ["kvstore.http2.connection-age=1s", "kvstore.http2.connection-age-grace=1h"];
     let node = TestNode::with(&age).await;

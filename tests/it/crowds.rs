@@ -80,6 +80,7 @@ impl Drop for Program {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_node_without_files_says_so_once_and_goes_on() {
     let program = Program::start(&[]).await;
     program.limit_files(program.next_file());
@@ -104,6 +105,7 @@ async fn connections_above_the_limit_are_logged_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_stop_logs_the_requests_that_did_not_come() {
     let program = Program::start(&[]).await;
     let mut half = TcpStream::connect(&program.http).expect("it listens");

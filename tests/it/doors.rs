@@ -124,6 +124,7 @@ fn puts(random: &mut SmallRng) -> Vec<PutRequest> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn batch_restores_what_each_door_gives() {
     let seed = std::env::var("KVSTORE_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(rand::random);

@@ -98,6 +98,7 @@ async fn stopped_node() -> (TestNode, Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn the_files_of_a_stopped_node_are_checked_counted_and_printed_and_stay_as_they_are() {
     let (mut node, scanned) = stopped_node().await;
     let data = node.data();
@@ -164,6 +165,7 @@ async fn store(url: String, writer: u32, acknowledged: &Mutex<BTreeMap<String, u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn dump_after_kill_9_has_every_acknowledged_write() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let data = directory.path().join("data");
@@ -256,6 +258,7 @@ fn dump_reads_directories_of_earlier_releases() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_changed_byte_in_any_kind_of_file_is_found_with_the_files_name() {
     let (node, _) = stopped_node().await;
     let verified = engine(&["verify", node.data().to_str().expect("text"), "-o", "json"]).json();

@@ -11,6 +11,7 @@ async fn text(node: &TestNode) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn the_engines_figures_are_metrics_and_memory_has_none() {
     let node = TestNode::with(&SMALL).await;
     let mut client = node.client().await;

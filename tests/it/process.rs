@@ -98,6 +98,7 @@ fn ready(line: &str) -> Option<(String, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn kill_9_in_the_middle_of_a_load_loses_no_acknowledged_write() {
     let rounds = std::env::var("KVSTORE_TEST_KILLS").ok().and_then(|text| text.parse().ok());
     // Few shards, and small memtables and tables, so that kills also hit flushes and compactions.

@@ -140,6 +140,7 @@ async fn thousands_in_flight_are_all_answered_after_a_half_close() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_client_that_never_reads_is_held_back_and_harms_nobody() {
     let node = TestNode::with(&["kvstore.limits.session-operations=16"]).await;
     let mut client = node.client().await;

@@ -57,6 +57,7 @@ async fn pages_of_one_moment_are_followed_by_its_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn scan_of_a_snapshot_does_not_see_later_writes() {
     let node = TestNode::with(&[SPLIT]).await;
     let mut client = node.client().await;

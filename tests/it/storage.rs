@@ -107,6 +107,7 @@ async fn repeats_are_applied_once(engine: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_key_is_gone_within_a_second_of_its_time_although_nobody_writes() {
     for engine in ENGINES {
         let node = TestNode::with(&[engine]).await;

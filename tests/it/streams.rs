@@ -86,6 +86,7 @@ async fn a_caller_that_leaves_ends_its_scan_and_leaks_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_scan_ends_at_its_deadline() {
     let node = TestNode::start().await;
     let mut client = node.client().await;

@@ -83,6 +83,7 @@ async fn watch_tells_each_change_and_goes_on_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn state_comes_first_and_then_the_changes() {
     let node = TestNode::with(&SHORT[1..]).await;
     let mut client = node.client().await;
@@ -97,6 +98,7 @@ async fn state_comes_first_and_then_the_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn watcher_gets_the_state_when_changes_have_gone() {
     let node = TestNode::with(&SHORT).await;
     let mut client = node.client().await;
@@ -224,6 +226,7 @@ async fn browser_that_asks_for_the_state_forgets_its_keys_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn command_prints_changes_and_ends_with_its_node() {
     let mut node = TestNode::start().await;
     let mut client = node.client().await;

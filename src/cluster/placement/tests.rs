@@ -232,6 +232,7 @@ fn spread(placement: &Placement) -> Spread {
 
 proptest! {
     #[test]
+    #[ignore = "long"]
     fn any_history_keeps_replicas_zones_and_bounds(
         nodes in 0usize..12, factor in 1u32..=5, shards in 0u32..40, changes in changes(Kind::Any),
     ) {

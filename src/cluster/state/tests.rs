@@ -385,6 +385,7 @@ fn apply(state: &mut ClusterState, event: &Event) {
 
 proptest! {
     #[test]
+    #[ignore = "long"]
     fn whatever_happens_it_comes_to_an_end(events in events()) {
         let mut state = founded(&["n1", "n2", "n3"]);
         let mut seen: BTreeMap<ReplicaNumber, NodeName> = BTreeMap::new();

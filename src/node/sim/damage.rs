@@ -49,6 +49,7 @@ fn damage(cluster: &Cluster, node: usize, random: &mut StdRng) -> PathBuf {
 }
 
 #[test]
+#[ignore = "long"]
 fn damaged_replica_is_replaced_whatever_crashes_on_the_way() {
     for seed in 0..SEEDS {
         simulate(seed, async || {

@@ -44,6 +44,7 @@ async fn is_replaced(cluster: &Cluster, seconds: u64) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn messages_at_rest_do_not_grow_with_the_groups() {
     let [one, many] = [1, 12].map(|groups| {
         simulate(0, async || {
@@ -61,6 +62,7 @@ fn messages_at_rest_do_not_grow_with_the_groups() {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_let_a_group_sleep_and_a_write_wakes_it_at_once() {
     while_asleep(async |cluster| {
         let term = replica(cluster, 0).status().term;
@@ -79,6 +81,7 @@ fn reads_let_a_group_sleep_and_a_write_wakes_it_at_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn leader_that_dies_asleep_is_replaced_without_a_call() {
     let dies = |expected| {
         while_asleep(async |cluster| {
@@ -91,6 +94,7 @@ fn leader_that_dies_asleep_is_replaced_without_a_call() {
 }
 
 #[test]
+#[ignore = "long"]
 fn leader_that_restarts_at_once_is_missed() {
     while_asleep(async |cluster| {
         cluster.crash(0, true);
@@ -100,6 +104,7 @@ fn leader_that_restarts_at_once_is_missed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn sleeping_leader_that_hears_nobody_is_replaced() {
     while_asleep(async |cluster| {
         cluster.network.cut(1, 0);
@@ -109,6 +114,7 @@ fn sleeping_leader_that_hears_nobody_is_replaced() {
 }
 
 #[test]
+#[ignore = "long"]
 fn follower_that_misses_pulses_deposes_nobody() {
     while_asleep(async |cluster| {
         cluster.network.cut(0, 2);

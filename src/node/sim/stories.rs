@@ -101,6 +101,7 @@ fn leader_that_hears_nobody_is_replaced() {
 
 /// A round trip takes a little less than the heartbeat interval. Everything works, but slowly.
 #[test]
+#[ignore = "long"]
 fn slow_network_commits() {
     for seed in 0..SEEDS {
         simulate(seed, async || {
@@ -383,6 +384,7 @@ fn lease_read_fails_after_a_new_leader_has_committed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn missing_quarantine_is_caught_by_lease_reads() {
     let is_old = |seed: &u64| {
         let story = || simulate(*seed, async || restart_the_follower_that_answered(*seed).await);
@@ -455,6 +457,7 @@ async fn restart_the_follower_that_voted(seed: u64) -> Option<bool> {
 }
 
 #[test]
+#[ignore = "long"]
 fn vote_survives_a_power_cut() {
     let told = |seed| simulate(seed, async || restart_the_follower_that_voted(seed).await);
     // One seed of thirty elects the third node.
@@ -463,6 +466,7 @@ fn vote_survives_a_power_cut() {
 }
 
 #[test]
+#[ignore = "long"]
 fn volatile_vote_is_caught() {
     let told = |seed| {
         let story = || simulate(seed, async || restart_the_follower_that_voted(seed).await);

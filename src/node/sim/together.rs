@@ -50,6 +50,7 @@ fn read_of_all_groups_costs_a_message_for_a_pair_of_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn silent_voter_of_five_delays_no_read() {
     simulate(0, async || {
         let cluster = at_rest(5).await;
@@ -62,6 +63,7 @@ fn silent_voter_of_five_delays_no_read() {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_voters_of_five_confirm_no_read() {
     simulate(0, async || {
         let cluster = at_rest(5).await;

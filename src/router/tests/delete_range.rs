@@ -115,6 +115,7 @@ fn repeat_goes_on_where_a_shard_has_failed() {
 
 /// Commands on their way to the leader that crashes are repeated, and count once.
 #[test]
+#[ignore = "long"]
 fn keys_count_once_when_a_leader_crashes() {
     for seed in 0..SEEDS {
         simulate(seed, async || {

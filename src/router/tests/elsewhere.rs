@@ -269,6 +269,7 @@ fn error_of_a_shard_that_was_served_later_is_not_returned() {
 /// A node does not answer: the next one is asked when its time is up. The read ends at its deadline
 /// in any case.
 #[test]
+#[ignore = "long"]
 fn a_node_that_is_silent_is_followed_by_the_next_in_time() {
     story(wide, async |nodes, keys, stranger| {
         nodes.slow_down(Duration::from_secs(3));

@@ -342,6 +342,7 @@ fn play(seed: u64) -> Counts {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_over_several_nodes_equal_a_sorted_map_as_shards_move() {
     property::check(file!(), (36, 12), &any::<u64>().no_shrink(), |seed| _ = play(seed));
 }

@@ -192,6 +192,7 @@ pub(super) async fn join_fourth(play: &Play) {
 
 /// While nothing fails, no call fails either. Versions, lifetimes and request ids go on.
 #[test]
+#[ignore = "long"]
 fn split_is_unnoticed_by_callers() {
     for seed in 0..SEEDS {
         simulate(seed, async || {

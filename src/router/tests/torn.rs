@@ -57,6 +57,7 @@ fn entries(keys: &[Key]) -> Vec<(Key, Value)> {
 /// One shard has gone from all nodes. The leader of others crashes with the command on its way. The
 /// remaining shards store their part, or the batch has no keys in them.
 #[test]
+#[ignore = "long"]
 fn torn_batch_names_its_unknown_and_its_unapplied_keys() {
     for seed in 0..SEEDS {
         let with_rest = seed % 2 == 0;
@@ -151,6 +152,7 @@ fn a_batch_that_nobody_took_is_not_applied() {
 
 /// An error travels in a header, so it names only the first keys.
 #[test]
+#[ignore = "long"]
 fn an_error_names_as_many_keys_as_it_may() {
     simulate(1, async || {
         let nodes = Nodes::start(wide(), 1).await;

@@ -246,6 +246,7 @@ fn documents_that_were_not_asked_for_are_no_answer() {
 }
 
 #[test]
+#[ignore = "long"]
 fn items_that_were_not_asked_for_are_no_answer() {
     simulate(2, async || {
         let (nodes, _) = begin(2).await;

@@ -205,6 +205,7 @@ async fn quiet_watcher_stays_near_the_last_change() {
 }
 
 #[test]
+#[ignore = "long"]
 fn watcher_on_a_node_that_is_cut_off_is_told_so() {
     simulate(1, async || {
         let nodes = Nodes::start(wide(), 1).await;

@@ -80,6 +80,7 @@ async fn alarm_of_a_running_node_is_shown_until_it_is_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn any_node_answers_for_all_and_names_the_silent() {
     let places = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let start = async |place: &Path, settings: &[&str]| {

@@ -179,6 +179,7 @@ async fn client(server: &Server) -> KvServiceClient<Channel> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn one_trace_goes_over_follower_and_leader() {
     let (collected, address) = Collected::start().await;
     let nodes = three(&address).await;

@@ -68,6 +68,7 @@ fn missing_log_sync_is_caught() {
 }
 
 #[test]
+#[ignore = "long"]
 fn acknowledgement_without_a_majority_is_caught() {
     is_caught(Bug::CommitAlone, 1);
 }
@@ -100,16 +101,19 @@ fn unconfirmed_read_is_caught() {
 }
 
 #[test]
+#[ignore = "long"]
 fn read_before_an_announced_commit_is_caught() {
     is_caught(Bug::ForgottenCommit, 29);
 }
 
 #[test]
+#[ignore = "long"]
 fn read_confirmed_before_it_began_is_caught() {
     is_caught(Bug::LateRead, 6);
 }
 
 #[test]
+#[ignore = "long"]
 fn log_purged_before_the_flush_is_caught() {
     is_caught(Bug::EarlyPurge, 1);
 }

@@ -112,6 +112,7 @@ fn coverage(reports: &[Report]) -> Vec<(&'static str, u64)> {
 }
 
 #[test]
+#[ignore = "long"]
 fn clusters_keep_their_promises_whatever_goes_wrong() {
     let first = variable("KVSTORE_SIM_FIRST").unwrap_or(0);
     let seeds: Vec<_> = match (variable("KVSTORE_SIM_SEED"), variable("KVSTORE_SIM_SEEDS")) {

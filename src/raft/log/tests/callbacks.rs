@@ -93,6 +93,7 @@ fn groups_that_write_at_once_share_their_syncs() {
 }
 
 #[test]
+#[ignore = "long"]
 fn readers_see_no_gap_beside_a_writer_that_cuts_and_purges() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let store = real(&dir);

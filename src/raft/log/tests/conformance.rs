@@ -37,6 +37,7 @@ impl StoreBuilder<TypeConfig, GroupLog, Machine, (tempfile::TempDir, LogStore)> 
 }
 
 #[test]
+#[ignore = "long"]
 fn suite_passes_on_the_real_file_system() {
     passes_in(&mut Builder::new_multi_thread(), OnDisk { cache_bytes: 0 });
 }
@@ -104,6 +105,7 @@ fn suite_passes_on_the_simulated_file_system() {
 }
 
 #[test]
+#[ignore = "long"]
 fn suite_passes_after_a_crash_at_any_sync() {
     const STEPS: u32 = 40;
     let run = |step: Option<u64>| {

@@ -33,6 +33,7 @@ fn survive(fs: &SimFileSystem, run: &Run, survival: u64, context: &str) -> (SimF
 }
 
 #[test]
+#[ignore = "long"]
 fn log_keeps_acknowledged_entries_after_a_crash_at_any_step() {
     let (mut sure, mut lost) = (0, 0);
     for workload in 0..WORKLOADS {

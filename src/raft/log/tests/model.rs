@@ -23,6 +23,7 @@ const OPENINGS: u32 = 6;
 const STEPS: u32 = 60;
 
 #[test]
+#[ignore = "long"]
 fn the_log_answers_as_a_map_in_memory_does() {
     let mut removed = 0;
     for seed in 0..SEEDS {

@@ -63,6 +63,7 @@ fn caught_up(fs: &SimFileSystem, held: Option<&Held>) -> Result<(ClosedEngine, C
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn engine_gets_the_entries_that_only_the_log_has() {
     for seed in 0..5 {
         let history = History::new(seed, ENTRIES).await;

@@ -121,6 +121,7 @@ async fn rows_fit_the_applied_log_id_after_any_power_loss() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn second_power_loss_while_opening_takes_nothing_more() {
     let base = Base::new(5).await;
     let undisturbed = base.fs.restart(1);

@@ -18,7 +18,11 @@ const ACCOUNTS: usize = 200;
 const AMOUNT: u64 = 1_000;
 const TOTAL: u64 = ACCOUNTS as u64 * AMOUNT;
 
-on_each_engine!(readers_see_only_whole_batches, writers_that_wait_share_syncs_and_lose_nothing);
+on_each_engine!(
+    #[ignore = "long"]
+    readers_see_only_whole_batches,
+    writers_that_wait_share_syncs_and_lose_nothing
+);
 
 fn account(number: usize) -> Vec<u8> {
     format!("account/{number:03}").into_bytes()

@@ -75,18 +75,18 @@ fn open_lsm(directory: &Path, options: LsmOptions) -> Result<Arc<dyn Environment
 /// Makes a test of each engine out of functions that take a [`Subject`], so that a failure names
 /// both.
 macro_rules! on_each_engine {
-    ($($story:ident),* $(,)?) => {
+    ($($(#[$attribute:meta])* $story:ident),* $(,)?) => {
         mod memory {
-            $(#[test] fn $story() { super::$story(&$crate::storage::tests::MEMORY); })*
+            $(#[test] $(#[$attribute])* fn $story() { super::$story(&$crate::storage::tests::MEMORY); })*
         }
         mod sled {
-            $(#[test] fn $story() { super::$story(&$crate::storage::tests::SLED); })*
+            $(#[test] $(#[$attribute])* fn $story() { super::$story(&$crate::storage::tests::SLED); })*
         }
         mod lsm {
-            $(#[test] fn $story() { super::$story(&$crate::storage::tests::LSM); })*
+            $(#[test] $(#[$attribute])* fn $story() { super::$story(&$crate::storage::tests::LSM); })*
         }
         mod lsm_tiny {
-            $(#[test] fn $story() { super::$story(&$crate::storage::tests::LSM_TINY); })*
+            $(#[test] $(#[$attribute])* fn $story() { super::$story(&$crate::storage::tests::LSM_TINY); })*
         }
     };
 }

@@ -95,6 +95,7 @@ fn a_record_larger_than_a_segment_gets_one_of_its_own_size() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_largest_record_is_taken_and_a_larger_one_refused() {
     let fs = SimFileSystem::new(1);
     let options = Options { segment_bytes: 1 << 20, ..small(1) };

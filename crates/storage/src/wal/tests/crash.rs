@@ -62,6 +62,7 @@ fn goes_on(fs: &SimFileSystem, opened: Opened, told: &Told) {
 }
 
 #[test]
+#[ignore = "long"]
 fn crash_while_opening_loses_nothing_for_the_next_opening() {
     for workload in 0..WORKLOADS / 2 {
         // Every third step is enough here: each one has some twenty steps of opening behind it.

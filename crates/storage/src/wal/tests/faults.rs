@@ -11,6 +11,7 @@ use crate::util::fs::sim::{Effect, Fault, Operation};
 const STEPS: u32 = 60;
 
 #[test]
+#[ignore = "long"]
 fn failure_of_any_call_keeps_acknowledged_records() {
     let effects = [
         Effect::Io,

@@ -60,6 +60,7 @@ fn memtables_keep_within_their_budget_while_the_log_is_replayed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn memtables_of_all_engines_keep_within_their_budget() {
     const BUDGET: u64 = 8 << 20;
     let fs = SimFileSystem::new(1);

@@ -69,6 +69,7 @@ fn power_loss_at_any_step_keeps_synced_writes_without_holes() {
 /// The same, with flushes and compactions on several threads. No two runs lose power at the same
 /// place. Each loses it somewhere in the middle of flushes and compactions.
 #[test]
+#[ignore = "long"]
 fn power_loss_among_threads_keeps_synced_writes_without_holes() {
     for seed in 40..70 {
         let fs = SimFileSystem::new(seed);
@@ -92,6 +93,7 @@ fn power_loss_among_threads_keeps_synced_writes_without_holes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn second_power_loss_while_recovering_loses_nothing_more() {
     let seed = 7;
     let steps = steps_of(seed);

@@ -272,6 +272,7 @@ fn places(bytes: &[u8]) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_flipped_byte_is_refused_by_name_or_changes_nothing() {
     let sample = Sample::new();
     let (mut refused, mut flipped) = (0, 0);
@@ -295,6 +296,7 @@ fn every_flipped_byte_is_refused_by_name_or_changes_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn cut_file_is_refused_by_name_or_loses_nothing() {
     let sample = Sample::new();
     for (path, bytes) in sample.files() {

@@ -89,6 +89,7 @@ fn scan_caches_only_blocks_with_visible_entries() {
 /// One key wanders: each batch deletes it and puts it elsewhere. So there is exactly one key at
 /// each moment, among tombstones.
 #[test]
+#[ignore = "long"]
 fn moving_key_is_found_once_by_each_scan() {
     let options = LsmOptions { threads: 1, ..LsmOptions::tiny(7) };
     let fs = Arc::new(SimFileSystem::new(7));

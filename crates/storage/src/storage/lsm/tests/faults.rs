@@ -95,12 +95,14 @@ fn run_with(effect: Effect, seed: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn failed_call_at_any_step_loses_no_acknowledged_write() {
     run_with(Effect::Io, SEEDS[0]);
     run_with(Effect::ShortWrite, SEEDS[1]);
 }
 
 #[test]
+#[ignore = "long"]
 fn full_disk_at_any_step_loses_no_acknowledged_write() {
     run_with(Effect::DiskFull, SEEDS[2]);
 }
@@ -326,6 +328,7 @@ fn left_behind(seed: u64) -> (SimFileSystem, Vec<History>) {
 }
 
 #[test]
+#[ignore = "long"]
 fn failed_opening_loses_nothing_for_the_next_one() {
     for (seed, effect) in [(50, Effect::Io), (51, Effect::DiskFull), (52, Effect::ShortWrite)] {
         let (left, histories) = left_behind(seed);

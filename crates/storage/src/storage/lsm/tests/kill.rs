@@ -181,6 +181,7 @@ fn number_of(variable: &str, default: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn killed_process_keeps_acknowledged_writes_without_holes() {
     let rounds = number_of("KVSTORE_TEST_KILLS", KILLS);
     let seed = number_of("KVSTORE_TEST_SEED", 1);

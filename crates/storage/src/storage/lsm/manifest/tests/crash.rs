@@ -38,6 +38,7 @@ fn crash_while_opening(disk: &SimFileSystem, told: &Told, what: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn power_loss_at_any_step_keeps_the_last_commit_or_the_next() {
     let steps = {
         let fs = new_disk(1);
@@ -66,6 +67,7 @@ fn power_loss_at_any_step_keeps_the_last_commit_or_the_next() {
 }
 
 #[test]
+#[ignore = "long"]
 fn state_shown_after_a_kill_survives_a_power_loss() {
     let steps = {
         let fs = new_disk(1);

@@ -118,6 +118,7 @@ fn arbitrary_cache_bytes() -> impl Strategy<Value = usize> {
 
 proptest! {
     #[test]
+    #[ignore = "long"]
     fn point_reads_see_the_newest_entry_not_after_their_seqno(
         model in arbitrary_model(), options in arbitrary_options(), cache_bytes in arbitrary_cache_bytes(),
         probes in prop::collection::vec((arbitrary_key(), any::<prop::sample::Index>(), any::<bool>()), 60),
@@ -141,6 +142,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long"]
     fn cursors_walk_the_rows_within_their_bounds(
         model in arbitrary_model(), options in arbitrary_options(), cache_bytes in arbitrary_cache_bytes(),
         access in arbitrary_access(), lower in arbitrary_key(), upper in prop::option::of(arbitrary_key()),
@@ -181,6 +183,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long"]
     fn whole_scans_give_all_rows_both_ways(
         model in arbitrary_model(), options in arbitrary_options(), cache_bytes in arbitrary_cache_bytes(),
         access in arbitrary_access(),

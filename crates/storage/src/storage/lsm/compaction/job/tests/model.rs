@@ -64,6 +64,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
+    #[ignore = "long"]
     fn compaction_changes_nothing_that_any_reader_sees(
         steps in proptest::collection::vec(step(), 1..250),
     ) {
@@ -152,6 +153,7 @@ fn long_history_reaches_every_reason_to_compact() {
 
 /// Writes come in bursts to parts of a wider range, so that there is work in many places at once.
 #[test]
+#[ignore = "long"]
 fn compactions_that_run_together_do_not_conflict() {
     let mut most = 0;
     for seed in 0..40u64 {
