@@ -2,8 +2,8 @@
 //! while nodes crash, join, leave and lose each other. Every backup that says it is of one moment
 //! has what was seen before it has what was written after.
 //!
-//! `KVSTORE_SIM_SEEDS=n` before `cargo test --lib backup::tests` runs more seeds, from
-//! `KVSTORE_SIM_FIRST` on.
+//! `KVSTORE_SIM_SEEDS=n` before `cargo test --lib backup::tests -- --include-ignored` runs more
+//! seeds, from `KVSTORE_SIM_FIRST` on.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -12,7 +12,7 @@
 //! build takes a minute and a half and checks everything:
 //!
 //! ```sh
-//! cargo test --release --test cluster -- --nocapture bars
+//! cargo test --release --test cluster -- --include-ignored --nocapture bars
 //! ```
 //!
 //! `KVSTORE_TEST_CLUSTER_MEBIBYTES` sets the amount of data, and `KVSTORE_TEST_CLUSTER_RATE` the

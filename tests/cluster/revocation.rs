@@ -6,7 +6,8 @@
 //! machine gives the figures:
 //!
 //! ```sh
-//! KVSTORE_TEST_CLUSTER_ROUNDS=20 cargo test --release --test cluster -- --nocapture revocation
+//! KVSTORE_TEST_CLUSTER_ROUNDS=20 \
+//!     cargo test --release --test cluster -- --include-ignored --nocapture revocation
 //! ```
 
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! Tests the promises of `cluster/placement` over thousands of random member lists: those of each
 //! placement, and those of the moves between two.
 //!
-//! `PROPTEST_CASES=20000` before `cargo test --lib cluster` tests more cases.
+//! `PROPTEST_CASES=20000` before `cargo test --lib placement -- --include-ignored` tests more.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,9 +1,9 @@
 //! Runs many seeds of clusters under faults, and injected bugs that must be found.
 //!
-//! `cargo test` runs a few seeds. For more, on all processors:
+//! `cargo test -- --include-ignored` runs a few seeds. For more, on all processors:
 //!
 //! ```text
-//! KVSTORE_SIM_SEEDS=2000 cargo test --lib --locked -- --nocapture sim::tests::clusters
+//! KVSTORE_SIM_SEEDS=2000 cargo test --lib -- --include-ignored --nocapture sim::tests::clusters
 //! ```
 //!
 //! | variable | means |
@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 
 use super::run::{Report, run_seed};
 
-/// Seeds of `cargo test`, beside [`FOUND`].
+/// Seeds by default, beside [`FOUND`].
 const SEEDS: u64 = 2;
 
 /// Seeds that found bugs: the time of an isolated leader came back; a write was applied after its
@@ -48,7 +48,9 @@ fn variable(name: &str) -> Option<u64> {
 
 /// The command that repeats a seed.
 fn repeat(seed: u64) -> String {
-    format!("KVSTORE_SIM_SEED={seed} cargo test --lib -- --nocapture sim::tests::clusters")
+    format!(
+        "KVSTORE_SIM_SEED={seed} cargo test --lib -- --include-ignored --nocapture sim::tests::clusters"
+    )
 }
 
 /// Runs `seeds` on all processors and hands each report to `take`, in any order.

@@ -4,7 +4,8 @@
 //! `KVSTORE_TEST_OPERATIONS` sets how many operations each random test runs, for example
 //!
 //! ```text
-//! KVSTORE_TEST_OPERATIONS=1000000 cargo test --release -p kvstore-storage --lib model
+//! KVSTORE_TEST_OPERATIONS=1000000 \
+//!     cargo test --release -p kvstore-storage --lib model -- --include-ignored
 //! ```
 //!
 //! A failure prints its seed; `PROPTEST_RNG_SEED` takes one. Failing cases are also kept under
