@@ -104,7 +104,7 @@ fn version(system: System, options: &Options) -> Outcome<String> {
     let program = options.program(system);
     let hint = match system {
         System::Etcd => "build it (build-etcd), and say etcd=PATH",
-        System::Kvstore => "build it (cargo build --release) or say kvstore=PATH",
+        System::Kvstore => "build it (cargo build --profile dist) or say kvstore=PATH",
     };
     let output = Command::new(program)
         .arg("--version")

@@ -22,7 +22,7 @@ cluster [quick] [name=value ...]
   n=NUMBER           keys; default 100000
   seed=NUMBER        default: another one each time
   dir=PATH           where the data goes, on a disk; default target/data in this package
-  kvstore=PATH       the program; default target/release/kvstore of this repository
+  kvstore=PATH       the program; default target/dist/kvstore of this repository
   etcd=PATH          the program; default etcd
   set=KEY=VALUE      a setting of kvstore; may be repeated
   idle=SECONDS       measures idle nodes for so long instead of the rows
@@ -69,7 +69,7 @@ impl Options {
             keys: 100_000,
             seed: RandomState::new().build_hasher().finish(),
             directory: package.join("target/data"),
-            kvstore: package.join("../../target/release/kvstore"),
+            kvstore: package.join("../../target/dist/kvstore"),
             etcd: "etcd".into(),
             settings: Vec::new(),
             idle: None,
