@@ -33,7 +33,7 @@ use crate::storage::{Checkpoint, EntryRef, KeyRange};
 use crate::types::{Key, Value, Version};
 use crate::util::fs::FileSystem;
 
-/// Seeds of `cargo test`.
+/// Seeds by default.
 const SEEDS: u64 = 2;
 
 /// Clients that write numbers, each under keys of its own.

@@ -25,7 +25,7 @@ use crate::node::sim::{PATIENCE, Shape, newcomer, shape, simulate, wait};
 use crate::raft::types::GroupId;
 use crate::storage::Direction;
 
-/// Seeds of `cargo test`.
+/// Seeds by default.
 const SEEDS: u64 = 4;
 
 /// Acknowledged keys that are written once, with their values.

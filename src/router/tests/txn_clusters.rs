@@ -31,7 +31,7 @@ use crate::node::sim::{PATIENCE, simulate};
 use crate::raft::state::state_hash;
 use crate::storage::Direction;
 
-/// Seeds of `cargo test`.
+/// Seeds by default.
 const SEEDS: u64 = 6;
 
 const ACCOUNTS: usize = 6;
