@@ -144,14 +144,15 @@ def test_waiting_watch_goes_on_after_a_fork(run) -> None:  # type: ignore[no-unt
 
 @pytest.mark.parametrize(
     "inside",
+    # These clients do not route. A request for the ring would be in flight, and then gRPC's threads may crash the child.
     [
         # An open session.
-        "client = Client(endpoints); session = client.session(); session.put(key, 1).result()",
+        "client = Client(endpoints, route=False); session = client.session(); session.put(key, 1).result()",
         # An open AsyncClient, whose loop runs.
         """
         loop = asyncio.new_event_loop()
         threading.Thread(target=loop.run_forever, daemon=True).start()
-        client = AsyncClient(endpoints)
+        client = AsyncClient(endpoints, route=False)
         asyncio.run_coroutine_threadsafe(client.put(key, 1), loop).result()
         """,
     ],
