@@ -206,7 +206,7 @@ async fn backup_of_an_earlier_release_restores_whole() {
         let data = directory.path().join("restored");
         std::fs::create_dir(&data).expect("writable");
         let set = format!("kvstore.storage.data-dir={}", data.display());
-        let restored = Command::new(env!("CARGO_BIN_EXE_kvstore"))
+        let restored = crate::cli::program()
             .args(["backup", "restore", "backup", "--set", &set, "--set", SHARDS])
             .current_dir(directory.path())
             .output()

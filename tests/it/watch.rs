@@ -232,7 +232,7 @@ async fn command_prints_changes_and_ends_with_its_node() {
     let mut client = node.client().await;
     client.put(put("a/1", "1")).await.expect("stored");
     let mut command = program();
-    command.args(["watch", "--prefix", "a/", "--state", "--timeout", "5s"]);
+    command.args(["watch", "--prefix", "a/", "--state", "--timeout", "2s"]);
     command.args(["--endpoint", &node.grpc_url()]).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().expect("it starts");
     let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
