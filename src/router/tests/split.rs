@@ -121,6 +121,8 @@ impl Play {
             if found.as_ref().ok() != Some(&Some(value)) {
                 return Some(format!("{name} was stored, and reads as {found:?}"));
             }
+            // A node by itself answers in no time, and `ask` bounds the calls of one millisecond.
+            sleep(Duration::from_millis(1)).await;
         }
         None
     }
