@@ -30,6 +30,8 @@
 //! Numbers are little-endian. A table is smaller than 4 GiB: offsets have 32 bits. The uid is not
 //! the number of the file, so that a file can be linked or sent under another name.
 
+use std::cell::RefCell;
+
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::storage::lsm::options::Compression;
@@ -250,6 +252,11 @@ fn check_seal(sealed: &[u8], uid: TableUid, offset: u32) -> Result<(u8, usize), 
     Ok((kind, payload.len()))
 }
 
+thread_local! {
+    /// A new context asks the processor for its features. That is slow in a virtual machine.
+    static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
+}
+
 fn unpack(kind: u8, packed: &[u8]) -> Result<Vec<u8>, Damage> {
     let mut cursor = Cursor::new(packed);
     let size = cursor.u32().ok_or("a compressed block without its size")? as usize;
@@ -264,7 +271,8 @@ fn unpack(kind: u8, packed: &[u8]) -> Result<Vec<u8>, Damage> {
     let unpacked = match kind {
         KIND_LZ4 => lz4_flex::block::decompress_into(cursor.rest(), &mut payload)
             .map_err(|error| format!("LZ4: {error}"))?,
-        KIND_ZSTD => zstd::bulk::decompress_to_buffer(cursor.rest(), &mut payload)
+        KIND_ZSTD => ZSTD
+            .with_borrow_mut(|zstd| zstd.decompress_to_buffer(cursor.rest(), &mut payload))
             .map_err(|error| format!("Zstandard: {error}"))?,
         _ => return Err(format!("a block of kind {kind}, known are 0, 1 and 2")),
     };
@@ -303,6 +311,17 @@ mod tests {
         for compression in [Compression::Lz4, Compression::Zstd(1)] {
             assert_eq!(sealed(&random, compression, 0).len(), random.len() + SEAL_BYTES);
             assert!(sealed(&[7; 1000], compression, 0).len() < 100);
+        }
+    }
+
+    #[test]
+    fn zstd_block_after_a_cut_frame_reads_back() {
+        let payload = b"a payload that repeats itself, ".repeat(100);
+        let block = sealed(&payload, Compression::Zstd(1), 0);
+        let packed = &block[..block.len() - SEAL_BYTES];
+        for cut in 0..packed.len() {
+            assert!(unpack(KIND_ZSTD, &packed[..cut]).is_err(), "{cut} bytes");
+            assert_eq!(unpack(KIND_ZSTD, packed).as_ref(), Ok(&payload), "after {cut} bytes");
         }
     }
 
