@@ -8,7 +8,7 @@ use std::future::Future;
 use std::string::FromUtf8Error;
 use std::time::Duration;
 
-use futures::future::Either;
+use futures::future::{BoxFuture, Either};
 
 use super::{Api, call::Call, validate};
 use crate::access::{Caller, Need, allow};
@@ -47,26 +47,28 @@ impl Started {
 
 impl Api {
     /// Runs `work` and records its outcome and time. `subject` names its keys.
-    pub(super) fn observed<'a, T: 'a>(
+    pub(super) fn observed<'a, T: Send + 'a>(
         &'a self,
         op: Op,
         subject: Subject,
         work: impl Future<Output = Result<T>> + Send + 'a,
     ) -> impl Future<Output = Result<T>> + 'a {
         // Each future around `work` would hold another copy of its state.
-        self.observed_since(Started::now(op, subject), Box::pin(work))
+        let work: BoxFuture<'a, Result<T>> = match self.check_serving() {
+            Ok(()) => Box::pin(work),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+        };
+        self.observed_since(Started::now(op, subject), work)
     }
 
-    /// As [`Self::observed`], for a write that was queued before.
+    /// As [`Self::observed`], for a write that was queued before. A node that has closed since
+    /// then must not refuse the write: it may be applied.
     pub(super) async fn observed_since<T>(
         &self,
         started: Started,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let (result, stages) = match self.check_serving() {
-            Ok(()) => stages::timed(std::pin::pin!(work)).await,
-            Err(error) => (Err(error), None),
-        };
+        let (result, stages) = stages::timed(std::pin::pin!(work)).await;
         self.record(&started, stages, result.as_ref().err());
         result
     }

@@ -1,6 +1,7 @@
 //! Tests the API's view of a cluster over each transport. A fake takes the place of the cluster,
 //! and the memory engine stores the data.
 
+mod closing;
 mod delete_range;
 mod rights;
 
@@ -172,6 +173,7 @@ impl Operate for FakeCluster {
 
 /// A node of the fake cluster, called over gRPC and HTTP.
 struct Bench {
+    api: Api,
     cluster: Arc<FakeCluster>,
     grpc: Routes,
     http: axum::Router,
@@ -225,7 +227,7 @@ impl Bench {
         let operations = Operations { health: health_of, config, backups: None, agent, observer };
         let grpc = grpc_routes(&api, AdminApi::new(api.clone(), operations));
         let http = http_router(&api, grpc.clone(), actuator::router(metrics, health, info));
-        Self { cluster, grpc, http, _replicas: replicas }
+        Self { api, cluster, grpc, http, _replicas: replicas }
     }
 
     fn kv(&self) -> KvServiceClient<Routes> {
