@@ -27,8 +27,10 @@ use crate::telemetry::stages::{self, Stages};
 const QUEUED: u8 = 0;
 /// As [`QUEUED`], and the shard has no leader.
 const LEADERLESS: u8 = 1;
-/// One side has taken the command.
+/// The serving side has taken the command.
 const TAKEN: u8 = 2;
+/// The waiting task has left. No other state follows.
+const LEFT: u8 = 3;
 
 /// Time after which a caller may try again when its command waited in vain. A few groups of writes
 /// take about as long.
@@ -55,13 +57,14 @@ impl Caller {
     /// Takes the command to serve it. False if the waiting task has cancelled it: then it must not
     /// be applied.
     pub fn take(&self) -> bool {
-        self.state.swap(TAKEN, Ordering::AcqRel) != TAKEN
+        let take = |state| matches!(state, QUEUED | LEADERLESS).then_some(TAKEN);
+        self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).is_ok()
     }
 
     /// Returns a command to the queue that was taken and certainly not applied. Its waiting task
-    /// may cancel it again.
+    /// may cancel it again. A cancelled command stays cancelled.
     pub fn put_back(&self) {
-        self.state.store(QUEUED, Ordering::Release);
+        let _ = self.state.compare_exchange(TAKEN, QUEUED, Ordering::AcqRel, Ordering::Relaxed);
     }
 
     /// True if the waiting task has gone.
@@ -91,8 +94,8 @@ impl Caller {
 
 /// The answer to a proposal, once it comes.
 ///
-/// Dropping it cancels the command, which is not applied if it was still queued. Otherwise it is
-/// applied, and its answer is lost.
+/// Dropping it cancels the command, which is not applied if it was still queued. Otherwise it may
+/// be applied, and its answer is lost.
 #[derive(Debug)]
 pub struct Ticket {
     state: Arc<AtomicU8>,
@@ -103,7 +106,7 @@ impl Ticket {
     /// Gives up waiting. The error tells whether the command was certainly not applied (OVERLOADED,
     /// NO_LEADER) or the outcome is unknown (OUTCOME_UNKNOWN).
     pub fn give_up(&self) -> Error {
-        match self.state.swap(TAKEN, Ordering::AcqRel) {
+        match self.state.swap(LEFT, Ordering::AcqRel) {
             QUEUED => {
                 let message = "the deadline passed while the write was queued; it was not applied";
                 Error::overloaded(message, RETRY_AFTER)
@@ -142,7 +145,7 @@ impl Future for Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.state.store(TAKEN, Ordering::Release);
+        self.state.store(LEFT, Ordering::Release);
     }
 }
 
@@ -151,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_comes_first_decides() {
+    fn ticket_taken_by_one_side_is_lost_to_the_other() {
         let (caller, left) = ticket();
         assert_eq!(left.give_up().reason(), Reason::Overloaded);
         assert!(!caller.take());
@@ -160,6 +163,21 @@ mod tests {
         assert_eq!(waiting.give_up().reason(), Reason::OutcomeUnknown);
         let (caller, dropped) = ticket();
         drop(dropped);
+        assert!(!caller.take());
+    }
+
+    /// A command waits for a lock, its deadline passes, and then its node stops leading.
+    #[test]
+    fn command_put_back_after_its_cancel_stays_cancelled() {
+        let (caller, waiting) = ticket();
+        assert!(caller.take());
+        caller.put_back();
+        assert_eq!(waiting.give_up().reason(), Reason::Overloaded);
+        caller.put_back();
+        assert!(!caller.take());
+        drop(waiting);
+        caller.put_back();
+        caller.set_leaderless(true);
         assert!(!caller.take());
     }
 
