@@ -124,11 +124,16 @@ async fn questions(cluster: &Cluster, shared: &Shared) -> Result<(), Wrong> {
     }
     match check(&shared.history, STATES_MAX) {
         Verdict::Linearizable => {}
-        Verdict::Violation(violation) => return Err(violation.to_string()),
+        Verdict::Violation(violation) => return Err(broken(violation)),
         Verdict::Inconclusive(inconclusive) => return Err(inconclusive.to_string()),
     }
     let copies = equal_copies(cluster, shared, &keys).await?;
-    wrong_fresh(&shared.fresh(), &copies).map_or(Ok(()), Err)
+    wrong_fresh(&shared.fresh(), &copies).map(broken).map_or(Ok(()), Err)
+}
+
+/// Marks a finding that no busy machine explains. `.ci/run` gives its test no second try.
+fn broken(finding: impl std::fmt::Display) -> Wrong {
+    format!("a promise is broken: {finding}")
 }
 
 /// Returns the first wrong key among those that were written once.
