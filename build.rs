@@ -34,7 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     tonic_prost_build::configure()
         .bytes(".")
-        .codec_path("crate::proto::SmallBuffers")
+        .codec_path("crate::proto::codec::PublicCodec")
         .extern_path(".google.rpc", "::tonic_types")
         .compile_well_known_types(true)
         .extern_path(".google.protobuf", "::pbjson_types")

@@ -5,11 +5,7 @@
 //! the generated REST router names its messages so. The rest of the crate uses the short names
 //! [`v1`], [`admin`], [`raft`] and [`otlp`].
 
-use std::marker::PhantomData;
-
-use prost::Message;
-use tonic::codec::{BufferSettings, Codec};
-use tonic_prost::{ProstDecoder, ProstEncoder};
+mod codec;
 
 pub use kvstore::admin::v1 as admin;
 pub use kvstore::raft::v1 as raft;
@@ -71,35 +67,6 @@ pub mod otlp {
 pub mod rest {
     use super::kvstore;
     include!(concat!(env!("OUT_DIR"), "/transcoder.rest.rs"));
-}
-
-/// The codec of public calls. tonic's own takes two buffers of 8 KiB for each call, however small.
-struct SmallBuffers<T, U>(PhantomData<(T, U)>);
-
-impl<T, U> Default for SmallBuffers<T, U> {
-    fn default() -> Self {
-        Self(PhantomData)
-    }
-}
-
-impl<T: Message + 'static, U: Message + Default + 'static> Codec for SmallBuffers<T, U> {
-    type Encode = T;
-    type Decode = U;
-    type Encoder = ProstEncoder<T>;
-    type Decoder = ProstDecoder<U>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(buffers())
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(buffers())
-    }
-}
-
-/// The first size of a buffer, and the size from which a stream sends its messages.
-fn buffers() -> BufferSettings {
-    BufferSettings::new(512, 32 << 10)
 }
 
 /// All public files with their imports, encoded, for reflection.
