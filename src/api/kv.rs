@@ -219,6 +219,9 @@ impl Api {
     }
 
     /// Reads one key if that needs no waiting.
+    ///
+    /// Its steps down to the engine are `#[inline]`: each of them would copy the document.
+    #[inline]
     pub(super) fn get_now(&self, request: GetRequest, caller: &Caller) -> Result<GetNow> {
         let started = std::time::Instant::now();
         let GetRequest { key, consistency } = request;
@@ -254,6 +257,7 @@ impl Api {
     }
 
     /// Records a read, and gives its answer the key.
+    #[inline]
     fn end_get(
         &self,
         key: Key,
@@ -262,7 +266,9 @@ impl Api {
     ) -> Result<GetResponse> {
         let error = response.as_ref().err();
         self.record_of(Op::Get, started, None, error, || Subject::of(key.as_str()));
-        response.map(|response| GetResponse { key: key.into_string(), ..response })
+        let mut response = response?;
+        response.key = key.into_string();
+        Ok(response)
     }
 
     /// Returns the version that a key has for a write under conditions; [`Version::ABSENT`] if it
@@ -443,6 +449,7 @@ impl WaitingGet {
 }
 
 /// Returns an answer that lacks the key.
+#[inline]
 fn found(document: Option<Document>) -> Result<GetResponse> {
     let Some(Document { value, version, ttl_seconds }) = document else {
         return Err(Error::new(Reason::KeyNotFound, "the key does not exist"));
@@ -461,6 +468,7 @@ fn found(document: Option<Document>) -> Result<GetResponse> {
 
 /// Returns stored JSON text as a string. It was checked when it was stored, and every byte on disk
 /// is under a checksum.
+#[inline]
 pub(super) fn json_text(text: bytes::Bytes) -> Result<String> {
     String::from_utf8(text.into())
         .map_err(|_| Error::new(Reason::Corruption, "stored JSON text is not UTF-8"))

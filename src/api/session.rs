@@ -18,7 +18,7 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
@@ -180,26 +180,21 @@ impl Session {
         if !self.window_is_open() {
             return Poll::Pending;
         }
-        if let Some(held) = self.held.take() {
-            return self.release(held);
-        }
-        match self.requests.poll_next_unpin(context) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(Some(Ok(request))) => self.release(request),
-            Poll::Ready(Some(Err(error))) => {
-                let limit = self.api.limits().request_bytes;
-                self.end = Some(End::Failed(status::of_transport(error, limit)));
-                Poll::Ready(None)
-            }
-            Poll::Ready(None) => {
-                self.end = Some(End::HalfClosed);
-                Poll::Ready(None)
-            }
-        }
-    }
-
-    /// Lets `request` start unless it would overtake a write in flight.
-    fn release(&mut self, request: SessionRequest) -> Poll<Option<SessionRequest>> {
+        let request = match self.held.take() {
+            Some(held) => held,
+            None => match ready!(self.requests.poll_next_unpin(context)) {
+                Some(Ok(request)) => request,
+                Some(Err(error)) => {
+                    let limit = self.api.limits().request_bytes;
+                    self.end = Some(End::Failed(status::of_transport(error, limit)));
+                    return Poll::Ready(None);
+                }
+                None => {
+                    self.end = Some(End::HalfClosed);
+                    return Poll::Ready(None);
+                }
+            },
+        };
         if self.must_wait(&request) {
             self.held = Some(request);
             return Poll::Pending;
@@ -207,6 +202,7 @@ impl Session {
         Poll::Ready(Some(request))
     }
 
+    /// True if `request` would overtake a write in flight.
     fn must_wait(&self, request: &SessionRequest) -> bool {
         match &request.operation {
             Some(Operation::Get(get)) => self.writing.has(&get.key),
@@ -286,6 +282,7 @@ impl Session {
     }
 
     /// Reads one key. Returns its answer unless the read has to wait.
+    #[inline]
     fn start_get(&mut self, id: u64, get: GetRequest) -> Option<SessionResponse> {
         let answer = match self.api.get_now(get, &self.caller) {
             Ok(GetNow::Done(response)) => Ok(session_response::Result::Get(response)),
@@ -329,6 +326,7 @@ impl Session {
         self.respond(finished.id, finished.answer)
     }
 
+    #[inline]
     fn respond(&self, id: u64, answer: Answer) -> SessionResponse {
         if let (Err(error), Some(asked)) = (&answer, &self.asked) {
             self.api.0.audit.refused(Some(&self.caller), asked, error);
@@ -379,6 +377,7 @@ impl Stream for Session {
     }
 }
 
+#[inline]
 fn respond(id: u64, answer: Answer) -> SessionResponse {
     let result =
         answer.unwrap_or_else(|error| session_response::Result::Status(status::to_rpc(&error)));

@@ -95,6 +95,7 @@ impl Router {
     /// # Errors
     ///
     /// As [`Self::get`].
+    #[inline]
     pub fn get_now(&self, key: &[u8], freshness: Freshness) -> Result<Option<Option<Document>>> {
         let shard = self.shard(key);
         if let Some(found) = shard.get_alone(key) {

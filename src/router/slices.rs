@@ -18,16 +18,21 @@ pub(super) struct Slices {
 impl Slices {
     /// Returns the position of the slice that has `key`.
     pub(super) fn position(self, key: &[u8]) -> usize {
-        slice_of(key_hash(key), self.count) as usize
+        self.slice_of(key) as usize
     }
 
     /// Returns the shard that has `key`.
     pub(super) fn shard_of(self, key: &[u8]) -> ShardId {
-        ShardId(self.first + slice_of(key_hash(key), self.count))
+        ShardId(self.first + self.slice_of(key))
     }
 
     /// Returns all shards in order.
     pub(super) fn shards(self) -> impl Iterator<Item = ShardId> {
         (self.first..self.first + self.count).map(ShardId)
+    }
+
+    fn slice_of(self, key: &[u8]) -> u32 {
+        // A young cluster needs no hash.
+        if self.count == 1 { 0 } else { slice_of(key_hash(key), self.count) }
     }
 }

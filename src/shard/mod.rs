@@ -216,6 +216,7 @@ impl Shard {
 
     /// The document under `key`, if the replica here is alone in its group and can read it. `None`:
     /// [`Self::read_handle`] tells more.
+    #[inline]
     pub fn get_alone(&self, key: &[u8]) -> Option<Option<Document>> {
         let read = |replica: &Replica, engine: &dyn StorageEngine| {
             // A read that may meet a transaction over several shards takes longer.
@@ -321,6 +322,7 @@ impl Shard {
     }
 }
 
+#[inline]
 fn find(replica: &Replica, engine: &dyn StorageEngine, key: &[u8]) -> Result<Option<Document>> {
     let mut found = Ok(None);
     engine.get_with(&record::document_key(key), &mut |entry| {
@@ -329,6 +331,7 @@ fn find(replica: &Replica, engine: &dyn StorageEngine, key: &[u8]) -> Result<Opt
     found
 }
 
+#[inline]
 fn document(replica: &Replica, entry: EntryRef<'_>) -> Result<Document> {
     let stored = decode(entry)?;
     let ttl_seconds = entry.expires_at.map(|expires_at| seconds_left(expires_at, replica.now()));

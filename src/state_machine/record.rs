@@ -77,10 +77,11 @@ pub(crate) const HEADER_BYTES: usize = 9;
 pub(crate) type RowKey = SmallVec<[u8; 64]>;
 
 /// The key of a document's row.
+#[inline]
 pub(crate) fn document_key(key: &[u8]) -> RowKey {
-    let mut row = RowKey::with_capacity(1 + key.len());
-    row.push(DOCUMENT);
-    row.extend_from_slice(key);
+    // SmallVec's `extend_from_slice` is a general insertion, and slower.
+    let mut row = RowKey::from_elem(DOCUMENT, 1 + key.len());
+    row[1..].copy_from_slice(key);
     row
 }
 
@@ -129,6 +130,7 @@ impl<'a> Stored<'a> {
     }
 
     /// The value, copied.
+    #[inline]
     pub(crate) fn value(&self) -> Value {
         let content = Bytes::copy_from_slice(self.content);
         if self.json { Value::Json(content) } else { Value::Raw(content) }

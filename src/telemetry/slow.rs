@@ -147,11 +147,10 @@ impl SlowList {
         if self.line_from.is_some_and(|least| call.took >= least) {
             self.tell(call);
         }
-        let ended = call.started + call.took;
         if nanos(call.took) > self.shortest.load(Ordering::Relaxed)
-            || self.seconds(ended) >= self.outdated_at.load(Ordering::Relaxed)
+            || self.seconds(call.started) >= self.outdated_at.load(Ordering::Relaxed)
         {
-            self.keep(call, &subject(), ended);
+            self.keep(call, &subject());
         }
     }
 
@@ -163,7 +162,8 @@ impl SlowList {
     }
 
     #[cold]
-    fn keep(&self, call: &Finished, subject: &Subject, ended: Instant) {
+    fn keep(&self, call: &Finished, subject: &Subject) {
+        let ended = call.started + call.took;
         let mut kept = self.kept.lock();
         self.tidy(&mut kept, ended);
         let position = kept.partition_point(|other| other.call.took >= call.took);

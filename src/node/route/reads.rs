@@ -22,6 +22,7 @@ const ASK_TIMEOUTS: u32 = 2;
 impl ShardRoute {
     /// Reads with the local replica, if that is alone in its group. No other node has to be asked
     /// then. The replica is not held on to, which other threads would notice.
+    #[inline]
     pub fn with_replica_alone<T>(
         &self,
         read: impl FnOnce(&Replica, &dyn StorageEngine) -> T,
