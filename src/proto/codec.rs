@@ -1,7 +1,7 @@
 //! The codec of public calls: prost, made cheap for small messages.
 //!
-//! tonic's own codec takes two buffers of 8 KiB for each call. It also decodes through a buffer that
-//! checks three bounds for each number. This codec begins with small buffers, and decodes a slice.
+//! tonic's own codec takes two buffers of 8 KiB for each call. Its decoder checks several bounds
+//! for each number. This codec begins with small buffers, and decodes a slice.
 
 use std::marker::PhantomData;
 
