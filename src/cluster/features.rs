@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 const OLDEST: u32 = 1;
 
 /// Newest cluster version that this program speaks.
-pub(super) const NEWEST: u32 = 2;
+pub(super) const NEWEST: u32 = 3;
 
 /// Something that older programs do not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +29,12 @@ pub enum Feature {
     DeleteRange,
     /// Reads of all shards at one moment.
     Snapshots,
+    /// Comparison of the replicas' state hashes.
+    ConsistencyChecks,
+    /// Range deletes whose result is the same on every replica, however many keys a command has.
+    DeterministicDeletes,
+    /// Splits that carry the source shard's clock over to the new shards.
+    SplitClock,
 }
 
 impl Feature {
@@ -40,6 +46,7 @@ impl Feature {
             | Self::Watch
             | Self::DeleteRange
             | Self::Snapshots => 2,
+            Self::ConsistencyChecks | Self::DeterministicDeletes | Self::SplitClock => 3,
         }
     }
 
@@ -51,6 +58,9 @@ impl Feature {
             Self::Watch => "watches",
             Self::DeleteRange => "deletes of ranges",
             Self::Snapshots => "reads with SNAPSHOT",
+            Self::ConsistencyChecks => "consistency checks",
+            Self::DeterministicDeletes => "multi-key delete commands",
+            Self::SplitClock => "splits with exact expiry times",
         }
     }
 }

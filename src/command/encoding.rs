@@ -14,7 +14,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` history, `8` step of a transaction over several shards, `9` delete many |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` history, `8` step of a transaction over several shards, `9` delete many, `10` consistency check |
 //! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition |
 //! | slice | request id |
 //! | varint | ttl in seconds, at least 1 |
@@ -28,6 +28,7 @@
 //! | serve | last version (varint) |
 //! | transaction | see `txn.rs` |
 //! | step of a transaction | see `txn_step.rs` |
+//! | consistency check | id (varint) |
 //! | history | oldest change to keep (varint), whole (1), number of keys (varint), each a slice |
 //!
 //! Kinds of value: `1` JSON text, `2` raw bytes. A slice is its length as a varint, then the bytes.
@@ -67,6 +68,7 @@ const TXN: u8 = 6;
 const HISTORY: u8 = 7;
 const DELETE_MANY: u8 = 9;
 const TXN_STEP: u8 = 8;
+const CHECK: u8 = 10;
 
 const BEGIN: u8 = 1;
 const CLOSE: u8 = 2;
@@ -181,6 +183,7 @@ impl Proposal {
                 Change::PutMany { entries, ttl }
             }
             TICK if flags == 0 => Change::Tick,
+            CHECK if flags == 0 => Change::Check { id: cursor.varint()? },
             SPLIT if flags == 0 => Change::Split(self.split(cursor)?),
             TXN if ttl.is_none() && if_version.is_none() => {
                 Change::Txn(Box::new(Txn::read(&self.0, cursor)?))
@@ -261,6 +264,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Delete { if_version, .. } => (DELETE, None, *if_version),
         Change::PutMany { ttl, .. } => (PUT_MANY, *ttl, None),
         Change::Tick => (TICK, None, None),
+        Change::Check { .. } => (CHECK, None, None),
         Change::Split(_) => (SPLIT, None, None),
         Change::Txn(_) => (TXN, None, None),
         Change::TxnStep(_) => (TXN_STEP, None, None),
@@ -291,6 +295,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
             }
         }
         Change::Tick => {}
+        Change::Check { id } => put_varint(buffer, *id),
         Change::Split(step) => put_split(buffer, step),
         Change::Txn(txn) => txn.put(buffer),
         Change::TxnStep(step) => step.put(buffer),
@@ -528,6 +533,7 @@ mod tests {
                 Command { change, request_id }
             }),
             Just(Command { change: Change::Tick, request_id: None }),
+            any::<u64>().prop_map(|id| Command { change: Change::Check { id }, request_id: None }),
             (any::<u64>(), any::<bool>(), proptest::collection::vec(keys(), 0..3)).prop_map(
                 |(from, is_whole, expiring)| {
                     let change = Change::History(History { from, expiring, is_whole });

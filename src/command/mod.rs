@@ -102,6 +102,12 @@ pub enum Change {
     Split(Split),
     /// Changes what the shard keeps of its past.
     History(History),
+    /// Marks the log position at which every replica hashes its state for a consistency check.
+    /// Like [`Self::Tick`], it changes only the clock. Needs cluster version 3.
+    Check {
+        /// Identifies the check.
+        id: u64,
+    },
 }
 
 impl Change {
@@ -118,7 +124,7 @@ impl Change {
                 }
                 _ => Vec::new(),
             },
-            Self::Tick | Self::Split(_) | Self::History(_) => Vec::new(),
+            Self::Tick | Self::Split(_) | Self::History(_) | Self::Check { .. } => Vec::new(),
         }
     }
 
@@ -133,7 +139,7 @@ impl Change {
             Self::DeleteMany { keys, .. } => keys.iter().map(|key| key.as_bytes().len()).sum(),
             Self::Txn(txn) => txn.size_bytes(),
             Self::TxnStep(step) => step.size_bytes(),
-            Self::Tick => 0,
+            Self::Tick | Self::Check { .. } => 0,
             Self::Split(step) => step.size_bytes(),
             Self::History(step) => step.size_bytes(),
         }

@@ -41,7 +41,7 @@ impl Fingerprint {
                 (DELETE, xxh3_128(key.as_bytes()), None, *if_version)
             }
             Change::PutMany { entries, ttl } => return Self::of_many(entries, *ttl),
-            Change::Tick => (TICK, 0, None, None),
+            Change::Tick | Change::Check { .. } => (TICK, 0, None, None),
             // Its repeats are told apart by their numbers.
             Change::Split(_) => (SPLIT, 0, None, None),
             // It has no request id.

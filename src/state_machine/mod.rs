@@ -121,7 +121,7 @@ impl<'a> CommandBatch<'a> {
     pub(crate) fn apply(&mut self, command: &Command) -> Result<Outcome> {
         match &command.change {
             Change::Split(step) => return Ok(Outcome::Split { done: self.split(step) }),
-            Change::Tick => return Ok(Outcome::Tick),
+            Change::Tick | Change::Check { .. } => return Ok(Outcome::Tick),
             Change::History(step) => return self.keep(step).map(|()| Outcome::Tick),
             _ if !self.head.is_open() => return Ok(Outcome::Closed),
             _ => {}
@@ -259,9 +259,11 @@ impl<'a> CommandBatch<'a> {
             }
             Change::DeleteMany { keys, upto } => self.delete_many(keys, *upto),
             Change::Txn(txn) => self.txn(txn).map(|outcome| Outcome::Txn(Box::new(outcome))),
-            Change::Tick | Change::Split(_) | Change::History(_) | Change::TxnStep(_) => {
-                Ok(Outcome::Tick)
-            }
+            Change::Tick
+            | Change::Check { .. }
+            | Change::Split(_)
+            | Change::History(_)
+            | Change::TxnStep(_) => Ok(Outcome::Tick),
         }
     }
 

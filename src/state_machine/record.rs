@@ -188,6 +188,7 @@ impl Answered {
             | Change::Txn(_)
             | Change::TxnStep(_)
             | Change::Tick
+            | Change::Check { .. }
             | Change::Split(_)
             | Change::History(_) => None,
         };

@@ -46,6 +46,7 @@ impl Heirs {
             // The router begins anew with the shards that follow.
             Change::DeleteMany { .. }
             | Change::Tick
+            | Change::Check { .. }
             | Change::Split(_)
             | Change::History(_)
             | Change::TxnStep(_) => {
