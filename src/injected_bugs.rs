@@ -6,6 +6,7 @@
 #[cfg(test)]
 use std::cell::Cell;
 
+use crate::types::Version;
 use crate::util::time::Timestamp;
 
 /// A short cut.
@@ -46,6 +47,22 @@ pub(crate) enum Bug {
     CopyOnce,
     /// Writes go on while a backup of several shards begins.
     NoHold,
+    /// A range delete does not count the bytes of rows that were written earlier in its chunk.
+    ChunkDependentDelete,
+    /// Only the bytes that an entry carries are bounded, not the bytes that it writes.
+    UnboundedEntry,
+    /// A node that has not loaded the cluster version stores a batch shard by shard.
+    VersionNotLoaded,
+    /// A batch that waits while its shard is split is then stored shard by shard.
+    TornBatchAtSplit,
+    /// A snapshot read of several keys that a split overtakes continues shard by shard.
+    TornSnapshotAtSplit,
+    /// A retried batch is not recognised once a split has made it a cross-shard transaction.
+    BatchRetryAfterSplit,
+    /// A copied key's remaining lifetime counts from its arrival at the new shard.
+    RelativeExpiryAtSplit,
+    /// A snapshot hides a locked key whose ttl is over, although the key still exists.
+    LockedKeyExpiresInSnapshot,
     /// A read takes what is under the lock of a transaction that has committed elsewhere.
     SkippedLocks,
     /// A transaction is aborted in some shards although its home may commit it.
@@ -73,6 +90,7 @@ pub(crate) enum Bug {
 #[cfg(test)]
 thread_local! {
     static INJECTED: Cell<Option<Bug>> = const { Cell::new(None) };
+    static BEFORE_CHUNK: Cell<Version> = const { Cell::new(Version::ABSENT) };
 }
 
 /// True if the running thread has this bug.
@@ -103,6 +121,28 @@ pub(crate) fn stamp(stamp: Timestamp) -> Timestamp {
 #[cfg(not(test))]
 pub(crate) const fn stamp(stamp: Timestamp) -> Timestamp {
     stamp
+}
+
+/// Records the last version before a chunk of entries, for [`Bug::ChunkDependentDelete`].
+#[cfg(test)]
+pub(crate) fn begin_chunk(last_version: impl FnOnce() -> Version) {
+    BEFORE_CHUNK.set(last_version());
+}
+
+/// Records the last version before a chunk of entries, for [`Bug::ChunkDependentDelete`].
+#[cfg(not(test))]
+pub(crate) fn begin_chunk(_: impl FnOnce() -> Version) {}
+
+/// True if [`Bug::ChunkDependentDelete`] leaves out the bytes of the row with `version`.
+#[cfg(test)]
+pub(crate) fn is_uncounted(version: Version) -> bool {
+    is(Bug::ChunkDependentDelete) && version > BEFORE_CHUNK.get()
+}
+
+/// True if [`Bug::ChunkDependentDelete`] leaves out the bytes of the row with `version`.
+#[cfg(not(test))]
+pub(crate) const fn is_uncounted(_: Version) -> bool {
+    false
 }
 
 /// Runs `work` with an injected bug.

@@ -112,8 +112,19 @@ pub trait Operate: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION; NOT_SERVING while a new cluster has yet to decide its version.
+    /// FAILED_PRECONDITION; NOT_SERVING while this node does not know the version. Neither error
+    /// proves that the cluster lacks the feature: only [`Self::confirm_feature`] does.
     fn check_feature(&self, feature: Feature) -> Result<()>;
+
+    /// Returns whether the current cluster version has `feature`, as confirmed by a quorum. Use it
+    /// before falling back to a weaker guarantee. Fails if the version cannot be confirmed.
+    fn confirm_feature(&self, feature: Feature) -> Asked<bool> {
+        ready(match self.check_feature(feature) {
+            Err(error) if error.reason() == Reason::FailedPrecondition => Ok(false),
+            checked => checked.map(|()| true),
+        })
+        .boxed()
+    }
 
     /// Gives the cluster the newest version that all nodes speak, and returns it.
     fn finish_upgrade(&self) -> Asked<u32>;

@@ -5,6 +5,7 @@ use crate::access::{Need, allow};
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
+use crate::router::DeleteCommands;
 use crate::telemetry::{Op, Subject};
 
 impl Api {
@@ -25,7 +26,12 @@ impl Api {
             let query = self.query(&start_key, &end_key, Some(&prefix), false, true)?;
             self.0.cluster.check_feature(Feature::DeleteRange)?;
             let router = self.router(allow(&call.caller, Need::WriteRange(query.range()))?);
-            Ok(DeleteRangeResponse { deleted: router.delete_range(query, call.deadline).await? })
+            let commands = match self.0.cluster.check_feature(Feature::DeterministicDeletes) {
+                Ok(()) => DeleteCommands::ManyKeys,
+                Err(_) => DeleteCommands::OneKey,
+            };
+            let deleted = router.delete_range_with(query, commands, call.deadline).await?;
+            Ok(DeleteRangeResponse { deleted })
         })
         .await
     }

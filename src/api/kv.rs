@@ -6,20 +6,23 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::string::FromUtf8Error;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, Either};
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
 
 use super::{Api, call::Call, validate};
 use crate::access::{Caller, Need, allow};
 use crate::cluster::Feature;
 use crate::error::{Error, Kind, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::proto::v1::{
     self, BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
     DeleteResponse, GetRequest, GetResponse, GetRingResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, StatsResponse, get_response, item, put_request,
 };
-use crate::router::{Figures, Filter, Freshness, Item, Put, Query};
+use crate::router::{Atomicity, Batch, Figures, Filter, Freshness, Item, Put, Query};
 use crate::shard::Document;
 use crate::storage::Direction;
 use crate::telemetry::slow::Finished;
@@ -181,18 +184,37 @@ impl Api {
             let ttl = validate::ttl(ttl)?;
             let request_id = call.request_id(request_id.as_deref())?;
             let router = self.router(allow(&call.caller, Need::WriteAll(&entries))?);
-            let knows_transactions = self.0.cluster.check_feature(Feature::Transactions).is_ok();
-            Ok(if per_shard || !knows_transactions {
-                Either::Left(router.batch_put(entries, ttl, request_id, call.deadline)?)
-            } else {
-                Either::Right(router.put_all(entries, ttl, request_id, call.deadline)?)
-            })
+            let atomicity = if per_shard { Atomicity::PerShard } else { self.batch_atomicity() };
+            router.put_batch(Batch { entries, ttl, request_id }, atomicity, call.deadline)
         });
         let api = self.clone();
         async move {
             let stored = async { Ok(BatchPutResponse { count: proposed?.await? }) };
             api.observed_since(started, stored).await
         }
+    }
+
+    /// Batches are atomic from cluster version 2 on. A node that has just started may not know the
+    /// version yet, or know an outdated one, so only a quorum can confirm that it is lower.
+    fn batch_atomicity(&self) -> Atomicity {
+        if self.0.cluster.check_feature(Feature::Transactions).is_ok() {
+            return Atomicity::Required;
+        }
+        if injected_bugs::is(Bug::VersionNotLoaded) {
+            return Atomicity::PerShard;
+        }
+        let cluster = Arc::clone(&self.0.cluster);
+        Atomicity::IfSupported(Box::new(move || {
+            let is_supported = cluster.confirm_feature(Feature::Transactions);
+            Box::pin(is_supported.inspect_ok(|is_supported| {
+                static WARNING: Once = Once::new();
+                if !is_supported {
+                    WARNING.call_once(|| tracing::warn!(
+                        "batches are atomic only within each shard at cluster version 1; run `kvstore cluster upgrade`"
+                    ));
+                }
+            }))
+        }))
     }
 
     fn checked_entries(&self, entries: HashMap<String, String>) -> Result<Vec<(Key, Value)>> {

@@ -395,9 +395,7 @@ impl Operate for Member {
             return Ok(());
         }
         if !node.meta().state().is_some_and(|state| state.has_version()) {
-            let message =
-                "the cluster is new, and some of its nodes have yet to tell their version";
-            return Err(Error::new(Reason::NotServing, message));
+            return Err(version_unknown());
         }
         let message = format!(
             "{} need version {} of the cluster; kvstore cluster upgrade tells which nodes have an older program",
@@ -405,6 +403,15 @@ impl Operate for Member {
             feature.since()
         );
         Err(Error::new(Reason::FailedPrecondition, message))
+    }
+
+    fn confirm_feature(&self, feature: Feature) -> Asked<bool> {
+        let meta = self.node().map(|node| Arc::clone(node.meta()));
+        async move {
+            let state = meta?.confirmed().await?;
+            if state.has_version() { Ok(state.allows(feature)) } else { Err(version_unknown()) }
+        }
+        .boxed()
     }
 
     fn finish_upgrade(&self) -> Asked<u32> {
@@ -491,6 +498,11 @@ fn being_split() -> ShardChange {
 
 fn not_met() -> Error {
     let message = "this node has not met its cluster yet";
+    Error::new(Reason::NotServing, message)
+}
+
+fn version_unknown() -> Error {
+    let message = "this node does not know the cluster version yet, because it has just started or the cluster is new; nothing was changed; try again";
     Error::new(Reason::NotServing, message)
 }
 

@@ -258,10 +258,8 @@ impl Session {
             }
             Operation::BatchPut(batch) => {
                 let mut keys = Keys::written(batch.entries.keys().map(String::as_str));
-                if !batch.per_shard {
-                    // It may be a transaction.
-                    keys.transacted.clone_from(&keys.written);
-                }
+                // It may become a transaction, or be proposed again after a split.
+                keys.transacted.clone_from(&keys.written);
                 let answer = api.batch_put(batch, call);
                 self.wait_for(id, bytes, keys, answer.map_ok(session_response::Result::BatchPut));
             }

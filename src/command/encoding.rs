@@ -23,9 +23,10 @@
 //! | delete | key (slice) |
 //! | put many | number of entries (varint), then each as of a put |
 //! | delete many | number of keys (varint), each a slice |
-//! | split | step (1), attempt (varint); steps: `1` begin, `2` close, `3` receive, `4` rows, `5` serve |
+//! | split | step (1), attempt (varint); steps: `1` begin, `2` close, `3` receive, `4` rows, `5` serve, `6` align clock |
 //! | rows | their step's number (varint), how many (varint), each: key (slice), flags (1): bit 0 it has a value, bit 1 it expires; value (slice), milliseconds that it lives (varint) |
 //! | serve | last version (varint) |
+//! | align clock | elapsed milliseconds (varint) |
 //! | transaction | see `txn.rs` |
 //! | step of a transaction | see `txn_step.rs` |
 //! | consistency check | id (varint) |
@@ -39,7 +40,7 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` tick; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn.rs`; `10` step of a transaction, see `txn_step.rs`; `11` locked; `12` delete many: keys done, keys deleted, newest version that goes (varints) |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` tick; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn.rs`; `10` step of a transaction, see `txn_step.rs`; `11` locked; `12` delete many: keys done, keys deleted, newest version that goes (varints); `13` deferred; `14` too large; `15` retry too large |
 //!
 //! Fixed-width numbers are little-endian, varints LEB128. Tags and versions are never reused for
 //! something else. Decoding never panics on wrong bytes, and never reserves more memory than the
@@ -75,6 +76,7 @@ const CLOSE: u8 = 2;
 const RECEIVE: u8 = 3;
 const ROWS: u8 = 4;
 const SERVE: u8 = 5;
+const ALIGN_CLOCK: u8 = 6;
 
 const WITH_VALUE: u8 = 1;
 const WITH_LIFE: u8 = 2;
@@ -98,6 +100,9 @@ const OUTCOME_TXN: u8 = 9;
 const OUTCOME_DELETE_MANY: u8 = 12;
 const OUTCOME_TXN_STEP: u8 = 10;
 const OUTCOME_LOCKED: u8 = 11;
+const OUTCOME_DEFERRED: u8 = 13;
+const OUTCOME_TOO_LARGE: u8 = 14;
+const OUTCOME_RETRY_TOO_LARGE: u8 = 15;
 
 /// Bytes that encode no proposal or outcomes of this version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -215,6 +220,7 @@ impl Proposal {
                 }
                 Split::Rows { attempt, number, rows }
             }
+            ALIGN_CLOCK => Split::AlignClock { attempt, elapsed_ms: cursor.varint()? },
             SERVE => Split::Serve { attempt, last_version: Version(cursor.varint()?) },
             _ => return None,
         })
@@ -321,6 +327,7 @@ fn put_split(buffer: &mut Vec<u8>, step: &Split) {
         Split::Close { attempt } => (CLOSE, attempt),
         Split::Receive { attempt } => (RECEIVE, attempt),
         Split::Rows { attempt, .. } => (ROWS, attempt),
+        Split::AlignClock { attempt, .. } => (ALIGN_CLOCK, attempt),
         Split::Serve { attempt, .. } => (SERVE, attempt),
     };
     buffer.push(tag);
@@ -342,6 +349,7 @@ fn put_split(buffer: &mut Vec<u8>, step: &Split) {
                 }
             }
         }
+        Split::AlignClock { elapsed_ms, .. } => put_varint(buffer, *elapsed_ms),
         Split::Serve { last_version, .. } => put_varint(buffer, last_version.0),
         Split::Begin { .. } | Split::Close { .. } | Split::Receive { .. } => {}
     }
@@ -430,6 +438,9 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
                 answer.put(&mut buffer);
             }
             Outcome::Locked => buffer.push(OUTCOME_LOCKED),
+            Outcome::Deferred => buffer.push(OUTCOME_DEFERRED),
+            Outcome::TooLarge => buffer.push(OUTCOME_TOO_LARGE),
+            Outcome::RetryTooLarge => buffer.push(OUTCOME_RETRY_TOO_LARGE),
         }
     }
     buffer.into()
@@ -476,6 +487,9 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
         },
         OUTCOME_TXN_STEP => Outcome::TxnStep(Box::new(TxnAnswer::read(cursor)?)),
         OUTCOME_LOCKED => Outcome::Locked,
+        OUTCOME_DEFERRED => Outcome::Deferred,
+        OUTCOME_TOO_LARGE => Outcome::TooLarge,
+        OUTCOME_RETRY_TOO_LARGE => Outcome::RetryTooLarge,
         _ => return None,
     })
 }
@@ -518,12 +532,13 @@ mod tests {
         let row = (part(), proptest::option::of(part()), any::<Option<u64>>());
         let row = row.prop_map(|(key, value, lives_ms)| CopiedRow { key, value, lives_ms });
         let rows = proptest::collection::vec(row, 0..4);
-        let step = (0..5, any::<u64>(), any::<u64>(), rows);
+        let step = (0..6, any::<u64>(), any::<u64>(), rows);
         let step = step.prop_map(|(step, attempt, number, rows)| match step {
             0 => Split::Begin { attempt },
             1 => Split::Close { attempt },
             2 => Split::Receive { attempt },
             3 => Split::Rows { attempt, number, rows },
+            4 => Split::AlignClock { attempt, elapsed_ms: number },
             _ => Split::Serve { attempt, last_version: Version(number) },
         });
         prop_oneof![
@@ -578,6 +593,9 @@ mod tests {
         let outcomes = [
             Outcome::Put { version: Version(300) },
             Outcome::Delete { deleted: true },
+            Outcome::Deferred,
+            Outcome::TooLarge,
+            Outcome::RetryTooLarge,
             Outcome::PutMany { count: 10_000 },
             Outcome::Tick,
             Outcome::Mismatch { expected: Version(1), actual: Version::ABSENT },

@@ -198,6 +198,13 @@ pub enum Outcome {
     /// The shard takes no writes, because it is split; nothing changed. The shards that follow it
     /// take the write.
     Closed,
+    /// The log entry had written too many bytes to take this command; nothing changed. The node
+    /// that proposed the command proposes it again.
+    Deferred,
+    /// The command alone would write more than one log entry may; nothing changed.
+    TooLarge,
+    /// An earlier attempt applied the transaction, and its gets now find too many bytes to return.
+    RetryTooLarge,
 }
 
 impl Outcome {

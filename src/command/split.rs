@@ -36,6 +36,18 @@ pub enum Split {
         /// The rows.
         rows: Vec<CopiedRow>,
     },
+    /// Aligns the clock of a new shard with that of the source, so that a key which has expired
+    /// in the source does not reappear. Needs cluster version 3.
+    ///
+    /// The first such step of an attempt makes the new shard's time the *origin*, from which the
+    /// lifetimes of all copied rows count. Every such step advances the clock to at least
+    /// `elapsed_ms` after the origin.
+    AlignClock {
+        /// The attempt.
+        attempt: u64,
+        /// Milliseconds by which the source's clock has advanced since before the first step.
+        elapsed_ms: u64,
+    },
     /// A new shard has all rows, and takes writes.
     Serve {
         /// The attempt.
@@ -52,7 +64,8 @@ pub struct CopiedRow {
     pub key: Bytes,
     /// The value in the engine; `None`: the source has deleted the row.
     pub value: Option<Bytes>,
-    /// Milliseconds until the row expires; `None`: never.
+    /// Milliseconds until the row expires; `None`: never. They count from the origin of
+    /// [`Split::AlignClock`], or without one from the entry that carries the row.
     pub lives_ms: Option<u64>,
 }
 

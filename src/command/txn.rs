@@ -171,6 +171,14 @@ const FOUND: u8 = 4;
 const ADDED: u8 = 5;
 
 impl Txn {
+    /// The transaction that stores a batch atomically. Batches arrive as maps, so the keys are
+    /// sorted to give every attempt the same fingerprint.
+    pub(crate) fn of_batch(mut entries: Vec<(Key, Value)>, ttl: Option<TtlSeconds>) -> Self {
+        entries.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        let put = |(key, value)| Operation::Put { key, value, ttl };
+        Self { operations: entries.into_iter().map(put).collect(), ..Self::default() }
+    }
+
     /// The keys of all conditions and operations. Some may come several times.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         let conditions = self.conditions.iter().map(|condition| &condition.key);
@@ -304,6 +312,13 @@ impl Operation {
 }
 
 impl TxnOutcome {
+    /// True if all conditions held.
+    pub(crate) const fn succeeded(&self) -> bool {
+        match *self {
+            Self::Done { succeeded, .. } | Self::Refused { succeeded, .. } => succeeded,
+        }
+    }
+
     /// The same without documents that were read, as a row keeps it for repeats.
     pub(crate) fn without_found(mut self) -> Self {
         if let Self::Done { results, .. } = &mut self {

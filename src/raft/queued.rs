@@ -17,6 +17,7 @@ use super::message::{Refusal, Reply, refusal};
 use super::room::Room;
 use crate::command::{Change, Command, Commit, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
+use crate::state_machine::write_too_large;
 use crate::telemetry::traces::{Traced, current};
 use crate::telemetry::{Passage, StageTimings};
 use crate::ticket::Caller;
@@ -29,6 +30,9 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Tells why a shard takes no writes for a moment.
 const CLOSED: &str = "the shard is being split or restored";
+
+/// Explains [`Outcome::RetryTooLarge`].
+const RETRY_TOO_LARGE: &str = "an earlier attempt with this request id applied the transaction, but its result cannot be returned because the documents of its gets have grown too large; do not send it with another id";
 
 /// The budget for the bytes of commands that all groups of a node hold.
 #[derive(Debug, Clone)]
@@ -108,11 +112,6 @@ impl Queued {
         }
     }
 
-    /// The commands with their caller. Their part of the budget is free again.
-    pub(crate) fn into_origin(self) -> Origin {
-        self.origin
-    }
-
     /// True if they only free space.
     pub(crate) fn is_delete(&self) -> bool {
         self.commands().iter().all(Command::is_delete)
@@ -132,6 +131,17 @@ impl Queued {
     /// no other command waits for its answer.
     pub(crate) fn is_step(&self) -> bool {
         matches!(self.commands(), [Command { change: Change::TxnStep(_), .. }])
+    }
+
+    /// True if `outcome` had no effect and this node proposes the command again: its entry was
+    /// full, or a key was locked. For a transaction step that meets a lock, the coordinator decides.
+    pub(crate) fn must_be_proposed_again(&self, outcome: Option<&Outcome>) -> bool {
+        !self.is_forwarded()
+            && match outcome {
+                Some(Outcome::Deferred) => true,
+                Some(Outcome::Locked) => !self.is_step(),
+                _ => false,
+            }
     }
 
     /// The age of the transaction that wants to lock keys; `None` for all other commands.
@@ -183,6 +193,13 @@ impl Queued {
                     None => Err(unknown("the outcomes do not fit")),
                     Some(Outcome::Closed) if maybe_applied => Err(unknown(CLOSED)),
                     Some(Outcome::Closed) => Err(Error::new(Reason::NoLeader, CLOSED)),
+                    Some(Outcome::TooLarge) if maybe_applied => {
+                        Err(unknown(write_too_large().message()))
+                    }
+                    Some(Outcome::TooLarge) => Err(write_too_large()),
+                    Some(Outcome::RetryTooLarge) => {
+                        Err(Error::new(Reason::OutcomeUnknown, RETRY_TOO_LARGE))
+                    }
                     Some(outcome) => Ok(outcome),
                 };
                 caller.answer_with(answer, stages);

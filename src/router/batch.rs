@@ -6,12 +6,15 @@
 
 use std::future::Future;
 
-use futures::future::{Either, join_all};
-use tokio::time::Instant;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
+use tokio::time::{Instant, timeout_at};
 
+use super::slices::Slices;
 use super::{Router, refusal, wait};
-use crate::command::{Change, Command, Operation, Outcome, TtlSeconds, Txn, TxnOutcome};
+use crate::command::{Change, Command, Outcome, TtlSeconds};
 use crate::error::{Error, Kind, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::state_machine::Fingerprint;
 use crate::types::{Key, RequestId, Value};
 
@@ -20,6 +23,24 @@ const KEYS_NAMED_MAX: usize = 20;
 
 /// Most bytes of keys that an error names in one list: errors travel in headers.
 const KEYS_NAMED_BYTES_MAX: usize = 1024;
+
+/// Values to store with one request.
+#[derive(Debug, Clone)]
+pub(crate) struct Batch {
+    pub(crate) entries: Vec<(Key, Value)>,
+    pub(crate) ttl: Option<TtlSeconds>,
+    pub(crate) request_id: Option<RequestId>,
+}
+
+/// How a batch is stored if its keys are in several shards.
+pub(crate) enum Atomicity {
+    /// Atomically, by two-phase commit.
+    Required,
+    /// Atomically, unless the function finds that the cluster version has no transactions.
+    IfSupported(Box<dyn Fn() -> BoxFuture<'static, Result<bool>> + Send + Sync>),
+    /// Each shard stores its part independently.
+    PerShard,
+}
 
 impl Router {
     /// Stores many values at one moment, or none of them. Returns their number.
@@ -34,28 +55,7 @@ impl Router {
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<u32>> + use<>> {
-        let slices = self.slices();
-        let mut positions = entries.iter().map(|(key, _)| slices.position(key.as_bytes()));
-        let first = positions.next();
-        if positions.all(|other| Some(other) == first) {
-            return Ok(Either::Left(self.batch_put(entries, ttl, request_id, deadline)?));
-        }
-        // Batches arrive as maps. Each try has another order, and a transaction has a fixed one.
-        let mut entries = entries;
-        entries.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-        let put = |(key, value)| Operation::Put { key, value, ttl };
-        let operations = entries.into_iter().map(put).collect();
-        let outcome = self.txn(Txn { operations, ..Txn::default() }, request_id, deadline)?;
-        Ok(Either::Right(async move {
-            match outcome.await? {
-                TxnOutcome::Done { results, .. } => {
-                    Ok(u32::try_from(results.len()).unwrap_or(u32::MAX))
-                }
-                refused @ TxnOutcome::Refused { .. } => {
-                    Err(Error::new(Reason::Internal, format!("the shards answered {refused:?}")))
-                }
-            }
-        }))
+        self.put_batch(Batch { entries, ttl, request_id }, Atomicity::Required, deadline)
     }
 
     /// Stores many values, each shard's part whole or not at all. Returns their number.
@@ -72,8 +72,73 @@ impl Router {
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<u32>> + use<>> {
-        self.claim_id(request_id.as_ref(), || Fingerprint::of_many(&entries, ttl))?;
+        self.put_batch(Batch { entries, ttl, request_id }, Atomicity::PerShard, deadline)
+    }
+
+    /// Proposes a batch. If a split overtakes it, it is proposed again to the new shards.
+    pub(crate) fn put_batch(
+        &self,
+        batch: Batch,
+        atomicity: Atomicity,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+        let fingerprint = || Fingerprint::of_many(&batch.entries, batch.ttl);
+        self.claim_id(batch.request_id.as_ref(), fingerprint)?;
         let slices = self.slices();
+        let kept = slices.may_split().then(|| (self.clone(), batch.clone()));
+        let proposed = self.propose_batch(slices, batch, &atomicity, deadline)?;
+        Ok(async move {
+            let stored = proposed.await;
+            let is_not_applied = stored.as_ref().is_err_and(|it| it.kind() == Kind::Unavailable);
+            match kept {
+                Some((router, batch)) if is_not_applied && router.slices() != slices => {
+                    let is_torn = injected_bugs::is(Bug::TornBatchAtSplit);
+                    let atomicity = if is_torn { Atomicity::PerShard } else { atomicity };
+                    router.propose_batch(router.slices(), batch, &atomicity, deadline)?.await
+                }
+                _ => stored,
+            }
+        })
+    }
+
+    fn propose_batch(
+        &self,
+        slices: Slices,
+        batch: Batch,
+        atomicity: &Atomicity,
+        deadline: Instant,
+    ) -> Result<BoxFuture<'static, Result<u32>>> {
+        let is_one_shard = || slices.is_one_shard(batch.entries.iter().map(|(key, _)| key));
+        Ok(match atomicity {
+            Atomicity::Required if !is_one_shard() => {
+                self.coordinate_batch(batch, deadline).boxed()
+            }
+            Atomicity::IfSupported(is_supported) if !is_one_shard() => {
+                let (router, is_supported) = (self.clone(), is_supported());
+                Box::pin(async move {
+                    let is_supported = timeout_at(deadline, is_supported).await.map_err(|_| {
+                        let message = "the deadline passed before this node learned the cluster version; the batch was not applied";
+                        Error::new(Reason::NoQuorum, message)
+                    });
+                    if is_supported?? {
+                        router.coordinate_batch(batch, deadline).await
+                    } else {
+                        router.propose_parts(slices, batch, deadline)?.await
+                    }
+                })
+            }
+            _ => self.propose_parts(slices, batch, deadline)?.boxed(),
+        })
+    }
+
+    /// Proposes one command to each shard that has keys of the batch.
+    fn propose_parts(
+        &self,
+        slices: Slices,
+        batch: Batch,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+        let Batch { entries, ttl, request_id } = batch;
         let parts = if slices.count == 1 {
             vec![entries]
         } else {

@@ -10,21 +10,35 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use tokio::time::Instant;
-use uuid::Uuid;
 
 use super::slices::Slices;
 use super::{Freshness, Page, PageLimits, Query, Router, refusal, wait};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
+use crate::raft::types::random_id;
 use crate::types::{Key, RequestId, ShardId, Version};
 
 /// Limits of the keys of a command.
 const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 512 << 10 };
 
+/// Most single-key commands that one shard has in flight.
+const PIPELINED_MAX: usize = 64;
+
+/// The size of the commands that delete a range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DeleteCommands {
+    /// One command for each page of keys.
+    ManyKeys,
+    /// One command for each key. This is slower, but safe below cluster version 3, where replicas
+    /// may stop a longer command at different keys.
+    OneKey,
+}
+
 /// The work in one shard.
 #[derive(Clone)]
 struct Part {
     shard: ShardId,
+    commands: DeleteCommands,
     /// The keys that were not looked at yet.
     left: Query,
     /// The newest version that goes, once the shard has told it.
@@ -41,6 +55,16 @@ impl Router {
     /// Those of reads and [`Self::put`] if nothing was removed; otherwise OUTCOME_UNKNOWN, with the
     /// number of keys that were removed as `deleted`. A repeat goes on with the others.
     pub async fn delete_range(&self, range: Query, deadline: Instant) -> Result<u64> {
+        self.delete_range_with(range, DeleteCommands::ManyKeys, deadline).await
+    }
+
+    /// As [`Self::delete_range`], with commands of the given size.
+    pub(crate) async fn delete_range_with(
+        &self,
+        range: Query,
+        commands: DeleteCommands,
+        deadline: Instant,
+    ) -> Result<u64> {
         let fresh = Freshness::Linearizable;
         let Page { items, more } = self.page(range.clone(), PAGE, fresh, deadline).await?;
         let mut slices = self.slices();
@@ -48,7 +72,7 @@ impl Router {
         let found: BTreeSet<ShardId> =
             items.iter().map(|item| slices.shard_of(item.key.as_bytes())).collect();
         let has_keys = |shard: &ShardId| more || found.contains(shard);
-        let part = |shard| Part { shard, left: range.clone(), upto: None, deleted: 0 };
+        let part = |shard| Part { shard, commands, left: range.clone(), upto: None, deleted: 0 };
         let mut parts: Vec<Part> = slices.shards().filter(has_keys).map(part).collect();
         let mut before = 0;
         loop {
@@ -79,7 +103,13 @@ impl Router {
             let is_old = |version| part.upto.is_none_or(|upto| version <= upto);
             let old = items.into_iter().filter(|item| is_old(item.version));
             let keys: Vec<Key> = old.map(|item| item.key).collect();
-            let stopped_at = self.delete_keys(part, keys, deadline).await?;
+            let stopped_at = match part.commands {
+                DeleteCommands::ManyKeys => self.delete_keys(part, keys, deadline).await?,
+                DeleteCommands::OneKey => {
+                    self.delete_each(part, keys, deadline).await?;
+                    None
+                }
+            };
             if stopped_at.is_none() && !more {
                 return Ok(());
             }
@@ -99,20 +129,54 @@ impl Router {
         if keys.is_empty() {
             return Ok(None);
         }
-        let change = Change::DeleteMany { keys: keys.clone(), upto: part.upto };
-        // With an id the command is repeated when its leader is lost, and its outcome is the first.
-        let request_id = RequestId::new(&Uuid::new_v4().simple().to_string());
-        let ticket = self.shard_of_id(part.shard)?.propose(Command { change, request_id })?;
-        match wait(ticket, deadline).await? {
-            Outcome::DeleteMany { done, deleted, upto } => {
-                part.deleted += u64::from(deleted);
-                part.upto = Some(upto);
-                let is_whole = done as usize >= keys.len();
-                let last = (done as usize).saturating_sub(1);
-                Ok(if is_whole { None } else { keys.into_iter().nth(last) })
+        let outcome = self.propose_delete(part, keys.clone(), deadline).await?;
+        let done = part.count(outcome)?;
+        Ok(if done >= keys.len() { None } else { keys.into_iter().nth(done.saturating_sub(1)) })
+    }
+
+    /// Removes all of `keys`, with one command for each.
+    async fn delete_each(&self, part: &mut Part, keys: Vec<Key>, deadline: Instant) -> Result<()> {
+        let mut keys = keys.into_iter().peekable();
+        while keys.peek().is_some() {
+            // The first command goes alone, because the others need the version that it returns.
+            let count = if part.upto.is_some() { PIPELINED_MAX } else { 1 };
+            let propose = |key| self.propose_delete(part, vec![key], deadline);
+            let outcomes = join_all(keys.by_ref().take(count).map(propose)).await;
+            let mut failure: Option<Error> = None;
+            for outcome in outcomes {
+                if let Err(error) = outcome.and_then(|outcome| part.count(outcome))
+                    && failure.as_ref().is_none_or(|first| first.kind() != Kind::Unknown)
+                {
+                    failure = Some(error);
+                }
             }
-            other => Err(refusal(other, None)),
+            failure.map_or(Ok(()), Err)?;
         }
+        Ok(())
+    }
+
+    async fn propose_delete(
+        &self,
+        part: &Part,
+        keys: Vec<Key>,
+        deadline: Instant,
+    ) -> Result<Outcome> {
+        let change = Change::DeleteMany { keys, upto: part.upto };
+        // With an id the command is repeated when its leader is lost, and its outcome is the first.
+        let request_id = RequestId::new(&random_id());
+        wait(self.shard_of_id(part.shard)?.propose(Command { change, request_id })?, deadline).await
+    }
+}
+
+impl Part {
+    /// Records the outcome of a command. Returns the number of keys that it has processed.
+    fn count(&mut self, outcome: Outcome) -> Result<usize> {
+        let Outcome::DeleteMany { done, deleted, upto } = outcome else {
+            return Err(refusal(outcome, None));
+        };
+        self.deleted += u64::from(deleted);
+        self.upto = Some(upto);
+        Ok(done as usize)
     }
 }
 

@@ -38,6 +38,8 @@ use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::answers::Answerer;
+pub(crate) use self::batch::{Atomicity, Batch};
+pub(crate) use self::delete_range::DeleteCommands;
 pub use self::merge::{Item, Page};
 pub use self::query::{PageLimits, Query};
 pub use self::remote::Figures;

@@ -62,7 +62,8 @@ impl Router {
                 prepared(shard, &handle, freshness, deadline).await?;
                 let is_free =
                     freshness == Freshness::Stale || handle.locks_on([key].into_iter())?.is_empty();
-                Ok::<_, Error>(if is_free { Some(shard.get(&handle, key)?) } else { None })
+                let found = if is_free { Some(shard.get(&handle, key)?) } else { None };
+                handle.check_open(freshness).map(|()| found)
             };
             match read.await {
                 Ok(Some(found)) => return Ok(found),
@@ -86,7 +87,7 @@ impl Router {
 
     /// True if a read has failed because its `slices` are of the past. They change once in the life
     /// of a cluster, and the read then begins anew.
-    fn is_overtaken<T>(&self, slices: Slices, outcome: &Result<T>) -> bool {
+    pub(super) fn is_overtaken<T>(&self, slices: Slices, outcome: &Result<T>) -> bool {
         outcome.is_err() && slices != self.slices()
     }
 
@@ -128,24 +129,38 @@ impl Router {
         deadline: Instant,
     ) -> Result<Vec<Item>> {
         let mut keys = keys;
-        let result = loop {
+        loop {
             let slices = self.slices();
-            let mut positions: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
-            for (position, key) in keys.iter().enumerate() {
-                positions.entry(slices.shard_of(key.as_bytes())).or_default().push(position);
+            let found = self.batch_get_by(slices, &mut keys, bytes_max, freshness, deadline).await;
+            if !self.is_overtaken(slices, &found) {
+                return found;
             }
-            let shards = (slices, positions.keys().copied().collect());
-            let positions = positions.into_iter().collect();
-            let request = Arc::new(ReadRequest::Documents(Wanted { keys, positions, bytes_max }));
-            let result = self.gather_settled(&request, &shards, freshness, deadline).await;
-            let ReadRequest::Documents(wanted) = Arc::unwrap_or_clone(request) else {
-                return Err(Error::new(Reason::Internal, "documents were asked for"));
-            };
-            keys = wanted.keys;
-            if !self.is_overtaken(slices, &result) {
-                break result?;
-            }
+        }
+    }
+
+    /// As [`Self::batch_get`], from the shards of `slices`. After a failed read the keys are still
+    /// in `unread`, for another attempt.
+    pub(super) async fn batch_get_by(
+        &self,
+        slices: Slices,
+        unread: &mut Vec<Key>,
+        bytes_max: usize,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Vec<Item>> {
+        let mut positions: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
+        for (position, key) in unread.iter().enumerate() {
+            positions.entry(slices.shard_of(key.as_bytes())).or_default().push(position);
+        }
+        let shards = (slices, positions.keys().copied().collect());
+        let (keys, positions) = (std::mem::take(unread), positions.into_iter().collect());
+        let request = Arc::new(ReadRequest::Documents(Wanted { keys, positions, bytes_max }));
+        let result = self.gather_settled(&request, &shards, freshness, deadline).await;
+        let ReadRequest::Documents(wanted) = Arc::unwrap_or_clone(request) else {
+            return Err(Error::new(Reason::Internal, "documents were asked for"));
         };
+        *unread = wanted.keys;
+        let (result, keys) = (result?, unread);
         let mut found: Vec<Option<Document>> = vec![None; keys.len()];
         let mut bytes = 0;
         for (position, document) in documents(result) {
@@ -153,7 +168,7 @@ impl Router {
             check_bytes(bytes, bytes_max)?;
             found[position] = Some(document);
         }
-        let items = keys.into_iter().zip(found).filter_map(|(key, document)| {
+        let items = keys.drain(..).zip(found).filter_map(|(key, document)| {
             let Document { value, version, ttl_seconds } = document?;
             Some(Item { key, value: Some(value), version, ttl_seconds })
         });
@@ -301,8 +316,12 @@ impl Router {
             locks.extend(met_locks(request, &handles, freshness)?);
             Ok::<_, Error>((result, locks))
         };
-        let (result, locks) = match read.await {
-            Err(_) if handles.iter().any(|(id, handle)| !self.holds(*id, handle)) => {
+        let read = read.await;
+        let was_closed = handles.iter().any(|(_, handle)| handle.check_open(freshness).is_err());
+        let (result, locks) = match read {
+            read if was_closed
+                || read.is_err() && handles.iter().any(|(id, it)| !self.holds(*id, it)) =>
+            {
                 missing.extend(handles.iter().map(|(id, _)| self.missing(*id)));
                 (request.nothing(), Vec::new())
             }

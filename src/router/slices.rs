@@ -4,7 +4,7 @@
 //! all keys, with the number after those of the others. When it is split, the way changes once.
 
 use crate::cluster::{key_hash, slice_of};
-use crate::types::ShardId;
+use crate::types::{Key, ShardId};
 
 /// The shards that have the keys, one for each slice. See the [module](self).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +24,18 @@ impl Slices {
     /// Returns the shard that has `key`.
     pub(super) fn shard_of(self, key: &[u8]) -> ShardId {
         ShardId(self.first + self.slice_of(key))
+    }
+
+    /// True if one shard has all of `keys`.
+    pub(super) fn is_one_shard<'k>(self, keys: impl IntoIterator<Item = &'k Key>) -> bool {
+        let mut slices = keys.into_iter().map(|key| self.slice_of(key.as_bytes()));
+        let first = slices.next();
+        slices.all(|other| Some(other) == first)
+    }
+
+    /// True for the single shard of a cluster that has not been split yet.
+    pub(super) const fn may_split(self) -> bool {
+        self.first > 0
     }
 
     /// Returns all shards in order.

@@ -166,10 +166,18 @@ impl Router {
         bytes_max: usize,
         deadline: Instant,
     ) -> Result<Vec<Item>> {
-        let slices = self.slices();
-        let shards: BTreeSet<_> = keys.iter().map(|key| slices.position(key.as_bytes())).collect();
-        if shards.len() <= 1 {
-            return self.batch_get(keys, bytes_max, Freshness::Linearizable, deadline).await;
+        let (mut keys, fresh) = (keys, Freshness::Linearizable);
+        // A split can spread the keys over several shards while they are read from one.
+        let mut slices = self.slices();
+        while slices.is_one_shard(&keys) {
+            let found = self.batch_get_by(slices, &mut keys, bytes_max, fresh, deadline).await;
+            if !self.is_overtaken(slices, &found) {
+                return found;
+            }
+            if injected_bugs::is(Bug::TornSnapshotAtSplit) {
+                return self.batch_get(keys, bytes_max, fresh, deadline).await;
+            }
+            slices = self.slices();
         }
         let operations = keys.iter().map(|key| Operation::Get { key: key.clone() }).collect();
         let txn = Txn { operations, found_bytes_max: bytes_max as u64, ..Txn::default() };

@@ -97,6 +97,20 @@ impl ReadHandle {
         let _ = self.0.state().next_change().wait_for(|next| *next == 0 || *next > number).await;
     }
 
+    /// Fails a fresh read of a shard that a split or restore has closed. Readers call it again
+    /// after the read, because the clock of a closed shard runs ahead of the shards that follow it.
+    ///
+    /// # Errors
+    ///
+    /// NOT_SERVING.
+    pub(crate) fn check_open(&self, freshness: Freshness) -> Result<()> {
+        let is_closed = self.0.state().is_closed() && !injected_bugs::is(Bug::ReadClosed);
+        if is_closed && freshness != Freshness::Stale {
+            return Err(Error::new(Reason::NotServing, "the shard is being split or restored"));
+        }
+        Ok(())
+    }
+
     /// Fails if this replica knows that it has no majority. Others may have later changes then.
     ///
     /// # Errors
@@ -200,10 +214,7 @@ impl Shard {
             Freshness::Lease => Box::pin(handle.0.confirm_by_lease()).await?,
             Freshness::Stale => return handle.0.check_stale(),
         }
-        if handle.0.state().is_closed() && !injected_bugs::is(Bug::ReadClosed) {
-            return Err(Error::new(Reason::NotServing, "the shard is being split or restored"));
-        }
-        Ok(())
+        handle.check_open(freshness)
     }
 
     /// True for each of `handles` of which linearizable reads may begin. The others need
@@ -420,7 +431,10 @@ impl DocumentScan<'_> {
         let fate = self.fates.and_then(|fates| fates.get(std::str::from_utf8(key).ok()?));
         let (expires_at, is_gone) = match fate {
             None => (entry.expires_at, false),
-            Some(Fate::Expires(at)) => (Some(*at), *at <= self.now),
+            // A locked key does not expire, so later reads may still find it.
+            Some(Fate::Expires(at)) => {
+                (Some(*at), *at <= self.now && injected_bugs::is(Bug::LockedKeyExpiresInSnapshot))
+            }
             Some(Fate::Stored { .. } | Fate::Removed) => (None, true),
         };
         let ttl_seconds = expires_at.map(|expires_at| seconds_left(expires_at, self.now));

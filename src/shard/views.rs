@@ -106,8 +106,8 @@ impl ShardReader {
         let mut found = Vec::new();
         for (key, fate) in self.fates().into_iter().flatten() {
             let Fate::Stored { value, version, expires_at } = fate else { continue };
-            let is_there = expires_at.is_none_or(|expires_at| expires_at > self.now);
-            if !is_there || !range.contains(key.as_bytes()) {
+            // Even a value whose ttl is over appears once the shard applies the decision.
+            if !range.contains(key.as_bytes()) {
                 continue;
             }
             let key = Key::new(key.clone()).map_err(|_| malformed())?;

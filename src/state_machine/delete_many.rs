@@ -6,6 +6,7 @@
 use super::{CommandBatch, record};
 use crate::command::Outcome;
 use crate::error::Result;
+use crate::injected_bugs;
 use crate::types::{Key, Version};
 
 /// Bytes of values after which a command stops. All replicas have to stop at the same key, so this
@@ -33,11 +34,15 @@ impl CommandBatch<'_> {
         Ok(Outcome::DeleteMany { done, deleted, upto })
     }
 
-    /// Returns the version of a live key, and the bytes that the engine had to read for it.
+    /// Returns the version of a live key, and the bytes that the engine had to read for it. A row
+    /// that the same log entry has written needs no read.
     fn version_and_bytes(&self, key: &Key) -> Result<Option<(Version, usize)>> {
         match self.pending.get(&record::document_key(key.as_bytes())) {
             Some(pending) => Ok(self.live(pending).map(|row| (row.version, 0))),
-            None => self.in_engine(key, |stored, _| (stored.version, stored.content_bytes())),
+            None => self.in_engine(key, |stored, _| {
+                let is_uncounted = injected_bugs::is_uncounted(stored.version);
+                (stored.version, if is_uncounted { 0 } else { stored.content_bytes() })
+            }),
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::command::{Change, TtlSeconds, TxnStep};
+use crate::command::{Change, TtlSeconds, Txn, TxnStep};
 use crate::types::{Key, Value, Version};
 
 /// Bytes of a fingerprint.
@@ -46,7 +46,7 @@ impl Fingerprint {
             Change::Split(_) => (SPLIT, 0, None, None),
             // It has no request id.
             Change::History(_) => (HISTORY, 0, None, None),
-            Change::Txn(txn) => (TXN, xxh3_128(&txn.encode()), None, None),
+            Change::Txn(txn) => return Self::of_txn(txn),
             Change::DeleteMany { keys, upto } => {
                 let hashes = keys.iter().map(|key| xxh3_128(key.as_bytes()));
                 (DELETE_MANY, hashes.fold(0, u128::wrapping_add), None, *upto)
@@ -63,6 +63,11 @@ impl Fingerprint {
     /// The bytes that travel with a transaction over several shards.
     pub(crate) const fn bytes(self) -> [u8; FINGERPRINT_BYTES] {
         self.0
+    }
+
+    /// The fingerprint of [`Change::Txn`].
+    pub(crate) fn of_txn(txn: &Txn) -> Self {
+        Self::new(TXN, xxh3_128(&txn.encode()), None, None)
     }
 
     /// The fingerprint of [`Change::PutMany`].

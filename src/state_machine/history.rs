@@ -219,6 +219,22 @@ impl CommandBatch<'_> {
         self.writing.unread = Timestamp::NEVER;
     }
 
+    /// Advances the clock to `time` at once. Keys that expire on the way leave no events, so this
+    /// is only for a shard that is receiving rows: its watchers read the state again when it opens.
+    pub(super) fn skip_to(&mut self, time: Timestamp) {
+        if time <= self.clock {
+            return;
+        }
+        (self.clock, self.now) = (time, self.now.max(time));
+        self.batch.advance_clock(time);
+        let Some(marks) = &mut self.head.history else { return };
+        let first_kept = expiry_key(after(time), &[]);
+        self.batch.delete_range(&EXPIRY, &first_kept);
+        self.writing.expiring = self.writing.expiring.split_off(&first_kept);
+        // `due` is a lower bound: `expire` reads the index and corrects it.
+        marks.due = marks.due.max(after(time));
+    }
+
     /// Changes what is kept of the past. Begins the history if there is none.
     pub(super) fn keep(&mut self, step: &History) -> Result<()> {
         let marks = self.head.history.get_or_insert_with(Marks::new);

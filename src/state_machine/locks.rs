@@ -241,9 +241,7 @@ impl Decision {
 
     /// True if all conditions held.
     pub(crate) const fn succeeded(&self) -> bool {
-        match self.outcome {
-            TxnOutcome::Done { succeeded, .. } | TxnOutcome::Refused { succeeded, .. } => succeeded,
-        }
+        self.outcome.succeeded()
     }
 }
 

@@ -1,13 +1,14 @@
 //! The state machine of a shard: turns commands into one engine batch, and defines the shard's rows
 //! (`record.rs`).
 //!
-//! It is deterministic: the same commands with the same stamps on the same rows give the same batch
-//! and outcomes on every node. The commands of a batch see each other's effects before the engine
+//! It is deterministic: the same log entry on the same rows gives the same batch and outcomes on
+//! every node (`entry.rs`). The commands of an entry see each other's effects before the engine
 //! has any of them.
 //!
 //! Callers: `raft/state` applies committed entries. `shard/` reads the rows of documents.
 
 mod delete_many;
+mod entry;
 mod events;
 mod fingerprint;
 mod history;
@@ -17,6 +18,7 @@ pub(crate) mod split;
 mod txn;
 mod txn_step;
 
+pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, write_too_large};
 pub use self::events::{Event, EventKind, decode_events};
 pub(crate) use self::fingerprint::Fingerprint;
 pub(crate) use self::history::read_changes;
@@ -67,9 +69,9 @@ struct PendingRow {
     expires_at: Option<Timestamp>,
 }
 
-/// Applies commands that become one batch of the engine. It writes nothing: the caller hands the
-/// batch of [`Self::finish`] to the engine.
-pub(crate) struct CommandBatch<'a> {
+/// Applies the commands of one log entry, which become one batch of the engine. It writes nothing:
+/// [`apply_entry`] returns the batch of [`Self::finish`].
+struct CommandBatch<'a> {
     engine: &'a dyn Reader,
     batch: WriteBatch,
     pending: HashMap<RowKey, Pending>,
@@ -86,7 +88,7 @@ pub(crate) struct CommandBatch<'a> {
 
 impl<'a> CommandBatch<'a> {
     /// An empty batch on the rows of `engine`, which say `head`.
-    pub(crate) fn new(engine: &'a dyn Reader, head: Head) -> Self {
+    fn new(engine: &'a dyn Reader, head: Head) -> Self {
         Self {
             engine,
             batch: WriteBatch::new(),
@@ -106,7 +108,7 @@ impl<'a> CommandBatch<'a> {
     /// # Errors
     ///
     /// Those of the engine's reads. The batch is void then.
-    pub(crate) fn begin(&mut self, stamp: Timestamp) -> Result<()> {
+    fn begin(&mut self, stamp: Timestamp) -> Result<()> {
         self.now = self.clock.max(stamp);
         self.clock = self.expire(self.now)?;
         self.batch.advance_clock(self.clock);
@@ -118,7 +120,7 @@ impl<'a> CommandBatch<'a> {
     /// # Errors
     ///
     /// Those of the engine's reads. The batch is void then.
-    pub(crate) fn apply(&mut self, command: &Command) -> Result<Outcome> {
+    fn apply(&mut self, command: &Command) -> Result<Outcome> {
         match &command.change {
             Change::Split(step) => return Ok(Outcome::Split { done: self.split(step) }),
             Change::Tick | Change::Check { .. } => return Ok(Outcome::Tick),
@@ -142,9 +144,9 @@ impl<'a> CommandBatch<'a> {
                 return Ok(Outcome::RequestIdReused);
             }
             return Ok(match (&command.change, earlier.outcome) {
-                (Change::Txn(txn), Outcome::Txn(outcome)) => {
-                    Outcome::Txn(Box::new(self.repeat(txn, *outcome)?))
-                }
+                (Change::Txn(txn), Outcome::Txn(outcome)) => self
+                    .repeat(txn, *outcome)?
+                    .map_or(Outcome::RetryTooLarge, |outcome| Outcome::Txn(Box::new(outcome))),
                 // The repeat may be a part of the batch: a split has distributed the others.
                 (Change::PutMany { entries, .. }, _) => Outcome::put_many(entries.len()),
                 (_, outcome) => outcome,
@@ -168,7 +170,7 @@ impl<'a> CommandBatch<'a> {
     }
 
     /// The batch of all commands, and the facts after them. `before` has those of [`Self::new`].
-    pub(crate) fn finish(mut self, before: Head) -> (WriteBatch, Head) {
+    fn finish(mut self, before: Head) -> (WriteBatch, Head) {
         let Head { last_version, mark, history, .. } = self.head;
         if last_version > before.last_version {
             self.batch.put(&[&record::LAST_VERSION], &[&last_version.0.to_le_bytes()], None);
@@ -184,7 +186,11 @@ impl<'a> CommandBatch<'a> {
 
     /// Takes a step of a split. Returns false if a later attempt has begun.
     fn split(&mut self, step: &Split) -> bool {
-        let Some(mark) = Mark::after(self.head.mark, step) else { return false };
+        let Some(mut mark) = Mark::after(self.head.mark, step) else { return false };
+        if let Split::AlignClock { elapsed_ms, .. } = step {
+            let origin = *mark.origin.get_or_insert(self.now);
+            self.skip_to(origin.saturating_add(Duration::from_millis(*elapsed_ms)));
+        }
         if self.head.mark.replace(mark) == Some(mark) {
             return true;
         }
@@ -201,22 +207,25 @@ impl<'a> CommandBatch<'a> {
                 self.forget_expiries();
                 self.break_history();
             }
-            Split::Rows { rows, .. } => rows.iter().for_each(|row| self.copy(row)),
+            Split::Rows { rows, .. } => {
+                let origin = mark.origin.unwrap_or(self.clock);
+                rows.iter().for_each(|row| self.copy(row, origin));
+            }
             Split::Serve { last_version, .. } => {
                 self.head.last_version = self.head.last_version.max(*last_version);
                 self.break_history();
             }
-            Split::Begin { .. } | Split::Close { .. } => {}
+            Split::Begin { .. } | Split::Close { .. } | Split::AlignClock { .. } => {}
         }
         true
     }
 
-    /// Stores a row as the source of a split has it.
-    fn copy(&mut self, row: &CopiedRow) {
+    /// Stores a row as the source of a split has it. Its lifetime counts from `origin`.
+    fn copy(&mut self, row: &CopiedRow, origin: Timestamp) {
         let key = RowKey::from_slice(&row.key);
         let row = if let Some(value) = &row.value {
             let lives = row.lives_ms.map(Duration::from_millis);
-            let expires_at = lives.map(|lives| self.clock.saturating_add(lives));
+            let expires_at = lives.map(|lives| origin.saturating_add(lives));
             self.batch.put(&[&key], &[value], expires_at);
             let is_document = key.first() == Some(&record::DOCUMENT);
             let stored = Stored::decode(value).filter(|_| is_document);

@@ -26,7 +26,7 @@ use smallvec::SmallVec;
 
 use super::fingerprint::{FINGERPRINT_BYTES, Fingerprint};
 use crate::cluster::key_hash;
-use crate::command::{Change, Outcome, TxnOutcome};
+use crate::command::{Change, Outcome, Txn, TxnOutcome};
 use crate::storage::RESERVED_PREFIX;
 use crate::types::{RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice};
@@ -197,10 +197,19 @@ impl Answered {
 
     /// True if `change` is the write that was answered, as far as the row tells.
     pub(crate) fn is_of(&self, change: &Change) -> bool {
-        self.fingerprint.map_or_else(
-            || same_kind(change, &self.outcome),
-            |fingerprint| fingerprint == Fingerprint::of(change),
-        )
+        let Some(fingerprint) = self.fingerprint else { return same_kind(change, &self.outcome) };
+        match (change, &self.outcome) {
+            // The batch spanned several shards, and a restore has since put its keys into one.
+            (Change::PutMany { entries, ttl }, Outcome::Txn(_)) => {
+                fingerprint == Fingerprint::of_txn(&Txn::of_batch(entries.clone(), *ttl))
+            }
+            _ => fingerprint == Fingerprint::of(change),
+        }
+    }
+
+    /// True if the row is that of a batch whose keys a split has distributed over several shards.
+    pub(crate) const fn is_of_split_batch(&self) -> bool {
+        self.fingerprint.is_none() && matches!(self.outcome, Outcome::PutMany { .. })
     }
 
     /// The value of the request's row; `None` for outcomes that leave none.
@@ -244,6 +253,9 @@ impl Answered {
             | Outcome::Split { .. }
             | Outcome::Closed
             | Outcome::TxnStep(_)
+            | Outcome::Deferred
+            | Outcome::TooLarge
+            | Outcome::RetryTooLarge
             | Outcome::Locked => return None,
         }
         if let Some(Fingerprint(bytes)) = &self.fingerprint {

@@ -1,7 +1,8 @@
 //! The part of a shard in a split, and the rows that go to other shards.
 //!
-//! A row under `00 73` keeps the [`Mark`]: stage (1), attempt (8), parts received (8). Stages: `1`
-//! open, `2` closed, `3` receiving. A shard without the row was in no split, and is open.
+//! A row under `00 73` keeps the [`Mark`]: stage (1), attempt (8), parts received (8), and the
+//! clock origin (8) if there is one. Stages: `1` open, `2` closed, `3` receiving. A shard without
+//! the row was in no split, and is open.
 
 use bytes::Bytes;
 
@@ -14,6 +15,7 @@ use crate::error::{Error, Reason, Result};
 use crate::storage::{Reader, WriteBatch};
 use crate::types::Version;
 use crate::util::coding::Cursor;
+use crate::util::time::Timestamp;
 
 const OPEN: u8 = 1;
 const CLOSED: u8 = 2;
@@ -39,6 +41,8 @@ pub(super) struct Mark {
     attempt: u64,
     /// Parts that a new shard has received.
     parts: u64,
+    /// The time from which the lifetimes of received rows count; see [`Split::AlignClock`].
+    pub(super) origin: Option<Timestamp>,
 }
 
 /// The last step that copied rows from or to a shard.
@@ -75,7 +79,7 @@ impl Head {
 
     /// Returns the last step that copied rows; `None`: there was none.
     pub(crate) fn copying(&self) -> Option<Copying> {
-        let Mark { stage, attempt, parts } = self.mark?;
+        let Mark { stage, attempt, parts, .. } = self.mark?;
         Some(Copying { attempt, parts: (stage == RECEIVING).then_some(parts) })
     }
 
@@ -91,17 +95,18 @@ pub(crate) fn forget(batch: &mut WriteBatch) {
 }
 
 impl Mark {
-    pub(super) fn encode(self) -> [u8; 17] {
-        let mut row = [0; 17];
-        row[0] = self.stage;
-        row[1..9].copy_from_slice(&self.attempt.to_le_bytes());
-        row[9..].copy_from_slice(&self.parts.to_le_bytes());
-        row
+    pub(super) fn encode(self) -> Vec<u8> {
+        let numbers = [self.attempt, self.parts].into_iter();
+        let numbers = numbers.chain(self.origin.map(Timestamp::as_millis));
+        std::iter::once(self.stage).chain(numbers.flat_map(u64::to_le_bytes)).collect()
     }
 
     fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
-        let mark = Self { stage: cursor.u8()?, attempt: cursor.u64()?, parts: cursor.u64()? };
+        let (stage, attempt, parts) = (cursor.u8()?, cursor.u64()?, cursor.u64()?);
+        let origin =
+            if cursor.is_empty() { None } else { Some(Timestamp::from_millis(cursor.u64()?)) };
+        let mark = Self { stage, attempt, parts, origin };
         (cursor.is_empty() && (OPEN..=RECEIVING).contains(&mark.stage)).then_some(mark)
     }
 
@@ -112,7 +117,7 @@ impl Mark {
         let in_stage = |stage: u8, attempt: u64| {
             known.filter(|known| known.stage == stage && known.attempt == attempt)
         };
-        let mark = |stage: u8, attempt: u64| Self { stage, attempt, parts: 0 };
+        let mark = |stage: u8, attempt: u64| Self { stage, attempt, parts: 0, origin: None };
         match *step {
             Split::Begin { attempt } if is_newer(attempt) => Some(mark(OPEN, attempt)),
             Split::Begin { attempt } => in_stage(OPEN, attempt),
@@ -127,6 +132,7 @@ impl Mark {
                 let known = in_stage(RECEIVING, attempt).filter(|known| number <= known.parts)?;
                 Some(Self { parts: known.parts.max(number + 1), ..known })
             }
+            Split::AlignClock { attempt, .. } => in_stage(RECEIVING, attempt),
             Split::Serve { attempt, .. } => in_stage(RECEIVING, attempt)
                 .map(|_| mark(OPEN, attempt))
                 .or_else(|| in_stage(OPEN, attempt)),

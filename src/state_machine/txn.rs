@@ -12,6 +12,10 @@ use crate::error::Result;
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
 
+/// Bytes that the gets of a retried transaction may always find. It is above the default page size,
+/// so that a retry does not fail just because a document has grown a little.
+const RETRY_FOUND_BYTES: u64 = 16 << 20;
+
 /// A live document, as the commands before have left it.
 pub(super) struct Current {
     pub(super) value: Value,
@@ -49,17 +53,33 @@ impl CommandBatch<'_> {
         Ok(TxnOutcome::Done { succeeded, failed, results })
     }
 
-    /// Returns the outcome of a repeat. The first try has had `outcome`. Documents are read anew.
-    pub(super) fn repeat(&self, txn: &Txn, mut outcome: TxnOutcome) -> Result<TxnOutcome> {
-        if let TxnOutcome::Done { succeeded, results, .. } = &mut outcome {
-            let operations = if *succeeded { &txn.operations } else { &txn.otherwise };
-            for (operation, result) in operations.iter().zip(results) {
-                if let (Operation::Get { key }, OperationResult::Get(found)) = (operation, result) {
-                    *found = self.found(key)?;
+    /// Returns the outcome of a retry whose first attempt had `outcome`, as [`Self::read_again`].
+    pub(super) fn repeat(&self, txn: &Txn, outcome: TxnOutcome) -> Result<Option<TxnOutcome>> {
+        let operations = if outcome.succeeded() { &txn.operations } else { &txn.otherwise };
+        self.read_again(operations.iter().map(Some), txn.found_bytes_max, outcome)
+    }
+
+    /// Fills in the gets of `outcome`, because request rows do not keep documents. `operations`
+    /// has `None` for those of other shards. Returns `None` if the documents have grown far beyond
+    /// `found_bytes_max` since the first attempt.
+    pub(super) fn read_again<'t>(
+        &self,
+        operations: impl Iterator<Item = Option<&'t Operation>>,
+        found_bytes_max: u64,
+        mut outcome: TxnOutcome,
+    ) -> Result<Option<TxnOutcome>> {
+        let mut room = found_bytes_max.max(RETRY_FOUND_BYTES);
+        if let TxnOutcome::Done { results, .. } = &mut outcome {
+            for (operation, result) in operations.zip(results) {
+                if let (Some(get @ Operation::Get { .. }), OperationResult::Get(found)) =
+                    (operation, result)
+                {
+                    let Ok(Ready::Get(now)) = self.ready(get, &mut room)? else { return Ok(None) };
+                    *found = now;
                 }
             }
         }
-        Ok(outcome)
+        Ok(Some(outcome))
     }
 
     /// Returns the positions of the conditions that do not hold.

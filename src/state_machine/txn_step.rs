@@ -87,6 +87,9 @@ impl CommandBatch<'_> {
         let written: BTreeSet<&Key> = writes.iter().flatten().map(|write| &write.key).collect();
         let keys: BTreeSet<&Key> = part.keys().collect();
         for key in &keys {
+            if self.is_full() {
+                return Ok(Outcome::TooLarge);
+            }
             let expires_at = self.suspend_expiry(key)?;
             let (id, age, not_after, home) = (*id, *age, *not_after, *home);
             let is_written = written.contains(key);
@@ -166,22 +169,25 @@ impl CommandBatch<'_> {
     }
 
     fn commit_txn(&mut self, command: &Command, commit: &Commit) -> Result<Outcome> {
-        let whole = |committed, outcome| answered(TxnAnswer::Answered { committed, outcome });
         if let Some(row) = self.row(&decision_key(commit.id))? {
             return Ok(match Decision::read(&row)? {
                 // The coordinator did not hear the first answer.
-                Some(decision) => whole(true, self.with_gets(commit, decision.outcome)?),
+                Some(decision) => self.repeat_commit(commit, true, decision.outcome)?,
                 None => answered(TxnAnswer::Over),
             });
         }
         if let Some(id) = &command.request_id
             && let Some(earlier) = self.earlier_answer(id)?
         {
+            // Only the coordinator knows whether the transaction stands for such a batch.
+            if earlier.is_of_split_batch() && !injected_bugs::is(Bug::BatchRetryAfterSplit) {
+                return Ok(earlier.outcome);
+            }
             if !earlier.is_of(&command.change) {
                 return Ok(Outcome::RequestIdReused);
             }
             return Ok(match earlier.outcome {
-                Outcome::Txn(outcome) => whole(false, self.with_gets(commit, *outcome)?),
+                Outcome::Txn(outcome) => self.repeat_commit(commit, false, *outcome)?,
                 other => other,
             });
         }
@@ -205,7 +211,7 @@ impl CommandBatch<'_> {
             let outcome = Outcome::Txn(Box::new(outcome.clone()));
             self.note_answer(id, Answered::new(outcome, &command.change));
         }
-        Ok(whole(committed, outcome))
+        Ok(answered(TxnAnswer::Answered { committed, outcome }))
     }
 
     /// Picks a list, and does the home's part of it if the whole list is possible.
@@ -246,22 +252,22 @@ impl CommandBatch<'_> {
         Ok(TxnOutcome::Done { succeeded, failed, results })
     }
 
-    /// Reads the home's gets anew, for a repeat that has had `outcome`.
-    fn with_gets(&self, commit: &Commit, mut outcome: TxnOutcome) -> Result<TxnOutcome> {
-        if let TxnOutcome::Done { succeeded, results, .. } = &mut outcome {
-            let part = &commit.part;
-            let mut own = if *succeeded { &part.operations } else { &part.otherwise }.iter();
-            let list = &commit.rest.lists[usize::from(!*succeeded)];
-            for (operation, result) in list.iter().zip(results) {
-                if operation.is_none()
-                    && let Some(Operation::Get { key }) = own.next()
-                    && let OperationResult::Get(found) = result
-                {
-                    *found = self.found(key)?;
-                }
-            }
-        }
-        Ok(outcome)
+    /// Answers a repeated commit whose first attempt had `outcome`, with fresh results for the
+    /// primary shard's gets. `committed` is true if that attempt has the same transaction id.
+    fn repeat_commit(
+        &self,
+        commit: &Commit,
+        committed: bool,
+        outcome: TxnOutcome,
+    ) -> Result<Outcome> {
+        let (part, succeeded) = (&commit.part, outcome.succeeded());
+        let mut own = if succeeded { &part.operations } else { &part.otherwise }.iter();
+        let list = commit.rest.lists[usize::from(!succeeded)].iter();
+        let operations = list.map(|other| if other.is_none() { own.next() } else { None });
+        Ok(match self.read_again(operations, part.found_bytes_max, outcome)? {
+            Some(outcome) => answered(TxnAnswer::Answered { committed, outcome }),
+            None => Outcome::RetryTooLarge,
+        })
     }
 
     fn settle_txn(&mut self, id: TxnId, not_after: Timestamp) -> Result<TxnAnswer> {

@@ -17,6 +17,13 @@
 //! If a step fails, or the leader changes, the next attempt begins anew. Step 4 takes about as long
 //! as a few writes. It is bounded, so that callers do not wait in vain.
 //!
+//! # Expiry
+//!
+//! Each shard has its own clock, and rows may arrive late. So lifetimes count from one fixed
+//! moment, the origin, and before the new shards open their clocks advance as far as the source's
+//! clock has since then ([`Split::AlignClock`]). A key that has expired in the source has therefore
+//! expired in its new shard too.
+//!
 //! A read of the source stays right: it sees that the source is closed if any write can have been
 //! acknowledged elsewhere (`raft/state`).
 
@@ -28,7 +35,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{ClusterState, slice_of};
+use crate::cluster::{ClusterState, Feature, slice_of};
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -91,6 +98,11 @@ pub(crate) async fn split(node: Arc<Node>) {
     }
 }
 
+/// Returns the milliseconds from `start` to `end`; 0 if `end` is not later.
+const fn millis_between(start: Timestamp, end: Timestamp) -> u64 {
+    end.as_millis().saturating_sub(start.as_millis())
+}
+
 /// A row with the shards that need it.
 type NeededRow = (Needed, CopiedRow);
 
@@ -102,6 +114,8 @@ struct Attempt<'a> {
     shards: &'a [Arc<ShardRoute>],
     /// The steps with rows that each shard got.
     parts: Vec<u64>,
+    /// The source's time from which lifetimes count; `None` below cluster version 3.
+    origin: Option<Timestamp>,
     /// Time for a step.
     patience: Duration,
 }
@@ -116,11 +130,19 @@ impl<'a> Attempt<'a> {
         let number = node.meta().change(ClusterState::claim_split).await?;
         let patience = node.settings().patience();
         let parts = vec![0; shards.len()];
-        let mut attempt = Self { number, replica, source, shards, parts, patience };
+        let mut attempt = Self { number, replica, source, shards, parts, origin: None, patience };
         // Keep notes from before the first row is read.
         let notes = replica.state().note_changes();
         attempt.step(source, Split::Begin { attempt: number }).await?;
         attempt.step_all(|| Split::Receive { attempt: number }).await?;
+        if node.allows(Feature::SplitClock) && !injected_bugs::is(Bug::RelativeExpiryAtSplit) {
+            attempt.origin = Some(replica.now());
+            attempt.step_all(|| Split::AlignClock { attempt: number, elapsed_ms: 0 }).await?;
+        } else {
+            tracing::warn!(
+                "splitting below cluster version 3: a key that expires during the split may reappear for as long as its copy was delayed"
+            );
+        }
         attempt.copy_all(&notes).await?;
         for _ in 0..ROUNDS_MAX {
             if notes.bytes() <= FEW_BYTES {
@@ -135,6 +157,11 @@ impl<'a> Attempt<'a> {
                 sleep(RETRY_PAUSE / 10).await;
             }
             attempt.copy_again(notes.take()?).await?;
+            if let Some(origin) = attempt.origin {
+                let clock = replica.state().with_engine(|engine| engine.clock());
+                let elapsed_ms = millis_between(origin, clock);
+                attempt.step_all(|| Split::AlignClock { attempt: number, elapsed_ms }).await?;
+            }
             let last_version = replica.state().last_version();
             attempt.step_all(|| Split::Serve { attempt: number, last_version }).await?;
             node.meta().change(|state| state.end_split(number)).await
@@ -232,9 +259,10 @@ impl<'a> Attempt<'a> {
         if needed == Needed::Nowhere {
             return Ok(None);
         }
-        // Each group has its own clock.
-        let lives = expires_at.map(|at| at.saturating_since(self.replica.now()).as_millis());
-        let lives_ms = lives.map(|lives| u64::try_from(lives).unwrap_or(u64::MAX).max(1));
+        let lives_ms = expires_at.map(|at| match self.origin {
+            Some(origin) => millis_between(origin, at),
+            None => millis_between(self.replica.now(), at).max(1),
+        });
         let key = Bytes::copy_from_slice(key);
         Ok(Some((needed, CopiedRow { key, value: Some(value), lives_ms })))
     }

@@ -34,19 +34,24 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
 use super::heirs::Heirs;
-use crate::command::Command;
+use crate::command::{Command, Proposal};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::raft::message::Reply;
 use crate::raft::queued::{Budget, Origin, Queued, size_bytes, unknown};
 use crate::raft::replica::Replica;
 use crate::ticket::{Ticket, ticket};
+use crate::util::time::Timestamp;
 
 /// Most entries of a group that this node has proposed and whose outcome is not known.
 pub(super) const IN_FLIGHT_MAX: u32 = 4;
 
 /// Most bytes of commands that gather in one entry.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
+
+/// Most bytes of an encoded command. The rest of a peer message is for the entries before it.
+const PROPOSAL_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX - 2 * ENTRY_BYTES_MAX;
 
 /// The commands of one group that wait.
 pub(super) struct CommandQueue {
@@ -200,6 +205,8 @@ impl CommandQueue {
             let next = waiting.queue.pop_front().expect("it was just looked at");
             if !leads && matches!(next.origin, Origin::Node { .. }) {
                 next.refuse(not_leading());
+            } else if let Err(error) = check_message_size(&next) {
+                next.refuse(error);
             } else if next.take() {
                 taken.push(next);
             }
@@ -303,6 +310,20 @@ impl CommandQueue {
         }
         self.arrived.notify_one();
     }
+}
+
+/// Rejects commands that no peer message could carry, because their entry would block the log.
+/// Only raised request limits allow such commands.
+fn check_message_size(queued: &Queued) -> Result<()> {
+    // Encoding every command twice would be costly, and small ones cannot reach the limit.
+    if queued.size_bytes() < PROPOSAL_BYTES_MAX / 8 {
+        return Ok(());
+    }
+    let bytes = Proposal::encode(Timestamp::BEGINNING, queued.commands().iter()).bytes().len();
+    if bytes <= PROPOSAL_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Error::limit("size of a replicated write", "the write", PROPOSAL_BYTES_MAX, bytes, "bytes"))
 }
 
 /// The answer to a node that took this one for the leader.

@@ -269,7 +269,9 @@ impl ActiveRoute {
         if expected != outcomes.len() {
             return self.lose(commands, "the outcomes do not fit");
         }
-        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Closed | Outcome::Locked)) {
+        let had_no_effect =
+            |outcome| matches!(outcome, &(Outcome::Closed | Outcome::Locked | Outcome::Deferred));
+        if outcomes.iter().any(had_no_effect) {
             return self.answer_refused(commands, outcomes, passage);
         }
         let mut outcomes = outcomes.into_iter();
@@ -278,8 +280,9 @@ impl ActiveRoute {
         }
     }
 
-    /// Answers commands of which some changed nothing, because a split had closed the shard, or a
-    /// transaction had locked their keys. Those of this node's callers wait again.
+    /// Answers commands of which some changed nothing, because a split had closed the shard, a
+    /// transaction had locked their keys, or their entry was full. Those of this node's clients are
+    /// queued again.
     fn answer_refused(
         &self,
         commands: Vec<Queued>,
@@ -290,6 +293,9 @@ impl ActiveRoute {
             *self.rest_until.lock() = Some(Instant::now() + CLOSED_PAUSE);
             let message = "the shard is being split or restored; the write was not applied";
             Error::new(Reason::NoLeader, message)
+        } else if outcomes.contains(&Outcome::Deferred) {
+            let message = "the shard is busy with very large writes; the write was not applied";
+            Error::overloaded(message, RETRY_AFTER)
         } else {
             let message =
                 "a transaction over several shards holds the key; the write was not applied";
@@ -300,8 +306,7 @@ impl ActiveRoute {
         for mut queued in commands {
             let waits = match outcomes.peek() {
                 Some(Outcome::Closed) => !queued.is_forwarded(),
-                Some(Outcome::Locked) => !queued.is_forwarded() && !queued.is_step(),
-                _ => false,
+                outcome => queued.must_be_proposed_again(outcome),
             };
             if waits {
                 queued.has_met_lock |= outcomes.next() == Some(Outcome::Locked);

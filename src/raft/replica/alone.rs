@@ -27,7 +27,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::{Consensus, Metrics, Replica, ServerMetrics, Settings};
-use crate::command::{Outcome, Proposal};
+use crate::command::Proposal;
 use crate::error::{Error, Reason, Result};
 use crate::raft::committer::{Committers, Item};
 use crate::raft::encoding::entry_bytes;
@@ -42,10 +42,6 @@ use crate::storage::StorageEngine;
 use crate::telemetry::Passage;
 use crate::util::fs::is_disk_full;
 use crate::wal::Position;
-
-/// Most entries, and bytes of them, that are applied at once when the replica begins.
-const REPLAY_ENTRIES_MAX: usize = 256;
-const REPLAY_BYTES_MAX: usize = 1 << 20;
 
 /// How often an engine without room is tried, twice a second, before the group gives up.
 const REFUSED_MAX: u32 = 1_200;
@@ -113,7 +109,7 @@ impl Alone {
             let entry = Entry::new(log_id(leader, 0), EntryPayload::Membership(members));
             let position = log.append_entry(entry.clone()).map_err(broken)?;
             log.commit(position, settings.safety).map_err(broken)?;
-            state.write(std::slice::from_ref(&entry), entry_bytes(&entry), entry.log_id)?;
+            state.write(&entry)?;
         }
         let membership = Arc::new(state.membership());
         Ok(Some(Self::new(leader, membership, state.engine(), Arc::clone(&settings.committers))))
@@ -182,7 +178,6 @@ fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bo
     }
     let unreadable = |error: std::io::Error| Error::new(Reason::Corruption, error.to_string());
     let first = state.applied().map_or(0, |applied| applied.index + 1);
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
     let mut is_alone = !knows_none;
     for entry in log.entries(first) {
         let entry = entry.map_err(unreadable)?;
@@ -192,23 +187,9 @@ fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bo
         if !is_alone {
             break;
         }
-        bytes += entry_bytes(&entry);
-        chunk.push(entry);
-        if chunk.len() >= REPLAY_ENTRIES_MAX || bytes >= REPLAY_BYTES_MAX {
-            apply(state, &mut chunk, &mut bytes)?;
-        }
+        state.write(&entry)?;
     }
-    apply(state, &mut chunk, &mut bytes)?;
     Ok(is_alone)
-}
-
-fn apply(state: &ReplicaState, chunk: &mut Vec<Entry>, bytes: &mut usize) -> Result<()> {
-    if let Some(last) = chunk.last().map(|entry| entry.log_id) {
-        state.write(chunk, *bytes, last)?;
-        chunk.clear();
-        *bytes = 0;
-    }
-    Ok(())
 }
 
 impl Replica {
@@ -331,8 +312,7 @@ impl Replica {
         count_stages(&self.settings.metrics.stages, &commands, &passage);
         let mut outcomes = outcomes.into_iter().peekable();
         for queued in commands {
-            if outcomes.peek() == Some(&Outcome::Locked) && !queued.is_step() {
-                // A transaction was prepared in the same entry.
+            if queued.must_be_proposed_again(outcomes.peek()) {
                 outcomes.next();
                 queued.put_back();
                 self.commit_alone(queued);

@@ -5,9 +5,9 @@
 //!
 //! 1. Its entries are read, at most [`CHUNK_ENTRIES_MAX`] and [`CHUNK_BYTES_MAX`].
 //! 2. The step waits until the local log has all of them durably.
-//! 3. One batch with all their changes goes to the engine, together with the applied log id and the
-//!    membership.
-//! 4. The waiting callers are answered, in order.
+//! 3. Each entry goes to the engine as a batch of its own, together with the applied log id and the
+//!    membership. Chunk boundaries differ between replicas, so they must not affect any result.
+//! 4. The clients that wait for the entry get its outcomes.
 //!
 //! A crash before a flush loses step 3, and the log has it. An error before step 4 ends the group:
 //! no caller is answered, and nothing is skipped. A full disk does not end the group, which waits
@@ -26,10 +26,10 @@ use super::super::types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership
 use super::generation::Generation;
 use super::snapshot::{Snapshot, SnapshotBuilder, SnapshotData};
 use super::{ReplicaState, rows, to_io};
-use crate::command::Command;
+use crate::command::{Command, Outcome};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::state_machine::{CommandBatch, Head};
+use crate::state_machine::{EntryEffect, Head, ReadFailure, apply_entry, write_too_large};
 use crate::storage::{Durability, WriteBatch};
 use crate::util::time::Timestamp;
 
@@ -93,6 +93,13 @@ pub(crate) struct Trial {
     commands: u64,
 }
 
+impl Trial {
+    fn with_outcomes(effect: EntryEffect) -> (Self, Outcomes) {
+        let EntryEffect { batch, head, outcomes } = effect;
+        (Self { batch, head, commands: outcomes.len() as u64 }, Outcomes(outcomes))
+    }
+}
+
 impl ReplicaState {
     /// Applies all of `entries`. `answer` gets the outcomes of each.
     pub(super) async fn apply<S, W>(
@@ -103,61 +110,45 @@ impl ReplicaState {
     where
         S: Stream<Item = io::Result<(Entry, W)>> + Unpin,
     {
-        while let Some(Chunk { entries, waiting, bytes, last }) = Chunk::take(&mut entries).await? {
+        while let Some(Chunk { entries, waiting, last, .. }) = Chunk::take(&mut entries).await? {
             self.log.durable(last.index).await?;
-            let write = || self.write(&entries, bytes, last);
-            let outcomes = self.with_room("committed entries", write).await.map_err(to_io)?;
-            for (waits, outcomes) in waiting.into_iter().zip(outcomes) {
-                answer(waits, outcomes);
+            injected_bugs::begin_chunk(|| self.last_version());
+            for (entry, waits) in entries.iter().zip(waiting) {
+                let outcomes = self.with_room("committed entries", || self.write(entry)).await;
+                answer(waits, outcomes.map_err(to_io)?);
             }
             self.remove_retired();
         }
         Ok(())
     }
 
-    /// Does step 3. Callers pass entries of the log once, in their order.
-    pub(crate) fn write(
-        &self,
-        entries: &[Entry],
-        bytes: usize,
-        last: LogId,
-    ) -> Result<Vec<Outcomes>> {
+    /// Does step 3. Callers pass each entry of the log once, in order.
+    pub(crate) fn write(&self, entry: &Entry) -> Result<Outcomes> {
         let generation = self.current.load_full();
-        let before = self.head();
-        let mut applying = CommandBatch::new(&*generation.engine, before);
-        let mut outcomes = Vec::with_capacity(entries.len());
         let mut membership = None;
-        let mut commands = 0;
-        for entry in entries {
-            let applied = match &entry.payload {
-                EntryPayload::Blank => Outcomes::default(),
-                EntryPayload::Normal(proposal) => {
-                    let (stamp, mut proposed) =
-                        proposal.decode().map_err(|error| self.malformed(entry, error))?;
-                    commands += proposed.len() as u64;
-                    let stamp = injected_bugs::stamp(stamp);
-                    if injected_bugs::is(Bug::NoDedup) {
-                        for command in &mut proposed {
-                            command.request_id = None;
-                        }
+        let effect = match &entry.payload {
+            EntryPayload::Blank => EntryEffect::empty(self.head()),
+            EntryPayload::Normal(proposal) => {
+                let (stamp, mut commands) =
+                    proposal.decode().map_err(|error| self.malformed(entry, error))?;
+                if injected_bugs::is(Bug::NoDedup) {
+                    for command in &mut commands {
+                        command.request_id = None;
                     }
-                    applying.begin(stamp)?;
-                    let applied = proposed.iter().map(|command| applying.apply(command));
-                    Outcomes(applied.collect::<Result<_>>()?)
                 }
-                EntryPayload::Membership(members) => {
-                    membership = Some(StoredMembership::new(Some(entry.log_id), members.clone()));
-                    Outcomes::default()
-                }
-            };
-            outcomes.push(applied);
-        }
-        let (mut batch, head) = applying.finish(before);
+                let stamp = injected_bugs::stamp(stamp);
+                apply_entry(&*generation.engine, self.head(), stamp, commands.iter())?
+            }
+            EntryPayload::Membership(members) => {
+                membership = Some(StoredMembership::new(Some(entry.log_id), members.clone()));
+                EntryEffect::empty(self.head())
+            }
+        };
+        let (mut trial, outcomes) = Trial::with_outcomes(effect);
         if let Some(membership) = &membership {
-            rows::put_members(&mut batch, membership);
+            rows::put_members(&mut trial.batch, membership);
         }
-        let mut trial = Trial { batch, head, commands };
-        self.settle(&generation, &mut trial, bytes, last)?;
+        self.settle(&generation, &mut trial, entry_bytes(entry), entry.log_id)?;
         if let Some(membership) = membership {
             generation.progress.lock().applied.last_membership = membership;
         }
@@ -175,31 +166,30 @@ impl ReplicaState {
     ) -> (Trial, Outcomes) {
         let generation = self.current.load();
         let before = self.head();
-        loop {
-            let mut applying = CommandBatch::new(&*generation.engine, before);
-            let mut outcomes = Vec::with_capacity(groups.len());
-            if let Err(error) = applying.begin(stamp) {
-                groups.drain(..).for_each(|group| refuse(group, error.clone()));
-                let trial = Trial { batch: WriteBatch::new(), head: before, commands: 0 };
-                return (trial, Outcomes::default());
-            }
-            let tried = groups.iter().enumerate().try_for_each(|(position, belong)| {
-                for command in commands(belong) {
-                    let outcome = applying.apply(command);
-                    outcomes.push(outcome.map_err(|error| (position, error))?);
+        while !groups.is_empty() {
+            let all = groups.iter().flat_map(&commands);
+            let (position, error) = match apply_entry(&*generation.engine, before, stamp, all) {
+                // Such a command may not even fit into the log.
+                Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
+                    (0, write_too_large())
                 }
-                Ok::<_, (usize, Error)>(())
-            });
-            match tried {
-                Ok(()) => {
-                    let (batch, head) = applying.finish(before);
-                    let commands = outcomes.len() as u64;
-                    return (Trial { batch, head, commands }, Outcomes(outcomes));
+                Ok(effect) => return Trial::with_outcomes(effect),
+                Err(ReadFailure { command: Some(position), error }) => (position, error),
+                Err(ReadFailure { command: None, error }) => {
+                    groups.drain(..).for_each(|group| refuse(group, error.clone()));
+                    break;
                 }
-                // The group read damaged data. Try the others again without it.
-                Err((position, error)) => refuse(groups.remove(position), error),
-            }
+            };
+            // Try again without the group of that command.
+            let mut end = 0;
+            let has_command = |group: &T| {
+                end += commands(group).len();
+                end > position
+            };
+            let group = groups.iter().position(has_command).expect("a group has the command");
+            refuse(groups.remove(group), error);
         }
+        Trial::with_outcomes(EntryEffect::empty(before))
     }
 
     /// Publishes computed results once the log has them durably, as the entry `last` of `bytes`

@@ -15,7 +15,7 @@ use super::{engine_name, is_engine_of, rows};
 use crate::error::{Error, Reason, Result};
 use crate::raft::log::{ClosedGroup, ClosedLog};
 use crate::raft::types::{Entry, GroupId, ReplicaId, StoredMembership};
-use crate::state_machine::{CommandBatch, Head};
+use crate::state_machine::{Head, apply_entry};
 use crate::storage::lsm::ClosedEngine;
 use crate::storage::{Reader, WriteBatch};
 
@@ -127,44 +127,30 @@ pub(super) fn lacks(
 
 /// Applies `entries`, which follow the last entry of `engine`.
 pub(super) fn apply(id: GroupId, engine: &mut ClosedEngine, entries: &[Entry]) -> Result<()> {
-    if let Some(batch) = batch_of(id, engine, entries)? {
+    for entry in entries {
+        let batch = batch_of(id, engine, entry)?;
         engine.write(&batch);
     }
     Ok(())
 }
 
-/// Returns the changes by `entries`, which follow the last entry of `engine`; `None` without any.
-pub(super) fn batch_of(
-    id: GroupId,
-    engine: &dyn Reader,
-    entries: &[Entry],
-) -> Result<Option<WriteBatch>> {
-    let Some(last) = entries.last() else { return Ok(None) };
-    let head = Head::read(engine)?;
-    let mut group = CommandBatch::new(engine, head);
-    let mut membership = None;
-    for entry in entries {
-        match &entry.payload {
-            EntryPayload::Blank => {}
-            EntryPayload::Normal(proposal) => {
-                let malformed = |error| damaged(id, &format!("entry {} is {error}", entry.log_id));
-                let (stamp, commands) = proposal.decode().map_err(malformed)?;
-                group.begin(stamp)?;
-                for command in &commands {
-                    group.apply(command)?;
-                }
-            }
-            EntryPayload::Membership(members) => {
-                membership = Some(StoredMembership::new(Some(entry.log_id), members.clone()));
-            }
+/// Returns the changes by `entry`, which follows the last entry of `engine`.
+pub(super) fn batch_of(id: GroupId, engine: &dyn Reader, entry: &Entry) -> Result<WriteBatch> {
+    let mut batch = WriteBatch::new();
+    match &entry.payload {
+        EntryPayload::Blank => {}
+        EntryPayload::Normal(proposal) => {
+            let malformed = |error| damaged(id, &format!("entry {} is {error}", entry.log_id));
+            let (stamp, commands) = proposal.decode().map_err(malformed)?;
+            batch = apply_entry(engine, Head::read(engine)?, stamp, commands.iter())?.batch;
+        }
+        EntryPayload::Membership(members) => {
+            let membership = StoredMembership::new(Some(entry.log_id), members.clone());
+            rows::put_members(&mut batch, &membership);
         }
     }
-    let (mut batch, _) = group.finish(head);
-    if let Some(membership) = &membership {
-        rows::put_members(&mut batch, membership);
-    }
-    rows::put_applied(&mut batch, &last.log_id);
-    Ok(Some(batch))
+    rows::put_applied(&mut batch, &entry.log_id);
+    Ok(batch)
 }
 
 fn damaged(id: GroupId, detail: &str) -> Error {

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //!
-//! * **One batch** holds the changes of entries, the clock, the applied log id and the membership.
+//! * **One batch** holds the changes of an entry, the clock, the applied log id and the membership.
 //!   A flush has all of it or nothing.
 //! * **`flushed <= applied <= durable in the local log`**: a chunk of entries is applied once the
 //!   log has it durably, so no flush is ahead of the log. The log may be purged only up to the

@@ -132,8 +132,8 @@ impl Remains {
         let engine = environment.open(&name)?;
         let wanted = BTreeMap::from([(id, next(&*engine)?..u64::MAX)]);
         self.log.read(&wanted, |id, entries| {
-            if let Some(batch) = batch_of(id, &*engine, entries)? {
-                engine.write(&batch, Durability::None)?;
+            for entry in entries {
+                engine.write(&batch_of(id, &*engine, entry)?, Durability::None)?;
             }
             Ok(())
         })?;

@@ -39,6 +39,7 @@ use crate::command::{
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{random_id, spawn};
+use crate::state_machine::Fingerprint;
 use crate::state_machine::locks::AGE_RANDOM_BITS;
 use crate::types::{RequestId, ShardId};
 use crate::util::time::Timestamp;
@@ -86,12 +87,26 @@ impl Transactions {
     }
 }
 
+/// A cross-shard transaction as a client requested it.
+pub(super) struct TxnRequest {
+    pub(super) txn: Txn,
+    pub(super) fingerprint: Fingerprint,
+    pub(super) request_id: Option<RequestId>,
+    /// True if the client sent a batch, whose first attempt may have preceded a split.
+    pub(super) is_batch: bool,
+}
+
+impl TxnRequest {
+    /// True if this may be a retry of a batch that stored `count` values before the split.
+    fn is_batch_of(&self, count: u32) -> bool {
+        self.is_batch && count as usize == self.txn.operations.len()
+    }
+}
+
 /// A transaction and all that stays the same in each try.
 pub(super) struct Coordinator {
     pub(super) router: Router,
-    pub(super) txn: Txn,
-    pub(super) fingerprint: [u8; 16],
-    pub(super) request_id: Option<RequestId>,
+    pub(super) request: TxnRequest,
     pub(super) deadline: Instant,
 }
 
@@ -113,7 +128,7 @@ impl Coordinator {
     pub(super) async fn run(self) -> Result<TxnOutcome> {
         let (mut age, mut pause) = (None, FIRST_PAUSE);
         loop {
-            let mut parts = cut(&self.txn, self.router.slices());
+            let mut parts = cut(&self.request.txn, self.router.slices());
             let Some((home, part)) = parts.pop_first() else {
                 return Err(Error::new(Reason::Internal, "a transaction without keys"));
             };
@@ -161,9 +176,9 @@ impl Coordinator {
             id: this.id,
             age: this.age,
             not_after: this.not_after,
-            fingerprint: self.fingerprint,
+            fingerprint: self.request.fingerprint.bytes(),
             votes: votes.clone(),
-            rest: rest(&self.txn, &part, &others),
+            rest: rest(&self.request.txn, &part, &others),
             part: part.txn,
         };
         let answer = match self.commit(this, commit).await {
@@ -245,7 +260,7 @@ impl Coordinator {
         let mut doubt = None;
         loop {
             let change = Change::TxnStep(Box::new(step.clone()));
-            let command = Command { change, request_id: self.request_id.clone() };
+            let command = Command { change, request_id: self.request.request_id.clone() };
             let answer = match self.router.shard_of_id(home)?.propose(command) {
                 Ok(ticket) => wait(ticket, self.deadline).await,
                 Err(error) => Err(error),
@@ -253,7 +268,16 @@ impl Coordinator {
             let answer = match answer {
                 Ok(Outcome::TxnStep(answer)) => Ok(*answer),
                 Ok(Outcome::Locked) => Ok(TxnAnswer::Done),
-                Ok(other) => Err(refusal(other, self.request_id.as_ref())),
+                Ok(Outcome::PutMany { count }) if self.request.is_batch_of(count) => {
+                    // The response to a batch has no results.
+                    let (failed, results) = (Vec::new(), Vec::new());
+                    let outcome = TxnOutcome::Done { succeeded: true, failed, results };
+                    Ok(TxnAnswer::Answered { committed: false, outcome })
+                }
+                Ok(Outcome::PutMany { .. }) => {
+                    Err(refusal(Outcome::RequestIdReused, self.request.request_id.as_ref()))
+                }
+                Ok(other) => Err(refusal(other, self.request.request_id.as_ref())),
                 Err(error) => Err(error),
             };
             let is_final =

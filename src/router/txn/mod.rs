@@ -18,11 +18,11 @@ use std::future::Future;
 use futures::future::Either;
 use tokio::time::Instant;
 
-use self::coordinator::Coordinator;
 pub(super) use self::coordinator::Transactions;
+use self::coordinator::{Coordinator, TxnRequest};
 use self::left_over::COORDINATED_MAX;
 pub(super) use self::met::{decisions_of, met_locks};
-use super::{Router, refusal, wait};
+use super::{Batch, Router, refusal, wait};
 use crate::command::{Change, Command, Outcome, Txn, TxnOutcome};
 use crate::error::{Error, Reason, Result};
 use crate::raft::types::spawn;
@@ -42,18 +42,17 @@ impl Router {
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<TxnOutcome>> + use<>> {
         let slices = self.slices();
-        let (position, is_in_one) = {
-            let mut positions = txn.keys().map(|key| slices.position(key.as_bytes()));
-            let first = positions.next().unwrap_or(0);
-            (first, positions.all(|other| other == first))
-        };
-        let change = Change::Txn(Box::new(txn));
-        if !is_in_one {
-            return Ok(Either::Left(self.coordinate(change, request_id, deadline)?));
+        let shard = txn.keys().next().map_or(0, |key| slices.position(key.as_bytes()));
+        if !slices.is_one_shard(txn.keys()) {
+            let fingerprint = Fingerprint::of_txn(&txn);
+            self.claim_id(request_id.as_ref(), || fingerprint)?;
+            let request = TxnRequest { txn, fingerprint, request_id, is_batch: false };
+            return Ok(Either::Left(self.coordinate(request, deadline)));
         }
+        let change = Change::Txn(Box::new(txn));
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         let id = request_id.clone();
-        let shard = &self.all[slices.first as usize + position];
+        let shard = &self.all[slices.first as usize + shard];
         let ticket = shard.propose(Command { change, request_id })?;
         Ok(Either::Right(async move {
             match wait(ticket, deadline).await? {
@@ -63,27 +62,41 @@ impl Router {
         }))
     }
 
-    /// Begins a transaction whose keys are in several shards.
+    /// Stores a cross-shard batch atomically. Returns the number of values.
+    pub(super) fn coordinate_batch(
+        &self,
+        batch: Batch,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<u32>> + use<> {
+        let Batch { entries, ttl, request_id } = batch;
+        let count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+        let txn = Txn::of_batch(entries, ttl);
+        let fingerprint = Fingerprint::of_txn(&txn);
+        let request = TxnRequest { txn, fingerprint, request_id, is_batch: true };
+        let outcome = self.coordinate(request, deadline);
+        async move {
+            match outcome.await? {
+                TxnOutcome::Done { .. } => Ok(count),
+                refused @ TxnOutcome::Refused { .. } => {
+                    Err(Error::new(Reason::Internal, format!("the shards answered {refused:?}")))
+                }
+            }
+        }
+    }
+
+    /// Starts the coordinator of a cross-shard transaction.
     fn coordinate(
         &self,
-        change: Change,
-        request_id: Option<RequestId>,
+        request: TxnRequest,
         deadline: Instant,
-    ) -> Result<impl Future<Output = Result<TxnOutcome>> + use<>> {
-        let fingerprint = Fingerprint::of(&change);
-        self.claim_id(request_id.as_ref(), || fingerprint)?;
-        let Change::Txn(txn) = change else {
-            return Err(Error::new(Reason::Internal, "it is a transaction"));
-        };
-        let (router, fingerprint) = (self.clone(), fingerprint.bytes());
+    ) -> impl Future<Output = Result<TxnOutcome>> + use<> {
         let deadline = deadline.min(Instant::now() + COORDINATED_MAX);
-        let coordinator = Coordinator { router, txn: *txn, fingerprint, request_id, deadline };
-        let outcome = spawn(coordinator.run());
-        Ok(async move {
+        let outcome = spawn(Coordinator { router: self.clone(), request, deadline }.run());
+        async move {
             outcome.await.unwrap_or_else(|_| {
                 let message = "the node stopped before the transaction ended";
                 Err(Error::new(Reason::OutcomeUnknown, message))
             })
-        })
+        }
     }
 }

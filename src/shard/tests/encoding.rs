@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::state_machine::{CommandBatch, Head};
+use crate::state_machine::{Head, apply_entry};
 use crate::storage::lsm::{LsmEnvironment, LsmOptions};
 use crate::storage::{Durability, Environment as _, WriteBatch};
 use crate::util::fs::FileSystem as _;
@@ -19,11 +19,9 @@ fn batch(engine: &dyn StorageEngine) -> WriteBatch {
         ttl: None,
         if_version: None,
     };
-    let mut commands = CommandBatch::new(engine, Head::default());
     let command = Command { change, request_id: None };
-    commands.begin(Timestamp::from_millis(1000)).expect("begins");
-    commands.apply(&command).expect("applies");
-    commands.finish(Head::default()).0
+    let stamp = Timestamp::from_millis(1000);
+    apply_entry(engine, Head::default(), stamp, [&command].into_iter()).expect("applies").batch
 }
 
 #[test]

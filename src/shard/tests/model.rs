@@ -157,7 +157,7 @@ impl Model {
                 }
                 Outcome::PutMany { count: u32::try_from(entries.len()).expect("few") }
             }
-            Change::Tick => Outcome::Tick,
+            Change::Tick | Change::Check { .. } => Outcome::Tick,
             Change::DeleteMany { .. }
             | Change::Txn(_)
             | Change::TxnStep(_)

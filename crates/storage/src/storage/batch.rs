@@ -31,6 +31,7 @@ const CLOCK_BYTES: usize = 8;
 pub struct WriteBatch {
     encoded: Vec<u8>,
     count: usize,
+    is_unlimited: bool,
 }
 
 /// One write of a batch.
@@ -69,7 +70,7 @@ impl WriteBatch {
     pub fn with_capacity(bytes: usize) -> Self {
         let mut encoded = Vec::with_capacity(CLOCK_BYTES + bytes);
         encoded.extend_from_slice(&[0; CLOCK_BYTES]);
-        Self { encoded, count: 0 }
+        Self { encoded, count: 0, is_unlimited: false }
     }
 
     /// Reads an encoded batch. Returns `None` if `bytes` are none.
@@ -80,7 +81,7 @@ impl WriteBatch {
             operations.read()?;
             count += 1;
         }
-        Some(Self { encoded: bytes.to_vec(), count })
+        Some(Self { encoded: bytes.to_vec(), count, is_unlimited: false })
     }
 
     /// Returns the encoding, in the form of the module's table.
@@ -99,6 +100,19 @@ impl WriteBatch {
         self.encoded.truncate(CLOCK_BYTES);
         self.encoded.fill(0);
         self.count = 0;
+        self.is_unlimited = false;
+    }
+
+    /// Exempts the batch from [`BATCH_BYTES_MAX`](super::BATCH_BYTES_MAX), for callers that bound
+    /// its size themselves and cannot drop it, such as a replicated state machine. An engine that
+    /// keeps a log of its own still rejects a batch that does not fit into one log record.
+    pub const fn lift_size_limit(&mut self) {
+        self.is_unlimited = true;
+    }
+
+    /// True after [`Self::lift_size_limit`].
+    pub(super) const fn is_unlimited(&self) -> bool {
+        self.is_unlimited
     }
 
     /// Stores the concatenation of `value` under that of `key`. Parts spare the caller a copy.

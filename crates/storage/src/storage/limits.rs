@@ -9,7 +9,9 @@ use super::{
 /// Returns [`Error::Invalid`] if `batch` is over a limit of the contract. The error names the limit
 /// and the size.
 pub(super) fn check_batch(batch: &WriteBatch) -> Result<()> {
-    check("batch", batch.size_bytes(), BATCH_BYTES_MAX)?;
+    if !batch.is_unlimited() {
+        check("batch", batch.size_bytes(), BATCH_BYTES_MAX)?;
+    }
     for operation in batch.operations() {
         match operation {
             Operation::Put { key, value, .. } => {

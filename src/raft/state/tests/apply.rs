@@ -1,4 +1,4 @@
-//! Tests applying: the same entries give the same state, in one batch, and never ahead of the log.
+//! Tests applying: the same entries give the same state, one batch each, and never ahead of the log.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -80,7 +80,7 @@ async fn nothing_is_applied_before_the_local_log_has_it() {
     log.durable.send_replace(Some(255));
     settle().await;
     assert_eq!((next(&state), hash(&state)), (256, history.hashes[256]));
-    assert_eq!(state.engine().durable(), Seqno(1), "it was one batch");
+    assert_eq!(state.engine().durable(), Seqno(256), "one batch for each entry");
     log.durable.send_replace(None);
     let error = applying.await.expect("does not panic").expect_err("the log has failed");
     assert_eq!(error.to_string(), "the log has failed");
@@ -110,12 +110,11 @@ async fn large_entries_are_applied_a_few_at_a_time() {
 async fn an_entry_that_is_no_proposal_ends_the_group() {
     let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
     let state = open(&environment, &LogStub::new());
-    let before = hash(&state);
     let nonsense = EntryPayload::Normal(Proposal::from_bytes("nonsense".into()));
     let entries = [entry(0, proposal(NOON, put("k", "1", 0))), entry(1, nonsense)];
     let error = apply(&state, &entries).await.expect_err("cannot be applied");
     assert!(error.to_string().contains("group 3: entry T1-N1.1 is 8 bytes"), "{error}");
-    assert_eq!((state.applied(), hash(&state)), (None, before), "nothing of the chunk is");
+    assert_eq!(next(&state), 1, "the entry is not skipped");
 }
 
 #[tokio::test]

@@ -370,7 +370,7 @@ impl Model {
                 Outcome::DeleteMany { done: count(keys.len()), deleted: count(old.len()), upto }
             }
             Change::Txn(txn) => Outcome::Txn(Box::new(self.txn(txn))),
-            Change::Tick | Change::History(_) => Outcome::Tick,
+            Change::Tick | Change::Check { .. } | Change::History(_) => Outcome::Tick,
             Change::TxnStep(_) | Change::Split(_) => unreachable!("this model knows neither"),
         }
     }

@@ -1,0 +1,126 @@
+//! Applies one log entry as one engine batch of bounded size.
+//!
+//! Entries never share a batch. The result of an entry therefore depends only on the log, and not
+//! on how many entries a replica happens to apply at a time.
+//!
+//! A command can write far more than it carries. For example, a transaction that locks keys with a
+//! ttl rewrites their values. So the limit is on the bytes that the entry writes:
+//!
+//! | the command that crosses [`ENTRY_WRITE_BYTES_MAX`] | its outcome |
+//! |---|---|
+//! | is not the first of the entry | [`Outcome::Deferred`]: it is proposed again in a later entry |
+//! | is the first | [`Outcome::TooLarge`] |
+//! | is the first, and ends a prepared transaction | it is applied, because a decided transaction must not fail; the limit on its prepare step bounds its size |
+//!
+//! The commands after it are deferred too. The limit equals the batch size above which replicas of
+//! cluster version 2 stop, so every entry that they can apply has the same result here.
+
+use super::{CommandBatch, Head};
+use crate::command::{Change, Command, Outcome, TxnStep};
+use crate::error::{Error, Reason};
+use crate::injected_bugs::{self, Bug};
+use crate::storage::{BATCH_BYTES_MAX, Operation, Reader, VALUE_BYTES_MAX, WriteBatch};
+use crate::util::time::Timestamp;
+
+/// Maximum bytes that the commands of one entry write. Changing it needs a new cluster version.
+pub(crate) const ENTRY_WRITE_BYTES_MAX: usize = BATCH_BYTES_MAX;
+
+/// The effect of an entry. The caller writes the batch to the engine.
+pub(crate) struct EntryEffect {
+    pub(crate) batch: WriteBatch,
+    /// The shard's head after the entry.
+    pub(crate) head: Head,
+    /// One outcome for each command.
+    pub(crate) outcomes: Vec<Outcome>,
+}
+
+/// An engine read that failed while an entry was applied.
+#[derive(Debug)]
+pub(crate) struct ReadFailure {
+    /// The position of the command; `None` if the read was for key expiry.
+    pub(crate) command: Option<usize>,
+    pub(crate) error: Error,
+}
+
+impl From<ReadFailure> for Error {
+    fn from(failure: ReadFailure) -> Self {
+        failure.error
+    }
+}
+
+impl EntryEffect {
+    /// The effect of an entry without commands.
+    pub(crate) fn empty(head: Head) -> Self {
+        Self { batch: WriteBatch::new(), head, outcomes: Vec::new() }
+    }
+}
+
+/// Computes the effect of the entry with `stamp` and `commands` on `engine`, whose head is `head`.
+pub(crate) fn apply_entry<'c>(
+    engine: &dyn Reader,
+    head: Head,
+    stamp: Timestamp,
+    commands: impl Iterator<Item = &'c Command> + Clone,
+) -> Result<EntryEffect, ReadFailure> {
+    // A batch cannot be rolled back, so a second pass applies only the commands that fit.
+    let mut fitting = usize::MAX;
+    'pass: loop {
+        let mut applying = CommandBatch::new(engine, head);
+        applying.begin(stamp).map_err(|error| ReadFailure { command: None, error })?;
+        let mut outcomes = Vec::with_capacity(commands.size_hint().0);
+        for (position, command) in commands.clone().enumerate() {
+            if position >= fitting {
+                outcomes.push(if position == 0 { Outcome::TooLarge } else { Outcome::Deferred });
+                continue;
+            }
+            let bytes_before = applying.batch.size_bytes();
+            let failed = |error| ReadFailure { command: Some(position), error };
+            outcomes.push(applying.apply(command).map_err(failed)?);
+            if applying.is_full() || applying.has_oversized_row(bytes_before) {
+                if position > 0 || !is_finish(command) {
+                    fitting = position;
+                    continue 'pass;
+                }
+                fitting = 1;
+            }
+        }
+        let (mut batch, head) = applying.finish(head);
+        if !injected_bugs::is(Bug::UnboundedEntry) {
+            batch.lift_size_limit();
+        }
+        return Ok(EntryEffect { batch, head, outcomes });
+    }
+}
+
+/// The error for [`Outcome::TooLarge`].
+pub(crate) fn write_too_large() -> Error {
+    let message = format!(
+        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} to one row; a cross-shard transaction also rewrites the values of its keys that have a ttl; nothing was changed; use fewer keys or smaller values"
+    );
+    Error::new(Reason::LimitExceeded, message)
+        .with("limit", "bytes written to one shard")
+        .with("max", ENTRY_WRITE_BYTES_MAX)
+        .with("unit", "bytes")
+}
+
+fn is_finish(command: &Command) -> bool {
+    matches!(&command.change, Change::TxnStep(step) if matches!(**step, TxnStep::Finish { .. }))
+}
+
+impl CommandBatch<'_> {
+    /// True if the batch has crossed the limit. A command that sees this may stop early, because
+    /// [`apply_entry`] discards its writes.
+    pub(super) fn is_full(&self) -> bool {
+        self.batch.size_bytes() > ENTRY_WRITE_BYTES_MAX && !injected_bugs::is(Bug::UnboundedEntry)
+    }
+
+    /// True if a row that was added after the first `bytes_before` bytes is too large for engines.
+    fn has_oversized_row(&self, bytes_before: usize) -> bool {
+        let is_oversized = |operation| match operation {
+            Operation::Put { value, .. } => value.len() > VALUE_BYTES_MAX,
+            Operation::Delete { .. } | Operation::DeleteRange { .. } => false,
+        };
+        self.batch.size_bytes() - bytes_before > VALUE_BYTES_MAX
+            && self.batch.operations().any(is_oversized)
+    }
+}
