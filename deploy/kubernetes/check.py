@@ -11,7 +11,6 @@ PROGRAM is target/release/kvstore by default.
 import os
 import pathlib
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -56,6 +55,29 @@ def backups_have_room(built: str) -> None:
         sys.exit(f"statefulset.yaml: backups need {wanted} at {path}")
 
 
+def scaling_up_with_retained_volumes(environment: dict[str, str]) -> None:
+    """Tests each row of the page's table of scale-ups. Starts where the page ends: kvstore-3 and its volume are gone."""
+
+    def succeeds(script: str) -> None:
+        command = ["timeout", "120", "bash", "-euc", script]
+        result = subprocess.run(command, env=environment, text=True, capture_output=True, check=False)
+        assert result.returncode == 0, f"{script}\n{result.stdout}{result.stderr}"
+
+    page = PAGE.read_text()
+    scale_down = "kubectl scale statefulset/kvstore --replicas=3"
+    scale_up = "kubectl scale statefulset/kvstore --replicas=4"
+    serves = "kubectl rollout status statefulset/kvstore; kubectl exec kvstore-3 -- kvstore get greeting | grep hello"
+    wait_for_removal = re.findall(r"^\$ (until .*)$", page, re.MULTILINE)[0]
+    replace_volume = re.findall(r"^```sh\n(kubectl delete pvc .*?)^```$", page, re.MULTILINE | re.DOTALL)[0]
+
+    succeeds(f"{scale_up}; {serves}")
+    succeeds(f"{scale_down}; {scale_up}; {serves}")
+    succeeds(f"kubectl exec kvstore-0 -- kvstore node remove kvstore-3; {wait_for_removal}; {scale_down}; {scale_up}")
+    succeeds("until kubectl logs kvstore-3 | grep 'was removed from'; do sleep 0.2; done")
+    succeeds("! kubectl exec kvstore-3 -- kvstore health --timeout 1s")
+    succeeds(f"{replace_volume}{serves}")
+
+
 def page_is_true(kubectl: str, program: pathlib.Path) -> None:
     with tempfile.TemporaryDirectory() as directory:
         state = pathlib.Path(directory)
@@ -75,6 +97,7 @@ def page_is_true(kubectl: str, program: pathlib.Path) -> None:
         }
         try:
             subprocess.run([ROOT / "scripts/readme", PAGE], env=environment, check=True)
+            scaling_up_with_retained_volumes(environment)
         finally:
             if (state / "applied.yaml").exists():
                 subprocess.run([state / "bin/kubectl", "stop", "all"], env=environment, check=True)
@@ -82,10 +105,7 @@ def page_is_true(kubectl: str, program: pathlib.Path) -> None:
 
 def main() -> None:
     program = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else os.environ.get("KVSTORE", RELEASE)).resolve()
-    kubectl = shutil.which("kubectl")
-    if not kubectl:
-        print("kubectl is not installed: the manifests are not checked")
-        return
+    kubectl = subprocess.check_output([ROOT / "scripts/kubernetes-tools"], text=True).strip() + "/kubectl"
     built = subprocess.check_output([kubectl, "kustomize", HERE], text=True)
     schemas_fit(built)
     print("passed: schemas_fit")

@@ -1,4 +1,7 @@
-# A cluster of three nodes, each with a volume of its own: kubectl apply -k deploy/kubernetes
+# A cluster of three or more nodes, each with its own volume:
+#
+#   kubectl apply -k deploy/kubernetes
+#   kubectl scale statefulset/kvstore --replicas=3
 #
 # docs/kubernetes.md has the steps. Your changes go into a kustomization that names this one below
 # `resources`: image, size of the volumes, memory, namespace.

@@ -2,7 +2,7 @@
 """Stands in for kubectl and its cluster: runs the pods of these manifests as processes of this machine.
 
 It does what docs/kubernetes.md asks for, and no more: create secret, apply, rollout status, scale,
-exec, delete. A pod has an address of its own, 127.0.1.N, in place of its name, and a directory in
+exec, logs, delete. A pod has an address of its own, 127.0.1.N, in place of its name, and a directory in
 place of its root. POD_STATE names the directory of all pods, KVSTORE the program in the image.
 """
 
@@ -103,15 +103,24 @@ class Pod:
 
     def start(self) -> None:
         self.mount()
-        with open(self.home / "log", "a", encoding="utf-8") as log:
+        with open(self.home / "log", "w", encoding="utf-8") as log:
             process = subprocess.Popen(
                 [PROGRAM, "serve"], cwd=self.home / "settings", env=self.environment(),
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
             )
         (self.home / "pid").write_text(str(process.pid))
 
+    def is_running(self) -> bool:
+        # Compares the working directory, because the id of a process that exited may be reused.
+        try:
+            return Path(f"/proc/{(self.home / 'pid').read_text()}/cwd").samefile(self.home / "settings")
+        except OSError:
+            return False
+
     def stop(self) -> None:
         """Ends it as Kubernetes does, and checks that it needed no force."""
+        if not self.is_running():
+            return
         pid = int((self.home / "pid").read_text())
         os.kill(pid, signal.SIGTERM)
         deadline = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
@@ -147,7 +156,7 @@ def apply(directory: str) -> None:
     assert directory.rstrip("/").endswith("deploy/kubernetes"), directory
     built = subprocess.run([os.environ["KUBECTL"], "kustomize", HERE], stdout=subprocess.PIPE, check=True, text=True).stdout
     (STATE / "applied.yaml").write_text(built)
-    (STATE / "replicas").write_text(str(manifests()["StatefulSet"]["spec"]["replicas"]))
+    (STATE / "replicas").write_text(str(manifests()["StatefulSet"]["spec"].get("replicas", 1)))
     for found in yaml.safe_load_all(built):
         group = found["apiVersion"].rpartition("/")[0].partition(".")[0]
         kind = ".".join(filter(None, [found["kind"].lower(), group]))
@@ -162,9 +171,7 @@ def scale(count: int) -> None:
     for number in range(before, count):
         Pod(f"kvstore-{number}").start()
     for number in reversed(range(count, before)):
-        pod = Pod(f"kvstore-{number}")
-        pod.stop()
-        shutil.rmtree(pod.volume)
+        Pod(f"kvstore-{number}").stop()
     print("statefulset.apps/kvstore scaled")
 
 
@@ -204,11 +211,16 @@ def main(words: list[str]) -> None:
             scale(int(replicas_wanted.removeprefix("--replicas=")))
         case ["exec", name, "--", *command]:
             Pod(name).exec(command)
+        case ["logs", name]:
+            print((Pod(name).home / "log").read_text(), end="")
         case ["delete", "pod", name]:
             delete(Pod(name))
         case ["delete", "pvc", claim, "--wait=false"] if (STATE / claim).is_dir():
             # Kubernetes keeps a claim until its pod has gone.
             Pod(claim.removeprefix("data-")).released.touch()
+            print(f'persistentvolumeclaim "{claim}" deleted')
+        case ["delete", "pvc", claim] if (pod := Pod(claim.removeprefix("data-"))).number >= replicas():
+            shutil.rmtree(pod.volume)
             print(f'persistentvolumeclaim "{claim}" deleted')
         case ["stop", "all"]:
             for running in reversed(pods()):

@@ -3,15 +3,15 @@ kind: StatefulSet
 metadata:
   name: kvstore
 spec:
-  # More nodes: kubectl scale. Fewer: `kvstore node remove` first, see docs/kubernetes.md.
-  replicas: 3
+  # `replicas` is left out, because every apply would reset it and so scale down a cluster that has
+  # grown. Set it with `kubectl scale`; see docs/kubernetes.md.
   serviceName: kvstore-peers
   # Founders wait for each other, so none may wait for the one before to be ready.
   podManagementPolicy: Parallel
   # Callers and leaders settle before the next pod is exchanged.
   minReadySeconds: 10
-  # A node that was removed never comes back with its old volume.
-  persistentVolumeClaimRetentionPolicy: { whenScaled: Delete, whenDeleted: Retain }
+  # Only the operator deletes volumes, so a scale-down by mistake loses no data.
+  persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   selector:
     matchLabels: { app.kubernetes.io/name: kvstore }
   template:
