@@ -85,6 +85,23 @@ def a_node_runs(machine: Machine) -> None:
     assert node.wait(START_SECONDS) == 0, log.read_text()
 
 
+def purge_with_data(machine: Machine) -> None:
+    machine.dpkg("--install", "/tmp/kvstore.deb")
+    machine.run("debconf-set-selections", fed="kvstore kvstore/remove-data boolean true\n")
+    machine.dpkg("--purge", "kvstore")
+
+
+def purge_keeps_other_files(machine: Machine) -> None:
+    machine.dpkg("--install", "/tmp/kvstore.deb")
+    a_node_runs(machine)
+    others = [f"{DATA}/{path}" for path in ("notes.txt", "data/export.ndjson", "backups/postgres/dump.sql")]
+    for path in others:
+        machine.run("install", "-D", "/dev/null", path)
+    purge_with_data(machine)
+    left = machine.run("find", DATA, "-type", "f").split()
+    assert sorted(left) == sorted(others), f"expected {others} after the purge, found {left}"
+
+
 def inside(package: pathlib.Path, directory: pathlib.Path) -> None:
     machine = Machine(directory)
     shutil.copy(package, machine.root / "tmp/kvstore.deb")
@@ -97,10 +114,9 @@ def inside(package: pathlib.Path, directory: pathlib.Path) -> None:
     machine.dpkg("--purge", "kvstore")
     assert machine.has(f"{DATA}/data"), "a purge removes data only when it is told to"
     assert not machine.has("/etc/kvstore/application.yml")
-    machine.dpkg("--install", "/tmp/kvstore.deb")
-    machine.run("debconf-set-selections", fed="kvstore kvstore/remove-data boolean true\n")
-    machine.dpkg("--purge", "kvstore")
-    assert not machine.has(DATA), "it was told to remove the data"
+    purge_with_data(machine)
+    assert not machine.has(DATA), f"the purge left files that postrm does not list: {machine.run('find', DATA)}"
+    purge_keeps_other_files(machine)
 
 
 def main() -> None:
