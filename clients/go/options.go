@@ -50,6 +50,8 @@ type options struct {
 	consistency Consistency
 	prefix      *string
 	start, end  string
+	starts      []string // every value given, to detect conflicts
+	ends        []string
 	limit       *uint64
 	pageSize    *uint32
 	reverse     bool
@@ -125,12 +127,12 @@ func WithPrefix(prefix string) Option {
 
 // WithStart takes only keys from this one on. For Range, Scan, Watch and DeleteRange.
 func WithStart(key string) Option {
-	return option("WithStart", bounds, func(o *options) { o.start = key })
+	return option("WithStart", bounds, func(o *options) { o.start, o.starts = key, append(o.starts, key) })
 }
 
 // WithEnd takes only keys below this one; empty: no bound. For Range, Scan, Watch and DeleteRange.
 func WithEnd(key string) Option {
-	return option("WithEnd", bounds, func(o *options) { o.end = key })
+	return option("WithEnd", bounds, func(o *options) { o.end, o.ends = key, append(o.ends, key) })
 }
 
 // WithLimit ends after this many entries, at least 1. For Range and Scan.

@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"context"
 	"iter"
 
@@ -94,9 +95,28 @@ func rangeOptions(call calls, given []Option) (options, error) {
 	if err != nil {
 		return o, err
 	}
+	err = checkSingleValue("WithPrefix", call, o.prefixes)
+	if call == callDeleteRange {
+		// Reads may override a bound, for example to resume. For a delete, dropping one could remove too much.
+		err = cmp.Or(err, checkSingleValue("WithStart", call, o.starts), checkSingleValue("WithEnd", call, o.ends))
+	}
+	if err != nil {
+		return o, err
+	}
 	prefix := ""
 	if o.prefix != nil {
 		prefix = *o.prefix
 	}
 	return o, checkText(reasonInvalidKey, "a bound of the range", o.start, o.end, prefix)
+}
+
+// checkSingleValue rejects an option that was given with different values, because all but the last would be ignored.
+func checkSingleValue(name string, call calls, values []string) error {
+	for _, value := range values {
+		if value != values[0] {
+			return invalid(reasonInvalidOption, "%s was given both %q and %q, but %s takes one value; make one call for each range",
+				name, values[0], value, callNames[call])
+		}
+	}
+	return nil
 }

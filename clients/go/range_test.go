@@ -422,3 +422,21 @@ func TestTheOptionsOfRangesReachTheServer(t *testing.T) {
 		t.Errorf("scan: %v, want %v", scanned, want)
 	}
 }
+
+func TestConflictingBoundsAreRejected(t *testing.T) {
+	client, _ := connect(t, Config{}, (&fake{}).start(t))
+	ctx := context.Background()
+	for _, bound := range []func(string) Option{WithPrefix, WithStart, WithEnd} {
+		_, err := client.DeleteRange(ctx, bound("a/b"), bound("a/"))
+		mustBe(t, err, ErrInvalidArgument)
+		if _, err := rangeOptions(callDeleteRange, []Option{bound("a/"), bound("a/")}); err != nil {
+			t.Errorf("a repeated equal bound: %v", err)
+		}
+	}
+	mustBe(t, firstError(client.Range(ctx, WithPrefix("a/"), WithPrefix("b/"))), ErrInvalidArgument)
+	mustBe(t, firstError(client.Scan(ctx, WithPrefix("a/"), WithPrefix("b/"))), ErrInvalidArgument)
+	// A reader may resume by appending a later start to its options.
+	if o, err := rangeOptions(callRange, []Option{WithStart("a"), WithStart("b")}); err != nil || o.start != "b" {
+		t.Errorf("start %q, error %v; want the last start", o.start, err)
+	}
+}
