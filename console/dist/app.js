@@ -2076,30 +2076,30 @@ function createBaseRegistry() {
       }
       types.set(desc.typeName, desc);
     },
-    get(typeName) {
-      return types.get(typeName);
+    get(typeName2) {
+      return types.get(typeName2);
     },
     getFile(fileName) {
       return files.get(fileName);
     },
-    getMessage(typeName) {
-      let t3 = types.get(typeName);
+    getMessage(typeName2) {
+      let t3 = types.get(typeName2);
       return t3?.kind == "message" ? t3 : void 0;
     },
-    getEnum(typeName) {
-      let t3 = types.get(typeName);
+    getEnum(typeName2) {
+      let t3 = types.get(typeName2);
       return t3?.kind == "enum" ? t3 : void 0;
     },
-    getExtension(typeName) {
-      let t3 = types.get(typeName);
+    getExtension(typeName2) {
+      let t3 = types.get(typeName2);
       return t3?.kind == "extension" ? t3 : void 0;
     },
     getExtensionFor(extendee, no) {
       var _a;
       return (_a = extendees.get(extendee.typeName)) === null || _a === void 0 ? void 0 : _a.get(no);
     },
-    getService(typeName) {
-      let t3 = types.get(typeName);
+    getService(typeName2) {
+      let t3 = types.get(typeName2);
       return t3?.kind == "service" ? t3 : void 0;
     }
   };
@@ -2200,8 +2200,8 @@ function addFile(proto, reg) {
       return `file ${proto.name}`;
     }
   }, mapEntriesStore = /* @__PURE__ */ new Map(), mapEntries = {
-    get(typeName) {
-      return mapEntriesStore.get(typeName);
+    get(typeName2) {
+      return mapEntriesStore.get(typeName2);
     },
     add(desc) {
       var _a2;
@@ -2396,8 +2396,8 @@ function newField(proto, parentOrFile, reg, oneof, mapEntries) {
     getDefaultValue: void 0
   };
   if (isExtension) {
-    let file = parentOrFile.kind == "file" ? parentOrFile : parentOrFile.file, parent = parentOrFile.kind == "file" ? void 0 : parentOrFile, typeName = makeTypeName(proto, parent, file);
-    field.kind = "extension", field.file = file, field.parent = parent, field.oneof = void 0, field.typeName = typeName, field.jsonName = `[${typeName}]`, field.toString = () => `extension ${typeName}`;
+    let file = parentOrFile.kind == "file" ? parentOrFile : parentOrFile.file, parent = parentOrFile.kind == "file" ? void 0 : parentOrFile, typeName2 = makeTypeName(proto, parent, file);
+    field.kind = "extension", field.file = file, field.parent = parent, field.oneof = void 0, field.typeName = typeName2, field.jsonName = `[${typeName2}]`, field.toString = () => `extension ${typeName2}`;
     let extendee = reg.getMessage(trimLeadingDot(proto.extendee));
     assert(extendee, `invalid FieldDescriptorProto: extendee ${proto.extendee} not found`), field.extendee = extendee;
   } else {
@@ -2484,11 +2484,11 @@ function camelToSnakeCase(camel) {
   return (camel.substring(0, 1) + camel.substring(1).replace(/[A-Z]/g, (c3) => "_" + c3)).toLowerCase();
 }
 function makeTypeName(proto, parent, file) {
-  let typeName;
-  return parent ? typeName = `${parent.typeName}.${proto.name}` : file.proto.package.length > 0 ? typeName = `${file.proto.package}.${proto.name}` : typeName = `${proto.name}`, typeName;
+  let typeName2;
+  return parent ? typeName2 = `${parent.typeName}.${proto.name}` : file.proto.package.length > 0 ? typeName2 = `${file.proto.package}.${proto.name}` : typeName2 = `${proto.name}`, typeName2;
 }
-function trimLeadingDot(typeName) {
-  return typeName.startsWith(".") ? typeName.substring(1) : typeName;
+function trimLeadingDot(typeName2) {
+  return typeName2.startsWith(".") ? typeName2.substring(1) : typeName2;
 }
 function findOneof(proto, allOneofs) {
   if (!unsafeIsSetExplicit(proto, "oneofIndex") || proto.proto3Optional)
@@ -3636,21 +3636,21 @@ function int32FromJson(json) {
   }
   return json;
 }
-function parseJsonString(jsonString, typeName) {
+function parseJsonString(jsonString, typeName2) {
   let json;
   try {
     json = JSON.parse(jsonString);
   } catch (e3) {
     let message = e3 instanceof Error ? e3.message : String(e3);
     throw new Error(
-      `cannot decode message ${typeName} from JSON: ${message}`,
+      `cannot decode message ${typeName2} from JSON: ${message}`,
       // @ts-expect-error we use the ES2022 error CTOR option "cause" for better stack traces
       { cause: e3 }
     );
   }
-  return checkDuplicateKeys(jsonString, typeName), json;
+  return checkDuplicateKeys(jsonString, typeName2), json;
 }
-function checkDuplicateKeys(jsonString, typeName) {
+function checkDuplicateKeys(jsonString, typeName2) {
   let stack = [], expectKey = !1, i3 = 0;
   for (; i3 < jsonString.length; )
     switch (jsonString[i3]) {
@@ -3685,7 +3685,7 @@ function checkDuplicateKeys(jsonString, typeName) {
         if (expectKey && seen) {
           let name = escaped ? JSON.parse(jsonString.substring(open, close + 1)) : jsonString.substring(open + 1, close);
           if (seen.has(name))
-            throw new Error(`cannot decode message ${typeName} from JSON: duplicate object key "${name}"`);
+            throw new Error(`cannot decode message ${typeName2} from JSON: duplicate object key "${name}"`);
           seen.add(name);
         }
         expectKey = !1;
@@ -3731,10 +3731,10 @@ function anyFromJson(any, json, ctx) {
   let typeUrl = json["@type"];
   if (typeof typeUrl != "string" || typeUrl == "")
     throw new Error(`cannot decode message ${any.$typeName} from JSON: "@type" is empty`);
-  let typeName = typeUrl.includes("/") ? typeUrl.substring(typeUrl.lastIndexOf("/") + 1) : typeUrl;
-  if (!typeName.length)
+  let typeName2 = typeUrl.includes("/") ? typeUrl.substring(typeUrl.lastIndexOf("/") + 1) : typeUrl;
+  if (!typeName2.length)
     throw new Error(`cannot decode message ${any.$typeName} from JSON: "@type" is invalid`);
-  let desc = (_a = ctx.registry) === null || _a === void 0 ? void 0 : _a.getMessage(typeName);
+  let desc = (_a = ctx.registry) === null || _a === void 0 ? void 0 : _a.getMessage(typeName2);
   if (!desc)
     throw new Error(`cannot decode message ${any.$typeName} from JSON: ${typeUrl} is not in the type registry`);
   let msg = reflect(desc);
@@ -3870,7 +3870,7 @@ var ConnectError = class _ConnectError extends Error {
   }
   findDetails(typeOrRegistry) {
     let registry = typeOrRegistry.kind === "message" ? {
-      getMessage: (typeName) => typeName === typeOrRegistry.typeName ? typeOrRegistry : void 0
+      getMessage: (typeName2) => typeName2 === typeOrRegistry.typeName ? typeOrRegistry : void 0
     } : typeOrRegistry, details = [];
     for (let data of this.details) {
       if ("desc" in data) {
@@ -5206,6 +5206,107 @@ function tokenOf(given) {
   }
 }
 
+// ../clients/typescript/src/options.ts
+var CALL = { timeoutMs: "other", signal: "other", headers: "object" }, WRITE = { requestId: "other", ...CALL }, READ = { consistency: "other", ...CALL }, BOUNDS = { prefix: "other", start: "other", end: "other" }, SCAN = { ...BOUNDS, limit: "other", reverse: "flag", keysOnly: "flag", ...READ }, CONTENT = { value: "other", text: "other", raw: "other" }, SCHEMAS = {
+  client: {
+    endpoints: "other",
+    security: "other",
+    token: "other",
+    transport: "other",
+    timeoutMs: "other",
+    routing: "flag",
+    connect: "other"
+  },
+  call: CALL,
+  read: READ,
+  put: { ttl: "other", ifVersion: "other", ...WRITE },
+  delete: { ifVersion: "other", ...WRITE },
+  deleteRange: { ...BOUNDS, all: "flag", ...CALL },
+  batchPut: { ttl: "other", perShard: "flag", ...WRITE },
+  txn: { when: "list", do: "list", otherwise: "list", ...WRITE },
+  scan: SCAN,
+  range: { pageSize: "other", ...SCAN },
+  watch: {
+    keys: "list",
+    prefixes: "list",
+    ...BOUNDS,
+    token: "other",
+    state: "flag",
+    keysOnly: "flag",
+    progress: "flag",
+    signal: "other"
+  },
+  expiry: { ttl: "other" },
+  none: {},
+  condition: { key: "other", exists: "flag", version: "other", ...CONTENT },
+  putOperation: { put: "other", ...CONTENT, ttl: "other" },
+  getOperation: { get: "other" },
+  deleteOperation: { delete: "other" },
+  addOperation: { add: "other", by: "other" }
+}, ALL_OPTIONS = new Set(Object.values(SCHEMAS).flatMap(Object.keys)), SYNONYMS = {
+  start: ["startkey", "from", "gte"],
+  end: ["endkey", "rangeend", "to", "lt"],
+  prefix: ["prefixes"],
+  when: ["conditions", "if", "compare"],
+  do: ["operations", "ops", "then", "success"],
+  otherwise: ["else", "failure"],
+  ifVersion: ["version", "ifmatch", "ifabsent", "expectedversion"],
+  version: ["ifversion"],
+  ttl: ["ttlseconds", "expiry", "expires", "expiresin"],
+  timeoutMs: ["timeout", "deadline"],
+  signal: ["abortsignal"],
+  token: ["watchtoken"],
+  endpoints: ["url", "host", "address"],
+  routing: ["route"],
+  by: ["value", "amount", "delta"]
+}, EXPECTED_VALUES = {
+  flag: { description: "true or false", test: (value) => typeof value == "boolean" },
+  list: { description: "a list", test: isList },
+  object: { description: "a plain object", test: isPlainObject }
+};
+function isList(value) {
+  return typeof value == "object" && value !== null && Symbol.iterator in value;
+}
+function isPlainObject(value) {
+  return Object.prototype.toString.call(value) === "[object Object]";
+}
+function checkOptions(where, options, schema) {
+  if (!isPlainObject(options))
+    throw invalid("INVALID_OPTION", `${where}: options must be an object, not ${typeName(options)}`);
+  let values = options;
+  for (let name in values) {
+    let value = values[name], type = Object.hasOwn(schema, name) ? schema[name] : void 0;
+    if (type === void 0) {
+      if (value !== void 0 || !ALL_OPTIONS.has(name))
+        throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, Object.keys(schema))}`);
+    } else if (type !== "other" && value !== void 0 && value !== null && !EXPECTED_VALUES[type].test(value))
+      throw invalid("INVALID_OPTION", `${where}: ${name} must be ${EXPECTED_VALUES[type].description}, not ${typeName(value)}`);
+  }
+}
+function checkClientOptions(options) {
+  checkOptions("Client", options, SCHEMAS.client);
+  let transport2 = options.transport ?? "grpc";
+  if (transport2 !== "grpc" && transport2 !== "grpc-web")
+    throw invalid("INVALID_OPTION", `Client: transport is "${String(transport2)}"; allowed are grpc, grpc-web`);
+}
+function typeName(value) {
+  return Object.prototype.toString.call(value).slice(8, -1);
+}
+function unknownOption(name, allowed) {
+  let suggestion = closestOption(name, allowed), hint = suggestion === void 0 ? "." : `; did you mean "${suggestion}"?`;
+  return `unknown option ${JSON.stringify(name)}${hint} Allowed options: ${allowed.join(", ") || "none"}`;
+}
+function closestOption(name, allowed) {
+  let normalized = name.toLowerCase().replace(/[-_]/g, ""), tolerance = Math.min(2, Math.floor(normalized.length / 3));
+  return allowed.find((option) => option.toLowerCase() === normalized || SYNONYMS[option]?.includes(normalized)) ?? allowed.find((option) => withinEditDistance(normalized, option.toLowerCase(), tolerance));
+}
+function withinEditDistance(a4, b, edits) {
+  if (a4 === "" || b === "")
+    return a4.length + b.length <= edits;
+  let [restA, restB] = [a4.slice(1), b.slice(1)];
+  return a4[0] === b[0] ? withinEditDistance(restA, restB, edits) : edits > 0 && (withinEditDistance(restA, restB, edits - 1) || withinEditDistance(restA, b, edits - 1) || withinEditDistance(a4, restB, edits - 1));
+}
+
 // ../clients/typescript/src/stream.ts
 var Stream = class {
   #stop = new AbortController();
@@ -5306,9 +5407,9 @@ var Scan = class {
 var I64_MAX = 0x7fffffffffffffffn;
 function txnRequest({ when = [], do: operations = [], otherwise = [], requestId }) {
   return create(TxnRequestSchema, {
-    conditions: Array.from(when, conditionOf),
-    operations: Array.from(operations, operationMessage),
-    otherwise: Array.from(otherwise, operationMessage),
+    conditions: Array.from(when, (condition, index) => conditionOf(condition, `txn when[${index}]`)),
+    operations: Array.from(operations, (operation, index) => operationMessage(operation, `txn do[${index}]`)),
+    otherwise: Array.from(otherwise, (operation, index) => operationMessage(operation, `txn otherwise[${index}]`)),
     requestId: idOf(requestId)
   });
 }
@@ -5330,7 +5431,8 @@ function operationResult({ kind }) {
       return kind.value?.item === void 0 ? {} : { entry: new Entry(kind.value.item) };
   }
 }
-function conditionOf(condition) {
+function conditionOf(condition, where) {
+  checkOptions(where, condition, SCHEMAS.condition);
   let key = keyText(condition.key), given = condition;
   switch (only(given, ["exists", "version", "value", "text", "raw"], "a condition")) {
     case "exists":
@@ -5341,8 +5443,10 @@ function conditionOf(condition) {
       return { key, test: contentOf(given) };
   }
 }
-function operationMessage(operation) {
-  let given = operation, kind = only(given, ["put", "get", "delete", "add"], "an operation"), key = keyText(given[kind]);
+function operationMessage(operation, where) {
+  let given = operation, kind = only(given, ["put", "get", "delete", "add"], "an operation");
+  checkOptions(where, given, SCHEMAS[`${kind}Operation`]);
+  let key = keyText(given[kind]);
   switch (kind) {
     case "put":
       return create(OperationSchema, { kind: { case: kind, value: { key, content: contentOf(given), ...expiry(given) } } });
@@ -5388,6 +5492,7 @@ var WAIT_FIRST_MS = 5, WAIT_MAX_MS = 500, Transaction = class {
   }
   /** Reads one key; `undefined` when it is missing. A value that this transaction has put has version `0n`. */
   async get(key) {
+    rejectOptions("Transaction.get", arguments[1]);
     let written2 = this.#writes.get(key)?.kind;
     if (written2 !== void 0)
       return written2.case === "put" ? entryOf(written2.value) : void 0;
@@ -5400,23 +5505,23 @@ var WAIT_FIRST_MS = 5, WAIT_MAX_MS = 500, Transaction = class {
     return this.#found.get(key);
   }
   /** Stores `value` as JSON when the transaction ends. */
-  put(key, value, { ttl } = {}) {
-    this.#write(key, { put: key, value, ttl });
+  put(key, value, options = {}) {
+    checkOptions("Transaction.put", options, SCHEMAS.expiry), this.#write(key, { put: key, value, ttl: options.ttl });
   }
   /** Stores text that is JSON already, byte for byte, when the transaction ends. */
-  putText(key, text2, { ttl } = {}) {
-    this.#write(key, { put: key, text: text2, ttl });
+  putText(key, text2, options = {}) {
+    checkOptions("Transaction.putText", options, SCHEMAS.expiry), this.#write(key, { put: key, text: text2, ttl: options.ttl });
   }
   /** Stores any bytes when the transaction ends. */
-  putRaw(key, raw, { ttl } = {}) {
-    this.#write(key, { put: key, raw, ttl });
+  putRaw(key, raw, options = {}) {
+    checkOptions("Transaction.putRaw", options, SCHEMAS.expiry), this.#write(key, { put: key, raw, ttl: options.ttl });
   }
   /** Removes one key when the transaction ends. */
   delete(key) {
-    this.#write(key, { delete: key });
+    rejectOptions("Transaction.delete", arguments[1]), this.#write(key, { delete: key });
   }
   #write(key, operation) {
-    this.#writes.set(key, operationMessage(operation));
+    this.#writes.set(key, operationMessage(operation, "Transaction"));
   }
   /** @internal Whether a read has failed. */
   get failed() {
@@ -5435,6 +5540,9 @@ var WAIT_FIRST_MS = 5, WAIT_MAX_MS = 500, Transaction = class {
     return request.operations = well ? [...this.#writes.values()] : [], request.operations.length > 0 || when.length > 1 ? request : void 0;
   }
 };
+function rejectOptions(method, extra) {
+  isPlainObject(extra) && checkOptions(method, extra, SCHEMAS.none);
+}
 function entryOf({ key, content, ttl }) {
   return new Entry(create(ItemSchema, { key, content, ...ttl !== void 0 && { ttl } }));
 }
@@ -5489,10 +5597,10 @@ var Watch = class {
   #forget = () => {
   };
   constructor(calls, options) {
-    let { keys = [], prefixes = [], start = "", end = "", token = "", state, keysOnly, progress, signal } = options, key = (value) => text(value, "a watched key", "INVALID_KEY");
+    let { keys = [], prefix, prefixes = [], start = "", end = "", token = "", state, keysOnly, progress, signal } = options, key = (value) => text(value, "a watched key", "INVALID_KEY");
     this.#calls = calls, this.#signal = signal, this.#progress = progress === !0, this.#request = create(WatchRequestSchema, {
-      keys: keys.map(key),
-      prefixes: prefixes.map(key),
+      keys: Array.from(keys, key),
+      prefixes: [...prefix === void 0 ? [] : [prefix], ...prefixes].map(key),
       startKey: key(start),
       endKey: key(end),
       token: text(token, "the token", "INVALID_TOKEN"),
@@ -5583,15 +5691,15 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
    * version.
    */
   async put(key, value, options = {}) {
-    return this.#put(key, { case: "value", value: jsonText(value) }, options);
+    return checkOptions("put", options, SCHEMAS.put), this.#put(key, { case: "value", value: jsonText(value) }, options);
   }
   /** Stores text that is JSON already, byte for byte. */
   async putText(key, value, options = {}) {
-    return this.#put(key, { case: "value", value: valueText(value) }, options);
+    return checkOptions("putText", options, SCHEMAS.put), this.#put(key, { case: "value", value: valueText(value) }, options);
   }
   /** Stores any bytes. The array may be changed once this has returned its promise. */
   async putRaw(key, value, options = {}) {
-    return this.#put(key, { case: "raw", value: rawBytes(value) }, options);
+    return checkOptions("putRaw", options, SCHEMAS.put), this.#put(key, { case: "raw", value: rawBytes(value) }, options);
   }
   async #put(key, content, options) {
     let request = create(PutRequestSchema, { key: keyText(key), content, ...conditions(options), ...expiry(options) });
@@ -5599,6 +5707,7 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
   }
   /** Reads one key; `undefined` when it is missing or has expired. */
   async get(key, options = {}) {
+    checkOptions("get", options, SCHEMAS.read);
     let request = create(GetRequestSchema, { key: keyText(key), ...freshness(options) }), routed = options.consistency === "stale" ? void 0 : key;
     try {
       return new Entry(await this.#calls.run(!1, options, (stub, call) => stub.get(request, call), routed));
@@ -5610,6 +5719,7 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
   }
   /** Removes one key. Returns whether it was there. */
   async delete(key, options = {}) {
+    checkOptions("delete", options, SCHEMAS.delete);
     let request = create(DeleteRequestSchema, { key: keyText(key), ...conditions(options) });
     return (await this.#calls.run(!0, options, (stub, call) => stub.delete(request, call), key)).deleted;
   }
@@ -5620,6 +5730,7 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
    * repeat goes on with the rest. Keys that an attempt has removed before it failed are not counted.
    */
   async deleteRange(options) {
+    checkOptions("deleteRange", options, SCHEMAS.deleteRange);
     let { startKey, endKey, prefix } = bounds(options), request = create(DeleteRangeRequestSchema, { startKey, endKey, ...prefix !== void 0 && { prefix }, all: options.all === !0 }), answer = await this.#calls.run(!0, options, (stub, call) => stub.deleteRange(request, call));
     return Number(answer.deleted);
   }
@@ -5627,18 +5738,22 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
    * Stores many values as JSON at one moment, or none of them. Returns how many were stored.
    */
   async batchPut(entries, options = {}) {
-    return this.#batchPut(entries, jsonText, options);
+    return checkOptions("batchPut", options, SCHEMAS.batchPut), this.#batchPut(entries, jsonText, options);
   }
   /** As `batchPut`, of texts that are JSON already. */
   async batchPutText(entries, options = {}) {
-    return this.#batchPut(entries, valueText, options);
+    return checkOptions("batchPutText", options, SCHEMAS.batchPut), this.#batchPut(entries, valueText, options);
   }
   async #batchPut(entries, encode, options) {
+    if (!(entries instanceof Map) && !isPlainObject(entries))
+      throw invalid("INVALID_REQUEST", "entries must be an object or a Map; convert a list of pairs with new Map(pairs)");
     let pairs = entries instanceof Map ? [...entries] : Object.entries(entries), perShard = options.perShard ?? !1, request = create(BatchPutRequestSchema, { ...conditions(options), ...expiry(options), perShard });
     return request.entries = Object.fromEntries(pairs.map(([key, value]) => [keyText(key), encode(value, `entries[${JSON.stringify(key)}]`)])), (await this.#calls.run(!0, options, (stub, call) => stub.batchPut(request, call))).count;
   }
   /** Reads many keys, in the order of `keys`; missing ones are left out. */
   async batchGet(keys, options = {}) {
+    if (checkOptions("batchGet", options, SCHEMAS.read), !isList(keys))
+      throw invalid("INVALID_REQUEST", "keys must be a list of strings; use get for a single key");
     let request = create(BatchGetRequestSchema, { keys: Array.from(keys, keyText), ...freshness(options) });
     return (await this.#calls.run(!1, options, (stub, call) => stub.batchGet(request, call))).items.map((item) => new Entry(item));
   }
@@ -5647,7 +5762,7 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
    * step.
    */
   async txn(options) {
-    return this.#txn(txnRequest(options), options);
+    return checkOptions("txn", options, SCHEMAS.txn), this.#txn(txnRequest(options), options);
   }
   async #txn(request, options) {
     return txnResult(await this.#calls.run(!0, options, (stub, call) => stub.txn(request, call), someKey(request)));
@@ -5663,6 +5778,7 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
    * `version-mismatch`.
    */
   async transact(run, options = {}) {
+    checkOptions("transact", options, SCHEMAS.call);
     let runs = new Runs(this.#calls, options), counts = async (request) => request === void 0 || (await this.#txn(request, runs.left())).succeeded;
     for (; ; await runs.wait()) {
       let transaction = new Transaction((key) => this.get(key, runs.left())), result;
@@ -5682,6 +5798,7 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
    * call with its own deadline and retries.
    */
   async *range(options = {}) {
+    checkOptions("range", options, SCHEMAS.range);
     let request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options) }), { pageSize } = options, pageMax = pageSize === void 0 ? PAGE_SIZE : uint("pageSize", pageSize, "INVALID_LIMIT"), left = limitOf(options) ?? 1 / 0;
     do {
       (pageSize !== void 0 || left < PAGE_SIZE) && (request.limit = Math.min(left, pageMax));
@@ -5698,7 +5815,7 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
    * reads pages instead, whose moment outlives a connection.
    */
   async *scan(options = {}) {
-    if (options.consistency === "snapshot")
+    if (checkOptions("scan", options, SCHEMAS.scan), options.consistency === "snapshot")
       return yield* this.range(options);
     let limit = limitOf(options), request = { ...bounds(options), ...freshness(options), ...limit !== void 0 && { limit: BigInt(limit) } }, scan = new Scan(this.#calls, request, options);
     try {
@@ -5714,6 +5831,7 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
    * ends it. An error that no retry helps ends the loop.
    */
   async *watch(options = {}) {
+    checkOptions("watch", options, SCHEMAS.watch);
     let watch = new Watch(this.#calls, options);
     try {
       for (; ; )
@@ -5724,8 +5842,8 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     }
   }
   /** Counts what is stored and what was done on the node that answers. */
-  stats(options = {}) {
-    return this.#calls.run(!1, options, (stub, call) => stub.stats({}, call));
+  async stats(options = {}) {
+    return checkOptions("stats", options, SCHEMAS.call), this.#calls.run(!1, options, (stub, call) => stub.stats({}, call));
   }
   /**
    * Closes all connections and ends all waits. Running calls and loops fail, and later ones as
@@ -5772,10 +5890,12 @@ function bounds({ prefix, start = "", end = "", reverse, keysOnly }) {
 // ../clients/typescript/src/browser.ts
 var Client = class extends BaseClient {
   constructor(options = {}) {
-    if (options.transport === "grpc")
+    if (checkClientOptions(options), options.transport === "grpc")
       throw invalid("INVALID_OPTION", "browsers cannot speak grpc; leave transport out, or give grpc-web");
     if (options.security)
       throw invalid("INVALID_OPTION", "browsers read no files; give token in place of security");
+    if (options.connect !== void 0 && options.token !== void 0)
+      throw invalid("INVALID_OPTION", "connect opens its own connections, which do not send the token; leave out token");
     let token = tokenOf(options.token), connect = (endpoint) => ({
       transport: createGrpcWebTransport({ baseUrl: endpoint, interceptors: login(endpoint, token) })
     });

@@ -6,17 +6,22 @@ import type { Channel } from "./calls.js";
 import { BaseClient, type ClientOptions } from "./client.js";
 import { invalid } from "./errors.js";
 import { login, tokenOf } from "./login.js";
+import { checkClientOptions } from "./options.js";
 
 export * from "./index.js";
 
 /** A client of kvstore. The server must allow the page's origin (`kvstore.cors.origins`) unless it serves the page itself. */
 export class Client extends BaseClient {
   constructor(options: ClientOptions = {}) {
+    checkClientOptions(options);
     if (options.transport === "grpc") {
       throw invalid("INVALID_OPTION", "browsers cannot speak grpc; leave transport out, or give grpc-web");
     }
     if (options.security) {
       throw invalid("INVALID_OPTION", "browsers read no files; give token in place of security");
+    }
+    if (options.connect !== undefined && options.token !== undefined) {
+      throw invalid("INVALID_OPTION", "connect opens its own connections, which do not send the token; leave out token");
     }
     const token = tokenOf(options.token);
     const connect = (endpoint: string): Channel => ({

@@ -23,6 +23,7 @@ import { Entry } from "./entry.js";
 import { invalid, KvError } from "./errors.js";
 import { jsonText } from "./json.js";
 import { checkPrivate, type Token } from "./login.js";
+import { checkOptions, isList, isPlainObject, SCHEMAS } from "./options.js";
 import type { Router } from "./routing.js";
 import { Scan } from "./scan.js";
 import { Runs, Transaction } from "./transact.js";
@@ -119,7 +120,7 @@ export interface DeleteRangeOptions extends CallOptions {
   prefix?: string | undefined;
   /** First key. */
   start?: string | undefined;
-  /** First key beyond the range. */
+  /** First key beyond the range. Empty or `undefined` means no upper bound, so validate a computed value first. */
   end?: string | undefined;
   /** Has to be true if no bound is set: every key goes then. */
   all?: boolean | undefined;
@@ -170,16 +171,19 @@ export abstract class BaseClient {
    * version.
    */
   async put(key: string, value: unknown, options: PutOptions = {}): Promise<bigint> {
+    checkOptions("put", options, SCHEMAS.put);
     return this.#put(key, { case: "value", value: jsonText(value) }, options);
   }
 
   /** Stores text that is JSON already, byte for byte. */
   async putText(key: string, value: string, options: PutOptions = {}): Promise<bigint> {
+    checkOptions("putText", options, SCHEMAS.put);
     return this.#put(key, { case: "value", value: valueText(value) }, options);
   }
 
   /** Stores any bytes. The array may be changed once this has returned its promise. */
   async putRaw(key: string, value: Uint8Array, options: PutOptions = {}): Promise<bigint> {
+    checkOptions("putRaw", options, SCHEMAS.put);
     return this.#put(key, { case: "raw", value: rawBytes(value) }, options);
   }
 
@@ -195,6 +199,7 @@ export abstract class BaseClient {
 
   /** Reads one key; `undefined` when it is missing or has expired. */
   async get(key: string, options: ReadOptions = {}): Promise<Entry | undefined> {
+    checkOptions("get", options, SCHEMAS.read);
     const request = create(GetRequestSchema, { key: keyText(key), ...freshness(options) });
     // Any node's copy is good enough.
     const routed = options.consistency === "stale" ? undefined : key;
@@ -210,6 +215,7 @@ export abstract class BaseClient {
 
   /** Removes one key. Returns whether it was there. */
   async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
+    checkOptions("delete", options, SCHEMAS.delete);
     const request = create(DeleteRequestSchema, { key: keyText(key), ...conditions(options) });
     const answer = await this.#calls.run(true, options, (stub, call) => stub.delete(request, call), key);
     return answer.deleted;
@@ -222,6 +228,7 @@ export abstract class BaseClient {
    * repeat goes on with the rest. Keys that an attempt has removed before it failed are not counted.
    */
   async deleteRange(options: DeleteRangeOptions): Promise<number> {
+    checkOptions("deleteRange", options, SCHEMAS.deleteRange);
     const { startKey, endKey, prefix } = bounds(options);
     const request = create(DeleteRangeRequestSchema, { startKey, endKey, ...(prefix !== undefined && { prefix }), all: options.all === true });
     const answer = await this.#calls.run(true, options, (stub, call) => stub.deleteRange(request, call));
@@ -232,15 +239,20 @@ export abstract class BaseClient {
    * Stores many values as JSON at one moment, or none of them. Returns how many were stored.
    */
   async batchPut(entries: Entries<unknown>, options: BatchPutOptions = {}): Promise<number> {
+    checkOptions("batchPut", options, SCHEMAS.batchPut);
     return this.#batchPut(entries, jsonText, options);
   }
 
   /** As `batchPut`, of texts that are JSON already. */
   async batchPutText(entries: Entries<string>, options: BatchPutOptions = {}): Promise<number> {
+    checkOptions("batchPutText", options, SCHEMAS.batchPut);
     return this.#batchPut(entries, valueText, options);
   }
 
   async #batchPut(entries: Entries<unknown>, encode: (value: unknown, name: string) => string, options: BatchPutOptions): Promise<number> {
+    if (!(entries instanceof Map) && !isPlainObject(entries)) {
+      throw invalid("INVALID_REQUEST", "entries must be an object or a Map; convert a list of pairs with new Map(pairs)");
+    }
     const pairs = entries instanceof Map ? [...entries] : Object.entries(entries);
     const perShard = options.perShard ?? false;
     const request = create(BatchPutRequestSchema, { ...conditions(options), ...expiry(options), perShard });
@@ -252,6 +264,10 @@ export abstract class BaseClient {
 
   /** Reads many keys, in the order of `keys`; missing ones are left out. */
   async batchGet(keys: Iterable<string>, options: ReadOptions = {}): Promise<Entry[]> {
+    checkOptions("batchGet", options, SCHEMAS.read);
+    if (!isList(keys)) {
+      throw invalid("INVALID_REQUEST", "keys must be a list of strings; use get for a single key");
+    }
     const request = create(BatchGetRequestSchema, { keys: Array.from(keys, keyText), ...freshness(options) });
     const answer = await this.#calls.run(false, options, (stub, call) => stub.batchGet(request, call));
     return answer.items.map((item) => new Entry(item));
@@ -262,6 +278,7 @@ export abstract class BaseClient {
    * step.
    */
   async txn(options: TxnOptions): Promise<TxnResult> {
+    checkOptions("txn", options, SCHEMAS.txn);
     return this.#txn(txnRequest(options), options);
   }
 
@@ -280,6 +297,7 @@ export abstract class BaseClient {
    * `version-mismatch`.
    */
   async transact<T>(run: (transaction: Transaction) => T | Promise<T>, options: CallOptions = {}): Promise<T> {
+    checkOptions("transact", options, SCHEMAS.call);
     const runs = new Runs(this.#calls, options);
     const counts = async (request: TxnRequest | undefined): Promise<boolean> =>
       request === undefined || (await this.#txn(request, runs.left())).succeeded;
@@ -306,6 +324,7 @@ export abstract class BaseClient {
    * call with its own deadline and retries.
    */
   async *range(options: RangeOptions = {}): AsyncGenerator<Entry, void, undefined> {
+    checkOptions("range", options, SCHEMAS.range);
     const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options) });
     const { pageSize } = options;
     const pageMax = pageSize === undefined ? PAGE_SIZE : uint("pageSize", pageSize, "INVALID_LIMIT");
@@ -333,6 +352,7 @@ export abstract class BaseClient {
    * reads pages instead, whose moment outlives a connection.
    */
   async *scan(options: ScanOptions = {}): AsyncGenerator<Entry, void, undefined> {
+    checkOptions("scan", options, SCHEMAS.scan);
     if (options.consistency === "snapshot") {
       return yield* this.range(options);
     }
@@ -354,6 +374,7 @@ export abstract class BaseClient {
    * ends it. An error that no retry helps ends the loop.
    */
   async *watch(options: WatchOptions = {}): AsyncGenerator<Change, void, undefined> {
+    checkOptions("watch", options, SCHEMAS.watch);
     const watch = new Watch(this.#calls, options);
     try {
       for (;;) {
@@ -368,7 +389,8 @@ export abstract class BaseClient {
   }
 
   /** Counts what is stored and what was done on the node that answers. */
-  stats(options: CallOptions = {}): Promise<Stats> {
+  async stats(options: CallOptions = {}): Promise<Stats> {
+    checkOptions("stats", options, SCHEMAS.call);
     return this.#calls.run(false, options, (stub, call) => stub.stats({}, call));
   }
 

@@ -5,6 +5,7 @@ import { grpc, grpcWeb } from "./channels.js";
 import { BaseClient, type ClientOptions } from "./client.js";
 import { invalid } from "./errors.js";
 import { tokenOf } from "./login.js";
+import { checkClientOptions } from "./options.js";
 import { Router } from "./routing.js";
 import { Security } from "./security.js";
 
@@ -17,6 +18,7 @@ const SECURED_ENDPOINT = "https://127.0.0.1:9090";
 /** A client of kvstore. */
 export class Client extends BaseClient {
   constructor(options: ClientOptions = {}) {
+    checkClientOptions(options);
     const security = securityOf(options);
     const endpoints = process.env["KVSTORE_ENDPOINTS"] || (security === undefined ? ENDPOINT : SECURED_ENDPOINT);
     const token = tokenOf(options.token) ?? (security && (() => security.token()));

@@ -10,6 +10,7 @@ import { ItemSchema, type Operation as OperationMessage, type PutOperation, type
 import type { CallOptions, Calls } from "./calls.js";
 import { Entry } from "./entry.js";
 import { KvError } from "./errors.js";
+import { checkOptions, isPlainObject, SCHEMAS } from "./options.js";
 import { operationMessage, txnRequest, type Operation } from "./txn.js";
 
 /** Upper bounds of the random wait before the function runs again. The first doubles up to the second. */
@@ -37,6 +38,7 @@ export class Transaction {
 
   /** Reads one key; `undefined` when it is missing. A value that this transaction has put has version `0n`. */
   async get(key: string): Promise<Entry | undefined> {
+    rejectOptions("Transaction.get", arguments[1]);
     const written = this.#writes.get(key)?.kind;
     if (written !== undefined) {
       return written.case === "put" ? entryOf(written.value) : undefined;
@@ -55,27 +57,31 @@ export class Transaction {
   }
 
   /** Stores `value` as JSON when the transaction ends. */
-  put(key: string, value: unknown, { ttl }: ExpiryOptions = {}): void {
-    this.#write(key, { put: key, value, ttl });
+  put(key: string, value: unknown, options: ExpiryOptions = {}): void {
+    checkOptions("Transaction.put", options, SCHEMAS.expiry);
+    this.#write(key, { put: key, value, ttl: options.ttl });
   }
 
   /** Stores text that is JSON already, byte for byte, when the transaction ends. */
-  putText(key: string, text: string, { ttl }: ExpiryOptions = {}): void {
-    this.#write(key, { put: key, text, ttl });
+  putText(key: string, text: string, options: ExpiryOptions = {}): void {
+    checkOptions("Transaction.putText", options, SCHEMAS.expiry);
+    this.#write(key, { put: key, text, ttl: options.ttl });
   }
 
   /** Stores any bytes when the transaction ends. */
-  putRaw(key: string, raw: Uint8Array, { ttl }: ExpiryOptions = {}): void {
-    this.#write(key, { put: key, raw, ttl });
+  putRaw(key: string, raw: Uint8Array, options: ExpiryOptions = {}): void {
+    checkOptions("Transaction.putRaw", options, SCHEMAS.expiry);
+    this.#write(key, { put: key, raw, ttl: options.ttl });
   }
 
   /** Removes one key when the transaction ends. */
   delete(key: string): void {
+    rejectOptions("Transaction.delete", arguments[1]);
     this.#write(key, { delete: key });
   }
 
   #write(key: string, operation: Operation): void {
-    this.#writes.set(key, operationMessage(operation));
+    this.#writes.set(key, operationMessage(operation, "Transaction"));
   }
 
   /** @internal Whether a read has failed. */
@@ -98,6 +104,13 @@ export class Transaction {
     request.operations = well ? [...this.#writes.values()] : [];
     // A single read is true by itself.
     return request.operations.length > 0 || when.length > 1 ? request : undefined;
+  }
+}
+
+/** Rejects options for a method that has none. Other extra arguments are allowed, such as the index that `forEach` passes. */
+function rejectOptions(method: string, extra: unknown): void {
+  if (isPlainObject(extra)) {
+    checkOptions(method, extra, SCHEMAS.none);
   }
 }
 

@@ -16,6 +16,7 @@ import type { WriteOptions } from "./client.js";
 import { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
 import { jsonText } from "./json.js";
+import { checkOptions, SCHEMAS } from "./options.js";
 
 /** A value in one of its forms: anything that JSON can express, text that is JSON already, or bytes. */
 export type Content = { readonly value: unknown } | { readonly text: string } | { readonly raw: Uint8Array };
@@ -71,9 +72,9 @@ const I64_MAX = 0x7fff_ffff_ffff_ffffn;
 
 export function txnRequest({ when = [], do: operations = [], otherwise = [], requestId }: TxnOptions): TxnRequest {
   return create(TxnRequestSchema, {
-    conditions: Array.from(when, conditionOf),
-    operations: Array.from(operations, operationMessage),
-    otherwise: Array.from(otherwise, operationMessage),
+    conditions: Array.from(when, (condition, index) => conditionOf(condition, `txn when[${index}]`)),
+    operations: Array.from(operations, (operation, index) => operationMessage(operation, `txn do[${index}]`)),
+    otherwise: Array.from(otherwise, (operation, index) => operationMessage(operation, `txn otherwise[${index}]`)),
     requestId: idOf(requestId),
   });
 }
@@ -100,7 +101,8 @@ function operationResult({ kind }: OperationResultMessage): OperationResult {
   }
 }
 
-function conditionOf(condition: Condition): MessageInitShape<typeof ConditionSchema> {
+function conditionOf(condition: Condition, where: string): MessageInitShape<typeof ConditionSchema> {
+  checkOptions(where, condition, SCHEMAS.condition);
   const key = keyText(condition.key);
   const given = condition as Members;
   switch (only(given, ["exists", "version", "value", "text", "raw"], "a condition")) {
@@ -113,9 +115,10 @@ function conditionOf(condition: Condition): MessageInitShape<typeof ConditionSch
   }
 }
 
-export function operationMessage(operation: Operation): OperationMessage {
+export function operationMessage(operation: Operation, where: string): OperationMessage {
   const given = operation as Members;
   const kind = only(given, ["put", "get", "delete", "add"], "an operation");
+  checkOptions(where, given, SCHEMAS[`${kind}Operation`]);
   const key = keyText(given[kind]);
   switch (kind) {
     case "put":

@@ -13,10 +13,12 @@ import { Entry } from "./entry.js";
 import { cancelled, failureOf } from "./errors.js";
 import { Stream } from "./stream.js";
 
-/** `keys`, `prefixes` and the range are watched together. Without any of them it is all keys. */
+/** `keys`, `prefix`, `prefixes` and the range are watched together. Without any of them it is all keys. */
 export interface WatchOptions {
   /** These keys. */
   keys?: readonly string[] | undefined;
+  /** The keys that begin with this text. */
+  prefix?: string | undefined;
   /** The keys that begin with one of these texts. */
   prefixes?: readonly string[] | undefined;
   /** First key of a range. */
@@ -113,14 +115,14 @@ export class Watch {
   #forget = (): void => undefined;
 
   constructor(calls: Calls, options: WatchOptions) {
-    const { keys = [], prefixes = [], start = "", end = "", token = "", state, keysOnly, progress, signal } = options;
+    const { keys = [], prefix, prefixes = [], start = "", end = "", token = "", state, keysOnly, progress, signal } = options;
     const key = (value: string): string => text(value, "a watched key", "INVALID_KEY");
     this.#calls = calls;
     this.#signal = signal;
     this.#progress = progress === true;
     this.#request = create(WatchRequestSchema, {
-      keys: keys.map(key),
-      prefixes: prefixes.map(key),
+      keys: Array.from(keys, key),
+      prefixes: [...(prefix === undefined ? [] : [prefix]), ...prefixes].map(key),
       startKey: key(start),
       endKey: key(end),
       token: text(token, "the token", "INVALID_TOKEN"),

@@ -1,0 +1,173 @@
+// Rejects options that would otherwise be ignored. TypeScript checks only object literals, and plain
+// JavaScript checks nothing, so a misspelled condition or bound would overwrite or delete too much.
+
+import type { CallOptions } from "./calls.js";
+import type {
+  BatchPutOptions,
+  ClientOptions,
+  DeleteOptions,
+  DeleteRangeOptions,
+  PutOptions,
+  RangeOptions,
+  ReadOptions,
+  ScanOptions,
+} from "./client.js";
+import { invalid } from "./errors.js";
+import type { ExpiryOptions } from "./transact.js";
+import type { TxnOptions } from "./txn.js";
+import type { WatchOptions } from "./watch.js";
+
+/** The type of an option's value. `other` is validated where the value is used. */
+type ValueType = "flag" | "list" | "object" | "other";
+
+/** Lists every option of `T`, so an option that is missing from a schema is a compile error. */
+type Schema<T> = Readonly<Record<keyof T, ValueType>>;
+
+const CALL: Schema<CallOptions> = { timeoutMs: "other", signal: "other", headers: "object" };
+const WRITE = { requestId: "other", ...CALL } as const;
+const READ: Schema<ReadOptions> = { consistency: "other", ...CALL };
+const BOUNDS = { prefix: "other", start: "other", end: "other" } as const;
+const SCAN: Schema<ScanOptions> = { ...BOUNDS, limit: "other", reverse: "flag", keysOnly: "flag", ...READ };
+const CONTENT = { value: "other", text: "other", raw: "other" } as const;
+
+/** The options of each method, and the fields of transaction conditions and operations. */
+export const SCHEMAS = {
+  client: {
+    endpoints: "other",
+    security: "other",
+    token: "other",
+    transport: "other",
+    timeoutMs: "other",
+    routing: "flag",
+    connect: "other",
+  } satisfies Schema<ClientOptions>,
+  call: CALL,
+  read: READ,
+  put: { ttl: "other", ifVersion: "other", ...WRITE } satisfies Schema<PutOptions>,
+  delete: { ifVersion: "other", ...WRITE } satisfies Schema<DeleteOptions>,
+  deleteRange: { ...BOUNDS, all: "flag", ...CALL } satisfies Schema<DeleteRangeOptions>,
+  batchPut: { ttl: "other", perShard: "flag", ...WRITE } satisfies Schema<BatchPutOptions>,
+  txn: { when: "list", do: "list", otherwise: "list", ...WRITE } satisfies Schema<TxnOptions>,
+  scan: SCAN,
+  range: { pageSize: "other", ...SCAN } satisfies Schema<RangeOptions>,
+  watch: {
+    keys: "list",
+    prefixes: "list",
+    ...BOUNDS,
+    token: "other",
+    state: "flag",
+    keysOnly: "flag",
+    progress: "flag",
+    signal: "other",
+  } satisfies Schema<WatchOptions>,
+  expiry: { ttl: "other" } satisfies Schema<ExpiryOptions>,
+  none: {},
+  condition: { key: "other", exists: "flag", version: "other", ...CONTENT },
+  putOperation: { put: "other", ...CONTENT, ttl: "other" },
+  getOperation: { get: "other" },
+  deleteOperation: { delete: "other" },
+  addOperation: { add: "other", by: "other" },
+} as const;
+
+const ALL_OPTIONS = new Set(Object.values(SCHEMAS).flatMap(Object.keys));
+
+/** Names from the REST API, the CLI and other stores, in normalized form, by the option that they mean here. */
+const SYNONYMS: Readonly<Record<string, readonly string[]>> = {
+  start: ["startkey", "from", "gte"],
+  end: ["endkey", "rangeend", "to", "lt"],
+  prefix: ["prefixes"],
+  when: ["conditions", "if", "compare"],
+  do: ["operations", "ops", "then", "success"],
+  otherwise: ["else", "failure"],
+  ifVersion: ["version", "ifmatch", "ifabsent", "expectedversion"],
+  version: ["ifversion"],
+  ttl: ["ttlseconds", "expiry", "expires", "expiresin"],
+  timeoutMs: ["timeout", "deadline"],
+  signal: ["abortsignal"],
+  token: ["watchtoken"],
+  endpoints: ["url", "host", "address"],
+  routing: ["route"],
+  by: ["value", "amount", "delta"],
+};
+
+const EXPECTED_VALUES = {
+  flag: { description: "true or false", test: (value: unknown) => typeof value === "boolean" },
+  list: { description: "a list", test: isList },
+  object: { description: "a plain object", test: isPlainObject },
+};
+
+/** True for an iterable other than a string, which would be read as its characters. */
+export function isList(value: unknown): boolean {
+  return typeof value === "object" && value !== null && Symbol.iterator in value;
+}
+
+/** False for arrays, maps, promises and other built-in types, whose content is not in their properties. */
+export function isPlainObject(value: unknown): boolean {
+  return Object.prototype.toString.call(value) === "[object Object]";
+}
+
+/** Throws `invalid-argument` if `options` does not match the schema. `where` names the method or list element. */
+export function checkOptions(where: string, options: unknown, schema: Readonly<Record<string, ValueType>>): void {
+  if (!isPlainObject(options)) {
+    throw invalid("INVALID_OPTION", `${where}: options must be an object, not ${typeName(options)}`);
+  }
+  const values = options as Record<string, unknown>;
+  // `for...in` includes inherited properties, as the destructuring in each method does.
+  for (const name in values) {
+    const value = values[name];
+    const type = Object.hasOwn(schema, name) ? schema[name] : undefined;
+    if (type === undefined) {
+      // Methods may share one options object, so an unset option of another method is not a mistake.
+      if (value !== undefined || !ALL_OPTIONS.has(name)) {
+        throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, Object.keys(schema))}`);
+      }
+    } else if (type !== "other" && value !== undefined && value !== null && !EXPECTED_VALUES[type].test(value)) {
+      throw invalid("INVALID_OPTION", `${where}: ${name} must be ${EXPECTED_VALUES[type].description}, not ${typeName(value)}`);
+    }
+  }
+}
+
+/** Validates the options of both `Client` constructors. */
+export function checkClientOptions(options: ClientOptions): void {
+  checkOptions("Client", options, SCHEMAS.client);
+  const transport = options.transport ?? "grpc";
+  if (transport !== "grpc" && transport !== "grpc-web") {
+    throw invalid("INVALID_OPTION", `Client: transport is "${String(transport)}"; allowed are grpc, grpc-web`);
+  }
+}
+
+/** Names the type only, because the value may be a secret. */
+function typeName(value: unknown): string {
+  return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}
+
+function unknownOption(name: string, allowed: readonly string[]): string {
+  const suggestion = closestOption(name, allowed);
+  const hint = suggestion === undefined ? "." : `; did you mean "${suggestion}"?`;
+  return `unknown option ${JSON.stringify(name)}${hint} Allowed options: ${allowed.join(", ") || "none"}`;
+}
+
+function closestOption(name: string, allowed: readonly string[]): string | undefined {
+  const normalized = name.toLowerCase().replace(/[-_]/g, "");
+  // Short names get less tolerance, because any two of them are only a few edits apart.
+  const tolerance = Math.min(2, Math.floor(normalized.length / 3));
+  return (
+    allowed.find((option) => option.toLowerCase() === normalized || SYNONYMS[option]?.includes(normalized)) ??
+    allowed.find((option) => withinEditDistance(normalized, option.toLowerCase(), tolerance))
+  );
+}
+
+/** True if the Levenshtein distance of `a` and `b` is at most `edits`. */
+function withinEditDistance(a: string, b: string, edits: number): boolean {
+  if (a === "" || b === "") {
+    return a.length + b.length <= edits;
+  }
+  const [restA, restB] = [a.slice(1), b.slice(1)];
+  if (a[0] === b[0]) {
+    return withinEditDistance(restA, restB, edits);
+  }
+  return (
+    edits > 0 &&
+    (withinEditDistance(restA, restB, edits - 1) || withinEditDistance(restA, b, edits - 1) || withinEditDistance(a, restB, edits - 1))
+  );
+}
