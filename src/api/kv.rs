@@ -221,6 +221,9 @@ impl Api {
         let limits = &self.0.limits;
         let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         validate::batch_size(entries.len(), bytes, limits)?;
+        // The order of a hash map is random, and a simulation must replay identically.
+        #[cfg(test)]
+        let entries = std::collections::BTreeMap::from_iter(entries);
         let checked = entries.into_iter().map(|(key, value)| {
             let value =
                 validate::json(value, limits).map_err(|error| validate::in_entry(error, &key))?;

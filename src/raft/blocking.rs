@@ -15,7 +15,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::block_in_place;
+use tokio::task::{JoinError, block_in_place, spawn_blocking};
 
 /// Time between two looks at a condition.
 const POLL: Duration = Duration::from_millis(1);
@@ -23,6 +23,18 @@ const POLL: Duration = Duration::from_millis(1);
 /// Does `work`, which may wait for the disk, without keeping other tasks from running.
 pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     if has_threads() { block_in_place(work) } else { work() }
+}
+
+/// Runs `work` on the blocking pool. A simulation runs it inline, because the timing of another
+/// thread does not follow from the seed.
+pub(crate) async fn offload<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    #[cfg(test)]
+    if super::types::is_seeded() {
+        return Ok(work());
+    }
+    spawn_blocking(work).await
 }
 
 /// Waits while `condition` is true, at most for `limit`. Called by work that runs in [`blocking`].

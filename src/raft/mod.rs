@@ -18,6 +18,8 @@ pub(crate) mod holds;
 pub mod log;
 pub mod message;
 mod network;
+#[cfg(test)]
+pub(crate) mod process;
 pub(crate) mod queued;
 pub(crate) mod replica;
 mod responder;

@@ -188,6 +188,12 @@ pub fn seeded<T>(seed: u64, work: impl FnOnce() -> T) -> T {
     work()
 }
 
+/// True if the current thread runs a simulation.
+#[cfg(test)]
+pub(super) fn is_seeded() -> bool {
+    SEEDED.with_borrow(Option::is_some)
+}
+
 /// Random numbers of the running thread: from the seed, or from the operating system.
 #[derive(Debug)]
 pub struct Random(());
@@ -242,7 +248,10 @@ where
     T::Output: Send + 'static,
 {
     // Boxed, all tasks share one copy of tokio's code, and none takes its memory twice.
-    tokio::spawn(ending_on_panic(task.boxed()))
+    let task = task.boxed();
+    #[cfg(test)]
+    let task = super::process::inherit(task);
+    tokio::spawn(ending_on_panic(task))
 }
 
 impl AsyncRuntime for Runtime {

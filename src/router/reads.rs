@@ -519,7 +519,7 @@ async fn prepared(
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
+    crate::raft::blocking::offload(work).await.unwrap_or_else(|error| {
         Err(Error::new(Reason::Internal, format!("a read failed: {error}")))
     })
 }

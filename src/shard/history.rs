@@ -8,6 +8,7 @@ use super::{Shard, key_text};
 use crate::command::{Change, Command, History};
 use crate::error::{Error, Reason, Result};
 use crate::raft::Replica;
+use crate::raft::blocking::offload;
 use crate::state_machine::Marks;
 use crate::state_machine::record::{DOCUMENTS_END, document_key};
 use crate::storage::{Direction, KeyRange, StorageEngine};
@@ -74,7 +75,7 @@ impl Shard {
         loop {
             let engine = replica.state().engine();
             let from = std::mem::take(&mut start);
-            let found = tokio::task::spawn_blocking(move || expiring_keys(&*engine, &from)).await;
+            let found = offload(move || expiring_keys(&*engine, &from)).await;
             let (expiring, next) =
                 found.map_err(|error| Error::new(Reason::Internal, error.to_string()))??;
             let is_whole = next.is_none();

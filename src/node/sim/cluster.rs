@@ -15,12 +15,13 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::network::{NodeIndex, SimNetwork, SimTransport};
-use crate::cluster::{ClusterState, Newcomer, Settings, Weight};
+use crate::cluster::{ClusterState, Newcomer, Program, Settings, Weight};
 use crate::error::Result;
 use crate::node::route::ShardRoute;
 use crate::node::{Inbound, LogLimits, Node, NodeOptions, Origin};
 use crate::raft::files::remove_files;
 use crate::raft::log::{LogOptions, LogStore};
+use crate::raft::process::Process;
 use crate::raft::types::{GroupId, NodeName, ReplicaId};
 use crate::raft::{self, Budget, Committers, Replica, Room, Runs};
 use crate::storage::Environment;
@@ -64,6 +65,8 @@ pub(crate) struct Shape {
     pub(crate) large_memtables: bool,
     /// True if followers answer linearizable reads.
     pub(crate) follower_reads: bool,
+    /// The newest cluster version that nodes support until they are upgraded; `None`: no limit.
+    pub(crate) version_max: Option<u32>,
 }
 
 impl Shape {
@@ -119,6 +122,7 @@ pub(crate) struct Incarnation {
     pub(crate) number: u64,
     pub(crate) crashed: CancellationToken,
     pub(crate) fs: SimFileSystem,
+    pub(crate) process: Process,
     transport: Arc<SimTransport>,
 }
 
@@ -147,6 +151,7 @@ struct Member {
     incarnations: u64,
     /// The number of disks that it has lost.
     lost_disks: u128,
+    version_max: Option<u32>,
     running: Option<Incarnation>,
 }
 
@@ -181,6 +186,7 @@ impl Cluster {
             sync_ms_max: Arc::new(3.into()),
             incarnations: 0,
             lost_disks: 0,
+            version_max: shape.version_max,
             running: None,
         };
         let members = (0..shape.nodes()).map(member).collect();
@@ -265,7 +271,13 @@ impl Cluster {
         let newcomer = newcomer(self.name(index));
         let directory = newcomer.incarnation.0.as_u128() + self.members.lock()[index].lost_disks;
         let incarnation = crate::cluster::Incarnation(Uuid::from_u128(directory));
-        Newcomer { incarnation, ..newcomer }
+        let program = Some(Program::this(self.members.lock()[index].version_max));
+        Newcomer { incarnation, program, ..newcomer }
+    }
+
+    /// Gives the node a binary that supports the newest cluster version.
+    pub(crate) fn upgrade(&self, index: NodeIndex) {
+        self.members.lock()[index].version_max = None;
     }
 
     /// The node does not come back.
@@ -440,7 +452,7 @@ impl Cluster {
             outbox: "/node/outbox".into(),
             fs: shared,
         };
-        let crashed = CancellationToken::new();
+        let (crashed, process) = (CancellationToken::new(), Process::default());
         let node = Node::start(NodeOptions {
             routes: self.groups().map(ShardRoute::new).collect(),
             origin: self.origin(index),
@@ -453,13 +465,14 @@ impl Cluster {
             inbox: "/node/inbox".into(),
             access: Arc::default(),
             stopping: crashed.clone(),
-        })
-        .await?;
+        });
+        let node = process.run(node).await?;
         if let Some(started) = self.started.get() {
-            started(index, &node);
+            process.enter(|| started(index, &node));
         }
-        node.start_tasks();
-        self.network.connect(index, Arc::new(Inbound(Arc::clone(&node))), fs.clone(), number);
+        process.enter(|| node.start_tasks());
+        let inbound = Arc::new(Inbound(Arc::clone(&node)));
+        self.network.connect(index, inbound, fs.clone(), process.clone(), number);
         let (ended, log_of_ended) = (crashed.clone(), Arc::clone(&log));
         tokio::spawn(async move {
             ended.cancelled().await;
@@ -468,7 +481,7 @@ impl Cluster {
             // Operations that wait for the disk learn that it is gone.
             log_of_ended.drive();
         });
-        let running = Incarnation { node, log, number, crashed, fs, transport };
+        let running = Incarnation { node, log, number, crashed, fs, process, transport };
         self.members.lock()[index].running = Some(running);
         Ok(())
     }
@@ -501,6 +514,7 @@ impl Cluster {
         member.fs.crash_now();
         member.fs = next;
         running.crashed.cancel();
+        running.process.resume();
         let ending = tokio::spawn(async move { running.node.stop().await });
         self.endings.lock().push(ending);
     }
@@ -543,7 +557,9 @@ fn first_state(shape: &Shape, founders: &[NodeName]) -> ClusterState {
     let Shape { groups, replication_factor, .. } = *shape;
     let settings = Settings { replication_factor, replace_after_seconds: 0, ..Settings::default() };
     let found = if shape.whole { ClusterState::found_whole } else { ClusterState::found };
-    found(founders.iter().map(newcomer).collect(), groups, settings)
+    let program = Some(Program::this(shape.version_max));
+    let founder = |name| Newcomer { program: program.clone(), ..newcomer(name) };
+    found(founders.iter().map(founder).collect(), groups, settings)
 }
 
 /// The details that a node tells of itself.
@@ -554,7 +570,7 @@ pub(crate) fn newcomer(name: &NodeName) -> Newcomer {
         address: name.0.clone(),
         weight: Weight::USUAL,
         zone: None,
-        program: Some(crate::cluster::Program::this(None)),
+        program: Some(Program::this(None)),
         lost_meta: None,
         returns: false,
     }

@@ -26,7 +26,7 @@ use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
 use crate::storage::{Direction, KeyRange, StorageEngine};
 
 /// See the [module](self).
-pub(super) struct Invariants {
+pub(crate) struct Invariants {
     cluster: Arc<Cluster>,
     record: Arc<Record>,
     /// The leaders of each term of a group.
@@ -43,7 +43,7 @@ pub(super) struct Invariants {
 }
 
 impl Invariants {
-    pub(super) fn new(cluster: &Arc<Cluster>, record: &Arc<Record>) -> Self {
+    pub(crate) fn new(cluster: &Arc<Cluster>, record: &Arc<Record>) -> Self {
         Self {
             cluster: Arc::clone(cluster),
             record: Arc::clone(record),
@@ -67,7 +67,7 @@ impl Invariants {
     }
 
     /// Makes the cheap checks.
-    pub(super) fn look(&mut self) {
+    pub(crate) fn look(&mut self) {
         for (node, running) in self.cluster.all_running() {
             self.look_at_seats(node, &running);
             for group in self.cluster.groups() {
@@ -149,12 +149,21 @@ impl Invariants {
 
     /// Checks everything that can be read.
     pub(super) fn look_at_states(&mut self) {
+        self.check_states(Self::check_documents);
+    }
+
+    /// Checks that replicas have equal state hashes at equal log ids.
+    pub(crate) fn compare_hashes(&mut self) {
+        self.check_states(|_, _| Ok(()));
+    }
+
+    fn check_states(&mut self, check: fn(&Self, &dyn StorageEngine) -> Result<(), String>) {
         for (node, running) in self.cluster.all_running() {
             for group in self.cluster.groups() {
                 let Some(replica) = running.find_replica(group) else { continue };
                 let state = replica.state();
                 let Some(applied) = state.applied() else { continue };
-                let found = state.with_engine(|engine| self.check_documents(engine));
+                let found = state.with_engine(|engine| check(self, engine));
                 let hash = found.and_then(|()| {
                     state.with_engine(state_hash).map_err(|error| error.to_string())
                 });
@@ -191,7 +200,7 @@ impl Invariants {
     }
 
     /// Fails with the differences if replicas have not applied the same entries.
-    pub(super) fn settled(&self) -> Result<(), String> {
+    pub(crate) fn settled(&self) -> Result<(), String> {
         for group in self.cluster.groups() {
             let running = self.cluster.all_running();
             let replicas: Vec<_> =

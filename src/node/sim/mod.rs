@@ -17,6 +17,7 @@ mod operators;
 mod record;
 mod routes;
 mod run;
+pub(crate) mod seeds;
 mod sleep;
 mod stories;
 mod tests;
@@ -25,9 +26,12 @@ mod users;
 mod wiped;
 
 pub(crate) use self::cluster::{Cluster, Shape, newcomer};
-pub(crate) use self::nemesis::disturb;
+pub(crate) use self::invariants::Invariants;
+pub(crate) use self::nemesis::{Appetite, Nemesis, disturb};
 pub(crate) use self::network::{NodeIndex, Weather};
-pub(crate) use self::run::simulate;
+pub(crate) use self::operators::renew;
+pub(crate) use self::record::Record;
+pub(crate) use self::run::{panics, simulate};
 pub(crate) use self::stories::{PATIENCE, shape, wait};
 use crate::error::{Error, Reason};
 

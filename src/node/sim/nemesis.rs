@@ -25,17 +25,17 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 /// The faults that a nemesis may cause.
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "each kind of fault is on or off")]
-pub(super) struct Appetite {
+pub(crate) struct Appetite {
     /// Crashes and failing disks.
-    pub(super) disks: bool,
+    pub(crate) disks: bool,
     /// Cuts, loss and delay.
-    pub(super) network: bool,
+    pub(crate) network: bool,
     /// Changes of the list of members by operators.
-    pub(super) members: bool,
+    pub(crate) members: bool,
     /// Disks that are lost, so that their nodes have to be renewed.
-    pub(super) wipes: bool,
+    pub(crate) wipes: bool,
     /// Largest error of a clock, in milliseconds.
-    pub(super) clock_ms: i64,
+    pub(crate) clock_ms: i64,
 }
 
 /// Counts of the faults that happened.
@@ -64,7 +64,7 @@ pub(super) struct Deeds {
 }
 
 /// See the [module](self).
-pub(super) struct Nemesis {
+pub(crate) struct Nemesis {
     pub(super) cluster: Arc<Cluster>,
     record: Arc<Record>,
     appetite: Appetite,
@@ -94,7 +94,7 @@ pub(crate) async fn disturb(
 }
 
 impl Nemesis {
-    pub(super) fn new(
+    pub(crate) fn new(
         cluster: &Arc<Cluster>,
         record: &Arc<Record>,
         appetite: &Appetite,
@@ -129,7 +129,7 @@ impl Nemesis {
         sleep(Duration::from_millis(self.random.random_range(1..most_ms))).await;
     }
 
-    pub(super) fn some_node(&mut self) -> NodeIndex {
+    pub(crate) fn some_node(&mut self) -> NodeIndex {
         let present = self.cluster.present();
         present[self.random.random_range(0..present.len())]
     }
@@ -140,13 +140,13 @@ impl Nemesis {
     }
 
     /// Picks a node, preferably one that leads.
-    fn victim(&mut self) -> NodeIndex {
+    pub(crate) fn victim(&mut self) -> NodeIndex {
         let group = self.some_group();
         let any = self.some_node();
         if self.random.random_ratio(1, 2) { self.cluster.leader(group).unwrap_or(any) } else { any }
     }
 
-    async fn strike(&mut self) {
+    pub(crate) async fn strike(&mut self) {
         if self.appetite.wipes && self.random.random_ratio(1, 3) {
             return self.wipe_or_renew().await;
         }
@@ -192,14 +192,14 @@ impl Nemesis {
         Weather { delay_ms: 0..=slowest, lost_of_1000 }
     }
 
-    fn turn_clock(&mut self, node: NodeIndex) {
+    pub(crate) fn turn_clock(&mut self, node: NodeIndex) {
         let most = self.appetite.clock_ms;
         let offset = self.random.random_range(-most..=most);
         self.cluster.clock(node).turn(offset);
     }
 
     /// Crashes a node at some call of its file system, or between two, and starts it again.
-    async fn crash_one(&mut self) {
+    pub(crate) async fn crash_one(&mut self) {
         let node = self.victim();
         self.crash_at_some_call(node).await;
         self.pause(1_200).await;
@@ -243,7 +243,7 @@ impl Nemesis {
     }
 
     /// Starts a node, which sometimes loses power meanwhile.
-    pub(super) async fn start(&mut self, node: NodeIndex) {
+    pub(crate) async fn start(&mut self, node: NodeIndex) {
         if self.cluster.running(node).is_some() {
             return;
         }
@@ -294,7 +294,7 @@ impl Nemesis {
         }
     }
 
-    async fn cut(&mut self) {
+    pub(crate) async fn cut(&mut self) {
         let nodes = self.cluster.present();
         let network = Arc::clone(&self.cluster.network);
         self.deeds.cuts += 1;
@@ -339,6 +339,13 @@ impl Nemesis {
             // The move may not be possible at the moment.
             let _ = running.route(group).move_leader(&name).await;
         });
+    }
+
+    /// Repairs all faults and starts all nodes. More faults may follow.
+    pub(crate) async fn heal(&mut self) {
+        let disks = self.appetite.disks;
+        self.calm().await;
+        self.appetite.disks = disks;
     }
 
     async fn calm(&mut self) {

@@ -25,6 +25,7 @@ use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Receiver, Transport};
 use crate::raft::files::remove_files;
 use crate::raft::message::Reply;
+use crate::raft::process::Process;
 use crate::raft::types::NodeName;
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::fs::{FileSystem as _, read_file};
@@ -69,6 +70,7 @@ pub(super) struct Traffic {
 struct Endpoint {
     receiver: Arc<dyn Receiver>,
     fs: SimFileSystem,
+    process: Process,
     incarnation: u64,
 }
 
@@ -137,7 +139,7 @@ impl SimNetwork {
     }
 
     /// A hash of all messages with sender, receiver and time.
-    pub(super) fn trace_hash(&self) -> u64 {
+    pub(crate) fn trace_hash(&self) -> u64 {
         self.state.lock().trace.digest()
     }
 
@@ -154,9 +156,10 @@ impl SimNetwork {
         node: NodeIndex,
         receiver: Arc<dyn Receiver>,
         fs: SimFileSystem,
+        process: Process,
         incarnation: u64,
     ) {
-        self.state.lock().endpoints.insert(node, Endpoint { receiver, fs, incarnation });
+        self.state.lock().endpoints.insert(node, Endpoint { receiver, fs, process, incarnation });
     }
 
     /// Notes that the node is down.
@@ -306,7 +309,11 @@ async fn deliver_all(
                 continue;
             }
         };
-        let mut work = endpoint.receiver.receive(&network.names[from], message);
+        // A paused node blocks the lane, as a socket that is not read does.
+        let process = &endpoint.process;
+        process.run(async {}).await;
+        let work = process.enter(|| endpoint.receiver.receive(&network.names[from], message));
+        let mut work = process.run(work);
         drop(endpoint.receiver);
         // Polled before the next message is handed over, which keeps the order.
         let first = futures::poll!(&mut work);
@@ -421,7 +428,8 @@ impl SimNetwork {
         {
             return Err(Failure::Lost("the files are gone".to_owned()));
         }
-        let received = endpoint.receiver.received_files(&self.names[from], header, staging);
+        let received = || endpoint.receiver.received_files(&self.names[from], header, staging);
+        let received = endpoint.process.run(endpoint.process.enter(received));
         drop(endpoint);
         // The other node works on, even if nobody waits for its reply.
         let reply = tokio::spawn(received).await.map_err(|error| lost(&error))?;
@@ -439,7 +447,7 @@ impl SimNetwork {
     async fn pass(&self, from: NodeIndex, to: NodeIndex) -> Result<Endpoint, Failure> {
         sleep(self.delay()).await;
         match self.fate(from, to) {
-            Fate::Arrives(endpoint) => Ok(endpoint),
+            Fate::Arrives(endpoint) => Ok(endpoint.process.clone().run(async { endpoint }).await),
             Fate::Fails(failure) => Err(failure),
             Fate::Vanishes => Err(Failure::Lost("nothing is heard of it".to_owned())),
         }

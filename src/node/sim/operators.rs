@@ -235,7 +235,7 @@ impl Nemesis {
 
 /// Gives `newcomer` the name of a node that has lost its disk, as the operator and the member that
 /// it asks do. Returns its replica of the meta group.
-pub(super) fn renew(
+pub(crate) fn renew(
     state: &mut ClusterState,
     newcomer: &Newcomer,
 ) -> std::result::Result<ReplicaId, Refused> {

@@ -14,8 +14,8 @@ use crate::types::Version;
 const OPERATIONS_MAX: usize = 100_000;
 
 /// See the [module](self).
-pub(super) struct Record {
-    pub(super) history: History,
+pub(crate) struct Record {
+    pub(crate) history: History,
     inner: Mutex<Inner>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Counts {
 }
 
 impl Record {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let inner = Inner {
             next_value: 1,
             proposed: BTreeMap::new(),
@@ -86,7 +86,7 @@ impl Record {
     }
 
     /// Notes an event. Every run of a seed has the same ones.
-    pub(super) fn trace(&self, event: impl Hash) {
+    pub(crate) fn trace(&self, event: impl Hash) {
         struct Feed<'a>(&'a mut Xxh3);
         impl std::hash::Hasher for Feed<'_> {
             fn write(&mut self, bytes: &[u8]) {
@@ -99,16 +99,16 @@ impl Record {
         event.hash(&mut Feed(&mut self.inner.lock().trace));
     }
 
-    pub(super) fn trace_hash(&self) -> u64 {
+    pub(crate) fn trace_hash(&self) -> u64 {
         self.inner.lock().trace.finish()
     }
 
     /// Notes a violation. The first one counts.
-    pub(super) fn violate(&self, what: String) {
+    pub(crate) fn violate(&self, what: String) {
         self.inner.lock().violation.get_or_insert(what);
     }
 
-    pub(super) fn violation(&self) -> Option<String> {
+    pub(crate) fn violation(&self) -> Option<String> {
         self.inner.lock().violation.clone()
     }
 

@@ -71,6 +71,7 @@ impl Plan {
             cache_bytes: 1 << random.random_range(8..16),
             large_memtables: random.random(),
             follower_reads: true,
+            version_max: None,
         };
         let load = Load {
             plain: random.random_range(2..5),
@@ -178,7 +179,7 @@ thread_local! {
 }
 
 /// The number of panics on this thread. One in a task would go unnoticed otherwise.
-fn panics() -> u64 {
+pub(crate) fn panics() -> u64 {
     static COUNT: Once = Once::new();
     COUNT.call_once(|| {
         let print = std::panic::take_hook();

@@ -42,6 +42,7 @@ pub(crate) fn shape() -> Shape {
         cache_bytes: 8 << 10,
         large_memtables: false,
         follower_reads: true,
+        version_max: None,
     }
 }
 

@@ -6,25 +6,20 @@
 //! KVSTORE_SIM_SEEDS=2000 cargo test --lib -- --include-ignored --nocapture sim::tests::clusters
 //! ```
 //!
-//! | variable | means |
-//! |---|---|
-//! | `KVSTORE_SIM_SEEDS=n` | number of seeds |
-//! | `KVSTORE_SIM_FIRST=n` | the first seed; 0 otherwise |
-//! | `KVSTORE_SIM_SEED=n` | only this seed |
-//! | `KVSTORE_SIM_LOG=openraft=debug` | prints what the nodes log, with virtual times |
-//!
-//! A seed that fails is printed with the command that repeats it.
+//! `seeds` lists the variables. A seed that fails is printed with the command that repeats it.
 
 mod injected_bugs;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
 use super::run::{Report, run_seed};
+use super::seeds::{replay_command, run_all, selected};
+
+const TEST: &str = "sim::tests::clusters";
 
 /// Seeds by default, beside [`FOUND`].
 const SEEDS: u64 = 2;
@@ -36,55 +31,6 @@ const FOUND: [u64; 3] = [197, 2945, 5575];
 
 /// From this many seeds on, every kind of fault has happened somewhere.
 const SEEDS_THAT_SHOW_ALL: u64 = 100;
-
-/// A seed takes a second or two. One that takes this long repeats something without a pause, and
-/// its virtual time stands still. The seconds are counted, so a stopped process does no harm.
-const SEED_SECONDS_MAX: u32 = 120;
-
-fn variable(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
-}
-
-/// The command that repeats a seed.
-fn repeat(seed: u64) -> String {
-    format!(
-        "KVSTORE_SIM_SEED={seed} cargo test --lib -- --include-ignored --nocapture sim::tests::clusters"
-    )
-}
-
-/// Runs `seeds` on all processors and hands each report to `take`, in any order.
-fn run_all(seeds: Vec<u64>, take: impl Fn(u64, Report) + Sync) {
-    let seeds = Mutex::new(seeds.into_iter());
-    let running = Mutex::new(BTreeMap::new());
-    let (over, all_over) = sync_channel::<()>(0);
-    let work = |_over| {
-        loop {
-            let Some(seed) = seeds.lock().next() else { return };
-            running.lock().insert(seed, 0);
-            let report = run_seed(seed);
-            running.lock().remove(&seed);
-            take(seed, report);
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-            let over = over.clone();
-            scope.spawn(|| work(over));
-        }
-        drop(over);
-        while all_over.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
-            for (seed, seconds) in &mut *running.lock() {
-                *seconds += 1;
-                if *seconds > SEED_SECONDS_MAX {
-                    // A thread cannot be ended.
-                    eprintln!("seed {seed} does not end; repeat with {}", repeat(*seed));
-                    std::process::exit(1);
-                }
-            }
-        }
-    });
-}
 
 /// The events of all runs together.
 fn coverage(reports: &[Report]) -> Vec<(&'static str, u64)> {
@@ -116,20 +62,17 @@ fn coverage(reports: &[Report]) -> Vec<(&'static str, u64)> {
 #[test]
 #[ignore = "long"]
 fn clusters_keep_their_promises_whatever_goes_wrong() {
-    let first = variable("KVSTORE_SIM_FIRST").unwrap_or(0);
-    let seeds: Vec<_> = match (variable("KVSTORE_SIM_SEED"), variable("KVSTORE_SIM_SEEDS")) {
-        (Some(seed), _) => vec![seed],
-        (None, Some(count)) => (first..first + count).collect(),
-        (None, None) => (first..first + SEEDS).chain(FOUND).collect(),
-    };
+    let seeds = selected(SEEDS, &FOUND);
     let count = seeds.len() as u64;
     let began = Instant::now();
     let (reports, violations, virtual_ms) =
         (Mutex::new(Vec::new()), Mutex::new(Vec::new()), AtomicU64::new(0));
-    run_all(seeds, |seed, report| {
+    run_all(TEST, seeds, |seed| {
+        let report = run_seed(seed);
         virtual_ms.fetch_add(report.took_ms, Ordering::Relaxed);
         if let Some(violation) = &report.violation {
-            let text = format!("seed {seed}: {violation}\nrepeat with {}", repeat(seed));
+            let text =
+                format!("seed {seed}: {violation}\nrepeat with {}", replay_command(TEST, seed));
             println!("{text}");
             violations.lock().push(text);
         }
@@ -157,7 +100,8 @@ fn seed_runs_the_same_way_every_time() {
     let seeds = [0, 3, 7];
     let twice = seeds.into_iter().chain(seeds).collect();
     let shown = Mutex::new(BTreeMap::<u64, Vec<String>>::new());
-    run_all(twice, |seed, report| {
+    run_all(TEST, twice, |seed| {
+        let report = run_seed(seed);
         shown.lock().entry(seed).or_default().push(format!("{report:?}"));
     });
     for (seed, runs) in shown.into_inner() {

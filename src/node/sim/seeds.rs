@@ -1,0 +1,70 @@
+//! Selects the seeds of a simulation test, and runs them on all cores.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `KVSTORE_SIM_SEEDS=n` | number of seeds |
+//! | `KVSTORE_SIM_FIRST=n` | the first seed; 0 by default |
+//! | `KVSTORE_SIM_SEED=n` | only this seed |
+//! | `KVSTORE_SIM_LOG=openraft=debug` | prints what the nodes log, with virtual times |
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+/// A seed takes a few seconds. A seed that takes this long is in a busy loop that stops virtual
+/// time. The watchdog counts its own ticks, so suspending the test process does not trigger it.
+const SEED_SECONDS_MAX: u32 = 120;
+
+fn variable(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
+}
+
+/// Returns the seeds that the environment selects. The default is `count` seeds and `regressions`.
+pub(crate) fn selected(count: u64, regressions: &[u64]) -> Vec<u64> {
+    let first = variable("KVSTORE_SIM_FIRST").unwrap_or(0);
+    match (variable("KVSTORE_SIM_SEED"), variable("KVSTORE_SIM_SEEDS")) {
+        (Some(seed), _) => vec![seed],
+        (None, Some(count)) => (first..first + count).collect(),
+        (None, None) => (first..first + count).chain(regressions.iter().copied()).collect(),
+    }
+}
+
+/// Returns the command that replays a seed of `test`.
+pub(crate) fn replay_command(test: &str, seed: u64) -> String {
+    format!("KVSTORE_SIM_SEED={seed} cargo test --lib -- --include-ignored --nocapture {test}")
+}
+
+/// Calls `run` with each of the `seeds` of `test`, on all cores and in any order.
+pub(crate) fn run_all(test: &str, seeds: Vec<u64>, run: impl Fn(u64) + Sync) {
+    let seeds = Mutex::new(seeds.into_iter());
+    let running = Mutex::new(BTreeMap::new());
+    let (over, all_over) = sync_channel::<()>(0);
+    let work = |_over| {
+        loop {
+            let Some(seed) = seeds.lock().next() else { return };
+            running.lock().insert(seed, 0);
+            run(seed);
+            running.lock().remove(&seed);
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            let over = over.clone();
+            scope.spawn(|| work(over));
+        }
+        drop(over);
+        while all_over.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+            for (seed, seconds) in &mut *running.lock() {
+                *seconds += 1;
+                if *seconds > SEED_SECONDS_MAX {
+                    // A thread cannot be killed.
+                    eprintln!("seed {seed} hangs; replay with {}", replay_command(test, *seed));
+                    std::process::exit(1);
+                }
+            }
+        }
+    });
+}
