@@ -20,6 +20,7 @@ mod batch;
 mod check_answer;
 mod delete_range;
 mod gather;
+pub(crate) mod maintenance;
 mod merge;
 mod query;
 mod reads;

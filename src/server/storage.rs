@@ -3,36 +3,24 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::Error;
 use super::cluster::{Cluster, engine_reserve};
 use super::identity::DataDirectory;
 use crate::backup::Scheduler;
-use crate::cluster::Feature;
 use crate::config::{Config, Engine, SyncMode};
 use crate::error::Reason;
 use crate::router::Router;
+use crate::router::maintenance::{end_transactions, keep_histories, move_clocks};
 use crate::shard::HistoryLimits;
 use crate::storage::Environment;
 use crate::storage::lsm::{LsmEnvironment, LsmOptions};
 use crate::storage::memory::MemoryEnvironment;
 use crate::storage::sled::{SledEnvironment, SledOptions};
 use crate::util::fs::{FileSystem, MemoryFileSystem, RealFileSystem};
-
-/// How often shards look for expired keys. A key is gone well within a second of its time.
-const TICK: Duration = Duration::from_millis(200);
-
-/// How often shards look whether they keep too many changes.
-const HISTORY_TICK: Duration = Duration::from_secs(1);
-
-/// How often shards look for transactions whose coordinator has died.
-const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
 
 /// A node's storage, open.
 pub(super) struct Storage {
@@ -69,7 +57,8 @@ impl Storage {
         let limits =
             HistoryLimits { time: config.watch.history_time, bytes: config.watch.history_size };
         let (cluster, router) = (Arc::clone(&self.cluster), self.router.clone());
-        let history = keep_histories(cluster, router, limits, stopping.clone());
+        let allows = move |feature| cluster.allows(feature);
+        let history = keep_histories(router, allows, limits, stopping.clone());
         let scheduler = Scheduler {
             agent: self.cluster.agent(),
             engine: config.storage.engine.as_str().to_owned(),
@@ -146,56 +135,6 @@ fn lsm_options(config: &Config) -> LsmOptions {
         // The leader of a group keeps the whole reserve, and the engines a part.
         disk_reserve_bytes: engine_reserve(storage.disk_free_min),
         ..LsmOptions::new(rand::random())
-    }
-}
-
-/// Keeps the changes of all shards that are led here, once all nodes understand them. Also ends
-/// snapshots that nobody reads.
-async fn keep_histories(
-    cluster: Arc<Cluster>,
-    router: Router,
-    limits: HistoryLimits,
-    stopping: CancellationToken,
-) {
-    // A young node begins as soon as it may: its first callers want to watch.
-    while !cluster.allows(Feature::Watch) {
-        if stopping.run_until_cancelled(sleep(TICK)).await.is_none() {
-            return;
-        }
-    }
-    let mut ticks = interval(HISTORY_TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-        router.end_old_views();
-        let led = router.shards().iter().filter(|shard| {
-            shard.route().local_replica().is_some_and(|replica| replica.is_leader())
-        });
-        let kept = join_all(led.map(|shard| shard.keep_history(limits)));
-        // Writers are told of a full queue or a failed disk. The next tick tries again.
-        for error in stopping.run_until_cancelled(kept).await.into_iter().flatten() {
-            if let Err(error) = error {
-                tracing::debug!(%error, "the history of a shard is not changed yet");
-            }
-        }
-    }
-}
-
-/// Ends transactions over several shards that are left over.
-async fn end_transactions(router: Router, stopping: CancellationToken) {
-    let mut ticks = interval(TRANSACTIONS_TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-        let _ = stopping.run_until_cancelled(router.end_left_transactions()).await;
-    }
-}
-
-async fn move_clocks(router: Router, stopping: CancellationToken) {
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-        // Writers are told of a full queue or a failed disk. The next tick tries again.
-        let moved = router.shards().iter().filter_map(|shard| shard.tick().ok().flatten());
-        join_all(moved).await;
     }
 }
 
