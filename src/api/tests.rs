@@ -3,6 +3,7 @@
 
 mod closing;
 mod delete_range;
+mod everything;
 mod rights;
 
 use std::sync::Arc;

@@ -1,0 +1,113 @@
+//! A simulated cluster in which every node has the layers that the server puts on top of it: the
+//! router with its background tasks, the backup agent and the API.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::api::{self, Api, Member};
+use crate::backup::{self, Agent};
+use crate::node::sim::{Cluster, NodeIndex, Shape};
+use crate::node::{Node, ShardRoute};
+use crate::raft::types::spawn;
+use crate::router::maintenance::{end_transactions, keep_histories, move_clocks};
+use crate::router::{Answerer, Router};
+use crate::shard::{HistoryLimits, Shard};
+use crate::storage::memory::MemoryEnvironment;
+use crate::types::{RequestLimits, ShardId};
+
+/// The services of one running node.
+#[derive(Clone)]
+pub(super) struct Services {
+    pub(super) node: Arc<Node>,
+    pub(super) api: Api,
+    pub(super) member: Arc<Member>,
+    pub(super) agent: Agent,
+    stopping: CancellationToken,
+}
+
+/// See the [module](self).
+pub(super) struct Deployment {
+    pub(super) cluster: Arc<Cluster>,
+    history: HistoryLimits,
+    services: Mutex<BTreeMap<NodeIndex, Services>>,
+    last_started: Mutex<NodeIndex>,
+    started: Notify,
+}
+
+impl Deployment {
+    /// Creates a cluster whose nodes do not run yet.
+    pub(super) fn new(shape: Shape, history: HistoryLimits, seed: u64) -> Arc<Self> {
+        let deployment = Arc::new(Self {
+            cluster: Cluster::new(shape, seed),
+            history,
+            services: Mutex::default(),
+            last_started: Mutex::default(),
+            started: Notify::new(),
+        });
+        let weak = Arc::downgrade(&deployment);
+        deployment.cluster.each_start(move |index, node| {
+            if let Some(deployment) = weak.upgrade() {
+                deployment.start_services(index, node);
+            }
+        });
+        deployment
+    }
+
+    /// Stops all nodes.
+    pub(super) async fn end(&self) {
+        self.services.lock().values().for_each(|services| services.stopping.cancel());
+        self.cluster.end().await;
+    }
+
+    /// Returns the services of a node that is running.
+    pub(super) fn services(&self, index: NodeIndex) -> Services {
+        self.services.lock()[&index].clone()
+    }
+
+    /// Waits for the next node that starts. Returns before that node has loaded the cluster state.
+    pub(super) async fn next_start(&self) -> NodeIndex {
+        self.started.notified().await;
+        *self.last_started.lock()
+    }
+
+    fn start_services(&self, index: NodeIndex, node: &Arc<Node>) {
+        let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
+        let shards = node.routes().iter().map(shard).collect();
+        let router = Router::with_slices(shards, self.cluster.shape.groups);
+        let cell = Arc::new(OnceLock::from(Arc::clone(node)));
+        let fs = Arc::new(self.cluster.fs(index));
+        let agent = Agent::new(Arc::clone(&cell), fs, "/node/copies".into(), u64::MAX);
+        node.answer_with(Arc::new(backup::Answering::new(&agent, Answerer::new(router.clone()))));
+
+        let stopping = CancellationToken::new();
+        let of_task = Arc::clone(node);
+        let allows = move |feature| of_task.allows(feature);
+        spawn(keep_histories(router.clone(), allows, self.history, stopping.clone()));
+        spawn(move_clocks(router.clone(), stopping.clone()));
+        spawn(end_transactions(router.clone(), stopping.clone()));
+
+        let member = Arc::new(Member::new(node.name().clone(), cell, |_| true, |_| false));
+        let facts = api::Node {
+            id: node.name().0.clone(),
+            started: Instant::now(),
+            // Only Stats reads the environment.
+            environment: Arc::new(MemoryEnvironment::new()),
+            data: None,
+            access: Arc::default(),
+            slow: None,
+        };
+        let (limits, operate) = (RequestLimits::default(), Arc::clone(&member));
+        let api = Api::new(router, limits, Arc::default(), facts, operate, stopping.clone());
+        let services = Services { node: Arc::clone(node), api, member, agent, stopping };
+        if let Some(crashed) = self.services.lock().insert(index, services) {
+            crashed.stopping.cancel();
+        }
+        *self.last_started.lock() = index;
+        self.started.notify_waiters();
+    }
+}

@@ -1,0 +1,66 @@
+//! Puts known bugs back, and checks that the simulation finds each of them.
+//!
+//! Each test starts with a seed that is known to find its bug. Any change to the simulation or the
+//! store may change what a seed does, so the test then searches further seeds. To pick a new seed,
+//! run the test with `KVSTORE_SIM_SEEDS=20` and `--nocapture`: it lists every seed that finds the
+//! bug.
+
+use super::lifecycle::Extent::{self, Full, UntilSplit};
+use super::run::run;
+use crate::injected_bugs::{self, Bug};
+use crate::node::sim::seeds::selected;
+
+/// Seeds within which a bug must be found.
+const SEEDS: u64 = 60;
+
+/// Asserts that a run with `bug` reports a violation that contains `symptom`.
+fn assert_found(bug: Bug, extent: Extent, known_seed: u64, symptom: &str) {
+    let finds = |seed: &u64| {
+        let Some(violation) = injected_bugs::with(bug, || run(*seed, extent)).violation else {
+            return false;
+        };
+        println!("{bug:?}, seed {seed}: {violation:.300}");
+        violation.contains(symptom)
+    };
+    let is_found = match selected(0, &[])[..] {
+        [] => (known_seed..known_seed + SEEDS).any(|seed| finds(&seed)),
+        ref seeds => seeds.iter().copied().filter(finds).count() > 0,
+    };
+    assert!(is_found, "no seed found {bug:?}");
+}
+
+#[test]
+#[ignore = "long"]
+fn batch_before_the_version_is_loaded_is_found() {
+    assert_found(Bug::VersionNotLoaded, Full, 0, "retry/");
+}
+
+#[test]
+#[ignore = "long"]
+fn torn_batch_at_the_split_is_found() {
+    assert_found(Bug::TornBatchAtSplit, UntilSplit, 0, "is torn");
+}
+
+#[test]
+#[ignore = "long"]
+fn torn_snapshot_at_the_split_is_found() {
+    assert_found(Bug::TornSnapshotAtSplit, UntilSplit, 0, "in a BatchGet");
+}
+
+#[test]
+#[ignore = "long"]
+fn rejected_batch_retry_after_the_split_is_found() {
+    assert_found(Bug::BatchRetryAfterSplit, UntilSplit, 0, "INVALID_REQUEST_ID");
+}
+
+#[test]
+#[ignore = "long"]
+fn key_that_reappears_after_the_split_is_found() {
+    assert_found(Bug::RelativeExpiryAtSplit, UntilSplit, 0, "reappeared");
+}
+
+#[test]
+#[ignore = "long"]
+fn locked_key_that_expires_in_a_snapshot_is_found() {
+    assert_found(Bug::LockedKeyExpiresInSnapshot, Full, 0, "reappeared");
+}

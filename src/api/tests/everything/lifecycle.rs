@@ -1,0 +1,232 @@
+//! The operator, who takes the cluster through its lifecycle, and the faults in between.
+//!
+//! Each phase starts a change, injects random faults while the change is in progress, repairs them,
+//! and waits for the change to complete. A phase that does not complete fails the run.
+
+use super::Check;
+use super::client::Client;
+use super::run::eventually;
+use super::world::World;
+use crate::api::Operate as _;
+use crate::cluster::Program;
+use crate::node::sim::{Appetite, Cluster, Nemesis, NodeIndex, renew};
+use crate::raft::types::GroupId;
+
+/// The phases that a run goes through.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    Full,
+    /// Ends after the split, which makes the search for a bug in the split much cheaper.
+    UntilSplit,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Standalone,
+    GrowToThree,
+    Split,
+    GrowToFive,
+    Shrink,
+    Renew,
+    Upgrade,
+}
+
+impl Phase {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Standalone => "phase: standalone",
+            Self::GrowToThree => "phase: grow to three",
+            Self::Split => "phase: split",
+            Self::GrowToFive => "phase: grow to five",
+            Self::Shrink => "phase: shrink",
+            Self::Renew => "phase: renew",
+            Self::Upgrade => "phase: upgrade",
+        }
+    }
+}
+
+/// See the [module](self).
+pub(super) struct Operator<'a> {
+    client: &'a Client<'a>,
+    pub(super) world: &'a World,
+    pub(super) cluster: &'a Cluster,
+    pub(super) nemesis: Nemesis,
+}
+
+impl<'a> Operator<'a> {
+    pub(super) fn new(client: &'a Client<'a>) -> Self {
+        let (world, cluster) = (client.world, &client.deployment.cluster);
+        let clock_ms = world.pick(&[0, 2_000, 60_000]);
+        let appetite =
+            Appetite { disks: true, network: true, members: false, wipes: false, clock_ms };
+        let mut nemesis =
+            Nemesis::new(cluster, &world.record, &appetite, world.random(0..u64::MAX));
+        (0..cluster.shape.nodes()).for_each(|node| nemesis.turn_clock(node));
+        Self { client, world, cluster, nemesis }
+    }
+
+    pub(super) async fn run(mut self, extent: Extent) -> Check {
+        use Phase::{GrowToFive, GrowToThree, Renew, Shrink, Split, Standalone, Upgrade};
+        let mut phases = vec![Standalone, GrowToThree, Split, GrowToFive, Shrink, Renew];
+        // Two of three runs upgrade before the split.
+        let position = if self.world.one_in(3) { self.world.random(3..=6) } else { 2 };
+        phases.insert(position, Upgrade);
+        for phase in phases {
+            self.world.phase.set(phase.name());
+            tracing::info!("{}", phase.name());
+            match phase {
+                Standalone => self.disturb().await,
+                GrowToThree => {
+                    self.admit(1).await?;
+                    self.admit(2).await?;
+                    self.disturb().await;
+                }
+                Split => self.split().await?,
+                GrowToFive => {
+                    self.admit(4).await?;
+                    self.disturb().await;
+                }
+                Shrink => self.shrink().await?,
+                Renew => self.renew().await?,
+                Upgrade => self.upgrade().await?,
+            }
+            eventually(|| self.cluster.arrived()).await?;
+            self.world.count(phase.name());
+            if phase == Split {
+                if extent == Extent::UntilSplit {
+                    break;
+                }
+                // A cross-shard write takes several times as much CPU time to simulate.
+                self.world.slowdown.set(2);
+            }
+        }
+        Ok(())
+    }
+
+    /// Injects a few random faults, and then repairs them.
+    async fn disturb(&mut self) {
+        for _ in 0..self.world.random(1..=3) {
+            self.world.sleep_ms(1..400).await;
+            match self.world.random(0..6) {
+                0 => {
+                    let node = self.nemesis.victim();
+                    self.pause(node).await;
+                }
+                1 => {
+                    self.world.count("fault: crash");
+                    self.nemesis.crash_one().await;
+                }
+                2 => {
+                    self.world.count("fault: partition");
+                    self.nemesis.cut().await;
+                }
+                _ => self.nemesis.strike().await,
+            }
+        }
+        self.world.sleep_ms(1..400).await;
+        self.nemesis.heal().await;
+    }
+
+    /// Pauses a node, for less than an election timeout or for several.
+    pub(super) async fn pause(&self, node: NodeIndex) {
+        let Some(running) = self.cluster.running(node) else { return };
+        self.world.count("fault: pause");
+        running.process.pause();
+        self.world.sleep_ms(50..1_500).await;
+        running.process.resume();
+    }
+
+    pub(super) fn cluster_version(&self) -> u32 {
+        self.cluster.state().map_or(0, |state| state.version)
+    }
+
+    /// Registers a node with its current disk and binary, and starts it unless it is running.
+    pub(super) async fn admit(&mut self, node: NodeIndex) -> Check {
+        if self.cluster_version() > 2 {
+            self.cluster.upgrade(node);
+        }
+        let (client, newcomer) = (self.client, &self.cluster.newcomer(node));
+        let meta = client.until_ok(newcomer, async || {
+            client.call(async |at, _| at.node.meta().change(|it| renew(it, newcomer)).await).await
+        });
+        let meta = meta.await?;
+        if self.cluster.running(node).is_none() {
+            self.cluster.joined(node, meta);
+            self.nemesis.start(node).await;
+        }
+        Ok(())
+    }
+
+    /// Removes one or two nodes.
+    async fn shrink(&mut self) -> Check {
+        let (client, cluster) = (self.client, self.cluster);
+        let mut remaining = cluster.present();
+        for _ in 0..self.world.random(1..=2) {
+            let name = cluster.name(remaining.remove(self.world.random(0..remaining.len())));
+            let removed = client.until_ok(("remove", name), async || {
+                // An attempt with an unknown outcome may have removed the node.
+                if cluster.state().is_some_and(|state| !state.members.contains_key(name)) {
+                    return Ok(());
+                }
+                client.call(async |at, _| at.member.remove(name.clone(), false).await).await
+            });
+            removed.await?;
+        }
+        self.disturb().await;
+        eventually(|| {
+            cluster.arrived()?;
+            let present = cluster.present();
+            if present == remaining { Ok(()) } else { Err(format!("members are {present:?}")) }
+        })
+        .await
+    }
+
+    /// Wipes a node's disk, and lets the node rejoin under its name.
+    async fn renew(&mut self) -> Check {
+        // The meta group must survive the loss of any node.
+        eventually(|| {
+            let nodes = self.cluster.all_running().into_iter();
+            let mut voters = nodes.map(|(_, node)| node.find_replica(GroupId::META));
+            let is_safe = voters.all(|meta| meta.is_some_and(|meta| meta.voters().len() >= 3));
+            if is_safe { Ok(()) } else { Err("the meta group has too few voters".to_owned()) }
+        })
+        .await?;
+        let node = self.nemesis.some_node();
+        self.cluster.wipe(node);
+        // Nothing happens during the 30 election timeouts for which the node must be silent.
+        let slowdown = self.world.slowdown.replace(20);
+        self.admit(node).await?;
+        self.world.slowdown.set(slowdown);
+        self.world.burst();
+        self.disturb().await;
+        Ok(())
+    }
+
+    /// Restarts each node with the new binary, and then raises the cluster version.
+    async fn upgrade(&mut self) -> Check {
+        let nodes = self.cluster.present();
+        let disturbed = self.world.pick(&nodes);
+        for node in nodes {
+            self.cluster.crash(node, true);
+            self.cluster.upgrade(node);
+            self.world.sleep_ms(1..200).await;
+            self.nemesis.start(node).await;
+            self.admit(node).await?;
+            if node == disturbed {
+                self.disturb().await;
+            }
+        }
+        let client = self.client;
+        let version = client.until_ok("the upgrade", async || {
+            client.call(async |at, _| at.member.finish_upgrade().await).await
+        });
+        let (version, newest) = (version.await?, Program::this(None).newest);
+        eventually(|| {
+            let nodes = self.cluster.all_running().into_iter();
+            let mut states = nodes.map(|(_, running)| running.node.meta().state());
+            let is_upgraded = states.all(|state| state.is_some_and(|it| it.version == newest));
+            if is_upgraded { Ok(()) } else { Err(format!("the upgrade returned {version}")) }
+        })
+        .await
+    }
+}

@@ -1,0 +1,111 @@
+//! One deterministic simulation with every feature on.
+//!
+//! Clients run all operations together through [`Api`](crate::api::Api). Meanwhile the cluster
+//! grows from 1 to 3 to 5 nodes, splits, shrinks, renews a wiped node and is upgraded from cluster
+//! version 2 to 3, under crashes, pauses, partitions, disk errors and clock skew. At the end a
+//! backup is restored into new clusters.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `workloads/` | one file for each kind of operation, with its checks; add new operations there |
+//! | `world` | state that all workloads share: randomness, coverage and the common checks |
+//! | `client` | sends requests to random nodes, and retries them |
+//! | `deployment` | a simulated cluster (`node/sim`) with the API on each node |
+//! | `lifecycle`, `split` | the operator's phases, and the faults |
+//! | `run` | one run from start to verdict |
+//! | `injected_bugs` | shows that the checks find known bugs |
+//!
+//! `node/sim/seeds` lists the environment variables. For example:
+//!
+//! ```text
+//! KVSTORE_SIM_SEEDS=500 cargo test --lib -- --include-ignored --nocapture everything::all_features
+//! ```
+
+mod client;
+mod deployment;
+mod injected_bugs;
+mod lifecycle;
+mod run;
+mod split;
+mod workloads;
+mod world;
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use self::lifecycle::Extent;
+use self::run::run;
+use crate::node::sim::seeds::{replay_command, run_all, selected};
+
+/// The result of a check. The error describes the violation.
+type Check<T = ()> = Result<T, String>;
+
+const TEST: &str = "everything::all_features";
+
+/// Number of seeds by default.
+const SEEDS: u64 = 6;
+
+/// Events that a single run may lack. [`SEEDS_FOR_RARE_EVENTS`] runs must cover all of them.
+const RARE_EVENTS: &[&str] = &[
+    "fault: crash",
+    "fault: partition",
+    "fault: pause",
+    "fault: during the split",
+    "split: at version 2",
+    "split: at version 3",
+    "error: not applied",
+    "error: outcome unknown",
+    "retry: resolved an unknown outcome",
+    "retry: across the split",
+    "retry: at a restarted node",
+    "watch: reset",
+];
+const SEEDS_FOR_RARE_EVENTS: usize = 20;
+
+#[test]
+#[ignore = "long"]
+fn all_features_work_together_under_faults() {
+    let (seeds, began) = (selected(SEEDS, &[]), Instant::now());
+    let count = seeds.len();
+    let reports = Mutex::new(Vec::new());
+    run_all(TEST, seeds, |seed| {
+        let report = run(seed, Extent::Full);
+        if let Some(violation) = &report.violation {
+            println!("seed {seed}: {violation}\nreplay with {}", replay_command(TEST, seed));
+        }
+        reports.lock().push((seed, report));
+    });
+    let (mut events, mut failed, mut virtual_ms) = (BTreeMap::new(), Vec::new(), 0);
+    for (seed, report) in reports.into_inner() {
+        for (event, times) in report.events {
+            *events.entry(event).or_insert(0) += times;
+        }
+        failed.extend(report.violation.map(|_| seed));
+        virtual_ms += report.took_ms;
+    }
+    println!("{count} seeds, {} virtual seconds in {:?}", virtual_ms / 1_000, began.elapsed());
+    for (event, times) in &events {
+        println!("{times:>8} {event}");
+    }
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+    if count >= SEEDS_FOR_RARE_EVENTS {
+        for &event in RARE_EVENTS {
+            assert!(events.contains_key(event), "{event:?} never happened in {count} seeds");
+        }
+    }
+}
+
+/// Two runs of a seed have the same messages, responses and states at every millisecond.
+#[test]
+#[ignore = "long"]
+fn seed_replays_identically() {
+    let seeds = selected(1, &[]);
+    let first_runs = Mutex::new(BTreeMap::new());
+    run_all(TEST, seeds.repeat(2), |seed| {
+        let report = format!("{:?}", run(seed, Extent::Full));
+        let first = first_runs.lock().entry(seed).or_insert_with(|| report.clone()).clone();
+        assert_eq!(first, report, "seed {seed}");
+    });
+}

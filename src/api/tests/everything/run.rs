@@ -1,0 +1,181 @@
+//! One run of the simulation.
+//!
+//! 1. The workloads run while the operator takes the cluster through its lifecycle under faults.
+//! 2. The load continues without faults until every kind of operation has succeeded.
+//! 3. The workloads run their final checks, and the replicas must converge to equal hashes.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::try_join;
+use futures::stream::{FuturesUnordered, TryStreamExt as _};
+use tokio::time::{Instant, sleep};
+
+use super::Check;
+use super::client::{Client, TIMEOUT};
+use super::deployment::Deployment;
+use super::lifecycle::{Extent, Operator};
+use super::world::World;
+use crate::node::LogLimits;
+use crate::node::sim::{Invariants, Shape, panics, shape, simulate};
+use crate::shard::HistoryLimits;
+
+/// Interval at which conditions and Raft invariants are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// State hashes are compared once in this many polls.
+const POLLS_PER_HASH: u32 = 200;
+
+/// The result of a run.
+#[derive(Debug)]
+pub(super) struct Report {
+    pub(super) violation: Option<String>,
+    pub(super) events: BTreeMap<&'static str, u64>,
+    /// Virtual time, in milliseconds.
+    pub(super) took_ms: u64,
+    /// Hashes of all events and of all messages between nodes.
+    #[expect(dead_code, reason = "replays compare the printed report")]
+    trace: (u64, u64),
+}
+
+pub(super) fn run(seed: u64, extent: Extent) -> Report {
+    simulate(seed, async || {
+        let (world, panics_before) = (World::new(seed), panics());
+        let history = HistoryLimits {
+            // With the short retention, watchers fall behind the change log and are reset.
+            time: Duration::from_secs(world.pick(&[2, 600, 600])),
+            bytes: 1 << 20,
+        };
+        let deployment = Deployment::new(random_shape(&world), history, seed);
+        deployment.cluster.start_all().await.expect("empty disks that work");
+        let invariants = RefCell::new(Invariants::new(&deployment.cluster, &world.record));
+        let client = Client::new(&world, &deployment, 0);
+        tokio::select! {
+            biased;
+            result = Box::pin(exercise(&client, &invariants, extent)) => {
+                result.unwrap_or_else(|violation| world.record.violate(violation));
+            }
+            () = monitor(&world, &invariants) => {}
+        }
+        let took_ms = world.now().ms;
+        deployment.end().await;
+        if panics() > panics_before {
+            world.record.violate("a task panicked; see the output above".to_owned());
+        }
+        let context = |violation| format!("at {took_ms} ms, {}: {violation}", world.phase.get());
+        Report {
+            violation: world.record.violation().map(context),
+            events: world.events(),
+            took_ms,
+            trace: (world.record.trace_hash(), deployment.cluster.network.trace_hash()),
+        }
+    })
+}
+
+fn random_shape(world: &World) -> Shape {
+    let election_timeout = Duration::from_millis(world.random(200..300));
+    Shape {
+        founders: 1,
+        spares: 4,
+        groups: world.random(2..=4),
+        whole: true,
+        election_timeout,
+        heartbeat_interval: election_timeout / 4,
+        log_keep: world.random(0..100),
+        limits: LogLimits { snapshot_bytes: 1 << world.random(14..18), log_bytes: 1 << 19 },
+        segment_bytes: 32 << 10,
+        cache_bytes: 64 << 10,
+        large_memtables: true,
+        follower_reads: !world.one_in(4),
+        version_max: Some(2),
+        ..shape()
+    }
+}
+
+/// Checks the Raft invariants periodically. Returns at the first violation of any check.
+async fn monitor(world: &World, invariants: &RefCell<Invariants>) {
+    let mut polls = 0_u32;
+    while world.record.violation().is_none() {
+        sleep(POLL_INTERVAL).await;
+        polls += 1;
+        invariants.borrow_mut().look();
+        if polls.is_multiple_of(POLLS_PER_HASH) {
+            invariants.borrow_mut().compare_hashes();
+        }
+    }
+}
+
+async fn exercise(client: &Client<'_>, invariants: &RefCell<Invariants>, extent: Extent) -> Check {
+    let world = client.world;
+    let operate = async {
+        Operator::new(client).run(extent).await?;
+        world.phase.set("final checks");
+        eventually(|| check_coverage(world)).await?;
+        world.stopping.cancel();
+        // Wakes the clients that are between two steps.
+        world.burst();
+        Ok(())
+    };
+    try_join(operate, load(client)).await?;
+    world.check_snapshot(&client.read_all().await?)?;
+    for workload in &world.workloads {
+        workload.finish(client).await?;
+    }
+    eventually(|| check_idle(client).and_then(|()| invariants.borrow().settled())).await?;
+    invariants.borrow_mut().compare_hashes();
+    Ok(())
+}
+
+/// Runs all clients of all workloads until the load is stopped.
+async fn load(client: &Client<'_>) -> Check {
+    let (world, clients) = (client.world, FuturesUnordered::new());
+    for workload in &world.workloads {
+        let profile = workload.profile();
+        for number in 0..profile.clients {
+            let client = Client::new(world, client.deployment, number);
+            clients.push(async move {
+                while !world.stopping.is_cancelled() {
+                    workload.step(&client).await?;
+                    world.think(profile.think_ms).await;
+                }
+                Ok::<_, String>(())
+            });
+        }
+    }
+    clients.try_collect().await
+}
+
+fn check_coverage(world: &World) -> Check {
+    let events = world.events();
+    let mut required = world.workloads.iter().flat_map(|workload| workload.profile().required);
+    match required.find(|event| !events.contains_key(**event)) {
+        Some(event) => Err(format!("{event:?} never happened")),
+        None => Ok(()),
+    }
+}
+
+/// Checks that no replica has stopped or holds a lock.
+fn check_idle(client: &Client<'_>) -> Check {
+    for (index, running) in client.deployment.cluster.all_running() {
+        if let Some(failure) = running.node.failure() {
+            return Err(format!("node {index} has failed: {failure}"));
+        }
+        if running.node.replicas().iter().any(|replica| replica.state().has_locks()) {
+            return Err(format!("node {index} holds transaction locks"));
+        }
+    }
+    Ok(())
+}
+
+/// Waits until `check` passes. Returns its last error after the timeout.
+pub(super) async fn eventually(check: impl Fn() -> Check) -> Check {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        match check() {
+            Ok(()) => return Ok(()),
+            Err(why) if Instant::now() > deadline => return Err(format!("timed out: {why}")),
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}

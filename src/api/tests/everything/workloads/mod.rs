@@ -1,0 +1,73 @@
+//! The workloads. Each one owns a key prefix, and checks the guarantees of some operations.
+//!
+//! To cover a new operation, implement [`Workload`] in a new file and add it to [`all`]. A new
+//! unary request also needs one line in `client`.
+
+mod bank;
+mod batches;
+mod delete_range;
+mod expiry;
+mod lists;
+mod registers;
+mod requests;
+mod retries;
+mod snapshots;
+mod watch;
+
+use futures::future::LocalBoxFuture;
+
+use super::Check;
+use super::client::Client;
+use super::world::{Snapshot, World};
+
+/// An asynchronous check.
+pub(super) type Step<'a> = LocalBoxFuture<'a, Check>;
+
+/// The load that a workload generates.
+#[derive(Clone, Copy)]
+pub(super) struct Profile {
+    /// Number of concurrent clients.
+    pub(super) clients: u32,
+    /// Longest pause of a client between two steps, in milliseconds.
+    pub(super) think_ms: u64,
+    /// Events that every run must [count](World::count). A run without one of them fails.
+    pub(super) required: &'static [&'static str],
+}
+
+/// See the [module](self).
+pub(super) trait Workload {
+    fn profile(&self) -> Profile;
+
+    /// Runs a few operations. Each client calls this repeatedly.
+    fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a>;
+
+    /// Checks the workload's keys in a snapshot or backup of all keys.
+    fn check_snapshot(&self, _: &World, _: &Snapshot) -> Check {
+        Ok(())
+    }
+
+    /// Runs the final checks, after all faults and clients have stopped.
+    fn finish<'a>(&'a self, _: &'a Client<'_>) -> Step<'a> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Checks a new cluster into which a backup with the given contents was restored.
+    fn check_restored<'a>(&'a self, _: &'a Client<'_>, _: &'a Snapshot) -> Step<'a> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// Returns all workloads, in the order of their final checks.
+pub(super) fn all() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(registers::Registers),
+        Box::new(lists::ListAppend::default()),
+        Box::new(bank::Bank),
+        Box::new(batches::Batches::default()),
+        Box::new(retries::Retries::default()),
+        Box::new(delete_range::DeleteRange),
+        Box::new(expiry::Expiry::default()),
+        Box::new(snapshots::Snapshots),
+        Box::new(watch::Watch::default()),
+    ]
+}
