@@ -260,6 +260,27 @@ pub trait StorageEngine: Reader + 'static {
     fn damage(&self) -> Option<Error> {
         None
     }
+
+    /// Starts a pass over the engine's files that verifies every block checksum. Returns `None` if
+    /// the engine does not support this. The call itself reads nothing.
+    fn scrub(&self) -> Option<Box<dyn Scrub>> {
+        None
+    }
+}
+
+/// An incremental checksum verification of the files that an engine had when the pass started.
+///
+/// It bypasses the block cache, and includes blocks that hold only overwritten or deleted entries.
+/// The engine stays open until the pass is dropped.
+pub trait Scrub: Send {
+    /// Verifies the next blocks, about 1 MiB of them. Returns the number of bytes verified, or
+    /// `None` when the pass is complete. Blocks on disk reads.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Corruption`] names the file and offset. It is not recorded in
+    /// [`StorageEngine::damage`], because no read has failed: the caller decides how to react.
+    fn step(&mut self) -> Result<Option<u64>>;
 }
 
 /// Sizes and counts of one engine.

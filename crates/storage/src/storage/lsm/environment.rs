@@ -30,6 +30,7 @@ use super::manifest::Manifest;
 use super::memtable::Moment;
 use super::recovery::{Damaged, engine_directory, erase, open_catalogue, open_engines};
 use super::scan::TreeScan;
+use super::scrub::TableScrub;
 use super::set_aside::set_aside;
 use super::settings::LsmOptions;
 use super::shared::{Shared, changed_nothing, create_directory, name_shortage, sync_directory};
@@ -39,7 +40,7 @@ use super::{read, status, worker};
 use crate::storage::names::{NameGuard, NamesInUse};
 use crate::storage::{
     Direction, Durability, EngineStatus, EntryRef, Environment, EnvironmentStatus, Error, KeyRange,
-    Reader, Result, Scan, Seqno, StorageEngine, WriteBatch,
+    Reader, Result, Scan, Scrub, Seqno, StorageEngine, WriteBatch,
 };
 use crate::util::fs::{DirLock, FileSystem, Operation};
 use crate::util::time::Timestamp;
@@ -406,6 +407,10 @@ impl StorageEngine for LsmEngine {
 
     fn damage(&self) -> Option<Error> {
         self.engine.damage.first()
+    }
+
+    fn scrub(&self) -> Option<Box<dyn Scrub>> {
+        Some(Box::new(TableScrub::new(&self.engine.tree().version, Arc::clone(&self.open))))
     }
 }
 

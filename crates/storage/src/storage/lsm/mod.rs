@@ -12,6 +12,7 @@
 //! | reading: one key, a range | `tree`, `read`, `merge`, `scan` |
 //! | one engine, phase by phase | `engine`, `write`, `flush`, `compact`, `checkpoint`, `recovery`, `status` |
 //! | all engines of a node | `environment`, `catalogue`, `set_aside`, `shared`, `room`, `settings`, `worker` |
+//! | checksum verification of an open engine | `scrub` |
 //! | a closed environment, for operators | `inspect` |
 //!
 //! ARCHITECTURE.md tells a write and a read through all of it, down to the bytes.
@@ -43,6 +44,7 @@ mod read;
 mod recovery;
 mod room;
 mod scan;
+mod scrub;
 mod set_aside;
 mod settings;
 mod shared;

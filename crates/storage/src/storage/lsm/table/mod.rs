@@ -55,3 +55,4 @@ pub(crate) use self::properties::{Properties, UpperBound};
 pub(crate) use self::range_deletions::{Fragment, RangeDeletions};
 pub(crate) use self::reader::Table;
 pub(crate) use self::source::Access;
+pub(crate) use self::verify::ChecksumPass;

@@ -34,6 +34,43 @@ impl Table {
         Err(wrong(format!("the properties are not true: they say {stated:?}, found {seen:?}")))
     }
 
+    /// Verifies the checksums of everything except the data blocks, and returns a pass over those.
+    /// Unlike [`Self::verify`], the pass is incremental and does not inspect entries.
+    pub(crate) fn start_checksum_pass(&self) -> Result<ChecksumPass> {
+        let (source, footer) = (self.source(), self.source().footer());
+        source.check_footer()?;
+        source.read(footer.properties, footer.size - 64)?;
+        self.verify_range_deletions()?;
+        self.read_filter()?;
+        let children = |start: u32, end: u32| -> Result<Vec<BlockPlace>> {
+            let index = IndexBlock::parse(source.read(start, end)?)
+                .map_err(|damage| source.corruption(start, damage))?;
+            if index.end() > start {
+                return Err(source.corruption(start, "the index points past its own offset"));
+            }
+            Ok((0..index.len()).map(|number| index.place(number)).collect())
+        };
+        let top = || children(self.properties().index_top, footer.properties);
+        let mut blocks = Vec::new();
+        match self.index() {
+            Index::Empty => {}
+            Index::Whole(_) => blocks = top()?,
+            Index::Cut(_) => {
+                for piece in top()? {
+                    blocks.extend(children(piece.offset, piece.offset + piece.bytes)?);
+                }
+            }
+        }
+        if blocks.iter().any(|block| block.offset + block.bytes > footer.filter) {
+            return Err(source.corruption(footer.index, "the index points past the data blocks"));
+        }
+        Ok(ChecksumPass {
+            metadata_bytes: u64::from(footer.size - footer.filter),
+            blocks: blocks.into_iter(),
+            readahead: Readahead::new(Access::Sequential),
+        })
+    }
+
     fn verify_range_deletions(&self) -> Result<RangeDeletions> {
         let (source, footer) = (self.source(), self.source().footer());
         let (start, end) = (footer.range_deletions, footer.index);
@@ -85,6 +122,30 @@ impl Table {
                 Ok(())
             }
         }
+    }
+}
+
+/// An incremental verification of the checksums of a table's data blocks.
+pub(crate) struct ChecksumPass {
+    /// Size of the sections after the data blocks, until a step has reported them.
+    metadata_bytes: u64,
+    blocks: std::vec::IntoIter<BlockPlace>,
+    readahead: Readahead,
+}
+
+impl ChecksumPass {
+    /// Verifies blocks of `table` until they total `bytes_max`. Returns the bytes verified since
+    /// the previous step, which is 0 at the end of the table.
+    pub(crate) fn step(&mut self, table: &Table, bytes_max: u64) -> Result<u64> {
+        let mut bytes = std::mem::take(&mut self.metadata_bytes);
+        while bytes < bytes_max
+            && let Some(block) = self.blocks.next()
+        {
+            self.readahead.read(table.source(), block)?;
+            self.readahead.visited(block);
+            bytes += u64::from(block.bytes);
+        }
+        Ok(bytes)
     }
 }
 
