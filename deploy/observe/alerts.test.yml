@@ -49,6 +49,20 @@ tests:
               summary: "25% of the calls of put take more than 131 ms"
               description: "`kvstore slow` lists the slowest with their keys."
 
+  - name: consistency checks that stop passing
+    interval: 1m
+    input_series:
+      - { series: 'kvstore_check_last_success_timestamp_seconds{job="kvstore",instance="n1"}', values: "3600x4500" }
+    alert_rule_test:
+      - { eval_time: 72h, alertname: KvstoreCheckOverdue }
+      - eval_time: 74h
+        alertname: KvstoreCheckOverdue
+        exp_alerts:
+          - exp_labels: { job: kvstore, severity: warn }
+            exp_annotations:
+              summary: "a shard has not passed a consistency check for too long"
+              description: "`kvstore cluster check` shows which shard, and why."
+
   - name: alarms of the nodes
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. The first three are about what only an outsider sees. The nodes know the rest by themselves: `kvstore_alarms`
+# Alert rules for Prometheus. The first four are about what only an outsider sees. The nodes know the rest by themselves: `kvstore_alarms`
 # is 1 for each of their alarms, so there is one rule for each severity.
 
 groups:
@@ -31,6 +31,15 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls of {{ $labels.op }} take more than 131 ms"
           description: "`kvstore slow` lists the slowest with their keys."
+
+      # Checks that stay inconclusive raise no alarm. Adjust the times if kvstore.check.interval is not 24h.
+      - alert: KvstoreCheckOverdue
+        expr: time() - max by (job) (kvstore_check_last_success_timestamp_seconds) > 2 * 86400
+        for: 1d
+        labels: { severity: warn }
+        annotations:
+          summary: "a shard has not passed a consistency check for too long"
+          description: "`kvstore cluster check` shows which shard, and why."
 
       - alert: KvstoreAlarmPage
         expr: max by (job, instance, name) (kvstore_alarms{severity="page"}) > 0

@@ -95,6 +95,26 @@ class Node:
         with open(self.disk / name, "ab") as file:
             os.posix_fallocate(file.fileno(), file.tell(), size)
 
+    def alter_memory(self, old: bytes, new: bytes) -> None:
+        """Replaces every occurrence of some bytes in the process's heap, as bad RAM would."""
+        process = Path(f"/proc/{self.process.pid}")
+        heaps = re.findall(r"^(\w+)-(\w+) rw-p 00000000 00:00 0", (process / "maps").read_text(), re.MULTILINE)
+        with open(process / "mem", "r+b", buffering=0) as memory:
+            for start, end in ((int(start, 16), int(end, 16)) for start, end in heaps):
+                for offset in range(start, end, MIB):
+                    # The process may have unmapped the region meanwhile.
+                    with suppress(OSError):
+                        chunk = os.pread(memory.fileno(), min(MIB + len(old), end - offset), offset)
+                        for match in re.finditer(re.escape(old), chunk):
+                            os.pwrite(memory.fileno(), new, offset + match.start())
+
+    def passes_check(self) -> bool:
+        """Runs a consistency check."""
+        with suppress(subprocess.CalledProcessError):
+            self.run("cluster", "check")
+            return True
+        return False
+
     def run(self, *arguments: str) -> None:
         """Runs a command of operators, at the node's time."""
         environment = {name: self.environment[name] for name in ("LD_PRELOAD", "FAULTS")}
@@ -279,6 +299,29 @@ def flipped_bit(stage: Stage) -> None:
     node.ready().clears("damaged", tidy)
 
 
+def bad_memory(stage: Stage) -> None:
+    """Changes a value in the memtable of one node, and then in those of two nodes."""
+    first, second, third = stage.three()
+
+    def store() -> bytes:
+        value = os.urandom(16).hex().encode()
+        wait("the value is stored", lambda: "version" in first.ask("/api/v1/json/k", b'"%s"' % value))
+        wait("all replicas have applied it", first.passes_check)
+        return value
+
+    value = store()
+    third.alter_memory(value, b"x" + value[1:])
+    assert not first.passes_check()
+    first.raises("diverged")
+    first.clears("diverged", first.passes_check)
+    value = store()
+    second.alter_memory(value, b"y" + value[1:])
+    third.alter_memory(value, b"z" + value[1:])
+    first.raises("inconsistent", first.passes_check)
+    second.alter_memory(b"y" + value[1:], value)
+    first.clears("inconsistent", first.passes_check)
+
+
 def blocked_backups(stage: Stage) -> None:
     """Puts a file where backups need a directory."""
     place = stage.home / "place"
@@ -363,7 +406,7 @@ def open_address(stage: Stage) -> None:
 
 
 STORIES = [
-    *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit),
+    *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address),
 ]
 

@@ -27,12 +27,13 @@ use crate::proto::admin::{
     DeleteUserResponse, DrainNodeRequest, DrainNodeResponse, EchoRequest, EchoResponse,
     EchoStreamRequest, EchoStreamResponse, EndBackupRequest, EndBackupResponse, EndRestoreRequest,
     EndRestoreResponse, FinishUpgradeRequest, FinishUpgradeResponse, FlushRequest, FlushResponse,
-    GetAccessRequest, GetAccessResponse, GetClusterSettingsRequest, GetClusterSettingsResponse,
-    GetConfigRequest, GetConfigResponse, ListNodesRequest, ListNodesResponse, ListShardsRequest,
-    ListShardsResponse, ListSlowRequest, ListSlowResponse, LoadRowsRequest, LoadRowsResponse,
-    MoveLeaderRequest, MoveLeaderResponse, ObserveRequest, ObserveResponse, ReadBackupRequest,
-    RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest,
-    ReplaceNodeResponse, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
+    GetAccessRequest, GetAccessResponse, GetCheckRequest, GetCheckResponse,
+    GetClusterSettingsRequest, GetClusterSettingsResponse, GetConfigRequest, GetConfigResponse,
+    ListNodesRequest, ListNodesResponse, ListShardsRequest, ListShardsResponse, ListSlowRequest,
+    ListSlowResponse, LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse,
+    ObserveRequest, ObserveResponse, ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse,
+    RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest, ReplaceNodeResponse, SetRoleRequest,
+    SetRoleResponse, SetUserRequest, SetUserResponse, StartCheckRequest, StartCheckResponse,
     StatusRequest, StatusResponse, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
     WhoAmIRequest, WhoAmIResponse,
 };
@@ -296,6 +297,29 @@ impl AdminService for AdminApi {
     ) -> Result<Response<FinishUpgradeResponse>, Status> {
         let version = self.cluster().finish_upgrade().await;
         answer(version.map(|version| FinishUpgradeResponse { version }))
+    }
+
+    async fn start_check(
+        &self,
+        request: Request<StartCheckRequest>,
+    ) -> Result<Response<StartCheckResponse>, Status> {
+        let shard = request.into_inner().shard.map(ShardId);
+        let started = async {
+            self.api.check_serving()?;
+            self.cluster().check_feature(Feature::ConsistencyChecks)?;
+            self.cluster().start_check(shard).await
+        };
+        answer(started.await)
+    }
+
+    async fn get_check(
+        &self,
+        request: Request<GetCheckRequest>,
+    ) -> Result<Response<GetCheckResponse>, Status> {
+        let GetCheckRequest { node, id, offset } = request.into_inner();
+        let page =
+            async { self.cluster().check_report(validate::node("node", node)?, id, offset).await };
+        answer(page.await)
     }
 
     async fn move_leader(

@@ -12,11 +12,15 @@ use crate::access::Document;
 use crate::cluster::{Backups, Feature, Refused};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
-    ClusterSettings, ListNodesResponse, Shard, UpdateClusterSettingsRequest,
+    ClusterSettings, GetCheckResponse, ListNodesResponse, Shard, StartCheckResponse,
+    UpdateClusterSettingsRequest,
 };
 use crate::proto::v1::GetRingResponse;
 use crate::raft::types::NodeName;
 use crate::types::ShardId;
+
+/// The error of an [`Operate`] that does not implement consistency checks.
+const NO_CHECKS: &str = "this server does not support consistency checks";
 
 /// A change that the cluster was asked for. The future is ready once the change is decided. The
 /// cluster then carries it out by itself.
@@ -128,6 +132,16 @@ pub trait Operate: Send + Sync + 'static {
 
     /// Gives the cluster the newest version that all nodes speak, and returns it.
     fn finish_upgrade(&self) -> Asked<u32>;
+
+    /// Starts a consistency check of one shard, or of all groups.
+    fn start_check(&self, _shard: Option<ShardId>) -> Asked<StartCheckResponse> {
+        refused(NO_CHECKS)
+    }
+
+    /// Returns the results of the check `id` that `node` coordinates, from `offset` on.
+    fn check_report(&self, _node: NodeName, _id: u64, _offset: u32) -> Asked<GetCheckResponse> {
+        refused(NO_CHECKS)
+    }
 
     /// Returns roles, users and tokens.
     ///

@@ -62,9 +62,8 @@ impl Door {
         if let Some(method) = path.strip_prefix("/kvstore.admin.v1.AdminService/") {
             return match method {
                 "Echo" | "EchoStream" | "WhoAmI" => Self::Known,
-                "Status" | "Observe" | "ListNodes" | "ListShards" | "GetClusterSettings" => {
-                    Self::Observe
-                }
+                "Status" | "Observe" | "ListNodes" | "ListShards" | "GetClusterSettings"
+                | "GetCheck" => Self::Observe,
                 _ => Self::Admin,
             };
         }

@@ -422,6 +422,16 @@ impl Operate for Member {
         async move { meta.change(ClusterState::upgrade).await }.boxed()
     }
 
+    fn start_check(&self, shard: Option<ShardId>) -> Asked<admin::StartCheckResponse> {
+        let id = self.node().and_then(|node| node.start_check(shard));
+        ready(id.map(|id| admin::StartCheckResponse { node: self.own.0.clone(), id })).boxed()
+    }
+
+    fn check_report(&self, name: NodeName, id: u64, offset: u32) -> Asked<admin::GetCheckResponse> {
+        let node = self.node().cloned();
+        async move { node?.check_report(&name, id, offset).await }.boxed()
+    }
+
     fn users(&self) -> Result<Arc<Document>> {
         self.node()?.meta().users().ok_or_else(not_met)
     }

@@ -8,7 +8,7 @@ use super::admin::{Look, pair, row};
 use super::args::seconds;
 use super::error::Result;
 use super::output::{Output, age, size, whole};
-use super::recover;
+use super::{check, recover};
 use crate::api::SPLITTING;
 use crate::proto::admin::{
     AddNodeRequest, ClusterSettings, DrainNodeRequest, FinishUpgradeRequest,
@@ -283,6 +283,17 @@ pub(super) enum ClusterCommand {
         #[command(flatten)]
         look: Look,
     },
+    /// Compare all replicas and verify their checksums; replace those that are faulty
+    ///
+    /// Waits until the check is done, however long that takes. Exits with code 1 if replicas
+    /// differ, are corrupt, or could not be checked.
+    Check {
+        /// Check only this shard
+        #[arg(long, value_name = "NUMBER")]
+        shard: Option<u32>,
+        #[command(flatten)]
+        look: Look,
+    },
     /// Make a new cluster of what is left, when a majority of the nodes is lost for good
     #[command(after_help = recover::HELP)]
     Recover(recover::Recover),
@@ -302,6 +313,7 @@ impl ClusterCommand {
                 };
                 super::block_on(settings(change, &look, output))
             }
+            Self::Check { shard, look } => super::block_on(check::run(shard, &look, output)),
             Self::Recover(recover) => recover.run(output),
         }
     }

@@ -13,6 +13,7 @@ mod args;
 mod backup;
 mod batch;
 mod cert;
+mod check;
 mod cluster;
 mod config;
 mod delete;

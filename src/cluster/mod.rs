@@ -42,6 +42,7 @@ pub use self::features::{Feature, Program};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
 pub use self::ring::{key_hash, slice_of};
+pub(crate) use self::state::CheckOutcome;
 pub use self::state::{
     Backups, Change, ClusterState, Keep, Life, MadeBackup, NODES_MAX, Newcomer, Node, Refused,
     ReplicaNumber, Replicas, Settings, Shard, Whole,

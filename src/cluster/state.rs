@@ -45,12 +45,15 @@ use crate::types::ShardId;
 
 mod asked;
 mod backups;
+mod checks;
 mod renewed;
 mod version;
 mod whole;
 mod wiped;
 
 pub use self::backups::{Backups, Keep, MadeBackup};
+pub(crate) use self::checks::CheckOutcome;
+use self::checks::CheckRecord;
 pub use self::whole::Whole;
 use self::wiped::Absence;
 
@@ -104,6 +107,9 @@ pub struct ClusterState {
     /// Nodes that take the place of another one when they join: new to old.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replacements: BTreeMap<NodeName, NodeName>,
+    /// The last consistency check of each group. Empty below cluster version 3.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    checks: BTreeMap<u32, CheckRecord>,
     last_replica: ReplicaNumber,
     /// See [`Unknown`].
     #[serde(flatten)]
@@ -283,6 +289,7 @@ impl ClusterState {
             settings,
             backups: None,
             replacements: BTreeMap::new(),
+            checks: BTreeMap::new(),
             last_replica: 0,
             unknown: Unknown::new(),
         };

@@ -40,7 +40,7 @@ pub use memory::{Found, Memory, memory};
 pub use names::environment_name;
 pub use problem::{ConfigError, Origin, Problem};
 pub use settings::{
-    Backup, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing, Http2, Jwt, Limits,
+    Backup, Check, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing, Http2, Jwt, Limits,
     LogFormat, LogLevel, Logging, Member, Node, Raft, Renew, Server, Shutdown, Storage, SyncMode,
     Traces,
 };

@@ -155,6 +155,8 @@ pub struct Config {
     pub traces: Traces,
     /// `kvstore.backup.*`.
     pub backup: Backup,
+    /// `kvstore.check.*`.
+    pub check: Check,
     /// `kvstore.security.*`.
     pub security: Security,
 }
@@ -464,6 +466,17 @@ pub struct Backup {
     pub rate: u64,
 }
 
+/// `kvstore.check.*`: consistency checks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Check {
+    /// `interval`: time between scheduled checks of a shard; `None` (when 0) disables the schedule.
+    pub interval: Option<Duration>,
+    /// `start-delay`: time after its start during which a node starts no scheduled check.
+    pub start_delay: Duration,
+    /// `rate`: the bytes per second that this node reads for all checks together.
+    pub rate: u64,
+}
+
 /// `kvstore.security.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Security {
@@ -518,6 +531,7 @@ impl Config {
             cors: Cors::default(),
             traces: Traces::default(),
             backup: Backup::default(),
+            check: Check::default(),
             security: Security::default(),
         }
     }

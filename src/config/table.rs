@@ -572,6 +572,24 @@ pub static KEYS: &[Key] = &[
         Kind::Size(MB, TB, |c, v| c.backup.rate = v),
     ),
     key(
+        "kvstore.check.interval",
+        "24h",
+        "time between scheduled consistency checks of each shard; 0 disables the schedule",
+        Kind::Duration(0, 365 * DAY, |c, v| c.check.interval = above_zero(v)),
+    ),
+    key(
+        "kvstore.check.start-delay",
+        "5m",
+        "time after its start during which this node starts no scheduled consistency check",
+        Kind::Duration(0, DAY, |c, v| c.check.start_delay = v),
+    ),
+    key(
+        "kvstore.check.rate",
+        "32MB",
+        "bytes per second that this node reads for all consistency checks together",
+        Kind::Size(MB, GB, |c, v| c.check.rate = v),
+    ),
+    key(
         "kvstore.security.dir",
         "",
         "directory with certificates and secrets: both ports then speak TLS; none when empty",

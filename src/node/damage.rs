@@ -6,6 +6,7 @@
 //! | while it runs: a block of a table | votes and serves what it can read | the cluster replaces it, once a majority without it is up |
 //! | in the log that all replicas share | none of them runs, because each may have lost its vote ([`lose_log`]) | the cluster replaces them all |
 //! | in the replica of the meta group | does not run ([`check_meta`]) | the node asks the others for a new one before it starts |
+//! | by a consistency check: it is corrupt, or differs from the majority ([`Node::condemn`]) | runs until it is replaced | a shard: as for a block of a table; the meta group: the node restarts and asks for a new one |
 //!
 //! To replace a replica, the node has the cluster void its number (`cluster/state/renewed`). Once a
 //! quorum has confirmed that, the node erases the replica, as any other that leaves, but keeps its
@@ -15,17 +16,22 @@
 //! Without a majority of others nobody can replace the replica. If it is the only one, its shard is
 //! refused with CORRUPTION, and all others are served.
 //!
-//! Callers: `node/replicas` (opening, and each of its rounds), `server/cluster` (before the start).
+//! Callers: `node/replicas` (opening, and each of its rounds), `server/cluster` (before the start),
+//! `node/check`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::Node;
 use super::replica_table::ReplicaTable;
 use crate::cluster::ClusterState;
 use crate::error::{Error, Reason, Result};
+use crate::raft::blocking::blocking;
 use crate::raft::log::LogStore;
 use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, ReplicaId};
@@ -35,6 +41,14 @@ use crate::util::fs::{DAMAGED, FileSystem};
 
 /// The way to get data back that no other node has.
 pub const RESTORE: &str = "put the file back from a copy and start the node again, or save the rest by kvstore engine dump (docs/operations.md, Damaged files)";
+
+/// The next step for a corrupt replica that a consistency check has not marked for replacement.
+const AWAITS_MAJORITY: &str =
+    "a consistency check replaces it once a majority of the replicas is intact and equal";
+
+/// Time for which a node keeps running after it has given up its replica of the meta group, so that
+/// a client can fetch the check's result from it.
+const RESTART_DELAY: Duration = Duration::from_secs(3);
 
 /// The damage of the node's replicas, by group.
 pub(super) type Damages = BTreeMap<GroupId, Damage>;
@@ -48,6 +62,19 @@ pub(super) struct Damage {
     runs: bool,
     /// The reason why it cannot be replaced.
     refused: Option<String>,
+    /// For the meta group: the time at which the node exits to get a new replica.
+    restart_at: Option<Instant>,
+}
+
+impl Damage {
+    const fn new(replica: ReplicaId, what: String, runs: bool) -> Self {
+        Self { replica, what, runs, refused: None, restart_at: None }
+    }
+}
+
+/// Names a group in messages.
+fn group_name(id: GroupId) -> String {
+    if id == GroupId::META { id.to_string() } else { ShardId(id.0).to_string() }
 }
 
 /// Notes that every replica in the table of `directory` has lost its log, durably. None of them
@@ -138,8 +165,56 @@ impl Node {
             let error = Error::new(Reason::Corruption, message).with("shard", id.0);
             route.set_damage(Some(error));
         }
-        let damage = Damage { replica, what, runs: false, refused: None };
-        self.damages.lock().insert(id, damage);
+        self.damages.lock().insert(id, Damage::new(replica, what, false));
+    }
+
+    /// Returns the damage that keeps `replica` from running, if any.
+    pub(super) fn open_failure(&self, id: GroupId, replica: ReplicaId) -> Option<String> {
+        let damages = self.damages.lock();
+        let damage = damages.get(&id).filter(|damage| damage.replica == replica && !damage.runs);
+        damage.map(|damage| damage.what.clone())
+    }
+
+    /// Marks a replica for replacement because a consistency check has found it faulty. The next
+    /// round of [`Self::heal`] starts the replacement. Fails if the replica is not on this node.
+    pub(super) fn condemn(
+        &self,
+        id: GroupId,
+        replica: ReplicaId,
+        reason: String,
+    ) -> Result<(), String> {
+        // Checked under the lock, because a mark that outlived its replica would hide later damage.
+        let mut damages = self.damages.lock();
+        if damages.get(&id).is_none_or(|damage| damage.replica != replica) {
+            self.replica_with_id(id, replica)?;
+            tracing::error!("{}: replacing the replica on this node: {reason}", group_name(id));
+            self.settings.metrics.checks.replacements.inc();
+            damages.insert(id, Damage::new(replica, reason, true));
+        }
+        Ok(())
+    }
+
+    /// Durably gives up a condemned replica of the meta group. The node cannot run without that
+    /// group, so it exits, and its next start asks the other nodes for a new replica.
+    fn give_up_condemned_meta(&self) -> Result<()> {
+        let id = GroupId::META;
+        if self.damages.lock().get(&id).is_none_or(|damage| damage.restart_at.is_some()) {
+            return Ok(());
+        }
+        blocking(|| self.table.lock().lose([id])).map_err(super::replicas::disk)?;
+        if let Some(damage) = self.damages.lock().get_mut(&id) {
+            damage.restart_at = Some(Instant::now() + RESTART_DELAY);
+        }
+        Ok(())
+    }
+
+    /// Returns why the node must restart to replace its replica of the meta group, if it must.
+    pub(super) fn meta_restart_reason(&self) -> Option<String> {
+        let damages = self.damages.lock();
+        let damage = damages.get(&GroupId::META)?;
+        (damage.restart_at? <= Instant::now()).then(|| {
+            format!("a restart must replace this node's replica of the meta group: {}", damage.what)
+        })
     }
 
     /// True if the replica of the group on this node is damaged and does not run.
@@ -161,9 +236,13 @@ impl Node {
         let next = if is_alone { RESTORE } else { "the other nodes replace it" };
         let describe = |(id, damage): (&GroupId, &Damage)| {
             let next = damage.refused.as_deref().unwrap_or(next);
-            format!("{}: {}; {next}", ShardId(id.0), damage.what)
+            format!("{}: {}; {next}", group_name(*id), damage.what)
         };
-        let mut all: Vec<_> = self.damages.lock().iter().map(describe).collect();
+        let damages = self.damages.lock().clone();
+        let mut all: Vec<_> = damages.iter().map(describe).collect();
+        let next = if is_alone { RESTORE } else { AWAITS_MAJORITY };
+        let scrubbed = self.scrub_findings().into_iter().filter(|it| !damages.contains_key(&it.0));
+        all.extend(scrubbed.map(|(id, what)| format!("{}: {what}; {next}", group_name(id))));
         let aside = set_aside(&*self.settings.fs, &self.directory);
         all.extend(aside.into_iter().map(|path| {
             format!("{} was set aside; remove it when nobody needs it", path.display())
@@ -174,6 +253,7 @@ impl Node {
     /// Has the cluster replace damaged replicas.
     pub(super) async fn heal(&self, state: &ClusterState) -> Result<()> {
         self.note_damage();
+        self.give_up_condemned_meta()?;
         if state.members.len() == 1 {
             return Ok(());
         }
@@ -210,8 +290,7 @@ impl Node {
     fn note_damage(&self) {
         for replica in self.replicas() {
             let Some(error) = replica.state().engine().damage() else { continue };
-            let what = error.to_string();
-            let damage = Damage { replica: replica.id(), what, runs: true, refused: None };
+            let damage = Damage::new(replica.id(), error.to_string(), true);
             let id = replica.group();
             self.damages.lock().entry(id).or_insert_with(|| {
                 tracing::error!("{}: its replica here is damaged: {}", ShardId(id.0), damage.what);

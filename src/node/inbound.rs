@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, join_all};
 
-use super::{Node, users};
+use super::{Node, check, users};
 use crate::peers::transport::Receiver;
 use crate::raft::blocking::blocking;
 use crate::raft::files::remove_files;
@@ -130,6 +130,12 @@ impl Receiver for Inbound {
             return Box::pin(async move {
                 Reply::Told(users::answer(&meta, &question).await.unwrap_or_default()).encode()
             });
+        }
+        if let Request::Ask(request) = &request
+            && check::is_request(request)
+            && envelope.cluster == self.0.settings.cluster
+        {
+            return reply(Reply::Told(self.0.respond_to_check(request)));
         }
         if let Request::Ask(question) = request {
             return match self.0.answers.get() {

@@ -6,6 +6,7 @@
 //! | the way of a command or read to a replica | `route/` |
 //! | replicas that come and go | `replicas`, `replica_table` |
 //! | replicas with damaged files | `damage` |
+//! | comparing replicas and verifying checksums | `check/` |
 //! | a node by itself, and one with others | `alone` |
 //! | writes that wait while a backup or snapshot begins | `hold` |
 //! | messages of other nodes | `inbound` |
@@ -32,6 +33,7 @@
 //!   votes. All nodes compute the same one, so leaders are spread evenly without a count.
 
 mod alone;
+pub(crate) mod check;
 mod controller;
 mod damage;
 mod hold;
@@ -63,6 +65,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use self::check::Checks;
 use self::damage::Damages;
 pub use self::damage::{RESTORE, check_meta, lose_log, lost_meta};
 pub use self::hold::{Held, hold};
@@ -166,6 +169,7 @@ pub struct Node {
     replicas: ArcSwap<ReplicaMap>,
     table: Mutex<ReplicaTable>,
     damages: Mutex<Damages>,
+    checks: Checks,
     /// The data directory.
     directory: PathBuf,
     /// True if this was the only node when it was last checked.
@@ -212,6 +216,7 @@ impl Node {
             replicas: ArcSwap::default(),
             table: Mutex::new(table),
             damages: Mutex::default(),
+            checks: Checks::default(),
             directory,
             is_alone: AtomicBool::new(options.is_alone),
             founding,
@@ -249,6 +254,7 @@ impl Node {
             run(Box::pin(controller::move_replicas(Arc::clone(self)))),
             run(Box::pin(controller::govern(Arc::clone(self)))),
             run(Box::pin(controller::split(Arc::clone(self)))),
+            run(Box::pin(Arc::clone(self).run_check_jobs())),
         ]
     }
 
@@ -333,7 +339,8 @@ impl Node {
             Some(_) => None,
         };
         // A replica that sleeps does no work that could fail.
-        self.log.failure().or_else(|| replicas.values().filter(|it| !it.is_asleep()).find_map(why))
+        let failed = || replicas.values().filter(|it| !it.is_asleep()).find_map(why);
+        self.log.failure().or_else(failed).or_else(|| self.meta_restart_reason())
     }
 
     /// Hands leadership of all groups that this node leads to other nodes, at the same time.

@@ -209,12 +209,13 @@ impl Node {
         if let Some(route) = self.route(id) {
             route.set_local_replica(None);
         }
-        let was_damaged = self.forget_damage(id);
-        work.leftovers.insert(id, was_damaged);
-        work.new_since.remove(&id);
         let mut replicas = (**self.replicas.load()).clone();
         let replica = replicas.remove(&id);
         self.replicas.store(Arc::new(replicas));
+        // After the replica has left the map, so that no check can condemn it again.
+        let was_damaged = self.forget_damage(id);
+        work.leftovers.insert(id, was_damaged);
+        work.new_since.remove(&id);
         if let Some(replica) = replica {
             replica.stop().await;
         }
@@ -285,6 +286,6 @@ impl Node {
     }
 }
 
-fn disk(error: std::io::Error) -> Error {
+pub(super) fn disk(error: std::io::Error) -> Error {
     Error::new(Reason::ReadOnly, format!("the disk refuses: {error}"))
 }

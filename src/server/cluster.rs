@@ -329,12 +329,14 @@ impl Cluster {
             Reason::Corruption => Error::Foreign(format!("{error}; {}", node::RESTORE)),
             _ => Error::Storage(error.to_string()),
         })?;
+        node.set_check_rate(config.check.rate);
         let others = Answerer::new(self.router());
         let others = Answering::new(&self.agent, others);
         node.answer_with(Arc::new(self.observer.answering(others)));
         assert!(self.node.set(Arc::clone(&node)).is_ok(), "a node joins once");
         self.service.receive_with(Arc::new(Inbound(Arc::clone(&node))));
         let mut tasks = node.start_tasks();
+        tasks.extend(self.schedule_checks(&node));
         let (admitting, local) = (Arc::clone(&node), Arc::clone(&self.local));
         let renew = config.cluster.renew;
         self.service.admit_with(Arc::new(Admission { node: admitting, local, renew }));
@@ -354,6 +356,15 @@ impl Cluster {
             "joined the cluster"
         );
         Ok(())
+    }
+
+    /// Starts the task that runs scheduled consistency checks, unless they are disabled.
+    fn schedule_checks(&self, node: &Arc<Node>) -> Option<JoinHandle<()>> {
+        let (interval, delay) = (self.config.check.interval?, self.config.check.start_delay);
+        let (node, stopping) = (Arc::clone(node), self.stopping.clone());
+        Some(tokio::spawn(async move {
+            let _ = stopping.run_until_cancelled(node.check_on_schedule(interval, delay)).await;
+        }))
     }
 
     /// Checks the node's replica of the meta group. Without it the node knows nothing of its

@@ -71,6 +71,20 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     );
     watch_state(metrics, health, storage);
     watch_backups(metrics, storage);
+    watch_checks(metrics, storage);
+}
+
+/// Exports the time since which every group has passed a consistency check.
+fn watch_checks(metrics: &Metrics, storage: &Storage) {
+    let help = "Time since which every shard has passed a consistency check, in seconds since 1970";
+    let passed = IntGauge::new("kvstore_check_last_success_timestamp_seconds", help).expect(NAMED);
+    register(metrics, passed.clone());
+    let cluster = Arc::clone(&storage.cluster);
+    metrics.on_scrape(Box::new(move || {
+        let state = cluster.node().and_then(|node| node.meta().state());
+        let seconds = state.map_or(0, |state| state.all_checked_since_ms() / 1_000);
+        passed.set(i64::try_from(seconds).unwrap_or(i64::MAX));
+    }));
 }
 
 /// Sets the gauges for room on the disk and for writes.

@@ -44,7 +44,7 @@ pub(crate) const LAST_VERSION: [u8; 2] = [RESERVED_PREFIX, b'v'];
 pub(super) const SPLIT: [u8; 2] = [RESERVED_PREFIX, b's'];
 
 /// The first bytes of request rows, and the first bytes beyond them.
-pub(super) const REQUEST: [u8; 2] = [RESERVED_PREFIX, b'r'];
+pub(crate) const REQUEST: [u8; 2] = [RESERVED_PREFIX, b'r'];
 pub(super) const REQUESTS_END: [u8; 2] = [RESERVED_PREFIX, b'r' + 1];
 
 /// The row with the extent of the history. Rows of changes begin with it, too.

@@ -13,6 +13,7 @@ pub mod slow;
 pub mod stages;
 pub mod traces;
 
+mod checks;
 mod held;
 mod kept;
 mod observed;

@@ -4,6 +4,7 @@
 use prometheus::core::Collector;
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, Opts, exponential_buckets};
 
+use super::checks::CheckMetrics;
 use super::metrics::Metrics;
 use super::stages::StageTimings;
 
@@ -23,6 +24,7 @@ pub struct ReplicaMetrics {
     pub reads_confirmed: IntCounter,
     /// The time for which writes of a shard waited for a backup or snapshot.
     pub held: Histogram,
+    pub(crate) checks: CheckMetrics,
     snapshots: IntCounterVec,
 }
 
@@ -57,6 +59,7 @@ impl Default for ReplicaMetrics {
                 .buckets(exponential_buckets(0.001, 2.0, 10).expect(valid)),
             )
             .expect(valid),
+            checks: CheckMetrics::default(),
             snapshots,
         }
     }
@@ -73,6 +76,7 @@ impl ReplicaMetrics {
             Box::new(self.reads_confirmed.clone()),
             Box::new(self.held.clone()),
         ];
-        collectors.into_iter().try_for_each(|collector| metrics.register(collector))
+        let mut collectors = collectors.into_iter().chain(self.checks.collectors());
+        collectors.try_for_each(|collector| metrics.register(collector))
     }
 }

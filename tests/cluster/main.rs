@@ -18,6 +18,7 @@
 mod alone;
 mod backups;
 mod bars;
+mod check;
 mod client;
 mod cluster;
 mod damage;

@@ -247,5 +247,21 @@ async fn cluster_of_an_earlier_release_opens_whole_elsewhere() {
         for node in &mut nodes {
             assert_eq!(contents(node.documents().await), contents(stored(release)), "{release}");
         }
+
+        // Healthy replicas that the earlier release wrote must pass a consistency check.
+        let (url, deadline) = (nodes[0].url(), Instant::now() + PATIENCE);
+        loop {
+            let [_, check] = [&["upgrade", "--now"][..], &["check"]].map(|arguments| {
+                let mut command = crate::cli::program();
+                command.arg("cluster").args(arguments).args(["--endpoint", &url]);
+                command.output().expect("the program is built")
+            });
+            let report = String::from_utf8_lossy(&check.stdout);
+            assert!(!report.contains("diverged") && !report.contains("no_majority"), "{report}");
+            if check.status.success() {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{release}: {check:?}");
+        }
     }
 }

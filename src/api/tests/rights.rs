@@ -47,7 +47,7 @@ const OPEN: &str = "ncPROWA";
 const KNOWN: &str = "PROWA";
 
 /// The callers who may use a method. Operations name a key of the prefix.
-const METHODS: [(&str, &str); 56] = [
+const METHODS: [(&str, &str); 58] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -75,6 +75,8 @@ const METHODS: [(&str, &str); 56] = [
     ("/kvstore.admin.v1.AdminService/MoveLeader", "A"),
     ("/kvstore.admin.v1.AdminService/UpdateClusterSettings", "A"),
     ("/kvstore.admin.v1.AdminService/FinishUpgrade", "A"),
+    ("/kvstore.admin.v1.AdminService/StartCheck", "A"),
+    ("/kvstore.admin.v1.AdminService/GetCheck", "OA"),
     ("/kvstore.admin.v1.AdminService/Compact", "A"),
     ("/kvstore.admin.v1.AdminService/Flush", "A"),
     ("/kvstore.admin.v1.AdminService/GetConfig", "A"),

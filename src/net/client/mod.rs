@@ -43,14 +43,15 @@ use crate::proto::admin::{
     DeleteRoleResponse, DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest,
     DeleteUserResponse, DrainNodeRequest, DrainNodeResponse, EndBackupRequest, EndBackupResponse,
     EndRestoreRequest, EndRestoreResponse, FinishUpgradeRequest, FinishUpgradeResponse,
-    FlushRequest, FlushResponse, GetAccessRequest, GetAccessResponse, GetClusterSettingsRequest,
-    GetClusterSettingsResponse, GetConfigRequest, GetConfigResponse, ListNodesRequest,
-    ListNodesResponse, ListShardsRequest, ListShardsResponse, ListSlowRequest, ListSlowResponse,
-    LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse, ObserveRequest,
-    ObserveResponse, ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest,
-    RenewNodeResponse, ReplaceNodeRequest, ReplaceNodeResponse, SetRoleRequest, SetRoleResponse,
-    SetUserRequest, SetUserResponse, StatusRequest, StatusResponse, UpdateClusterSettingsRequest,
-    UpdateClusterSettingsResponse, WhoAmIRequest, WhoAmIResponse,
+    FlushRequest, FlushResponse, GetAccessRequest, GetAccessResponse, GetCheckRequest,
+    GetCheckResponse, GetClusterSettingsRequest, GetClusterSettingsResponse, GetConfigRequest,
+    GetConfigResponse, ListNodesRequest, ListNodesResponse, ListShardsRequest, ListShardsResponse,
+    ListSlowRequest, ListSlowResponse, LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest,
+    MoveLeaderResponse, ObserveRequest, ObserveResponse, ReadBackupRequest, RemoveNodeRequest,
+    RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest,
+    ReplaceNodeResponse, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
+    StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
+    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{
@@ -230,6 +231,10 @@ impl Client {
         update_cluster_settings: admin(UpdateClusterSettingsRequest) -> UpdateClusterSettingsResponse, order;
         /// Gives the cluster the newest version that all its nodes speak.
         finish_upgrade: admin(FinishUpgradeRequest) -> FinishUpgradeResponse, order;
+        /// Starts a consistency check.
+        start_check: admin(StartCheckRequest) -> StartCheckResponse, order;
+        /// Returns the results of a consistency check so far.
+        get_check: admin(GetCheckRequest) -> GetCheckResponse, read;
         /// Tells who the caller is. Tried once.
         who_am_i: admin(WhoAmIRequest) -> WhoAmIResponse, once;
         /// Returns roles, users and tokens.

@@ -6,6 +6,7 @@
 //! The layers above use these nodes to test operations over several of them (`router/tests`).
 
 mod access;
+mod check;
 mod clients;
 mod cluster;
 mod damage;

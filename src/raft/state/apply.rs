@@ -24,6 +24,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use super::super::encoding::entry_bytes;
 use super::super::types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig};
 use super::generation::Generation;
+use super::hash::check_ids;
 use super::snapshot::{Snapshot, SnapshotBuilder, SnapshotData};
 use super::{ReplicaState, rows, to_io};
 use crate::command::{Command, Outcome};
@@ -91,12 +92,14 @@ pub(crate) struct Trial {
     batch: WriteBatch,
     head: Head,
     commands: u64,
+    /// The ids of the consistency checks among the commands.
+    checks: Vec<u64>,
 }
 
 impl Trial {
-    fn with_outcomes(effect: EntryEffect) -> (Self, Outcomes) {
+    fn with_outcomes(effect: EntryEffect, checks: Vec<u64>) -> (Self, Outcomes) {
         let EntryEffect { batch, head, outcomes } = effect;
-        (Self { batch, head, commands: outcomes.len() as u64 }, Outcomes(outcomes))
+        (Self { batch, head, commands: outcomes.len() as u64, checks }, Outcomes(outcomes))
     }
 }
 
@@ -125,7 +128,7 @@ impl ReplicaState {
     /// Does step 3. Callers pass each entry of the log once, in order.
     pub(crate) fn write(&self, entry: &Entry) -> Result<Outcomes> {
         let generation = self.current.load_full();
-        let mut membership = None;
+        let (mut membership, mut checks) = (None, Vec::new());
         let effect = match &entry.payload {
             EntryPayload::Blank => EntryEffect::empty(self.head()),
             EntryPayload::Normal(proposal) => {
@@ -137,6 +140,7 @@ impl ReplicaState {
                     }
                 }
                 let stamp = injected_bugs::stamp(stamp);
+                checks = check_ids(&commands);
                 apply_entry(&*generation.engine, self.head(), stamp, commands.iter())?
             }
             EntryPayload::Membership(members) => {
@@ -144,7 +148,7 @@ impl ReplicaState {
                 EntryEffect::empty(self.head())
             }
         };
-        let (mut trial, outcomes) = Trial::with_outcomes(effect);
+        let (mut trial, outcomes) = Trial::with_outcomes(effect, checks);
         if let Some(membership) = &membership {
             rows::put_members(&mut trial.batch, membership);
         }
@@ -173,7 +177,10 @@ impl ReplicaState {
                 Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
                     (0, write_too_large())
                 }
-                Ok(effect) => return Trial::with_outcomes(effect),
+                Ok(effect) => {
+                    let checks = check_ids(groups.iter().flat_map(&commands));
+                    return Trial::with_outcomes(effect, checks);
+                }
                 Err(ReadFailure { command: Some(position), error }) => (position, error),
                 Err(ReadFailure { command: None, error }) => {
                     groups.drain(..).for_each(|group| refuse(group, error.clone()));
@@ -189,7 +196,7 @@ impl ReplicaState {
             let group = groups.iter().position(has_command).expect("a group has the command");
             refuse(groups.remove(group), error);
         }
-        Trial::with_outcomes(EntryEffect::empty(before))
+        Trial::with_outcomes(EntryEffect::empty(before), Vec::new())
     }
 
     /// Publishes computed results once the log has them durably, as the entry `last` of `bytes`
@@ -208,6 +215,7 @@ impl ReplicaState {
         rows::put_applied(&mut trial.batch, &last);
         generation.engine.write(&trial.batch, Durability::None)?;
         self.changes.note(&trial.batch);
+        self.checks.capture(&trial.checks, &*generation.engine, last.index);
         // Readers look at this after they have waited for the entry.
         self.closed.store(!trial.head.is_open(), Ordering::Release);
         self.locked.store(trial.head.unfinished.held > 0, Ordering::Release);

@@ -64,6 +64,8 @@ use self::changes::Changes;
 pub use self::closed::{CaughtUp, catch_up};
 use self::generation::Generation;
 pub use self::generation::Unflushed;
+use self::hash::PendingChecks;
+pub(crate) use self::hash::StateHasher;
 pub use self::hash::state_hash;
 pub use self::remains::{Remaining, Remains};
 pub use self::snapshot::{Received, SnapshotBuilder, SnapshotData};
@@ -111,6 +113,7 @@ pub struct ReplicaState {
     locked: AtomicBool,
     changes: Changes,
     views: Views,
+    checks: PendingChecks,
     /// The number that the next change gets; 0 without a history. Tells those who wait for one.
     next_change: watch::Sender<u64>,
     /// Engines without use, until they are removed.
@@ -157,6 +160,7 @@ impl ReplicaState {
             locked: AtomicBool::new(locked),
             changes: Changes::default(),
             views: Views::default(),
+            checks: PendingChecks::default(),
             next_change: watch::Sender::new(next_change),
             retired: Mutex::default(),
         }))

@@ -20,6 +20,11 @@ use crate::util::coding::Cursor;
 const APPLIED: [u8; 2] = [RESERVED_PREFIX, b'a'];
 const MEMBERSHIP: [u8; 2] = [RESERVED_PREFIX, b'm'];
 
+/// True if `key` is one of this module's rows.
+pub(super) fn is_raft_row(key: &[u8]) -> bool {
+    key == APPLIED || key == MEMBERSHIP
+}
+
 /// Adds the row to `batch` that marks everything up to `log_id` as applied.
 pub(super) fn put_applied(batch: &mut WriteBatch, log_id: &LogId) {
     let mut row = Vec::new();

@@ -34,6 +34,13 @@ pub(super) fn describe(
     }
     figures.behind =
         statuses.iter().flat_map(|status| behind(status, node.name(), state, is_up)).collect();
+    for (shard, diverged) in state.mismatches() {
+        let name = shard.map_or_else(|| META.to_owned(), |shard| shard.to_string());
+        figures.diverged.extend(diverged.iter().map(|node| format!("{name} on {node}")));
+        if diverged.is_empty() {
+            figures.inconsistent.push(name);
+        }
+    }
     let programs = state.members.values().map(|member| member.program.as_ref());
     let releases: BTreeSet<String> =
         programs.map(|it| it.map(release).unwrap_or_default()).collect();

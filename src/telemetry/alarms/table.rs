@@ -42,6 +42,10 @@ pub struct Figures {
     pub behind: Vec<String>,
     /// Descriptions of damaged files.
     pub damaged: Vec<String>,
+    /// Replicas that differed from their majority, until a later consistency check passes.
+    pub diverged: Vec<String>,
+    /// Shards whose replicas differed without a majority, until a later check passes.
+    pub inconsistent: Vec<String>,
     /// True if the engine takes no writes because the disk has failed.
     pub is_read_only: bool,
     /// The disk with the node's data.
@@ -88,7 +92,7 @@ pub(super) struct Row {
     pub(super) remedy: &'static str,
 }
 
-pub(super) static TABLE: [Row; 16] = [
+pub(super) static TABLE: [Row; 18] = [
     Row {
         name: "no_leader",
         severity: Page,
@@ -176,6 +180,28 @@ pub(super) static TABLE: [Row; 16] = [
             Some(format!("damaged files: {more}{first}"))
         },
         remedy: "kvstore status lists them; the manual of operations tells what to do",
+    },
+    Row {
+        name: "diverged",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |figures, _| {
+            let replicas = named(&figures.diverged)?;
+            Some(format!(
+                "a consistency check found replicas that differ from the majority: {replicas}"
+            ))
+        },
+        remedy: "they are replaced automatically; run kvstore cluster check to confirm the repair and clear this alarm",
+    },
+    Row {
+        name: "inconsistent",
+        severity: Page,
+        after: Duration::ZERO,
+        condition: |figures, _| {
+            let shards = named(&figures.inconsistent)?;
+            Some(format!("the replicas of {shards} differ, and no state has a majority"))
+        },
+        remedy: "start any node that is down and run kvstore cluster check; if the alarm stays, see docs/operations.md, Consistency checks",
     },
     Row {
         name: "backup_failed",

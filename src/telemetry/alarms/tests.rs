@@ -72,6 +72,8 @@ fn troubles() -> Vec<(&'static str, &'static str, Figures)> {
         ("slow_disk", "takes 101 ms", but(|it| it.sync_p99 = Some(Duration::from_millis(101)))),
         ("behind", "shard-3 on n2", but(|it| it.behind = some(&["shard-3 on n2"]))),
         ("damaged", "files: 1 more; a block", but(|it| it.damaged = some(&["a block", "a log"]))),
+        ("diverged", "majority: shard-3 on n2", but(|it| it.diverged = some(&["shard-3 on n2"]))),
+        ("inconsistent", "of shard-3 differ", but(|it| it.inconsistent = some(&["shard-3"]))),
         (
             "backup_failed",
             "no such bucket",

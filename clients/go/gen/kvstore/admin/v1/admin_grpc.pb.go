@@ -34,6 +34,8 @@ const (
 	AdminService_GetClusterSettings_FullMethodName    = "/kvstore.admin.v1.AdminService/GetClusterSettings"
 	AdminService_UpdateClusterSettings_FullMethodName = "/kvstore.admin.v1.AdminService/UpdateClusterSettings"
 	AdminService_FinishUpgrade_FullMethodName         = "/kvstore.admin.v1.AdminService/FinishUpgrade"
+	AdminService_StartCheck_FullMethodName            = "/kvstore.admin.v1.AdminService/StartCheck"
+	AdminService_GetCheck_FullMethodName              = "/kvstore.admin.v1.AdminService/GetCheck"
 	AdminService_Compact_FullMethodName               = "/kvstore.admin.v1.AdminService/Compact"
 	AdminService_Flush_FullMethodName                 = "/kvstore.admin.v1.AdminService/Flush"
 	AdminService_GetConfig_FullMethodName             = "/kvstore.admin.v1.AdminService/GetConfig"
@@ -96,6 +98,13 @@ type AdminServiceClient interface {
 	// Gives the cluster the newest version that all its nodes speak. From then on older programs are refused. FAILED_PRECONDITION
 	// names the nodes that have an older program than others.
 	FinishUpgrade(ctx context.Context, in *FinishUpgradeRequest, opts ...grpc.CallOption) (*FinishUpgradeResponse, error)
+	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify their block checksums. Replicas
+	// that differ from the majority or are corrupt are replaced. Returns at once; poll GetCheck for the results. If the same check is
+	// already running on this node, returns that one. FAILED_PRECONDITION below cluster version 3.
+	StartCheck(ctx context.Context, in *StartCheckRequest, opts ...grpc.CallOption) (*StartCheckResponse, error)
+	// Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if the coordinating node has restarted,
+	// or has started four newer checks.
+	GetCheck(ctx context.Context, in *GetCheckRequest, opts ...grpc.CallOption) (*GetCheckResponse, error)
 	// Rewrites what is stored so that deleted and expired keys give their space back. Returns when it is done.
 	Compact(ctx context.Context, in *CompactRequest, opts ...grpc.CallOption) (*CompactResponse, error)
 	// Makes everything written so far durable in the engine's tables.
@@ -275,6 +284,26 @@ func (c *adminServiceClient) FinishUpgrade(ctx context.Context, in *FinishUpgrad
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FinishUpgradeResponse)
 	err := c.cc.Invoke(ctx, AdminService_FinishUpgrade_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) StartCheck(ctx context.Context, in *StartCheckRequest, opts ...grpc.CallOption) (*StartCheckResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StartCheckResponse)
+	err := c.cc.Invoke(ctx, AdminService_StartCheck_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) GetCheck(ctx context.Context, in *GetCheckRequest, opts ...grpc.CallOption) (*GetCheckResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetCheckResponse)
+	err := c.cc.Invoke(ctx, AdminService_GetCheck_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -542,6 +571,13 @@ type AdminServiceServer interface {
 	// Gives the cluster the newest version that all its nodes speak. From then on older programs are refused. FAILED_PRECONDITION
 	// names the nodes that have an older program than others.
 	FinishUpgrade(context.Context, *FinishUpgradeRequest) (*FinishUpgradeResponse, error)
+	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify their block checksums. Replicas
+	// that differ from the majority or are corrupt are replaced. Returns at once; poll GetCheck for the results. If the same check is
+	// already running on this node, returns that one. FAILED_PRECONDITION below cluster version 3.
+	StartCheck(context.Context, *StartCheckRequest) (*StartCheckResponse, error)
+	// Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if the coordinating node has restarted,
+	// or has started four newer checks.
+	GetCheck(context.Context, *GetCheckRequest) (*GetCheckResponse, error)
 	// Rewrites what is stored so that deleted and expired keys give their space back. Returns when it is done.
 	Compact(context.Context, *CompactRequest) (*CompactResponse, error)
 	// Makes everything written so far durable in the engine's tables.
@@ -635,6 +671,12 @@ func (UnimplementedAdminServiceServer) UpdateClusterSettings(context.Context, *U
 }
 func (UnimplementedAdminServiceServer) FinishUpgrade(context.Context, *FinishUpgradeRequest) (*FinishUpgradeResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method FinishUpgrade not implemented")
+}
+func (UnimplementedAdminServiceServer) StartCheck(context.Context, *StartCheckRequest) (*StartCheckResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method StartCheck not implemented")
+}
+func (UnimplementedAdminServiceServer) GetCheck(context.Context, *GetCheckRequest) (*GetCheckResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetCheck not implemented")
 }
 func (UnimplementedAdminServiceServer) Compact(context.Context, *CompactRequest) (*CompactResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Compact not implemented")
@@ -950,6 +992,42 @@ func _AdminService_FinishUpgrade_Handler(srv interface{}, ctx context.Context, d
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).FinishUpgrade(ctx, req.(*FinishUpgradeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_StartCheck_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartCheckRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).StartCheck(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_StartCheck_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).StartCheck(ctx, req.(*StartCheckRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_GetCheck_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetCheckRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).GetCheck(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_GetCheck_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).GetCheck(ctx, req.(*GetCheckRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1372,6 +1450,14 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FinishUpgrade",
 			Handler:    _AdminService_FinishUpgrade_Handler,
+		},
+		{
+			MethodName: "StartCheck",
+			Handler:    _AdminService_StartCheck_Handler,
+		},
+		{
+			MethodName: "GetCheck",
+			Handler:    _AdminService_GetCheck_Handler,
 		},
 		{
 			MethodName: "Compact",

@@ -137,7 +137,8 @@ class Alarm(google.protobuf.message.Message):
     NODES_FIELD_NUMBER: builtins.int
     name: builtins.str
     """A word that never changes: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind, damaged, backup_failed,
-    backup_late, mixed_versions, clocks_apart, certificate_ended, certificate_ends, few_files, no_secret. Later versions have more.
+    backup_late, mixed_versions, clocks_apart, certificate_ended, certificate_ends, few_files, no_secret, diverged, inconsistent.
+    Later versions have more.
     """
     severity: builtins.str
     """page: somebody has to act now. warn: somebody has to act within days."""
@@ -743,6 +744,182 @@ class FinishUpgradeResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
 
 global___FinishUpgradeResponse = FinishUpgradeResponse
+
+@typing.final
+class StartCheckRequest(google.protobuf.message.Message):
+    """Starts a consistency check."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: builtins.int
+    shard: builtins.int
+    """Check only this shard. Absent: the meta group and all shards."""
+    def __init__(
+        self,
+        *,
+        shard: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_shard", b"_shard", "shard", b"shard"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_shard", b"_shard", "shard", b"shard"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_shard", b"_shard"]) -> typing.Literal["shard"] | None: ...
+
+global___StartCheckRequest = StartCheckRequest
+
+@typing.final
+class StartCheckResponse(google.protobuf.message.Message):
+    """Identifies a consistency check that has started."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    ID_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """The node that coordinates the check."""
+    id: builtins.int
+    """The check's id on that node."""
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+        id: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "node", b"node"]) -> None: ...
+
+global___StartCheckResponse = StartCheckResponse
+
+@typing.final
+class GetCheckRequest(google.protobuf.message.Message):
+    """Requests the results of a consistency check."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    ID_FIELD_NUMBER: builtins.int
+    OFFSET_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """The node from StartCheckResponse."""
+    id: builtins.int
+    """The id from StartCheckResponse."""
+    offset: builtins.int
+    """The number of groups that the client has already received."""
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+        id: builtins.int = ...,
+        offset: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "node", b"node", "offset", b"offset"]) -> None: ...
+
+global___GetCheckRequest = GetCheckRequest
+
+@typing.final
+class GetCheckResponse(google.protobuf.message.Message):
+    """A page of the results of a consistency check."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    GROUPS_FIELD_NUMBER: builtins.int
+    DONE_FIELD_NUMBER: builtins.int
+    done: builtins.bool
+    """True if the check has finished and no groups follow this page."""
+    @property
+    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___GroupCheck]:
+        """Up to 64 groups from the offset on, in the order in which they were checked."""
+
+    def __init__(
+        self,
+        *,
+        groups: collections.abc.Iterable[global___GroupCheck] | None = ...,
+        done: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["done", b"done", "groups", b"groups"]) -> None: ...
+
+global___GetCheckResponse = GetCheckResponse
+
+@typing.final
+class GroupCheck(google.protobuf.message.Message):
+    """The result of a consistency check for one shard, or for the meta group, which stores the cluster's state and users."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: builtins.int
+    RESULT_FIELD_NUMBER: builtins.int
+    INDEX_FIELD_NUMBER: builtins.int
+    DETAIL_FIELD_NUMBER: builtins.int
+    REPLICAS_FIELD_NUMBER: builtins.int
+    shard: builtins.int
+    """The shard's number. Absent for the meta group."""
+    result: builtins.str
+    """consistent: all replicas are equal and intact. diverged: a replica differs from the majority. no_majority: replicas differ, and no
+    state has a majority. corrupt: a replica has corrupt files. inconclusive: a replica has no result. Treat other values as failures.
+    """
+    index: builtins.int
+    """The log index at which the replicas were compared. 0 if no replica has a hash."""
+    detail: builtins.str
+    """Why the check of this group could not start, for people. Empty if it started."""
+    @property
+    def replicas(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ReplicaCheck]:
+        """The replicas, ordered by node."""
+
+    def __init__(
+        self,
+        *,
+        shard: builtins.int | None = ...,
+        result: builtins.str = ...,
+        index: builtins.int = ...,
+        detail: builtins.str = ...,
+        replicas: collections.abc.Iterable[global___ReplicaCheck] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_shard", b"_shard", "shard", b"shard"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_shard", b"_shard", "detail", b"detail", "index", b"index", "replicas", b"replicas", "result", b"result", "shard", b"shard"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_shard", b"_shard"]) -> typing.Literal["shard"] | None: ...
+
+global___GroupCheck = GroupCheck
+
+@typing.final
+class ReplicaCheck(google.protobuf.message.Message):
+    """The result of a consistency check for one replica."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    RESULT_FIELD_NUMBER: builtins.int
+    DETAIL_FIELD_NUMBER: builtins.int
+    HASH_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    VERIFIED_BYTES_FIELD_NUMBER: builtins.int
+    REPLACING_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """The replica's node."""
+    result: builtins.str
+    """ok, diverged (differs from the majority), disputed (there is no majority), corrupt or unavailable."""
+    detail: builtins.str
+    """The reason for the result, for people. May be empty."""
+    hash: builtins.str
+    """The hash of the replica's state, in hexadecimal. Empty if there is none."""
+    keys: builtins.int
+    """The number of keys that were hashed."""
+    verified_bytes: builtins.int
+    """The bytes whose checksums were verified on disk. Absent if the verification did not finish, or if the engine is sled or memory."""
+    replacing: builtins.bool
+    """True if the replica's node has started to replace it."""
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+        result: builtins.str = ...,
+        detail: builtins.str = ...,
+        hash: builtins.str = ...,
+        keys: builtins.int = ...,
+        verified_bytes: builtins.int | None = ...,
+        replacing: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_verified_bytes", b"_verified_bytes", "verified_bytes", b"verified_bytes"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_verified_bytes", b"_verified_bytes", "detail", b"detail", "hash", b"hash", "keys", b"keys", "node", b"node", "replacing", b"replacing", "result", b"result", "verified_bytes", b"verified_bytes"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_verified_bytes", b"_verified_bytes"]) -> typing.Literal["verified_bytes"] | None: ...
+
+global___ReplicaCheck = ReplicaCheck
 
 @typing.final
 class UpdateClusterSettingsResponse(google.protobuf.message.Message):

@@ -80,6 +80,16 @@ class AdminServiceStub(object):
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeResponse.FromString,
                 )
+        self.StartCheck = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/StartCheck',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.StartCheckRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.StartCheckResponse.FromString,
+                )
+        self.GetCheck = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/GetCheck',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetCheckRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetCheckResponse.FromString,
+                )
         self.Compact = channel.unary_unary(
                 '/kvstore.admin.v1.AdminService/Compact',
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.CompactRequest.SerializeToString,
@@ -284,6 +294,23 @@ class AdminServiceServicer(object):
     def FinishUpgrade(self, request, context):
         """Gives the cluster the newest version that all its nodes speak. From then on older programs are refused. FAILED_PRECONDITION
         names the nodes that have an older program than others.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StartCheck(self, request, context):
+        """Starts a consistency check: the replicas of each shard compare hashes of their state and verify their block checksums. Replicas
+        that differ from the majority or are corrupt are replaced. Returns at once; poll GetCheck for the results. If the same check is
+        already running on this node, returns that one. FAILED_PRECONDITION below cluster version 3.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetCheck(self, request, context):
+        """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if the coordinating node has restarted,
+        or has started four newer checks.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -506,6 +533,16 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     servicer.FinishUpgrade,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeResponse.SerializeToString,
+            ),
+            'StartCheck': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartCheck,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.StartCheckRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.StartCheckResponse.SerializeToString,
+            ),
+            'GetCheck': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetCheck,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetCheckRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetCheckResponse.SerializeToString,
             ),
             'Compact': grpc.unary_unary_rpc_method_handler(
                     servicer.Compact,
@@ -841,6 +878,40 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/FinishUpgrade',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.FinishUpgradeResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def StartCheck(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/StartCheck',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.StartCheckRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.StartCheckResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetCheck(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/GetCheck',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetCheckRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetCheckResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

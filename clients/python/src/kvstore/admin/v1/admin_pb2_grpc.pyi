@@ -112,6 +112,23 @@ class AdminServiceStub:
     names the nodes that have an older program than others.
     """
 
+    StartCheck: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.StartCheckRequest,
+        kvstore.admin.v1.admin_pb2.StartCheckResponse,
+    ]
+    """Starts a consistency check: the replicas of each shard compare hashes of their state and verify their block checksums. Replicas
+    that differ from the majority or are corrupt are replaced. Returns at once; poll GetCheck for the results. If the same check is
+    already running on this node, returns that one. FAILED_PRECONDITION below cluster version 3.
+    """
+
+    GetCheck: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetCheckRequest,
+        kvstore.admin.v1.admin_pb2.GetCheckResponse,
+    ]
+    """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if the coordinating node has restarted,
+    or has started four newer checks.
+    """
+
     Compact: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.CompactRequest,
         kvstore.admin.v1.admin_pb2.CompactResponse,
@@ -336,6 +353,23 @@ class AdminServiceAsyncStub:
     ]
     """Gives the cluster the newest version that all its nodes speak. From then on older programs are refused. FAILED_PRECONDITION
     names the nodes that have an older program than others.
+    """
+
+    StartCheck: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.StartCheckRequest,
+        kvstore.admin.v1.admin_pb2.StartCheckResponse,
+    ]
+    """Starts a consistency check: the replicas of each shard compare hashes of their state and verify their block checksums. Replicas
+    that differ from the majority or are corrupt are replaced. Returns at once; poll GetCheck for the results. If the same check is
+    already running on this node, returns that one. FAILED_PRECONDITION below cluster version 3.
+    """
+
+    GetCheck: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetCheckRequest,
+        kvstore.admin.v1.admin_pb2.GetCheckResponse,
+    ]
+    """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if the coordinating node has restarted,
+    or has started four newer checks.
     """
 
     Compact: grpc.aio.UnaryUnaryMultiCallable[
@@ -588,6 +622,27 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.FinishUpgradeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.FinishUpgradeResponse]]:
         """Gives the cluster the newest version that all its nodes speak. From then on older programs are refused. FAILED_PRECONDITION
         names the nodes that have an older program than others.
+        """
+
+    @abc.abstractmethod
+    def StartCheck(
+        self,
+        request: kvstore.admin.v1.admin_pb2.StartCheckRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.StartCheckResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.StartCheckResponse]]:
+        """Starts a consistency check: the replicas of each shard compare hashes of their state and verify their block checksums. Replicas
+        that differ from the majority or are corrupt are replaced. Returns at once; poll GetCheck for the results. If the same check is
+        already running on this node, returns that one. FAILED_PRECONDITION below cluster version 3.
+        """
+
+    @abc.abstractmethod
+    def GetCheck(
+        self,
+        request: kvstore.admin.v1.admin_pb2.GetCheckRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetCheckResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetCheckResponse]]:
+        """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if the coordinating node has restarted,
+        or has started four newer checks.
         """
 
     @abc.abstractmethod

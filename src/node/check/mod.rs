@@ -1,0 +1,51 @@
+//! The online consistency check: the replicas of a group hash their state at the same log index,
+//! and verify their block checksums. As in TiKV, a log entry marks the index.
+//!
+//! Any node can coordinate a check of one group (`coordinator`):
+//!
+//! 1. It sends Prepare with a random check id to every replica.
+//! 2. It proposes `Change::Check` with that id. A prepared replica takes an engine view right after
+//!    it applies the entry. Other replicas ignore the entry, so replaying a log hashes nothing.
+//! 3. Each replica hashes its view and scrubs its files at a limited rate (`worker`), while the
+//!    coordinator polls for the result (`rpc`).
+//! 4. The coordinator compares the results (`verdict`), and records the outcome in the cluster's
+//!    state, which drives the alarms and the schedule (`runs`).
+//! 5. It sends Replace to replicas that differ from the majority or are corrupt. Their nodes treat
+//!    them like replicas with damaged files (`node/damage`).
+//!
+//! # Invariants
+//!
+//! * Only hashes of the same log index are compared. A replica that is down, lags, or skips the
+//!   entry by installing a snapshot makes the check inconclusive. It never causes a mismatch.
+//! * A replica is replaced only if a majority of the voters, and at least two, have the same hash.
+//! * The coordinator keeps nothing on disk. If it fails, the replicas drop their views when their
+//!   leases expire, and a later check finds the same faults again.
+
+mod coordinator;
+mod rpc;
+mod runs;
+mod verdict;
+mod worker;
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+
+pub(super) use self::rpc::is_request;
+use self::runs::Run;
+pub(crate) use self::verdict::{GroupReport, ReplicaReport, ReplicaStatus, Verdict};
+use self::worker::Worker;
+use crate::raft::types::random_id;
+
+/// A node's state for consistency checks.
+#[derive(Default)]
+pub(super) struct Checks {
+    worker: Worker,
+    /// The newest on-demand runs that this node has coordinated, oldest first.
+    runs: Mutex<VecDeque<Run>>,
+}
+
+/// Returns a random id. In a simulation it follows from the seed.
+fn new_id() -> u64 {
+    xxhash_rust::xxh3::xxh3_64(random_id().as_bytes())
+}
