@@ -83,6 +83,16 @@ pub(crate) enum Bug {
     PresentDecisions,
     /// A watcher gets a token while its state has only a part of a transaction.
     EarlyToken,
+    /// An AppendEntries request carries the commit index of a later leader than its sender.
+    LaterCommit,
+    /// A leadership transfer of an earlier leader overrides the lease of the current leader.
+    StaleTransfer,
+    /// Reads trust openraft's record of when a quorum last acknowledged the leader.
+    StaleAcknowledgement,
+    /// A follower acknowledges a redundant snapshot before the covered entries are durable.
+    EarlySnapshotResponse,
+    /// A standalone replica keeps committing commands after it was stopped.
+    AppendAfterStop,
     /// A replica sleeps on although no pulse names it.
     DeepSleep,
 }

@@ -2,8 +2,9 @@
 //!
 //! The replicas of a node by itself decide alone (`raft/replica/alone`). When another node becomes
 //! a member, each replica starts again with openraft, on the same log and state. When the last
-//! other node has left, each replica starts again alone. Callers wait for some milliseconds each
-//! time, and no call fails.
+//! other node has left, each replica starts again alone. Clients wait for some milliseconds each
+//! time. Only a write that is waiting for the lock of a cross-shard transaction fails: it is
+//! rejected as not applied, with NO_LEADER.
 //!
 //! # Steps of a switch
 //!
@@ -27,6 +28,16 @@ use crate::raft::replica::{RETRY_PAUSE, Replica, StartMode};
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::types::ShardId;
 use crate::wal::Level;
+
+/// True if `replica` has to restart to fit a node that is standalone (`is_alone`) or has peers.
+fn needs_restart(replica: &Replica, is_alone: bool) -> bool {
+    if is_alone {
+        // A switch that failed halfway leaves a stopped replica.
+        replica.could_be_alone() || replica.is_stopped_standalone()
+    } else {
+        replica.is_alone()
+    }
+}
 
 impl Node {
     /// The mode in which the replica starts when the node opens it.
@@ -67,8 +78,7 @@ impl Node {
             }
         }
         for replica in self.replicas.load_full().values() {
-            let due = if is_alone { replica.could_be_alone() } else { replica.is_alone() };
-            if due {
+            if needs_restart(replica, is_alone) {
                 self.exchange(replica, is_alone).await?;
             }
         }
@@ -85,7 +95,7 @@ impl Node {
             route.set_local_replica(Some(Arc::clone(old)));
             return Ok(());
         };
-        if is_alone && !old.could_be_alone() {
+        if !needs_restart(old, is_alone) {
             return Ok(());
         }
         old.stop().await;
@@ -107,7 +117,7 @@ impl Node {
         let replica = match replica.await {
             Ok(replica) => replica,
             Err(error) => {
-                // The old replica still answers what it can.
+                // The old replica serves reads and rejects writes until the next round retries.
                 route.set_local_replica(Some(Arc::clone(old)));
                 return Err(error);
             }

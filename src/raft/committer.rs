@@ -11,6 +11,7 @@
 //!   committer.
 //! * A read sees only what the log has durably, because entries are applied after the sync.
 //! * A command whose caller has left is not applied (`ticket`).
+//! * Nothing is appended for a replica after the round that contains its [`Item::Stop`].
 //!
 //! # Failures
 //!
@@ -34,7 +35,7 @@ use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, oneshot};
 use tokio::time::Instant;
 
 use crate::raft::queued::Queued;
-use crate::raft::replica::{PendingEntry, Replica};
+use crate::raft::replica::{Alone, PendingEntry, Replica};
 
 /// Most committers of a node. More would sync more often for fewer commands each.
 const COMMITTERS_MAX: usize = 4;
@@ -149,8 +150,8 @@ pub(super) enum Item {
     Commands(Arc<Replica>, Queued),
     /// Commands of a group that wait for a lock may go on.
     Held(Arc<Replica>),
-    /// Answered once all items before it are.
-    Barrier(oneshot::Sender<()>),
+    /// Stops a replica at the end of the round, and then notifies the sender.
+    Stop(Arc<Alone>, oneshot::Sender<()>),
 }
 
 /// Items that wait. Their bytes are bounded by the node's budget (`node/route/queue.rs`).
@@ -240,7 +241,7 @@ struct Part {
 /// Commands that are committed together.
 struct Round {
     parts: VecDeque<Part>,
-    barriers: Vec<oneshot::Sender<()>>,
+    stops: Vec<(Arc<Alone>, oneshot::Sender<()>)>,
     /// The moment at which the log had all parts.
     durable: Instant,
 }
@@ -248,16 +249,21 @@ struct Round {
 impl Round {
     /// Appends an entry for each group and makes all of them durable.
     fn begin(items: Vec<Item>) -> Self {
-        let (mut commands, mut barriers) = (Vec::with_capacity(items.len()), Vec::new());
+        let (mut commands, mut stops) = (Vec::with_capacity(items.len()), Vec::new());
         for item in items {
             match item {
+                // A round can queue work behind a stop, for example a write that hit a lock.
+                Item::Commands(replica, queued) if replica.is_stopped_standalone() => {
+                    Alone::reject_stopped(queued);
+                }
+                Item::Held(replica) if replica.is_stopped_standalone() => {}
                 // A caller that has left is dropped before its command is logged.
                 Item::Commands(replica, queued) if queued.take() => {
                     commands.push((replica, Some(queued)));
                 }
                 Item::Commands(..) => {}
                 Item::Held(replica) => commands.push((replica, None)),
-                Item::Barrier(told) => barriers.push(told),
+                Item::Stop(replica, done) => stops.push((replica, done)),
             }
         }
         // Stable: within a group the order of the queue stays.
@@ -273,7 +279,7 @@ impl Round {
                 parts.push_back(Part { replica, entry });
             }
         }
-        let mut round = Self { parts, barriers, durable: Instant::now() };
+        let mut round = Self { parts, stops, durable: Instant::now() };
         round.sync();
         round
     }
@@ -298,9 +304,12 @@ impl Round {
             let Some(Part { replica, entry }) = self.parts.pop_front() else { break };
             replica.answer_alone(entry, self.durable);
         }
-        for barrier in self.barriers.drain(..) {
+        for (replica, done) in self.stops.drain(..) {
+            replica.stop();
+            // Release the engine first, because the waiting task may reopen it.
+            drop(replica);
             // The group may have been dropped, and needs no answer then.
-            let _ = barrier.send(());
+            let _ = done.send(());
         }
         true
     }

@@ -14,6 +14,7 @@ mod commits;
 mod committer;
 mod encoding;
 pub(crate) mod files;
+mod guards;
 pub(crate) mod holds;
 pub mod log;
 pub mod message;

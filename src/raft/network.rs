@@ -27,12 +27,14 @@ use openraft::raft::{
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::blocking::blocking;
 use super::commits::hold_back;
 use super::encoding::entry_bytes;
 use super::files::remove_files;
+use super::guards::{Acknowledgements, drop_later_commit};
 use super::message::{Envelope, Refusal, Reply, Request};
 use super::state::SnapshotData;
 use super::types::{
@@ -69,6 +71,8 @@ pub(super) struct Network {
     pub(super) commit_wanted: Arc<Notify>,
     /// The commits that other replicas were told of.
     pub(super) announced: Arc<Announced>,
+    /// The requests that followers have acknowledged, for lease reads.
+    pub(super) acknowledgements: Arc<Acknowledgements>,
     /// Snapshots on their way.
     pub(super) copies: Arc<Copies>,
     /// The directory for checkpoints that are sent, and its file system.
@@ -88,6 +92,7 @@ impl Network {
             silent: Arc::clone(&self.silent),
             commit_wanted: Arc::clone(&self.commit_wanted),
             announced: Arc::clone(&self.announced),
+            acknowledgements: Arc::clone(&self.acknowledgements),
             copies: Arc::clone(&self.copies),
             outbox: self.outbox.clone(),
             fs: Arc::clone(&self.fs),
@@ -117,6 +122,7 @@ pub(super) struct Peer {
     silent: Arc<AtomicBool>,
     commit_wanted: Arc<Notify>,
     announced: Arc<Announced>,
+    acknowledgements: Arc<Acknowledgements>,
     copies: Arc<Copies>,
     outbox: PathBuf,
     fs: Arc<dyn FileSystem>,
@@ -133,7 +139,33 @@ impl Peer {
         self.transport.call(&self.node, lane, request.encode(&self.envelope), timeout)
     }
 
-    /// Sends now; the future waits for the answer.
+    /// Sends an AppendEntries request now, unless this leader is silent. The future waits for the
+    /// response.
+    fn send_append(
+        &self,
+        mut request: AppendRequest,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<AppendReply, CallError>> + Send + use<> {
+        drop_later_commit(&mut request);
+        let (follower, leader, sent) = (self.envelope.to, request.vote.leader_id, Instant::now());
+        let reply = if self.silent.load(Ordering::Acquire) {
+            let why = "this leader is silent until a quorum answers it".to_owned();
+            Box::pin(ready(Err(Failure::Unreachable(why))))
+        } else {
+            self.announced.note(request.leader_commit);
+            self.call(self.lane, &Request::Append(request), timeout)
+        };
+        let acknowledgements = Arc::clone(&self.acknowledgements);
+        async move {
+            let reply = append_reply(reply.await)?;
+            if !matches!(reply, AppendReply::HigherVote(_)) {
+                acknowledgements.record(follower, leader, sent);
+            }
+            Ok(reply)
+        }
+    }
+
+    /// Like [`Self::send_append`], with the result type of a replication stream.
     fn append(
         &self,
         request: AppendRequest,
@@ -141,15 +173,8 @@ impl Peer {
     ) -> impl Future<Output = AppendAnswer> + Send + use<> {
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let silent = self.silent.load(Ordering::Acquire);
-        let reply = if silent {
-            let why = "this leader is silent until a quorum answers it".to_owned();
-            Box::pin(ready(Err(Failure::Unreachable(why))))
-        } else {
-            self.announced.note(request.leader_commit);
-            self.call(self.lane, &Request::Append(request), timeout)
-        };
-        async move { append_reply(reply.await).map(|reply| stream_result(reply, previous, last)) }
+        let reply = self.send_append(request, timeout);
+        async move { reply.await.map(|reply| stream_result(reply, previous, last)) }
     }
 
     /// The answers to `requests`, in their order.
@@ -197,9 +222,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendReply, CallError> {
-        self.announced.note(request.leader_commit);
-        let request = Request::Append(request);
-        append_reply(self.call(self.lane, &request, option.soft_ttl()).await)
+        self.send_append(request, option.soft_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -457,16 +480,15 @@ mod tests {
     /// The request with entry `index`, with this many bytes.
     fn request(index: u64, bytes: usize) -> AppendRequest {
         AppendRequest {
-            vote: Vote::new_committed(1, 1),
+            vote: Vote::new_committed(1, entry(1, index, 0).log_id.leader_id.node_id),
             prev_log_id: Some(entry(1, index - 1, 0).log_id),
             entries: vec![entry(1, index, bytes)],
             leader_commit: Some(entry(1, index, 0).log_id),
         }
     }
 
-    /// Sends `requests`. Returns the entry before and the number of entries of each request that
-    /// was sent, and the number of answers.
-    async fn sent(with: AppendReply, requests: Vec<AppendRequest>) -> (Vec<(u64, usize)>, usize) {
+    /// Streams `requests` to a peer. Returns the requests on the wire and the number of responses.
+    async fn send(with: AppendReply, requests: Vec<AppendRequest>) -> (Vec<AppendRequest>, usize) {
         let replies = Arc::new(Replies { with, sent: Mutex::default() });
         let network = Network {
             cluster: Uuid::nil(),
@@ -476,6 +498,7 @@ mod tests {
             append_timeout: Duration::from_secs(1),
             silent: Arc::default(),
             announced: Arc::default(),
+            acknowledgements: Arc::default(),
             copies: Arc::default(),
             commit_wanted: Arc::default(),
             outbox: PathBuf::new(),
@@ -485,7 +508,14 @@ mod tests {
         let option = RPCOption::new(Duration::from_secs(1));
         let answers = peer.stream_append(stream::iter(requests), option).await.expect("it begins");
         let answers = answers.count().await;
-        let sent = replies.sent.lock();
+        let sent = std::mem::take(&mut *replies.sent.lock());
+        (sent, answers)
+    }
+
+    /// Sends `requests`. Returns the entry before and the number of entries of each request that
+    /// was sent, and the number of answers.
+    async fn sent(with: AppendReply, requests: Vec<AppendRequest>) -> (Vec<(u64, usize)>, usize) {
+        let (sent, answers) = send(with, requests).await;
         let before = |request: &AppendRequest| request.prev_log_id.expect("there is one").index;
         let sent = sent.iter().map(|request| (before(request), request.entries.len())).collect();
         (sent, answers)
@@ -498,6 +528,14 @@ mod tests {
         assert_eq!((asked, answers), (vec![(4, 0)], 1));
         let (asked, answers) = sent(AppendReply::Success, large()).await;
         assert_eq!((asked, answers), (vec![(4, 0), (4, 1), (5, 1)], 2));
+    }
+
+    #[tokio::test]
+    async fn commit_index_of_a_later_leader_is_not_sent() {
+        let later = AppendRequest { leader_commit: Some(entry(3, 9, 0).log_id), ..request(6, 10) };
+        let (sent, _) = send(AppendReply::Success, vec![request(5, 10), later]).await;
+        let commits: Vec<_> = sent.iter().map(|request| request.leader_commit).collect();
+        assert_eq!(commits, [Some(entry(1, 5, 0).log_id), None]);
     }
 
     #[tokio::test]

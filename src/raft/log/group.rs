@@ -208,8 +208,7 @@ impl GroupLog {
         self.group.flushes.moment_of(index)
     }
 
-    /// Returns the last purged entry, for simulations.
-    #[cfg(test)]
+    /// Returns the last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.state().hard.purged
     }

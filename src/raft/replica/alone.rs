@@ -14,9 +14,16 @@
 //! With [`Settings::safety`] below `Sync`, a power cut may take the end of the log, but not entries
 //! that an engine has flushed. The log then goes on behind the engine's last entry.
 //!
+//! # How it stops
+//!
+//! The committer stops the replica between two rounds, so no entry is in flight at that moment. It
+//! rejects the commands that wait for a lock, and all later commands, as not applied. The next
+//! replica can therefore take over the log as soon as [`Replica::stop`] returns.
+//!
 //! Callers: `committer.rs`, one round after the other for each group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -29,6 +36,7 @@ use tokio::time::Instant;
 use super::{Consensus, Metrics, Replica, ServerMetrics, Settings};
 use crate::command::Proposal;
 use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::raft::committer::{Committers, Item};
 use crate::raft::encoding::entry_bytes;
 use crate::raft::holds::Holds;
@@ -47,7 +55,7 @@ use crate::wal::Position;
 const REFUSED_MAX: u32 = 1_200;
 
 /// See the [module](self).
-pub(super) struct Alone {
+pub(crate) struct Alone {
     leader: LeaderId,
     /// The metrics that openraft would show for such a leader, without figures of the log.
     pub(super) metrics: Metrics,
@@ -61,6 +69,8 @@ pub(super) struct Alone {
     pub(super) applied: Notify,
     /// The reason why the replica commits nothing more.
     failure: OnceLock<String>,
+    /// Set by the committer between two rounds. The log may belong to another replica afterwards.
+    stopped: AtomicBool,
 }
 
 /// Commands in the log, on their way to the engine.
@@ -150,11 +160,31 @@ impl Alone {
             holds: Holds::new(Duration::MAX),
             applied: Notify::new(),
             failure: OnceLock::new(),
+            stopped: AtomicBool::new(false),
         }
     }
 
     pub(super) fn failure(&self) -> Option<&String> {
         self.failure.get()
+    }
+
+    /// Stops the replica, and rejects the commands that wait for a lock. Only the committer calls
+    /// this, between two rounds.
+    pub(crate) fn stop(&self) {
+        if injected_bugs::is(Bug::AppendAfterStop) {
+            return;
+        }
+        self.stopped.store(true, Ordering::Release);
+        self.holds.give_up().into_iter().for_each(Self::reject_stopped);
+    }
+
+    /// Rejects a command of a stopped replica as not applied.
+    pub(crate) fn reject_stopped(queued: Queued) {
+        if queued.take() {
+            let message = "the shard's replica is stopping or restarting on this node; the write \
+                           was not applied and can be retried";
+            queued.refuse(Error::new(Reason::NoLeader, message));
+        }
     }
 }
 
@@ -200,6 +230,11 @@ impl Replica {
             Consensus::Raft(_) => None,
         }
     }
+
+    /// True if this is a standalone replica that was stopped, and so rejects all commands.
+    pub(crate) fn is_stopped_standalone(&self) -> bool {
+        matches!(&self.consensus, Consensus::Alone(alone) if alone.stopped.load(Ordering::Acquire))
+    }
 }
 
 /// The committer's work for the group. Each function panics for a group with openraft.
@@ -209,18 +244,13 @@ impl Replica {
         self.alone().committers.queue(self.group.0).push(Item::Commands(Arc::clone(self), queued));
     }
 
-    /// Returns once all commands are answered that were queued before.
-    pub(super) async fn drain(&self) {
-        let (told, tells) = oneshot::channel();
-        self.alone().committers.queue(self.group.0).push(Item::Barrier(told));
-        // The committer has ended, so no command is left.
-        let _ = tells.await;
-        for queued in self.alone().holds.give_up() {
-            if queued.take() {
-                let message = "a transaction over several shards holds the key, and the replica stops; the write was not applied";
-                queued.refuse(Error::new(Reason::NoLeader, message));
-            }
-        }
+    /// Returns once the committer has processed all earlier commands and stopped this replica.
+    pub(super) async fn stop_committing(&self) {
+        let (done, stopped) = oneshot::channel();
+        let alone = self.alone();
+        alone.committers.queue(self.group.0).push(Item::Stop(Arc::clone(alone), done));
+        // An error means that the committer has ended, so it appends nothing either.
+        let _ = stopped.await;
     }
 
     /// Appends one entry with the commands that fit on the disk and can be applied. Refuses the

@@ -22,6 +22,10 @@ impl Replica {
 
     /// Cuts the log behind the last snapshot, but keeps the last `keep` entries before it.
     pub async fn purge(&self, keep: u64) {
+        if self.is_stopped_standalone() {
+            // openraft may own the log by now.
+            return;
+        }
         let Ok(raft) = self.raft() else {
             // No other replica needs the earlier entries.
             if let Some(flushed) = self.state.flushed()

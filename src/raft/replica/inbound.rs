@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 use super::Replica;
+use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
+use crate::raft::guards::{drop_later_commit, drop_stale_transfer};
 use crate::raft::message::refusal;
 use crate::raft::message::{Envelope, Refusal, Reply, Request};
 use crate::raft::types::{AppendReply, Snapshot, Vote, VoteRequest};
@@ -14,7 +16,7 @@ use crate::raft::types::{AppendReply, Snapshot, Vote, VoteRequest};
 impl Replica {
     /// Answers another replica, or a node that asks the leader for something. The shard's route
     /// takes forwarded commands.
-    pub async fn handle(&self, envelope: &Envelope, request: Request) -> Reply {
+    pub async fn handle(&self, envelope: &Envelope, mut request: Request) -> Reply {
         if let Err(error) = self.check_alive() {
             // openraft would log each message to a task that has ended.
             return Reply::Refused(Refusal::Failed(error.message().to_owned()));
@@ -33,6 +35,11 @@ impl Replica {
                 return Reply::Refused(Refusal::NotHere(error.message().to_owned()));
             }
         };
+        match &mut request {
+            Request::Append(request) => drop_later_commit(request),
+            Request::Vote(request) => drop_stale_transfer(request, self.log.vote()),
+            _ => {}
+        }
         match request {
             Request::Append(request) => {
                 let reply = raft.append_entries(request).await;
@@ -120,13 +127,22 @@ impl Replica {
             Ok(staged) => staged,
             Err(error) => return Reply::Refused(Refusal::NotHere(error.to_string())),
         };
-        let index = meta.last_log_id.map_or(0, |log_id| log_id.index);
+        let last = meta.last_log_id;
+        let index = last.map_or(0, |log_id| log_id.index);
         let raft = match self.raft() {
             Ok(raft) => raft,
             Err(error) => return Reply::Refused(Refusal::NotHere(error.message().to_owned())),
         };
         match raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await {
             Ok(reply) => {
+                // openraft skips a snapshot of entries that it knows are committed, and responds
+                // before they are durable here. The leader would count them as replicated.
+                if reply.vote == vote && !injected_bugs::is(Bug::EarlySnapshotResponse) {
+                    let mut applied = raft.watch_apply_progress();
+                    if applied.wait_until_ge(&last).await.is_err() {
+                        return self.refuse_failed(&"it stopped");
+                    }
+                }
                 self.settings.metrics.snapshots_received.inc();
                 tracing::info!(group = %self.group, index, "took over a snapshot of the leader");
                 Reply::Installed(reply.vote)

@@ -59,6 +59,8 @@ mod reads;
 mod settings;
 mod sleep;
 mod status;
+#[cfg(test)]
+mod tests;
 mod together;
 mod writes;
 
@@ -76,8 +78,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use self::alone::Alone;
-pub(crate) use self::alone::PendingEntry;
+pub(crate) use self::alone::{Alone, PendingEntry};
 use self::leadership::Heard;
 pub use self::leadership::Lead;
 pub(crate) use self::leadership::Leader;
@@ -92,6 +93,7 @@ use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{GroupClock, Leads, clock_is_due};
+use crate::raft::guards::Acknowledgements;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Refusal, Reply};
 use crate::raft::network::{Announced, Copies, Network};
@@ -115,7 +117,7 @@ enum Consensus {
     /// openraft asks the other replicas.
     Raft(OpenRaft),
     /// The group has no other replica.
-    Alone(Box<Alone>),
+    Alone(Arc<Alone>),
 }
 
 /// A replica that runs. See the [module](self).
@@ -130,6 +132,7 @@ pub struct Replica {
     /// Wakes when a read on another node waits for committed entries to arrive there.
     commit_wanted: Arc<Notify>,
     announced: Arc<Announced>,
+    acknowledgements: Arc<Acknowledgements>,
     copies: Arc<Copies>,
     clock: GroupClock,
     heard: Heard,
@@ -153,6 +156,19 @@ pub enum StartMode {
     LeadsOthers,
 }
 
+/// Fails if the log was purged beyond the last applied entry. Both openraft and the standalone
+/// replay would skip the missing entries, and the replica would silently lack their writes.
+fn check_no_gap(group: GroupId, log: &GroupLog, state: &ReplicaState) -> Result<()> {
+    let next = state.applied().map_or(0, |applied| applied.index + 1);
+    let Some(purged) = log.purged().filter(|purged| purged.index >= next) else { return Ok(()) };
+    let message = format!(
+        "{group}: entries {next} to {} are missing from both the storage engine and the log; \
+         the engine's files are older than the log",
+        purged.index
+    );
+    Err(Error::new(Reason::Corruption, message))
+}
+
 impl Replica {
     /// Starts a replica on its log and state. It decides by itself if `mode` allows it and the
     /// group has no other replica.
@@ -168,11 +184,12 @@ impl Replica {
         settings: Settings,
         mode: StartMode,
     ) -> Result<Arc<Self>> {
+        check_no_gap(group, &log, &state)?;
         if matches!(mode, StartMode::AloneIfOnlyMember | StartMode::AloneAsFounder) {
             let founds = mode == StartMode::AloneAsFounder;
             let begin = || Alone::begin((group, id), &log, &state, &settings, founds);
             if let Some(alone) = blocking(begin)? {
-                let consensus = Consensus::Alone(Box::new(alone));
+                let consensus = Consensus::Alone(Arc::new(alone));
                 let replica = Arc::new(Self {
                     group,
                     id,
@@ -183,6 +200,7 @@ impl Replica {
                     reads: Reads::default(),
                     commit_wanted: Arc::default(),
                     announced: Arc::default(),
+                    acknowledgements: Arc::default(),
                     copies: Arc::default(),
                     clock: GroupClock::default(),
                     heard: Heard::new(),
@@ -201,6 +219,7 @@ impl Replica {
         let silent = Arc::<AtomicBool>::default();
         let commit_wanted = Arc::<Notify>::default();
         let announced = Arc::<Announced>::default();
+        let acknowledgements = Arc::<Acknowledgements>::default();
         let copies = Arc::new(Copies::counted(settings.metrics.snapshots_sent.clone()));
         let network = Network {
             cluster: settings.cluster,
@@ -211,6 +230,7 @@ impl Replica {
             silent: Arc::clone(&silent),
             commit_wanted: Arc::clone(&commit_wanted),
             announced: Arc::clone(&announced),
+            acknowledgements: Arc::clone(&acknowledgements),
             copies: Arc::clone(&copies),
             outbox: settings.outbox.clone(),
             fs: Arc::clone(&settings.fs),
@@ -229,6 +249,7 @@ impl Replica {
             reads: Reads::default(),
             commit_wanted,
             announced,
+            acknowledgements,
             copies,
             clock: GroupClock::default(),
             heard: Heard::new(),
@@ -311,12 +332,13 @@ impl Replica {
         self.is_leader() && self.state.with_engine(|engine| clock_is_due(engine, now))
     }
 
-    /// Stops the replica and openraft's tasks. Commands and reads that wait are refused. A replica
-    /// that is alone answers queued commands first.
+    /// Stops the replica and openraft's tasks, and rejects waiting commands and reads. A standalone
+    /// replica first commits the commands that are already queued. Nothing is appended to the log
+    /// after this returns.
     pub async fn stop(&self) {
         self.reads.close();
         match &self.consensus {
-            Consensus::Alone(_) => self.drain().await,
+            Consensus::Alone(_) => self.stop_committing().await,
             Consensus::Raft(raft) => {
                 if let Err(error) = raft.shutdown().await {
                     tracing::error!(group = %self.group, %error, "a task of Raft panicked");
@@ -368,7 +390,7 @@ impl Replica {
         &self.log
     }
 
-    fn alone(&self) -> &Alone {
+    fn alone(&self) -> &Arc<Alone> {
         match &self.consensus {
             Consensus::Alone(alone) => alone,
             Consensus::Raft(_) => unreachable!("only a replica that is alone has a committer"),

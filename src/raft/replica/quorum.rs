@@ -19,7 +19,8 @@
 //!
 //! A voter's log has a vote before the candidate hears of it (`raft/log/storage.rs`).
 //!
-//! If this fails for any reason, `reads.rs` asks openraft.
+//! A new leader has not applied an entry of its own term yet. `reads.rs` then gets the read index
+//! from openraft, and still confirms the leadership here ([`Replica::confirm_read_index`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,7 +36,9 @@ use super::Replica;
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
 use crate::raft::message::{Reply, Request};
-use crate::raft::types::{LogId, Membership, NodeName, ReplicaId, StoredMembership, Vote};
+use crate::raft::types::{
+    LeaderId, LogId, Membership, NodeName, ReplicaId, StoredMembership, Vote,
+};
 
 /// Time after which the leader asks the voters that it has spared so far. Most answers take less.
 const SPARE_FOR: Duration = Duration::from_millis(3);
@@ -63,14 +66,19 @@ impl Claim {
 impl Replica {
     /// The claim of this replica, if it leads as far as it knows.
     pub(super) fn claim(&self) -> Option<Claim> {
-        let applied = self.state.applied()?;
+        self.claim_from(self.state.applied()?)
+    }
+
+    /// Returns a claim whose reads wait at least for `own`, if this replica is still the leader
+    /// that proposed that entry.
+    fn claim_from(&self, own: LogId) -> Option<Claim> {
         let announced = self.announced.last().filter(|_| !injected_bugs::is(Bug::ForgottenCommit));
-        let committed = announced.map_or(applied, |announced| announced.max(applied));
+        let committed = announced.map_or(own, |announced| announced.max(own));
         let (vote, membership) = self.with_server(|metrics| {
             let leads = metrics.state == ServerState::Leader && metrics.vote.is_committed();
             leads.then(|| (metrics.vote, Arc::clone(&metrics.membership_config)))
         })?;
-        let leads = vote.leader_id.node_id == self.id && applied.leader_id == vote.leader_id;
+        let leads = vote.leader_id.node_id == self.id && own.leader_id == vote.leader_id;
         leads.then_some(Claim { vote, membership, committed })
     }
 
@@ -85,7 +93,32 @@ impl Replica {
         &self,
         reader: Option<(ReplicaId, Vote)>,
     ) -> Option<LogId> {
-        let claim = self.claim()?;
+        self.confirm_claim(self.claim()?, reader).await
+    }
+
+    /// Confirms a read index from openraft with a quorum, and returns the entry that reads wait
+    /// for. openraft's own confirmation is not enough, because it can count a response that the
+    /// follower sent before the read began (see `Acknowledgements` in `raft/guards.rs`).
+    pub(super) async fn confirm_read_index(&self, read_index: LogId) -> Option<LogId> {
+        if injected_bugs::is(Bug::StaleAcknowledgement) {
+            return Some(read_index);
+        }
+        self.confirm_claim(self.claim_from(read_index)?, None).await
+    }
+
+    /// True if a quorum acknowledged requests that `leader` sent less than `lease` ago.
+    pub(super) fn has_lease(&self, leader: LeaderId, lease: Duration) -> bool {
+        let mut agree = self.acknowledgements.within(leader, lease);
+        agree.insert(self.id);
+        self.with_server(|metrics| is_majority(metrics.membership_config.membership(), &agree))
+            || injected_bugs::is(Bug::StaleAcknowledgement)
+    }
+
+    async fn confirm_claim(
+        &self,
+        claim: Claim,
+        reader: Option<(ReplicaId, Vote)>,
+    ) -> Option<LogId> {
         let (vote, members) = (claim.vote, claim.members());
         let reader = reader.filter(|(_, last)| *last <= vote).map(|(reader, _)| reader);
         let mut agree: BTreeSet<_> = reader.into_iter().chain([self.id]).collect();

@@ -62,11 +62,14 @@ impl Replica {
             Consensus::Raft(raft) if self.is_leader() => raft,
             _ => return self.confirm().await,
         };
-        let lease = LinearizerOption::new(Some(self.settings.election_timeout * 2 / 3), true);
-        match raft.get_read_linearizer(lease).await {
-            Ok(linearizer) => self.wait_applied(Some(*linearizer.read_log_id().log_id())).await,
-            // This replica leads no more, so the question to a quorum decides.
-            Err(_) => self.confirm().await,
+        let lease = self.settings.election_timeout * 2 / 3;
+        let linearizer = raft.get_read_linearizer(LinearizerOption::new(Some(lease), true)).await;
+        match linearizer.map(|linearizer| *linearizer.read_log_id().log_id()) {
+            Ok(index) if self.has_lease(index.leader_id, lease) => {
+                self.wait_applied(Some(index)).await
+            }
+            // The lease has expired or this replica no longer leads, so a quorum has to confirm.
+            _ => self.confirm().await,
         }
     }
 
@@ -141,7 +144,13 @@ impl Replica {
                         return Ok(Some(committed));
                     }
                     match self.raft()?.get_read_linearizer(ReadPolicy::ReadIndex).await {
-                        Ok(linearizer) => return Ok(Some(*linearizer.read_log_id().log_id())),
+                        Ok(linearizer) => {
+                            let index = *linearizer.read_log_id().log_id();
+                            if let Some(confirmed) = self.confirm_read_index(index).await {
+                                return Ok(Some(confirmed));
+                            }
+                            self.no_quorum()
+                        }
                         Err(RaftError::Fatal(fatal)) => return Err(self.failed(&fatal)),
                         Err(RaftError::APIError(_)) => self.no_quorum(),
                     }
@@ -152,6 +161,7 @@ impl Replica {
                     let timeout = self.settings.election_timeout;
                     let transport = &self.settings.transport;
                     let reply = tokio::select! {
+                        biased;
                         reply = transport.call(&node, Lane::Control, message, timeout) => reply,
                         // The other node may wait for this replica, which leads now.
                         () = self.is_not_led_by(replica) => continue,

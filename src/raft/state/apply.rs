@@ -212,6 +212,14 @@ impl ReplicaState {
         bytes: usize,
         last: LogId,
     ) -> Result<()> {
+        let applied = generation.progress.lock().applied.last_log_id;
+        if let Some(applied) = applied.filter(|applied| last.index <= applied.index) {
+            let message = format!(
+                "{}: cannot apply entry {last}, because entry {applied} is already applied",
+                self.group
+            );
+            return Err(Error::new(Reason::Internal, message));
+        }
         rows::put_applied(&mut trial.batch, &last);
         generation.engine.write(&trial.batch, Durability::None)?;
         self.changes.note(&trial.batch);

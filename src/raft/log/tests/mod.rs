@@ -39,7 +39,7 @@ fn open(fs: &SimFileSystem) -> io::Result<LogStore> {
 }
 
 /// Opens a log with room, and entries in memory up to `cache_bytes`.
-pub(super) fn opened(fs: &SimFileSystem, cache_bytes: usize) -> LogStore {
+pub(crate) fn opened(fs: &SimFileSystem, cache_bytes: usize) -> LogStore {
     let (segment_bytes, buffer_bytes_max) = (1 << 20, 1 << 20);
     let options = LogOptions { segment_bytes, buffer_bytes_max, cache_bytes, ..small(1) };
     LogStore::open(Arc::new(fs.clone()), PathBuf::from(DIR), options).expect("opened")

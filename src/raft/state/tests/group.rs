@@ -63,6 +63,7 @@ impl One {
             commit_wanted: Arc::default(),
             silent: Arc::default(),
             announced: Arc::default(),
+            acknowledgements: Arc::default(),
             copies: Arc::default(),
             fs: shared,
         };

@@ -1,0 +1,60 @@
+//! Guards against known defects of the pinned openraft version. `docs/internals/openraft.md` lists
+//! the defects, and says which guards an upgrade makes unnecessary.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::types::{AppendRequest, LeaderId, ReplicaId, Vote, VoteRequest};
+use crate::injected_bugs::{self, Bug};
+
+/// Removes the commit index from `request` if a later leader than the sender committed it.
+///
+/// When a node loses and regains leadership, a replication task of the old term can pair its vote
+/// with the commit index of the new term (openraft issue 2245). A follower that is still in the
+/// old term would then apply entries that the cluster has overwritten. Both the sender and the
+/// receiver call this function, because the sender may run a release without the guard.
+pub(super) fn drop_later_commit(request: &mut AppendRequest) {
+    let leader = request.vote.leader_id;
+    if !injected_bugs::is(Bug::LaterCommit) {
+        request.leader_commit.take_if(|commit| commit.leader_id > leader);
+    }
+}
+
+/// Turns a leadership transfer into an ordinary vote request, unless the leader that this replica
+/// follows (`local_vote`) started the transfer.
+///
+/// openraft lets any transfer override the leader lease, even a delayed transfer of an earlier
+/// leader. The request does not name the leader that started it, but the candidate's last entry
+/// does, because a transfer begins only after the candidate has that leader's whole log.
+pub(super) fn drop_stale_transfer(request: &mut VoteRequest, local_vote: Option<Vote>) {
+    let started_by = request.last_log_id.map(|last| last.leader_id);
+    if !injected_bugs::is(Bug::StaleTransfer) {
+        request.leadership_transfer &= started_by == local_vote.map(|vote| vote.leader_id);
+    }
+}
+
+/// For each follower, the send time of the latest AppendEntries request that it acknowledged.
+///
+/// Lease reads use these times because openraft's can be too late: it credits a response to every
+/// pipelined request that ends at the same log id, including requests that are still unanswered.
+#[derive(Debug, Default)]
+pub(super) struct Acknowledgements(Mutex<BTreeMap<ReplicaId, (LeaderId, Instant)>>);
+
+impl Acknowledgements {
+    /// Records that `follower` acknowledged a request that `leader` sent at `sent`.
+    pub(super) fn record(&self, follower: ReplicaId, leader: LeaderId, sent: Instant) {
+        let mut followers = self.0.lock();
+        let latest = followers.entry(follower).or_insert((leader, sent));
+        *latest = (leader, sent).max(*latest);
+    }
+
+    /// Returns the followers that acknowledged a request that `leader` sent less than `age` ago.
+    pub(super) fn within(&self, leader: LeaderId, age: Duration) -> BTreeSet<ReplicaId> {
+        let followers = self.0.lock();
+        let recent = followers.iter().filter(|(_, (by, at))| *by == leader && at.elapsed() < age);
+        recent.map(|(follower, _)| *follower).collect()
+    }
+}

@@ -1,0 +1,181 @@
+//! Tests one replica on a paused clock. The test plays the replica's peers and controls its disk,
+//! so that every interleaving is exact.
+
+mod guards;
+mod standalone;
+
+use std::future::{pending, ready};
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::*;
+use crate::command::{Change, Command};
+use crate::peers::Progress;
+use crate::peers::transport::{Failure, Lane, Transport};
+use crate::raft::log::tests::opened;
+use crate::raft::message::Request;
+use crate::raft::queued::{Origin, Queued};
+use crate::raft::types::{AppendReply, VoteReply, seeded};
+use crate::raft::{Budget, Committers, Room, Runs};
+use crate::storage::memory::MemoryEnvironment;
+use crate::ticket::{Ticket, ticket};
+use crate::types::{Key, Value};
+use crate::util::fs::sim::SimFileSystem;
+use crate::util::time::SystemClock;
+use crate::wal::Level;
+
+const GROUP: GroupId = GroupId(0);
+
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Virtual time in which a replica does everything that needs no peer and no timeout.
+const QUIESCE: Duration = Duration::from_millis(50);
+
+/// Runs `scenario` on one thread with a paused clock.
+fn run<T>(scenario: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
+    seeded(1, || runtime.block_on(scenario))
+}
+
+/// Asserts that `violation` returns false, and that it returns true once `bug` is injected.
+fn assert_only_with(bug: Bug, violation: impl AsyncFn() -> bool) {
+    assert!(!run(violation()), "the replica shows {bug:?}");
+    assert!(injected_bugs::with(bug, || run(violation())), "the scenario misses {bug:?}");
+}
+
+/// Replica 1 with its disk and its peers.
+struct Fixture {
+    replica: Arc<Replica>,
+    peers: Arc<Peers>,
+    /// While this is true, no sync of the log completes.
+    disk_stalled: Arc<AtomicBool>,
+}
+
+impl Fixture {
+    async fn start(mode: StartMode) -> Self {
+        let fs = SimFileSystem::new(1);
+        let store = opened(&fs, 1 << 20);
+        let log = store.group(GROUP);
+        let disk_stalled = Arc::<AtomicBool>::default();
+        let stalled = Arc::clone(&disk_stalled);
+        tokio::spawn(async move {
+            loop {
+                sleep(Duration::from_millis(1)).await;
+                if !stalled.load(Ordering::Acquire) {
+                    store.drive();
+                }
+            }
+        });
+        let peers = Arc::<Peers>::default();
+        let fs = Arc::new(fs);
+        let settings = Settings {
+            cluster: uuid::Uuid::nil(),
+            node: node(1),
+            election_timeout: ELECTION_TIMEOUT,
+            heartbeat_interval: Duration::from_millis(150),
+            log_keep: 0,
+            log_sent_bytes: 0,
+            stale_max: None,
+            follower_reads: true,
+            budget: Budget::new(1 << 20),
+            room: Arc::new(Room::new(fs.clone(), "/log".into(), 0)),
+            safety: Level::Sync,
+            committers: Arc::new(Committers::new(Runs::Tasks)),
+            transport: peers.clone(),
+            metrics: Arc::default(),
+            clock: Arc::new(SystemClock),
+            outbox: "/outbox".into(),
+            fs,
+        };
+        let state = empty_state(&log);
+        let replica = Replica::start(GROUP, 1, log, state, settings, mode).await;
+        Self { replica: replica.expect("the replica starts"), peers, disk_stalled }
+    }
+
+    /// Returns `change` as a queued command, and the ticket of its client.
+    fn command(&self, change: Change) -> (Queued, Ticket) {
+        let (caller, ticket) = ticket();
+        let command = Command { change, request_id: None };
+        let bytes = self.replica.settings.budget.take(1).expect("the budget suffices");
+        (Queued::new(Origin::Caller { command, caller, maybe_applied: false }, bytes), ticket)
+    }
+}
+
+fn empty_state(log: &GroupLog) -> Arc<ReplicaState> {
+    let environment = Arc::new(MemoryEnvironment::new());
+    ReplicaState::open(environment, GROUP, Arc::new(log.clone())).expect("an empty state")
+}
+
+fn node(replica: ReplicaId) -> NodeName {
+    NodeName(format!("n{replica}"))
+}
+
+fn key() -> Key {
+    Key::new("key".to_owned()).expect("a valid key")
+}
+
+fn put() -> Change {
+    Change::Put { key: key(), value: Value::Raw("value".into()), ttl: None, if_version: None }
+}
+
+/// Peers that grant every request until they are partitioned.
+#[derive(Default)]
+struct Peers {
+    /// Once this is true, the peers have a later leader: they reject leadership confirmations and
+    /// drop heartbeats. They accept entries, but the test decides when the response arrives.
+    partitioned: AtomicBool,
+    delayed: Mutex<BTreeMap<NodeName, oneshot::Sender<()>>>,
+}
+
+impl Peers {
+    /// Delivers the delayed response of `replica`.
+    fn deliver(&self, replica: ReplicaId) {
+        let response = self.delayed.lock().remove(&node(replica)).expect("a delayed response");
+        response.send(()).expect("the leader still waits");
+    }
+}
+
+impl Transport for Peers {
+    fn call(
+        &self,
+        node: &NodeName,
+        _: Lane,
+        message: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        let partitioned = self.partitioned.load(Ordering::Acquire);
+        let reply = match Request::decode(&message).expect("a request").1 {
+            Request::Confirm(_) => Reply::Confirmed(!partitioned),
+            Request::Append(request) if partitioned && !request.entries.is_empty() => {
+                let (deliver, delivered) = oneshot::channel();
+                self.delayed.lock().insert(node.clone(), deliver);
+                return Box::pin(async move {
+                    delivered.await.map_err(|_| Failure::Lost("dropped".to_owned()))?;
+                    Ok(Reply::Append(AppendReply::Success).encode())
+                });
+            }
+            _ if partitioned => return Box::pin(pending()),
+            Request::Append(_) => Reply::Append(AppendReply::Success),
+            Request::Vote(request) | Request::PreVote(request) => {
+                Reply::Vote(VoteReply { vote: request.vote, vote_granted: true, last_log_id: None })
+            }
+            other => panic!("unexpected request {other:?}"),
+        };
+        Box::pin(ready(Ok(reply.encode())))
+    }
+
+    fn send_files(
+        &self,
+        _: &NodeName,
+        _: Bytes,
+        _: PathBuf,
+        _: Arc<Progress>,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        panic!("no snapshot is sent")
+    }
+}

@@ -1,0 +1,106 @@
+//! Stopping a standalone replica. The committer runs on the test's thread, so all items that a test
+//! queues without awaiting land in one round.
+
+use super::*;
+use crate::command::{Operation, Prepare, Txn, TxnId, TxnStep};
+use crate::types::ShardId;
+
+const TXN: TxnId = TxnId(1);
+
+/// Locks the key that [`put`] writes.
+fn prepare() -> Change {
+    let part = Txn {
+        conditions: Vec::new(),
+        operations: vec![Operation::Delete { key: key() }],
+        otherwise: Vec::new(),
+        found_bytes_max: 0,
+    };
+    let not_after = Timestamp::from_millis(0);
+    let prepare = Prepare { id: TXN, age: 1, home: ShardId(1), not_after, part };
+    Change::TxnStep(TxnStep::Prepare(prepare).into())
+}
+
+/// Releases the lock of [`prepare`].
+fn abort() -> Change {
+    Change::TxnStep(TxnStep::Finish { id: TXN, decided: None }.into())
+}
+
+fn submit(fixture: &Fixture, change: Change) -> Ticket {
+    let (queued, ticket) = fixture.command(change);
+    fixture.replica.commit_alone(queued);
+    ticket
+}
+
+/// True if the command is rejected as not applied. False if it is applied or gets no response.
+async fn is_rejected(ticket: Ticket) -> bool {
+    matches!(timeout(QUIESCE, ticket).await, Ok(Err(error)) if error.reason() == Reason::NoLeader)
+}
+
+#[test]
+fn write_unblocked_by_the_last_round_is_not_appended() {
+    assert_only_with(Bug::AppendAfterStop, async || {
+        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        submit(&fixture, prepare()).await.expect("the key is locked");
+        let mut write = submit(&fixture, put());
+        assert!(timeout(QUIESCE, &mut write).await.is_err(), "the write waits for the lock");
+        let end = fixture.replica.log.end();
+        let finish = submit(&fixture, abort());
+        fixture.replica.stop().await;
+        finish.await.expect("a command queued before the stop is applied");
+        !is_rejected(write).await || fixture.replica.log.end() != end + 1
+    });
+}
+
+#[test]
+fn write_that_hits_a_lock_in_the_last_round_is_rejected() {
+    assert_only_with(Bug::AppendAfterStop, async || {
+        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        let (lock, write) = (submit(&fixture, prepare()), submit(&fixture, put()));
+        fixture.replica.stop().await;
+        lock.await.expect("a command queued before the stop is applied");
+        !is_rejected(write).await
+    });
+}
+
+#[test]
+fn write_after_the_stop_is_rejected() {
+    assert_only_with(Bug::AppendAfterStop, async || {
+        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        fixture.replica.stop().await;
+        let end = fixture.replica.log.end();
+        !is_rejected(submit(&fixture, put())).await || fixture.replica.log.end() != end
+    });
+}
+
+#[test]
+fn entry_is_applied_only_if_its_index_increases() {
+    run(async {
+        let fixture = Fixture::start(StartMode::AloneAsFounder).await;
+        submit(&fixture, put()).await.expect("the write is applied");
+        let state = fixture.replica.state();
+        let before = (state.applied(), state.last_version());
+        let entries: Vec<_> = fixture.replica.log.entries(0).collect();
+        assert_eq!(entries.len(), 2, "the membership and the write");
+        for entry in entries {
+            let error = state.write(&entry.expect("a readable entry")).expect_err("a repeat");
+            assert!(error.message().contains("already applied"), "{error}");
+        }
+        assert_eq!((state.applied(), state.last_version()), before);
+    });
+}
+
+#[test]
+fn stopped_replica_does_not_affect_its_successor() {
+    run(async {
+        let old = Fixture::start(StartMode::AloneAsFounder).await;
+        old.replica.stop().await;
+        let (log, state) = (old.replica.log.clone(), Arc::clone(old.replica.state()));
+        let (settings, mode) = (old.replica.settings.clone(), StartMode::AloneIfOnlyMember);
+        let new = Replica::start(GROUP, 1, log, state, settings, mode).await.expect("it restarts");
+        let late = submit(&old, put());
+        let (queued, write) = old.command(put());
+        new.commit_alone(queued);
+        write.await.expect("the successor applies its write");
+        assert!(is_rejected(late).await);
+    });
+}
