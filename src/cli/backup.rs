@@ -168,16 +168,19 @@ pub(super) struct Restore {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Only keys that begin with this text, into a cluster that may hold others
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT", group = "part")]
     prefix: Option<String>,
+    /// Like --prefix, for every key of the backup
+    #[arg(long, group = "part")]
+    all: bool,
     /// The beginning that these keys get instead
-    #[arg(long, value_name = "TEXT", requires = "prefix")]
+    #[arg(long, value_name = "TEXT", requires = "part")]
     to: Option<String>,
     /// How to treat keys that are there already
-    #[arg(long, value_name = "HOW", default_value = "refuse", requires = "prefix")]
+    #[arg(long, value_name = "HOW", default_value = "refuse", requires = "part")]
     existing: HowExisting,
     /// Open a cluster that waits for the rest of this backup, without any of its keys
-    #[arg(long, conflicts_with = "prefix")]
+    #[arg(long, conflicts_with = "part")]
     give_up: bool,
     #[command(flatten)]
     key: KeyArgs,
@@ -424,6 +427,7 @@ async fn verify(
 impl Restore {
     async fn run(self, output: &mut Output) -> Result<()> {
         let Self { place, name, prefix, to, existing, give_up, key, form, connection, .. } = self;
+        let prefix = prefix.or(self.all.then(String::new));
         let place = key.open(&place).await?;
         // The tables of all shards are open at a time.
         server::raise_open_files();
@@ -510,11 +514,6 @@ impl Schedule {
             let change = UpdateClusterSettingsRequest { backups, ..Default::default() };
             client.update_cluster_settings(change).await?.settings
         } else {
-            if [last, hourly, daily, weekly] != [0; 4] {
-                return Err(Error::Failed(
-                    "give --every, too: a schedule is set as a whole".into(),
-                ));
-            }
             client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings
         };
         let schedule = settings.unwrap_or_default().backups.unwrap_or_default();

@@ -204,6 +204,10 @@ impl Create {
     fn wanted(&self, existing: &[Subject]) -> Result<Vec<Subject>> {
         let mut wanted: Vec<Subject> = Vec::new();
         for NodeHosts { node, hosts } in &self.nodes {
+            if self.nodes.iter().any(|other| other.node == *node && other.hosts != *hosts) {
+                let advice = format!("list all its hosts at once, as {node}=HOST,HOST");
+                return Err(Error::Usage(format!("node {node} is listed twice; {advice}")));
+            }
             let hosts = hosts.iter().chain(&self.names).cloned().collect();
             wanted.push(Subject::Node(node.clone(), hosts));
         }

@@ -20,7 +20,8 @@ const HELP: &str = "Examples:
   kvstore delete --prefix user/ --yes
   kvstore delete --start log/2024 --end log/2025
 
-A range goes in small steps, and other writes go in between. Keys that are written meanwhile stay.";
+A range goes in small steps, and other writes go in between. Keys that are written meanwhile stay.
+An empty --prefix, --start or --end is rejected, because it is usually an unset shell variable.";
 
 /// The options that name a range.
 const RANGE: [&str; 4] = ["prefix", "start", "end", "all"];
@@ -101,11 +102,6 @@ impl Delete {
             prefix: self.prefix.clone(),
             all: self.all,
         };
-        let bounds = [Some(&range.start_key), Some(&range.end_key), range.prefix.as_ref()];
-        if !self.all && bounds.into_iter().flatten().all(String::is_empty) {
-            let message = "the bounds are empty, and that would remove every key; --all does so";
-            return Err(Error::Usage(message.to_owned()));
-        }
         if !self.yes {
             confirm(client, &range).await?;
         }

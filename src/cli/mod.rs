@@ -30,6 +30,7 @@ mod recover;
 mod serve;
 mod top;
 mod txn;
+mod usage;
 mod watch;
 
 use std::env;
@@ -166,8 +167,8 @@ enum Command {
 
 /// Runs the command line of this process.
 pub fn run() -> ExitCode {
-    let line = match parse() {
-        Ok(line) => line,
+    let (line, usage) = match parse() {
+        Ok(parsed) => parsed,
         Err(error) => {
             // clap prints --help and --version to standard output, and errors to standard error. A
             // closed pipe is no failure.
@@ -176,10 +177,10 @@ pub fn run() -> ExitCode {
         }
     };
     let mut output = Output::stdout();
-    let done = match line.command {
+    let done = usage.and_then(|()| match line.command {
         Some(command) => execute(command, &mut output),
         None => serve::alone(line.serve),
-    };
+    });
     match done.and_then(|()| output.finish()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -193,9 +194,12 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn parse() -> Result<Line, clap::Error> {
-    let mut matches = without_empty_variables(Line::command()).try_get_matches()?;
-    Line::from_arg_matches_mut(&mut matches)
+/// Returns the command line of this process, and the result of [`usage::check`] for it.
+fn parse() -> Result<(Line, Result<()>), clap::Error> {
+    let mut command = without_empty_variables(Line::command());
+    let mut matches = command.try_get_matches_from_mut(env::args_os())?;
+    let usage = usage::check(&command, &matches);
+    Ok((Line::from_arg_matches_mut(&mut matches)?, usage))
 }
 
 /// Treats empty variables as absent: `NAME: ${NAME}` in a compose file leaves them.

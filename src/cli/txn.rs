@@ -67,7 +67,8 @@ struct Changes {
     /// Read a key as it was before
     #[arg(long, value_name = "KEY")]
     get: Vec<String>,
-    /// Remove all stored keys after this time: seconds, or 90s, 15m, 12h, 7d
+    /// Expire the keys of --put and --else-put (not of --add) after this time: seconds, or 90s,
+    /// 15m, 12h, 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
     /// As --put, when a condition does not hold

@@ -11,6 +11,7 @@ mod batch;
 mod bench;
 mod browsers;
 mod cli;
+mod cli_usage;
 mod client;
 mod conditions;
 mod connections;

@@ -1,0 +1,256 @@
+//! Rejects command lines with an option that would have no effect, and destructive commands with an
+//! empty bound. The check runs before a command connects to a node or changes a file.
+//!
+//! Only options that were typed are rejected. Environment variables such as `KVSTORE_ENDPOINTS` are
+//! usually set for all commands, so a command that does not need one ignores it. The rules are not
+//! clap's `conflicts_with` and `requires`, because clap applies those to environment variables too,
+//! waives a `requires` whose target conflicts with another option, and cannot give a reason.
+
+use std::any::Any;
+use std::path::Path;
+
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
+
+use super::error::{Error, Result};
+use crate::backup;
+use crate::bench::{Transport, Workload};
+use crate::net::Endpoint;
+use crate::net::tls::CallerSecurity;
+
+/// The options that configure a node on this machine.
+const NODE_OPTIONS: [&str; 7] =
+    ["config", "profile", "set", "port", "grpc-port", "address", "data-dir"];
+
+/// Settings that `bench --self` overrides, because it reads the log of its server.
+const BENCH_SETTINGS: [&str; 3] = ["logging.file.name", "logging.level", "logging.format"];
+
+/// Checks the command line `matches`, which `command` has parsed.
+pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
+    let mut line = Invocation { command, matches };
+    let mut path = Vec::new();
+    while let Some((name, matches)) = line.matches.subcommand()
+        && let Some(command) = line.command.find_subcommand(name)
+    {
+        path.push(name);
+        line = Invocation { command, matches };
+    }
+    match path.as_slice() {
+        ["delete"] => delete(&line)?,
+        ["txn"] => txn(&line)?,
+        ["config"] => config(&line)?,
+        ["doctor"] => doctor(&line)?,
+        ["bench"] => bench(&line)?,
+        ["cert", "create"] if !line.has("nodes") => {
+            line.reject(&["name"], "it applies to the nodes that are listed as NODE=HOST")?;
+        }
+        ["backup", "verify"] if line.is_node_copy() => {
+            let why = "a copy of one node is a single unencrypted backup";
+            line.reject(&["name", "key-file"], why)?;
+        }
+        ["backup", "restore"] => restore(&line)?,
+        ["backup", "schedule"] => schedule(&line)?,
+        _ => {}
+    }
+    security(&line)
+}
+
+fn delete(line: &Invocation<'_>) -> Result<()> {
+    let advice = "omit the option for an open-ended range; to delete every key, --all does so";
+    ["prefix", "start", "end"].into_iter().try_for_each(|bound| line.reject_empty(bound, advice))
+}
+
+fn txn(line: &Invocation<'_>) -> Result<()> {
+    if !line.has("put") && !line.has("else-put") {
+        let why = "it applies only to --put and --else-put; --add keeps the key's current expiry";
+        line.reject(&["ttl"], why)?;
+    }
+    if !["if-absent", "if-exists", "if-version", "if-value"].iter().any(|name| line.has(name)) {
+        let why = "it runs only when a condition fails, and there is no --if-... option";
+        line.reject(&["else-put", "else-delete", "else-add", "else-get"], why)?;
+    }
+    Ok(())
+}
+
+fn config(line: &Invocation<'_>) -> Result<()> {
+    if line.has("endpoint") {
+        line.reject(&NODE_OPTIONS, "--endpoint shows the configuration of a running node")
+    } else {
+        line.reject(&["security"], "no node is contacted without --endpoint")
+    }
+}
+
+fn doctor(line: &Invocation<'_>) -> Result<()> {
+    if line.has("endpoint") {
+        return Ok(());
+    }
+    let why = "it does not select the node to examine; add --endpoint with the node's address";
+    line.reject(&["port", "grpc-port", "address"], why)
+}
+
+fn restore(line: &Invocation<'_>) -> Result<()> {
+    if line.is_node_copy() {
+        let why = "a copy of one node is unencrypted, and is restored into the data directory of \
+                   a stopped node (--data-dir)";
+        return line.reject(&["endpoint", "security", "timeout", "key-file", "all"], why);
+    }
+    let why = "a cluster backup is restored into a running cluster; select it with --endpoint";
+    line.reject(&NODE_OPTIONS, why)?;
+    if line.has("give-up") {
+        line.reject(&["to", "existing"], "--give-up restores no keys")?;
+    }
+    if line.matches.get_raw("existing").is_some_and(|mut how| how.any(|how| how == "replace")) {
+        line.reject_empty("prefix", "to replace every key, use --all")?;
+    }
+    Ok(())
+}
+
+fn schedule(line: &Invocation<'_>) -> Result<()> {
+    let why = match line.values::<u32>("every").next() {
+        None => "a schedule is set as a whole; add --every",
+        Some(0) => "--every 0 removes the schedule; `kvstore backup prune` removes old backups",
+        Some(_) => return Ok(()),
+    };
+    line.reject(&["keep-last", "keep-hourly", "keep-daily", "keep-weekly"], why)
+}
+
+fn bench(line: &Invocation<'_>) -> Result<()> {
+    if line.has("self") {
+        line.reject(&["endpoint", "http-endpoint", "security"], "--self starts its own server")?;
+    } else {
+        line.reject(&["set", "secure"], "it configures the server that --self starts")?;
+    }
+    let mut keys = line.values::<String>("set").filter_map(|set| Some(set.split_once('=')?.0));
+    if let Some(key) = keys.find(|key| BENCH_SETTINGS.contains(key)) {
+        let why = "the benchmark reads the log of its server, and sets this itself";
+        return Err(Error::Usage(format!("--set {key} would have no effect: {why}")));
+    }
+    // A script may pass both addresses of a server for every transport.
+    let (endpoints, connections) = if line.is("transport", &[Transport::Rest]) {
+        line.reject(&["connections"], "REST opens one connection per --in-flight operation")?;
+        line.reject(&["security"], "REST is measured without TLS and credentials")?;
+        if !line.has("http-endpoint") {
+            line.reject(&["endpoint"], "--transport rest connects to --http-endpoint")?;
+        }
+        ("http-endpoint", "in-flight")
+    } else {
+        if !line.has("endpoint") {
+            line.reject(&["http-endpoint"], "it is used only with --transport rest")?;
+        }
+        ("endpoint", "connections")
+    };
+    let count = line.values::<Endpoint>(endpoints).count();
+    if line.values::<usize>(connections).any(|given| (1..count).contains(given)) {
+        let why =
+            format!("{count} addresses need --{connections} {count} or more for all to be used");
+        line.reject(&[endpoints], &why)?;
+    }
+    if !line.is("workload", &[Workload::Range, Workload::YcsbE]) {
+        line.reject(&["range-max"], "only the workloads range and ycsb-e read ranges")?;
+    }
+    if !line.is("workload", &[Workload::YcsbF]) {
+        line.reject(&["if-version"], "only the workload ycsb-f has read-modify-writes")?;
+    }
+    Ok(())
+}
+
+/// Rejects `--security` if every connection would be unencrypted and anonymous regardless.
+fn security(line: &Invocation<'_>) -> Result<()> {
+    let Some(security) = line.values::<CallerSecurity>("security").next() else { return Ok(()) };
+    let uses_it = |endpoint: &Endpoint| {
+        endpoint.is_secure() || security.authorization(endpoint, None).is_some()
+    };
+    // `token create --out` copies the CA certificate from the security directory.
+    if line.has("out") || line.values::<Endpoint>("endpoint").any(uses_it) {
+        return Ok(());
+    }
+    line.reject(&["security"], "no endpoint uses TLS; write the address as https://HOST:PORT")
+}
+
+/// The innermost subcommand with its arguments. Options are identified by their long name, and
+/// positional arguments by their field name.
+struct Invocation<'a> {
+    command: &'a Command,
+    matches: &'a ArgMatches,
+}
+
+impl<'a> Invocation<'a> {
+    fn id(&self, name: &str) -> Option<&'a str> {
+        let mut arguments = self.command.get_arguments();
+        let found = arguments.find(|it| it.get_long().unwrap_or(it.get_id().as_str()) == name);
+        Some(found?.get_id().as_str())
+    }
+
+    fn source(&self, name: &str) -> Option<ValueSource> {
+        self.matches.value_source(self.id(name)?)
+    }
+
+    /// True if the argument comes from the command line or from the environment.
+    fn has(&self, name: &str) -> bool {
+        self.source(name).is_some_and(|source| source != ValueSource::DefaultValue)
+    }
+
+    /// Returns the values of the argument, including a default.
+    fn values<T: Any + Clone + Send + Sync>(&self, name: &str) -> impl Iterator<Item = &'a T> {
+        self.id(name).and_then(|id| self.matches.get_many(id)).into_iter().flatten()
+    }
+
+    /// True if the argument has one of the values `any_of`.
+    fn is<T: Any + Clone + Send + Sync + PartialEq>(&self, name: &str, any_of: &[T]) -> bool {
+        self.values(name).any(|value| any_of.contains(value))
+    }
+
+    /// True if the backup location is a copy of one node rather than a cluster backup.
+    fn is_node_copy(&self) -> bool {
+        self.values::<String>("place").any(|place| backup::is_copy(Path::new(place)))
+    }
+
+    /// Fails if one of `options` was typed. `why` explains why the option would have no effect.
+    fn reject(&self, options: &[&str], why: &str) -> Result<()> {
+        match options.iter().find(|name| self.source(name) == Some(ValueSource::CommandLine)) {
+            Some(name) => Err(Error::Usage(format!("--{name} would have no effect: {why}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the key bound `name` is given but empty, as an unset shell variable leaves it.
+    fn reject_empty(&self, name: &str, advice: &str) -> Result<()> {
+        if self.values::<String>(name).any(String::is_empty) {
+            let message = format!("--{name} is empty, so it would not limit the keys; {advice}");
+            return Err(Error::Usage(message));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+    use crate::cli::Line;
+
+    /// These command lines would use the default address, so they are only checked and never run.
+    /// `tests/it/cli_usage.rs` runs the other cases against a node.
+    #[test]
+    fn address_option_does_not_fall_back_to_the_default_node() {
+        for (line, rejected) in [
+            ("doctor --port 1", Some("--port")),
+            ("doctor --grpc-port 1", Some("--grpc-port")),
+            ("doctor --address ::1", Some("--address")),
+            ("doctor --grpc-port 1 --endpoint node:1", None),
+            ("doctor --data-dir data", None),
+            ("bench --http-endpoint node:1", Some("--http-endpoint")),
+            ("bench --transport rest --endpoint node:1", Some("--endpoint")),
+            ("bench --transport rest --http-endpoint node:1", None),
+        ] {
+            let mut command = Line::command()
+                .mut_subcommands(|command| command.mut_args(|arg| arg.env(None::<&str>)));
+            let words = std::iter::once("kvstore").chain(line.split(' '));
+            let matches = command.try_get_matches_from_mut(words).expect("valid syntax");
+            let error = check(&command, &matches).err().map(|error| error.to_string());
+            let option = error.as_deref().and_then(|error| error.split(' ').next());
+            assert_eq!(option, rejected, "{line}: {error:?}");
+        }
+    }
+}
