@@ -1,7 +1,7 @@
 //! Consistency checks in simulated clusters: faulty replicas are found and replaced, and healthy
 //! replicas never are.
 //!
-//! `KVSTORE_SIM_SEED=n` runs one seed, and `KVSTORE_SIM_SEEDS=n` sets the number of seeds.
+//! `seeds.rs` lists the variables that select other seeds.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,9 +30,7 @@ const ENGINES: &str = "/node/data";
 
 /// Runs `scenario` with `count` seeds, unless the environment selects others.
 fn for_seeds(count: u64, scenario: impl AsyncFn(u64)) {
-    let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().expect("a number"));
-    let all = 0..number("KVSTORE_SIM_SEEDS").unwrap_or(count);
-    for seed in number("KVSTORE_SIM_SEED").map_or(all, |seed| seed..seed + 1) {
+    for seed in super::seeds::selected(count, &[]) {
         println!("KVSTORE_SIM_SEED={seed}");
         simulate(seed, async || scenario(seed).await);
     }
