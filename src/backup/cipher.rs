@@ -21,7 +21,7 @@ use crate::error::{Error, Reason, Result};
 /// Bytes of a key file.
 const KEY_BYTES: usize = 32;
 
-const MAGIC: &[u8; 8] = b"KVBACKUP";
+pub(super) const MAGIC: &[u8; 8] = b"KVBACKUP";
 
 const SALT_BYTES: usize = 32;
 

@@ -147,6 +147,7 @@ pub fn create(
         let message = format!("there is a backup {name:?} already");
         return Err(Error::new(Reason::FailedPrecondition, message));
     }
+    check_leftover(&unfinished)?;
     remove_all(&unfinished)
         .and_then(|()| fs::create_dir_all(&unfinished))
         .map_err(|error| unwritable(directory, &error))?;
@@ -162,6 +163,22 @@ pub fn create(
         let _ = remove_all(&unfinished);
     }
     made
+}
+
+/// Checks that `unfinished` is absent or has only the entries that an interrupted copy leaves.
+fn check_leftover(unfinished: &Path) -> Result<()> {
+    let is_own = |name: &str| {
+        let shard = name.strip_prefix("shard-").is_some_and(|number| number.parse::<u32>().is_ok());
+        shard || name.strip_suffix(".tmp").unwrap_or(name) == MANIFEST
+    };
+    // If the directory cannot be listed, removing it reports the error.
+    let names = RealFileSystem.list(unfinished).unwrap_or_default();
+    let Some(foreign) = names.iter().find(|name| !is_own(name)) else { return Ok(()) };
+    let message = format!(
+        "the backup would remove {}, which kvstore did not write; choose another name",
+        unfinished.join(foreign).display()
+    );
+    Err(Error::new(Reason::FailedPrecondition, message))
 }
 
 fn unwritable(directory: &Path, error: &io::Error) -> Error {

@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::claim::{Claim, Work};
 use super::manifest::{Listed, ListedFile, path_of};
+use super::ownership::{is_checkpoint_file, is_checkpoint_path};
 use super::place::{Place, Stored, check_name, free_name};
 use super::source::{Begun, Source};
 use super::{Progress, Trouble};
@@ -84,6 +85,17 @@ pub(super) async fn create_from(
     }
     let made = SystemClock.now();
     let name = name.unwrap_or_else(|| free_name(made, is_taken));
+    // Leftovers of an interrupted backup are overwritten, but files of other programs must not be.
+    let own_directory = format!("backups/{name}/");
+    for path in lists.keys().filter(|path| path.starts_with(&own_directory)) {
+        if is_checkpoint_path(path) && !is_checkpoint_file(place, path).await? {
+            let message = format!(
+                "the backup could overwrite {}, which kvstore did not write; choose another name",
+                place.show(path)
+            );
+            return Err(Error::new(Reason::FailedPrecondition, message).into());
+        }
+    }
     // Find out whether the place can be written to before the cluster does any work.
     let workshop = place.workshop()?;
     let claim = Claim::new(place, Work::Create).await?;

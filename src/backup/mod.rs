@@ -35,6 +35,7 @@ mod create;
 mod cut;
 mod load;
 mod manifest;
+mod ownership;
 mod place;
 mod prepared;
 mod prune;

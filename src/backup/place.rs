@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 use self::bucket::Bucket;
 use self::directory::Directory;
-use super::cipher::{Key, contents_bytes};
+use super::cipher::{self, Key, contents_bytes};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::util::time::Timestamp;
@@ -158,6 +158,18 @@ impl Place {
         Ok(Some(opened))
     }
 
+    /// True if the file exists and starts with `magic`. In an encrypted place, checks for the magic
+    /// number of encrypted files instead.
+    pub(super) async fn has_magic(&self, path: &str, magic: &[u8]) -> Result<bool> {
+        let magic = if self.key.is_some() { &cipher::MAGIC[..] } else { magic };
+        let (path, bytes) = (self.path(path), magic.len() as u64);
+        let head = match &self.kind {
+            Kind::Directory(directory) => blocking(|| directory.read_head(&path, bytes))?,
+            Kind::Bucket(bucket) => bucket.read_head(&path, bytes).await?,
+        };
+        Ok(head == magic)
+    }
+
     /// Writes a list, durably.
     pub(super) async fn write(&self, path: &str, content: &[u8]) -> Result<()> {
         let mut content = content.to_vec();
@@ -232,11 +244,16 @@ impl Place {
         }
     }
 
-    /// Removes empty directories, and what crashes have left in them. Only for those who are alone.
-    pub(super) fn tidy(&self) {
-        if let Kind::Directory(directory) = &self.kind {
-            blocking(|| directory.tidy(&self.path("backups")));
-        }
+    /// Removes the backup directories that became empty when the files `removed` were deleted, and
+    /// the temporary files of crashed commands. No backup may be running.
+    pub(super) fn tidy(&self, removed: &[String]) {
+        let Kind::Directory(directory) = &self.kind else { return };
+        blocking(|| {
+            for path in removed.iter().filter(|path| path.starts_with("backups/")) {
+                directory.remove_empty_parents(&self.path(path));
+            }
+            directory.remove_abandoned_workshops();
+        });
     }
 
     fn damaged(&self, path: &str, error: &io::Error) -> Error {

@@ -1,7 +1,11 @@
 //! Removes old backups, and then the files that no other backup needs.
 //!
 //! Backups go by their lists, so an interrupted prune leaves files and no damaged backup. Files go
-//! only while nobody makes a backup: see `claim`.
+//! only while nobody makes a backup: see `claim`. Files that kvstore did not write are never
+//! removed: see `ownership`.
+
+#[cfg(test)]
+mod foreign_file_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +14,7 @@ use uuid::Uuid;
 
 use super::claim::{Claim, Work};
 use super::manifest::{Listed, path_of};
+use super::ownership::{is_checkpoint_file, is_table};
 use super::place::Place;
 use super::prepared::{Found, list};
 use crate::cluster::Keep;
@@ -112,8 +117,9 @@ async fn prune_now(place: &Place, keep: Keep, claim: Option<&Claim>) -> Result<P
     if postponed {
         return Ok(pruned);
     }
-    contents.retain(|name, _| kept.contains(name));
-    let unneeded = unneeded(place, &contents).await?;
+    let (needed, released): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        contents.into_iter().partition(|(name, _)| kept.contains(name));
+    let unneeded = unneeded(place, &paths(&needed), &paths(&released)).await?;
     (pruned.files, pruned.bytes) = (unneeded.len() as u64, unneeded.values().sum());
     if claim.is_some() {
         let unneeded: Vec<_> = unneeded.into_keys().collect();
@@ -122,28 +128,38 @@ async fn prune_now(place: &Place, keep: Keep, claim: Option<&Claim>) -> Result<P
             // A directory never makes this task wait, and the claim has to be renewed.
             tokio::task::yield_now().await;
         }
-        place.tidy();
+        place.tidy(&unneeded);
     }
     Ok(pruned)
 }
 
-/// Returns the files that none of the backups needs, with their sizes.
-async fn unneeded(
-    place: &Place,
-    backups: &BTreeMap<&str, &Listed>,
-) -> Result<BTreeMap<String, u64>> {
-    let mut files = place.list("tables").await?;
-    // The lists lie directly in `backups/`.
-    let others = place.list("backups").await?.into_iter();
-    files.extend(others.filter(|(path, _)| path.matches('/').count() > 1));
+/// Returns the paths of all files that the manifests of `backups` list.
+fn paths(backups: &BTreeMap<&str, &Listed>) -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
     for (name, contents) in backups {
         for shard in &contents.shards {
-            for file in &shard.files {
-                files.remove(&file.path(name, shard.shard));
-            }
+            paths.extend(shard.files.iter().map(|file| file.path(name, shard.shard)));
         }
     }
-    Ok(files.into_iter().map(|(path, stored)| (path, stored.bytes)).collect())
+    paths
+}
+
+/// Returns the files that kvstore wrote and that are not `needed`, with their sizes: the files
+/// `released` by the removed backups, and the leftovers of interrupted commands.
+async fn unneeded(
+    place: &Place,
+    needed: &BTreeSet<String>,
+    released: &BTreeSet<String>,
+) -> Result<BTreeMap<String, u64>> {
+    let mut files = place.list("tables").await?;
+    files.extend(place.list("backups").await?);
+    let mut unneeded = BTreeMap::new();
+    for (path, stored) in files.into_iter().filter(|(path, _)| !needed.contains(path)) {
+        if released.contains(&path) || is_table(&path) || is_checkpoint_file(place, &path).await? {
+            unneeded.insert(path, stored.bytes);
+        }
+    }
+    Ok(unneeded)
 }
 
 #[cfg(test)]
@@ -178,9 +194,9 @@ mod tests {
     }
 
     /// Stores a backup with one table of its own, and one that it shares with others.
-    async fn store(place: &Place, name: &str, number: u64) {
-        let table = |uid| ListedFile { name: format!("{uid}.sst"), bytes: 3, uid: Some(uid) };
-        let own = ListedFile { name: "tables".to_owned(), bytes: 3, uid: None };
+    pub(super) async fn store(place: &Place, name: &str, number: u64) {
+        let table = |uid| ListedFile { name: format!("{uid}.sst"), bytes: 8, uid: Some(uid) };
+        let own = ListedFile { name: "checkpoint".to_owned(), bytes: 8, uid: None };
         let shard = ListedShard {
             shard: 0,
             node: "n1".to_owned(),
@@ -190,7 +206,7 @@ mod tests {
             files: vec![table(0), table(number), own],
         };
         for file in &shard.files {
-            place.write(&file.path(name, 0), b"abc").await.expect("writes");
+            place.write(&file.path(name, 0), b"kvLSMchk").await.expect("writes");
         }
         let from = (Uuid::nil(), "lsm".to_owned());
         let listed = Listed::new(from, number, true, None, vec![shard]);

@@ -13,9 +13,10 @@ use serde_json::json;
 
 use super::admin::{Look, pair, row};
 use super::args::ttl;
+use super::cert::share_a_certificate;
 use super::error::{Error, Result};
 use super::output::{Output, say};
-use crate::access::{ADMIN, OBSERVER, READER, TokenHash, make_token};
+use crate::access::{ADMIN, OBSERVER, READER, TOKEN, TokenHash, make_token};
 use crate::net::tls::CA;
 use crate::proto::admin::{
     AddTokenRequest, DeleteRoleRequest, DeleteTokenRequest, DeleteUserRequest, GetAccessRequest,
@@ -299,6 +300,9 @@ impl TokenCommand {
         match self {
             Self::List(look) => list_tokens(&look, output).await,
             Self::Create { user, ttl, out, look } => {
+                if let Some(directory) = &out {
+                    check_replaceable(directory, look.connection.authorities())?;
+                }
                 let token = make_token(rand::random());
                 let request = AddTokenRequest {
                     user: user.clone(),
@@ -332,6 +336,30 @@ impl TokenCommand {
             }
         }
     }
+}
+
+/// Rejects an output directory in which `token create` would replace a file of another program.
+fn check_replaceable(directory: &Path, authorities: Option<&[u8]>) -> Result<()> {
+    let read = |name: &str| {
+        let content = fs::read(directory.join(name)).ok().filter(|content| !content.is_empty())?;
+        Some(String::from_utf8_lossy(&content).into_owned())
+    };
+    let (token, header) = (read("token"), read("header"));
+    // The CA file beside an earlier token is ours, even if the CA has been replaced since.
+    let ca = read(CA).zip(authorities).filter(|_| token.is_none());
+    let foreign = if token.is_some_and(|text| !text.starts_with(TOKEN)) {
+        "token"
+    } else if header.is_some_and(|text| !text.contains(&format!("Bearer {TOKEN}"))) {
+        "header"
+    } else if ca.is_some_and(|(ca, own)| !share_a_certificate(&ca, &String::from_utf8_lossy(own))) {
+        CA
+    } else {
+        return Ok(());
+    };
+    Err(Error::Failed(format!(
+        "{} was not written by kvstore and would be replaced; remove it or choose another --out",
+        directory.join(foreign).display()
+    )))
 }
 
 /// Writes a secret into a file that only its owner may read.

@@ -25,6 +25,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Subcommand;
 use serde_json::json;
 
+pub(super) use self::exchange::share_a_certificate;
 use super::args::FormArgs;
 use super::error::{Error, Result};
 use super::output::Output;
@@ -182,6 +183,9 @@ impl Create {
             if is_there && !self.renew {
                 continue;
             }
+            if !is_there {
+                check_unclaimed(&directory, authority.certificate())?;
+            }
             files.extend(issue(out, &authority, subject, now)?);
             told.push(format!("{}  for {kind} {name}", directory.display()));
         }
@@ -272,6 +276,19 @@ impl Create {
     }
 }
 
+/// Rejects a directory for a new node or user if it holds the certificates of something else.
+fn check_unclaimed(directory: &Path, authorities: &str) -> Result<()> {
+    let why = "belongs to another program or cluster; choose another name or another --out";
+    let (certificate, ca) = (directory.join(CERTIFICATE), directory.join(CA));
+    if certificate.exists() {
+        return Err(unfit(&certificate, why));
+    }
+    match read(&ca)? {
+        Some(found) if !share_a_certificate(&found, authorities) => Err(unfit(&ca, why)),
+        _ => Ok(()),
+    }
+}
+
 /// Makes a secret that nobody can guess, with its line end.
 fn new_secret() -> String {
     format!("{}\n", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()))
@@ -349,7 +366,7 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
         if let Some(directory) = path.parent() {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
-        let new = path.with_extension("new");
+        let new = path.with_added_extension("kvstore-tmp");
         // An interrupted run may have left one, with another mode.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;

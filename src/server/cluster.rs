@@ -25,6 +25,7 @@ use super::identity::{self, DataDirectory};
 use super::log;
 use super::membership::{Admission, Membership, first_state};
 use super::readiness;
+use super::staging;
 use crate::access::Access;
 use crate::api::{Member, Observer};
 use crate::backup::{Agent, Answering};
@@ -128,9 +129,7 @@ impl Cluster {
         };
         for name in ["in", "out", COPIES] {
             let path = snapshots(data, name);
-            log::remove_directory(&path).map_err(|source| Error::file("clear", &path, source))?;
-            let created = fs.create_dir_all(&path);
-            created.map_err(|source| Error::file("create", &path, source))?;
+            staging::reset(&*fs, &path).map_err(|source| Error::file("clear", &path, source))?;
         }
         let directory = take_over(config, &fs, directory, &*environment)?;
         let local = forming::local(&directory.identity, config)?;

@@ -6,17 +6,20 @@
 //! | shards and users are written | the same |
 //! | the identity is written | the node starts, and [`room`] tells that the work is done |
 //! | the mark is removed | the directory is in use |
+//!
+//! The name of the mark alone proves nothing, because users have directories called `recovery` too.
+//! A directory is cleared only if all its entries are ones that an interrupted run writes.
 
 use std::io;
 use std::path::Path;
 
-use super::restore::{USERS, write_users};
+use super::restore::{self, USERS, write_users};
 use super::storage::open_environment;
 use super::{Error, identity, unused};
 use crate::access::Document;
 use crate::config::Config;
 use crate::storage::Environment;
-use crate::util::fs::{FileSystem as _, RealFileSystem};
+use crate::util::fs::{FileSystem as _, LOCK_FILE, RealFileSystem};
 
 /// The part of a data directory with unfinished files.
 const SCRATCH: &str = "recovery";
@@ -40,11 +43,48 @@ pub(super) fn room(data: &Path) -> Result<Room, Error> {
     };
     let has = |name: &str| names.iter().any(|other| other == name);
     Ok(match (has(SCRATCH), has(identity::FILE)) {
-        (true, true) => Room::Filled,
-        (true, false) => Room::Free,
+        (true, true) if contains_only(&data.join(SCRATCH), |_| false) => Room::Filled,
+        (true, false) if names.iter().all(|name| is_leftover(data, name)) => Room::Free,
         _ if names.iter().all(|name| name == "lost+found") => Room::Free,
         _ => Room::Taken,
     })
+}
+
+/// True if an interrupted [`fill`] may have left the entry `name` in the directory `data`.
+fn is_leftover(data: &Path, name: &str) -> bool {
+    let path = data.join(name);
+    match name {
+        SCRATCH => contains_only(&path, |shard| {
+            is_numbered(shard, "shard-", "")
+                && contains_only(&path.join(shard), |file| {
+                    is_numbered(file, "", ".sst") || base_name(file) == "checkpoint"
+                })
+        }),
+        "lsm" => contains_only(&path, |entry| {
+            is_numbered(entry, "engine-", "")
+                || [LOCK_FILE, "catalogue", "wal"].contains(&base_name(entry))
+        }),
+        "sled" => contains_only(&path, |entry| ["lock", "sled"].contains(&entry)),
+        USERS => restore::users(&RealFileSystem, data).is_ok(),
+        _ => [USERS, identity::FILE, LOCK_FILE, "lost+found"].contains(&base_name(name)),
+    }
+}
+
+/// True if `directory` can be listed and `is_expected` holds for all its entries.
+fn contains_only(directory: &Path, is_expected: impl Fn(&str) -> bool) -> bool {
+    RealFileSystem.list(directory).is_ok_and(|names| names.iter().all(|name| is_expected(name)))
+}
+
+/// True if `name` is a number between `prefix` and `suffix`.
+fn is_numbered(name: &str, prefix: &str, suffix: &str) -> bool {
+    let number = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
+    number.is_some_and(|number| number.parse::<u64>().is_ok())
+}
+
+/// Strips the suffixes of temporary files and second copies.
+fn base_name(name: &str) -> &str {
+    let name = name.strip_suffix(".tmp").unwrap_or(name);
+    name.strip_suffix(".copy").unwrap_or(name)
 }
 
 /// Writes shards and users into the free data directory of `config`. `shards` gets the engines,
@@ -87,4 +127,55 @@ fn clear(scratch: &Path) -> io::Result<()> {
         std::fs::remove_dir_all(scratch.join(name))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Classifies a directory with these entries. Names that end with `/` are directories.
+    fn room_with(entries: &[&str]) -> Room {
+        let data = tempfile::tempdir().expect("a temporary directory");
+        for entry in entries {
+            let (parent, file) = entry.rsplit_once('/').unwrap_or(("", entry));
+            std::fs::create_dir_all(data.path().join(parent)).expect("creates");
+            if !file.is_empty() {
+                std::fs::write(data.path().join(entry), "content").expect("writes");
+            }
+        }
+        room(data.path()).expect("lists")
+    }
+
+    #[test]
+    fn leftovers_of_an_interrupted_run_are_cleared() {
+        let leftovers = [
+            "recovery/shard-3/000007.sst",
+            "recovery/shard-3/checkpoint.tmp",
+            "lsm/LOCK",
+            "lsm/catalogue.copy.tmp",
+            "lsm/engine-1/CURRENT",
+            "sled/lock",
+            "access.json.tmp",
+            "identity.json.copy",
+            "lost+found/",
+        ];
+        assert_eq!(room_with(&leftovers), Room::Free);
+        assert_eq!(room_with(&["recovery/", "identity.json"]), Room::Filled);
+    }
+
+    #[test]
+    fn directory_with_foreign_files_is_never_cleared() {
+        for foreign in [
+            "recovery/n1/identity.json",
+            "recovery/shard-1/notes.txt",
+            "snapshots/monday.tar",
+            "raft/paper.pdf",
+            "lsm/paper.pdf",
+            "sled/paper.pdf",
+            "access.json",
+        ] {
+            assert_eq!(room_with(&["recovery/", foreign]), Room::Taken, "{foreign}");
+        }
+        assert_eq!(room_with(&["recovery/notes.txt", "identity.json"]), Room::Taken);
+    }
 }

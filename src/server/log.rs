@@ -61,7 +61,7 @@ fn options(config: &Config) -> LogOptions {
     }
 }
 
-pub(super) fn remove_directory(path: &Path) -> std::io::Result<()> {
+fn remove_directory(path: &Path) -> std::io::Result<()> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -28,6 +28,7 @@ mod readiness;
 mod recover;
 mod relay;
 mod restore;
+mod staging;
 mod storage;
 mod tls;
 mod traces;

@@ -30,10 +30,10 @@ pub(super) fn is_unused(config: &Config) -> Result<bool, Error> {
     is_empty(&*environment).map_err(|error| failed(&error))
 }
 
-/// Removes everything but the identity from the data directory at `path`. After a crash on the way
-/// the directory still counts as unused.
+/// Removes the engines, the log and the replica table from the data directory at `path`. After a
+/// crash on the way the directory still counts as unused.
 pub(super) fn clear(path: &Path) -> Result<(), Error> {
-    for name in ["lsm", "sled", LOG, "snapshots", TABLE] {
+    for name in ["lsm", "sled", LOG, TABLE] {
         let path = path.join(name);
         let removed =
             if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };

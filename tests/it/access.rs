@@ -29,6 +29,12 @@ async fn users_roles_and_tokens_outlive_a_restart() {
         assert!(warned.code == 0 && warned.err.contains("orders2"), "{}", warned.err);
         assert!(cli(&["user", "set", "ada", "--role", "none"]).failed(1).contains("orders"));
         cli(&["user", "set", "ada", "--role", "orders"]).done();
+        let foreign = directory.path().join("token");
+        std::fs::write(&foreign, "of another service").expect("writable");
+        let shared = directory.path().to_str().expect("a text");
+        let rejected = cli(&["token", "create", "ada", "--out", shared]).failed(1);
+        assert!(rejected.contains("not written by kvstore"), "{rejected}");
+        assert_eq!(std::fs::read(&foreign).expect("a file"), b"of another service");
         let made = cli(&["token", "create", "ada", "--ttl", "90d", "--out", out, "-o", "json"]);
         let id = made.json()["id"].as_str().expect("an id").to_owned();
         let token = std::fs::read_to_string(format!("{out}/token")).expect("a file");

@@ -152,6 +152,16 @@ fn what_a_crash_left_of_a_backup_is_replaced() {
 }
 
 #[test]
+fn foreign_files_under_the_temporary_name_are_kept() {
+    let bench = Bench::new();
+    let foreign = bench.place.path().join(".monday.unfinished").join("dump.sql");
+    fs::create_dir_all(foreign.parent().expect("a parent")).expect("creates");
+    fs::write(&foreign, "create table").expect("writes");
+    let error = bench.create("monday").expect_err("is rejected");
+    assert!(error.message().contains("dump.sql") && foreign.exists(), "{error}");
+}
+
+#[test]
 fn backup_that_fails_leaves_nothing() {
     let bench = Bench::new();
     let file = bench.place.path().join("file");

@@ -188,6 +188,22 @@ impl Bucket {
         Ok(Some(content.into()))
     }
 
+    /// Reads at most the first `bytes` of a file. Returns nothing if the file is missing.
+    pub(super) async fn read_head(&self, path: &str, bytes: u64) -> Result<Vec<u8>> {
+        let location = self.path(path);
+        let read = async {
+            // Object stores reject a range request for an empty object.
+            match self.store.head(&location).await?.size.min(bytes) {
+                0 => Ok(Vec::new()),
+                end => self.store.get_range(&location, 0..end).await.map(Vec::from),
+            }
+        };
+        match read.await {
+            Err(object_store::Error::NotFound { .. }) => Ok(Vec::new()),
+            head => head.map_err(|error| self.failed("read", path, &error)),
+        }
+    }
+
     pub(super) async fn write(&self, path: &str, content: Vec<u8>) -> Result<()> {
         let written = self.store.put(&self.path(path), content.into()).await;
         written.map(drop).map_err(|error| self.failed("write", path, &error))

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -17,6 +17,9 @@ use crate::util::fs::{FileSystem as _, RealFileSystem};
 /// Begins the names of directories with unfinished files. A prune removes those that a
 /// crash has left.
 const UNFINISHED: &str = ".unfinished-";
+
+/// Random characters that follow [`UNFINISHED`] in such a name.
+const RANDOM_CHARACTERS: usize = 6;
 
 /// Age at which nobody finishes them any more.
 const UNFINISHED_MAX: Duration = Duration::from_hours(24);
@@ -83,6 +86,19 @@ impl Directory {
         }
     }
 
+    /// Reads at most the first `bytes` of a file. Returns nothing if the file is missing, or if it
+    /// is not readable, as the files of another user may be.
+    pub(super) fn read_head(&self, path: &str, bytes: u64) -> Result<Vec<u8>> {
+        use io::ErrorKind::{NotFound, PermissionDenied};
+        let (file, mut head) = (self.0.join(path), Vec::new());
+        match fs::File::open(&file).and_then(|opened| opened.take(bytes).read_to_end(&mut head)) {
+            Err(error) if !matches!(error.kind(), NotFound | PermissionDenied) => {
+                Err(failed("read", &file, &error))
+            }
+            _ => Ok(head),
+        }
+    }
+
     pub(super) fn write(&self, path: &str, content: &[u8]) -> Result<()> {
         let workshop = self.workshop()?;
         let file = workshop.path().join("list");
@@ -96,8 +112,9 @@ impl Directory {
     }
 
     pub(super) fn workshop(&self) -> Result<TempDir> {
-        let made = fs::create_dir_all(&self.0)
-            .and_then(|()| tempfile::Builder::new().prefix(UNFINISHED).tempdir_in(&self.0));
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(UNFINISHED).rand_bytes(RANDOM_CHARACTERS);
+        let made = fs::create_dir_all(&self.0).and_then(|()| builder.tempdir_in(&self.0));
         made.map_err(|error| failed("create a directory in", &self.0, &error))
     }
 
@@ -148,29 +165,47 @@ impl Directory {
         Ok(())
     }
 
-    /// Removes empty directories below `path`, and unfinished files that are older than a day.
-    /// Nothing depends on it, so it skips what it may not remove.
-    pub(super) fn tidy(&self, path: &str) {
-        remove_empty(&self.0.join(path));
-        let old = |entry: &fs::DirEntry| {
-            let changed = entry.metadata().and_then(|facts| facts.modified());
-            let age = changed.ok().and_then(|changed| changed.elapsed().ok());
-            let is_unfinished = entry.file_name().to_string_lossy().starts_with(UNFINISHED);
-            is_unfinished && age.is_some_and(|age| age > UNFINISHED_MAX)
-        };
-        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten().filter(old) {
-            let _ = fs::remove_dir_all(entry.path());
+    /// Removes the `SHARD` and `NAME` directories of `backups/NAME/SHARD/FILE` if they are empty.
+    pub(super) fn remove_empty_parents(&self, path: &str) {
+        for parent in self.0.join(path).ancestors().skip(1).take(2) {
+            let _ = fs::remove_dir(parent);
+        }
+    }
+
+    /// Removes the workshops that are older than a day. Nothing depends on this, so errors are
+    /// ignored.
+    pub(super) fn remove_abandoned_workshops(&self) {
+        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+            if is_abandoned_workshop(&entry).unwrap_or(false) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
         }
     }
 }
 
-fn remove_empty(directory: &Path) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|it| it.is_dir()) {
-            remove_empty(&entry.path());
-            let _ = fs::remove_dir(entry.path());
+/// True if `entry` is an old directory with the name of a workshop and only workshop files in it:
+/// `list`, `NUMBER` and `NUMBER.sealed`.
+fn is_abandoned_workshop(entry: &fs::DirEntry) -> io::Result<bool> {
+    let name = entry.file_name();
+    let random = name.to_str().and_then(|name| name.strip_prefix(UNFINISHED)).unwrap_or_default();
+    if random.len() != RANDOM_CHARACTERS || !random.bytes().all(|it| it.is_ascii_alphanumeric()) {
+        return Ok(false);
+    }
+    let metadata = entry.metadata()?;
+    let is_old = metadata.modified()?.elapsed().is_ok_and(|age| age > UNFINISHED_MAX);
+    if !metadata.is_dir() || !is_old {
+        return Ok(false);
+    }
+    for file in fs::read_dir(entry.path())? {
+        let file = file?;
+        let name = file.file_name();
+        let name = name.to_string_lossy();
+        let stem = name.strip_suffix(".sealed").unwrap_or(&name);
+        if !file.file_type()?.is_file() || (name != "list" && stem.parse::<u64>().is_err()) {
+            return Ok(false);
         }
     }
+    Ok(true)
 }
 
 fn failed(operation: &'static str, path: &Path, error: &io::Error) -> Error {

@@ -11,11 +11,11 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::{
-    CA_KEY, OPEN_MODE, Result, SECRET_MODE, directories, failed, issue, new_secret, read, subjects,
-    unfit, write,
+    CA_KEY, OPEN_MODE, Result, SECRET_MODE, directories, failed, issue, kind_and_name, new_secret,
+    read, subjects, unfit, write,
 };
 use crate::net::tls::{Authority, CA, SECRET, SECRETS_MAX};
 use crate::util::time::Timestamp;
@@ -115,11 +115,28 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     Ok(tell(2, told, "all nodes and users their tls.crt and tls.key", "--new-ca"))
 }
 
-/// Writes a file anew in all directories that have it, and last in `out`.
+/// Rewrites a file in the directories of this cluster that have it, and last in `out`.
+///
+/// A directory belongs to this cluster if it has the certificate of a node or user, or trusts one
+/// of the cluster's CAs. Other directories may have a `ca.crt` of another program.
 fn replace(out: &Path, name: &str, text: &str, mode: u32) -> Result<()> {
-    let below = directories(out)?.into_iter().map(|directory| directory.join(name));
-    let known: Vec<PathBuf> = below.filter(|path| path.exists()).collect();
-    known.into_iter().chain([out.join(name)]).try_for_each(|path| write(&path, text, mode))
+    let authorities = read(&out.join(CA))?.unwrap_or_default();
+    let subjects = subjects(out)?;
+    for directory in directories(out)? {
+        let trusted = read(&directory.join(CA))?.unwrap_or_default();
+        let is_own = share_a_certificate(&trusted, &authorities)
+            || subjects.iter().any(|subject| out.join(kind_and_name(subject).1) == directory);
+        if is_own && directory.join(name).exists() {
+            write(&directory.join(name), text, mode)?;
+        }
+    }
+    write(&out.join(name), text, mode)
+}
+
+/// True if two PEM texts have a certificate in common.
+pub(in crate::cli) fn share_a_certificate(one: &str, other: &str) -> bool {
+    let other = certificates(other);
+    certificates(one).iter().any(|certificate| other.contains(certificate))
 }
 
 fn remove(path: &Path) -> Result<()> {

@@ -256,3 +256,26 @@ fn impossible_orders_change_nothing_and_say_why() {
     fs::remove_file(security.join("n1").join(KEY)).expect("it was there");
     fails("n2=a", "tls.key: is missing beside tls.crt");
 }
+
+#[test]
+fn files_of_other_programs_are_never_replaced() {
+    let (place, other) = (tempfile::tempdir(), tempfile::tempdir());
+    let (place, other) = (place.expect("a directory"), other.expect("a directory"));
+    create(&place, "n1=10.0.0.1").expect("made");
+    create(&other, "n1=10.0.0.1").expect("made");
+    let security = place.path().join("security");
+    let foreign_ca = files(&other).remove(CA).expect("it was made").1;
+    fs::DirBuilder::new().mode(0o700).create(security.join("postgres")).expect("made");
+    let foreign = ["postgres/ca.crt", "ca.new", "n1/tls.new"];
+    for name in foreign {
+        fs::write(security.join(name), &foreign_ca).expect("written");
+    }
+    for _ in 0..3 {
+        create(&place, "--new-ca").expect("a step");
+    }
+    let rejected = create(&place, "--renew --user postgres").expect_err("the name is taken");
+    assert!(rejected.contains("belongs to another program"), "{rejected}");
+    for name in foreign {
+        assert_eq!(files(&place)[name].1, foreign_ca, "{name}");
+    }
+}
