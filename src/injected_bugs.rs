@@ -95,6 +95,10 @@ pub(crate) enum Bug {
     AppendAfterStop,
     /// A replica sleeps on although no pulse names it.
     DeepSleep,
+    /// Versions continue a fixed distance above those of a backup, however often it is restored.
+    FixedVersionGap,
+    /// A restore discards the request ids of the backup.
+    DroppedRequestIds,
 }
 
 #[cfg(test)]

@@ -30,12 +30,12 @@ use crate::proto::admin::{
     GetAccessRequest, GetAccessResponse, GetCheckRequest, GetCheckResponse,
     GetClusterSettingsRequest, GetClusterSettingsResponse, GetConfigRequest, GetConfigResponse,
     ListNodesRequest, ListNodesResponse, ListShardsRequest, ListShardsResponse, ListSlowRequest,
-    ListSlowResponse, LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse,
-    ObserveRequest, ObserveResponse, ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse,
-    RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest, ReplaceNodeResponse, SetRoleRequest,
-    SetRoleResponse, SetUserRequest, SetUserResponse, StartCheckRequest, StartCheckResponse,
-    StatusRequest, StatusResponse, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
-    WhoAmIRequest, WhoAmIResponse,
+    ListSlowResponse, LoadRequestIdsRequest, LoadRequestIdsResponse, LoadRowsRequest,
+    LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse, ObserveRequest, ObserveResponse,
+    ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse,
+    ReplaceNodeRequest, ReplaceNodeResponse, SetRoleRequest, SetRoleResponse, SetUserRequest,
+    SetUserResponse, StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
+    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use crate::telemetry::Health;
 use crate::telemetry::Status::Up;
@@ -428,6 +428,14 @@ impl AdminService for AdminApi {
     ) -> Result<Response<LoadRowsResponse>, Status> {
         let loaded = backups::load(&self.operations.agent, request.into_inner());
         answer(loaded.await.map(|()| LoadRowsResponse {}))
+    }
+
+    async fn load_request_ids(
+        &self,
+        request: Request<LoadRequestIdsRequest>,
+    ) -> Result<Response<LoadRequestIdsResponse>, Status> {
+        let loaded = backups::load_request_ids(&self.operations.agent, request.into_inner());
+        answer(loaded.await.map(|()| LoadRequestIdsResponse {}))
     }
 
     async fn end_restore(

@@ -15,13 +15,16 @@ use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
     BackupFile, BackupShard, BeginBackupResponse, BeginRestoreResponse, EndBackupRequest,
-    EndRestoreRequest, LoadRowsRequest, LoadedRow, ReadBackupRequest, ReadBackupResponse,
-    RestoredSlice,
+    EndRestoreRequest, LoadRequestIdsRequest, LoadRowsRequest, LoadedRow, ReadBackupRequest,
+    ReadBackupResponse, RestoredSlice,
 };
 use crate::types::{Key, Value, Version};
 
 /// Parts of a file that are read ahead of the caller.
 const READ_AHEAD: usize = 2;
+
+/// Largest version that a restore accepts. Above it, the version counter could overflow.
+const RESTORED_VERSION_MAX: u64 = 1 << 63;
 
 /// A file, part by part.
 pub(super) type FileStream = Pin<Box<dyn Stream<Item = Result<ReadBackupResponse, Status>> + Send>>;
@@ -132,7 +135,16 @@ fn row(row: LoadedRow) -> Result<LoadRow> {
     Ok(LoadRow { key, value, version: Version(version), lives_ms })
 }
 
+pub(super) async fn load_request_ids(agent: &Agent, request: LoadRequestIdsRequest) -> Result<()> {
+    let LoadRequestIdsRequest { run, slice, number, ids } = request;
+    agent.load_request_ids(run, slice, number, ids).await
+}
+
 pub(super) async fn end_restore(agent: &Agent, request: EndRestoreRequest) -> Result<()> {
     let EndRestoreRequest { run, last_version, give_up } = request;
+    if last_version > RESTORED_VERSION_MAX {
+        let message = format!("last_version is {last_version}; at most {RESTORED_VERSION_MAX}");
+        return Err(Error::new(Reason::InvalidRequest, message));
+    }
     agent.end_load(run, Version(last_version), give_up).await
 }

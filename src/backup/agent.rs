@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -62,6 +63,8 @@ struct Inner {
     directory: PathBuf,
     runs: Mutex<BTreeMap<Uuid, Run>>,
     throttle: Throttle,
+    /// The last restore for which this node received a `LoadRequestIds` call.
+    request_ids_run: AtomicU64,
 }
 
 struct Run {
@@ -127,7 +130,12 @@ impl Agent {
         rate: u64,
     ) -> Self {
         let throttle = Throttle::new(rate);
-        Self(Arc::new(Inner { node, fs, directory, runs: Mutex::default(), throttle }))
+        let (runs, request_ids_run) = (Mutex::default(), AtomicU64::new(0));
+        Self(Arc::new(Inner { node, fs, directory, runs, throttle, request_ids_run }))
+    }
+
+    pub(super) fn request_ids_run(&self) -> &AtomicU64 {
+        &self.0.request_ids_run
     }
 
     pub(super) fn node(&self) -> Result<&Arc<Node>> {

@@ -6,14 +6,15 @@
 //!
 //! 1. Every shard closes. A shard that has a document by then opens again, and the restore is
 //!    refused.
-//! 2. Every shard waits for rows. They come in numbered parts, and a part that comes twice has an
-//!    effect once.
-//! 3. Every shard opens. Versions go on far behind those of the backup, so that no condition from
-//!    before the loss fits another document by chance.
+//! 2. Every shard waits for rows: documents first, then request ids. They come in numbered parts,
+//!    and a part that comes twice has an effect once.
+//! 3. Every shard opens. Versions continue from a new floor (`raft/state/version_floor`), so that a
+//!    condition from before the restore cannot match a different value.
 //!
 //! The sender of the rows may stop at any point. The number of the attempt has the fingerprint of
 //! the backup, so the same backup goes on behind the parts that are there. Another one begins anew.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,14 +25,15 @@ use super::question::Question;
 use crate::cluster::ClusterState;
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+use crate::proto::admin::LoadedRequestId;
+use crate::raft::state::version_floor;
 use crate::state_machine::record::{document_header, document_key};
+use crate::state_machine::request_rows;
 use crate::types::{Key, Value, Version};
 
 /// Longest time for a step. A shard may have to find a leader first.
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Versions that are left out behind those of a backup.
-const VERSIONS_SKIPPED: u64 = 1_000_000_000;
 
 /// A restore that is under way.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,12 +114,45 @@ impl Agent {
     ///
     /// FAILED_PRECONDITION if another restore has begun, or there is no such slice.
     pub async fn load(&self, run: u64, slice: u32, number: u64, rows: Vec<LoadRow>) -> Result<()> {
+        self.load_part(run, slice, number, rows.into_iter().map(CopiedRow::from).collect()).await
+    }
+
+    /// Like [`Self::load`], for request ids. An empty list does not count as a part.
+    ///
+    /// This needs no new cluster version, because a split copies request ids with the same command.
+    pub(crate) async fn load_request_ids(
+        &self,
+        run: u64,
+        slice: u32,
+        number: u64,
+        ids: Vec<LoadedRequestId>,
+    ) -> Result<()> {
+        self.request_ids_run().store(run, Ordering::Relaxed);
+        if ids.is_empty() || injected_bugs::is(Bug::DroppedRequestIds) {
+            return Ok(());
+        }
+        let row = |LoadedRequestId { id, result, lives_ms }| {
+            request_rows::restored(&id, result, lives_ms).filter(|_| lives_ms > 0).ok_or_else(|| {
+                let message = "a restored request id needs an id of 1 to 64 bytes, a result as the backup stores it, and a lifetime of at least 1 ms";
+                Error::new(Reason::InvalidRequest, message)
+            })
+        };
+        let rows = ids.into_iter().map(row).collect::<Result<_>>()?;
+        self.load_part(run, slice, number, rows).await
+    }
+
+    async fn load_part(
+        &self,
+        run: u64,
+        slice: u32,
+        number: u64,
+        rows: Vec<CopiedRow>,
+    ) -> Result<()> {
         let shards = self.serving()?;
         let shard = shards.get(slice as usize).ok_or_else(|| {
             let message = format!("this cluster has {} slices of keys, from 0", shards.len());
             Error::new(Reason::FailedPrecondition, message)
         })?;
-        let rows = rows.into_iter().map(CopiedRow::from).collect();
         self.route(*shard)?.take_step(Split::Rows { attempt: run, number, rows }, PATIENCE).await
     }
 
@@ -139,8 +174,15 @@ impl Agent {
             attempt = run | u64::from(u32::MAX);
             self.step_all(&shards, &Split::Receive { attempt }).await?;
         }
-        let last_version = Version(last_version.0.saturating_add(VERSIONS_SKIPPED));
-        self.step_all(&shards, &Split::Serve { attempt, last_version }).await
+        let now = self.node()?.meta().route().wall_clock()?;
+        let last_version = version_floor(last_version, now);
+        self.step_all(&shards, &Split::Serve { attempt, last_version }).await?;
+        if !give_up && self.request_ids_run().load(Ordering::Relaxed) != run {
+            tracing::warn!(
+                "the restore ended without sending request ids to this node; if an earlier release of the command ran it, a retried write from before the backup may be applied twice"
+            );
+        }
+        Ok(())
     }
 
     async fn look_at(&self, shards: &[u32]) -> Result<Vec<Looked>> {

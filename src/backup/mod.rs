@@ -7,8 +7,8 @@
 //! | encryption with a key file | `cipher` |
 //! | a new backup, made by whoever has the place at hand | `create`; `source` is the cluster |
 //! | backups that the cluster makes by itself | `schedule` |
-//! | removal of old backups, also while new ones are made | `prune`, `claim` |
-//! | checks; rows on their way back into a cluster | `prepared`, `restore` |
+//! | removal of old backups, also while new ones are made | `prune`, `claim`; `ownership` recognizes the files that kvstore wrote |
+//! | checks; rows on their way back into a cluster | `prepared`, `restore`, `parts` |
 //! | the nodes' part of a restore | `load` |
 //! | a copy of one node in its own backup directory (version 1) | `copy` |
 //!
@@ -36,12 +36,15 @@ mod cut;
 mod load;
 mod manifest;
 mod ownership;
+mod parts;
 mod place;
 mod prepared;
 mod prune;
 mod question;
 mod restore;
 mod schedule;
+#[cfg(test)]
+pub(crate) mod simulated;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -72,6 +75,11 @@ pub trait Progress: Send + Sync {
 
     /// So many more are done.
     fn advance(&self, done: u64);
+
+    /// Reports that the work continues with a weaker guarantee. Logs a warning by default.
+    fn warn(&self, message: &str) {
+        tracing::warn!("{message}");
+    }
 }
 
 /// Nobody hears it.

@@ -257,6 +257,12 @@ fn in_place(place: &Place, name: &str, shard: &ListedShard, error: storage::Erro
 }
 
 impl Prepared {
+    /// Wraps checkpoints that are already open, such as those on simulated disks.
+    #[cfg(test)]
+    pub(super) fn of_checkpoints(contents: Listed, shards: Vec<Checkpoint>) -> Result<Self> {
+        Ok(Self { name: String::new(), contents, checksum: 0, shards, _files: scratch()? })
+    }
+
     /// Opens the backup `name`, and reads every byte of it.
     ///
     /// # Errors

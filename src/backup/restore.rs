@@ -3,14 +3,19 @@
 //!
 //! # Everything
 //!
-//! One thread reads the backup, shard after shard, in the order of the keys. It deals the rows to
-//! the slices of the new cluster, and numbers the **parts** of each slice. The same backup gives
-//! the same parts each time. So a restore that was interrupted leaves out what the cluster has.
+//! One thread partitions the backup into parts (`parts`), and one sender per slice uploads them in
+//! order. An interrupted restore skips the parts that the cluster already has.
+//!
+//! Nodes of an earlier release cannot load request ids, and only add a fixed gap to the versions.
+//! The restore detects such nodes, reports the lost ids, and computes the version floor itself.
 //!
 //! # A prefix
 //!
 //! The rows are ordinary writes with new versions: in a running cluster the versions of a key only
 //! grow. A key that is there is left alone, unless the caller wants otherwise.
+//!
+//! A cluster that never had a write would count from 1 and reuse the versions of the backup's
+//! cluster. It first goes through a restore without rows, which raises its version floor.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,36 +24,24 @@ use futures::future::try_join;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
+use super::parts::{PartRows, RestorePart, SCHEME, partition};
 use super::prepared::Prepared;
 use super::unfinished::Decisions;
 use super::{Progress, Trouble};
-use crate::cluster::{key_hash, slice_of};
 use crate::error::{Error, Reason};
 use crate::net::Client;
-use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
-    BeginRestoreRequest, EndRestoreRequest, LoadRowsRequest, LoadedRow, RestoredSlice,
+    BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, LoadRequestIdsRequest,
+    LoadRowsRequest, RestoredSlice,
 };
-use crate::proto::v1::{PutRequest, RangeRequest, put_request};
+use crate::proto::v1::{PutRequest, RangeRequest, StatsRequest, put_request};
+use crate::raft::state::version_floor;
 use crate::state_machine::StoredRow;
 use crate::state_machine::locks::Fate;
 use crate::state_machine::record::document_key;
 use crate::storage::{EntryRef, KeyRange};
 use crate::types::{Value, Version, beyond_prefix};
-use crate::util::time::Timestamp;
-
-/// Bytes of rows in a part. Part of what an interrupted restore relies on: see [`PARTS`].
-const PART_BYTES: usize = 1 << 20;
-
-/// Bytes of all parts that are being filled. With many slices the parts are smaller.
-const FILLING_BYTES: usize = 64 << 20;
-
-/// Least bytes of rows in a part.
-const PART_BYTES_MIN: usize = 64 << 10;
-
-/// Names the way in which rows are dealt to parts. To be changed with it: else an interrupted
-/// restore would go on with other parts.
-const PARTS: u32 = 1;
+use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Parts of one slice that wait to be sent.
 const WAITING_MAX: usize = 2;
@@ -88,16 +81,16 @@ pub struct Restored {
 }
 
 /// A document on its way back.
-struct Row<'a> {
-    key: &'a str,
-    value: Value,
-    version: u64,
-    lives_ms: Option<u64>,
+pub(super) struct Row<'a> {
+    pub(super) key: &'a str,
+    pub(super) value: Value,
+    pub(super) version: u64,
+    pub(super) lives_ms: Option<u64>,
 }
 
 /// Hands `visit` the documents of the backup in `range`, shard by shard, without those that had
 /// expired when it was made. Transactions that the backup has caught halfway are done or dropped.
-fn read(
+pub(super) fn read(
     prepared: &Prepared,
     range: KeyRange<'_>,
     mut visit: impl FnMut(Row<'_>) -> Result<(), Error>,
@@ -160,105 +153,115 @@ pub async fn restore(
     prepared: Arc<Prepared>,
     progress: Arc<dyn Progress>,
 ) -> Result<Restored, Trouble> {
-    let fingerprint = prepared.checksum.wrapping_add(PARTS);
-    let begun = client.begin_restore(BeginRestoreRequest { fingerprint }).await?;
+    let (begun, target) = begin(client, &prepared).await?;
+    let (run, last_version) = (begun.run, prepared.contents.last_version());
     progress.begin(prepared.contents.keys());
     let (senders, receivers): (Vec<_>, Vec<_>) =
         begun.slices.iter().map(|_| channel(WAITING_MAX)).unzip();
-    let last_version = prepared.contents.last_version();
-    let dealing = Dealer::new(begun.run, begun.slices, senders, progress);
-    let dealt = tokio::task::spawn_blocking(move || dealing.deal(&prepared));
-    let dealt = async {
-        dealt.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
+    let queue = move || queue_parts(&prepared, &begun.slices, target, &senders, &*progress);
+    let queued = tokio::task::spawn_blocking(queue);
+    let queued = async {
+        queued.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
     };
-    let send = async |mut parts: Receiver<LoadRowsRequest>| {
-        while let Some(part) = parts.recv().await {
-            client.load_rows(part).await?;
+    let send = async |mut parts: Receiver<RestorePart>| {
+        while let Some(RestorePart { slice, number, rows }) = parts.recv().await {
+            match rows {
+                PartRows::Documents(rows) => {
+                    client.load_rows(LoadRowsRequest { run, slice, number, rows }).await?;
+                }
+                PartRows::RequestIds(ids) => {
+                    let request = LoadRequestIdsRequest { run, slice, number, ids };
+                    client.load_request_ids(request).await?;
+                }
+            }
         }
         Ok::<_, Trouble>(())
     };
     let count = receivers.len();
     let sent = stream::iter(receivers).map(send).buffer_unordered(count).try_collect::<()>();
-    let (sent, keys) = futures::future::join(sent, dealt).await;
+    let (sent, keys) = futures::future::join(sent, queued).await;
     // The error of the senders comes first: it is why the reader failed.
     sent?;
     let keys = keys?;
-    let end = EndRestoreRequest { run: begun.run, last_version, give_up: false };
-    client.end_restore(end).await?;
+    let last_version = target.last_version(last_version);
+    client.end_restore(EndRestoreRequest { run, last_version, give_up: false }).await?;
     Ok(Restored { keys, kept: 0 })
 }
 
-/// Deals rows to the slices of the keys.
-struct Dealer {
-    run: u64,
-    slices: Vec<RestoredSlice>,
-    senders: Vec<Sender<LoadRowsRequest>>,
-    filling: Vec<Filling>,
-    part_bytes: usize,
-    progress: Arc<dyn Progress>,
+/// The release of the node that receives a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TargetRelease {
+    /// The node loads request ids and chooses the version floor.
+    Current,
+    /// The node does neither.
+    Earlier,
 }
 
-/// The next part of a slice.
-#[derive(Default)]
-struct Filling {
-    number: u64,
-    rows: Vec<LoadedRow>,
-    bytes: usize,
-}
-
-impl Dealer {
-    fn new(
-        run: u64,
-        slices: Vec<RestoredSlice>,
-        senders: Vec<Sender<LoadRowsRequest>>,
-        progress: Arc<dyn Progress>,
-    ) -> Self {
-        let part_bytes = FILLING_BYTES / slices.len().max(1);
-        let part_bytes = part_bytes.clamp(PART_BYTES_MIN, PART_BYTES);
-        let filling = slices.iter().map(|_| Filling::default()).collect();
-        Self { run, slices, senders, filling, part_bytes, progress }
-    }
-
-    /// Returns the number of keys.
-    fn deal(mut self, prepared: &Prepared) -> Result<u64, Error> {
-        let count = u32::try_from(self.slices.len()).expect("a cluster has few slices");
-        let mut keys = 0;
-        read(prepared, KeyRange::ALL, |row| {
-            let Row { key, value, version, lives_ms } = row;
-            let slice = slice_of(key_hash(key.as_bytes()), count) as usize;
-            let bytes = key.len() + value.bytes().len();
-            let value = Some(match value {
-                Value::Json(text) => LoadedValue::Json(text),
-                Value::Raw(bytes) => LoadedValue::Raw(bytes),
-            });
-            let filling = &mut self.filling[slice];
-            filling.rows.push(LoadedRow { key: key.to_owned(), value, version, lives_ms });
-            filling.bytes += bytes;
-            keys += 1;
-            if filling.bytes >= self.part_bytes { self.send(slice) } else { Ok(()) }
-        })?;
-        for slice in 0..self.slices.len() {
-            if !self.filling[slice].rows.is_empty() {
-                self.send(slice)?;
-            }
+impl TargetRelease {
+    /// Returns the `last_version` to end a restore with, given the newest version of the backup.
+    fn last_version(self, of_backup: u64) -> u64 {
+        match self {
+            Self::Current => of_backup,
+            Self::Earlier => version_floor(Version(of_backup), SystemClock.now()).0,
         }
-        Ok(keys)
     }
+}
 
-    fn send(&mut self, slice: usize) -> Result<(), Error> {
-        let filling = &mut self.filling[slice];
-        let (number, rows) = (filling.number, std::mem::take(&mut filling.rows));
-        (filling.number, filling.bytes) = (number + 1, 0);
-        self.progress.advance(rows.len() as u64);
-        if self.slices[slice].done || number < self.slices[slice].next {
+/// Starts or resumes the restore of a backup.
+async fn begin(
+    client: &Client,
+    prepared: &Prepared,
+) -> Result<(BeginRestoreResponse, TargetRelease), Trouble> {
+    let fingerprint = prepared.checksum.wrapping_add(SCHEME);
+    let begun = client.begin_restore(BeginRestoreRequest { fingerprint }).await?;
+    let probe = LoadRequestIdsRequest { run: begun.run, ..LoadRequestIdsRequest::default() };
+    match client.load_request_ids(probe).await {
+        Ok(_) => Ok((begun, TargetRelease::Current)),
+        Err(failure) if failure.is_unimplemented() => Ok((begun, TargetRelease::Earlier)),
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+/// Queues the parts that the slices lack, and warns about request ids that cannot be restored.
+/// Returns the number of documents. Blocks.
+fn queue_parts(
+    prepared: &Prepared,
+    slices: &[RestoredSlice],
+    target: TargetRelease,
+    senders: &[Sender<RestorePart>],
+    progress: &dyn Progress,
+) -> Result<u64, Error> {
+    let count = u32::try_from(slices.len()).expect("a cluster has few slices");
+    let (mut ids_skipped, mut ids_were_loaded) = (false, false);
+    let keys = partition(prepared, count, |part| {
+        let RestoredSlice { next, done } = slices[part.slice as usize];
+        match &part.rows {
+            PartRows::Documents(rows) => progress.advance(rows.len() as u64),
+            PartRows::RequestIds(_) if done || target == TargetRelease::Earlier => {
+                ids_skipped = true;
+                return Ok(());
+            }
+            PartRows::RequestIds(_) => ids_were_loaded |= part.number < next,
+        }
+        if done || part.number < next {
             return Ok(());
         }
-        let slice_number = u32::try_from(slice).expect("a cluster has few slices");
-        let part = LoadRowsRequest { run: self.run, slice: slice_number, number, rows };
-        self.senders[slice]
+        senders[part.slice as usize]
             .blocking_send(part)
-            .map_err(|_| Error::new(Reason::Internal, "the rows of a backup have nobody to go to"))
+            .map_err(|_| Error::new(Reason::Internal, "the sender of the restore has stopped"))
+    })?;
+    // Slices open only after all parts were sent. So if the interrupted run sent request ids to any
+    // slice, the open slices have theirs too.
+    if ids_skipped && !ids_were_loaded {
+        let cause = match target {
+            TargetRelease::Earlier => "the node runs an earlier release that cannot load them",
+            TargetRelease::Current => "an interrupted restore had already opened some shards",
+        };
+        progress.warn(&format!(
+            "request ids of the backup may be missing, because {cause}; a retried write from before the backup may be applied twice"
+        ));
     }
+    Ok(keys)
 }
 
 /// Opens a cluster that waits for the rest of this backup, without any of its rows.
@@ -267,11 +270,33 @@ impl Dealer {
 ///
 /// FAILED_PRECONDITION if the cluster holds keys.
 pub async fn give_up(client: &Client, prepared: &Prepared) -> Result<(), Trouble> {
-    let fingerprint = prepared.checksum.wrapping_add(PARTS);
-    let begun = client.begin_restore(BeginRestoreRequest { fingerprint }).await?;
-    let end = EndRestoreRequest { run: begun.run, last_version: 0, give_up: true };
-    client.end_restore(end).await?;
+    let (begun, target) = begin(client, prepared).await?;
+    let last_version = target.last_version(prepared.contents.last_version());
+    client.end_restore(EndRestoreRequest { run: begun.run, last_version, give_up: true }).await?;
     Ok(())
+}
+
+/// Makes sure that the cluster's versions are not behind those of the backup, which only a restore
+/// into a cluster without any writes can change. Returns the reason if it cannot.
+async fn ensure_newer_versions(client: &Client, prepared: &Prepared) -> Result<(), String> {
+    let stats = client.stats(StatsRequest {}).await;
+    let stats = stats.map_err(|failure| format!("its versions cannot be read: {failure}"))?;
+    let newest = stats.shards.iter().map(|shard| shard.version).fold(0.0, f64::max);
+    #[expect(clippy::cast_precision_loss, reason = "versions stay below 2^53")]
+    let of_backup = prepared.contents.last_version() as f64;
+    if newest >= of_backup {
+        return Ok(());
+    }
+    if newest > 0.0 {
+        return Err("it has had other writes and its versions are behind the backup".to_owned());
+    }
+    let raise = async {
+        // This read fails during a full restore, whose progress must not be discarded.
+        let probe = RangeRequest { limit: Some(1), keys_only: true, ..RangeRequest::default() };
+        client.range(probe).await?;
+        give_up(client, prepared).await
+    };
+    raise.await.map_err(|trouble| format!("its versions cannot be raised: {trouble}"))
 }
 
 /// Writes the keys under a prefix into a running cluster.
@@ -300,6 +325,14 @@ pub async fn restore_part(
             );
             return Err(Error::new(Reason::FailedPrecondition, message).into());
         }
+    }
+    // Old conditions cannot refer to keys that are restored under another name.
+    if let Err(cause) = ensure_newer_versions(client, &prepared).await
+        && to == prefix
+    {
+        progress.warn(&format!(
+            "do not use versions from the backup's cluster in conditions on this cluster, because {cause}"
+        ));
     }
     progress.begin(0);
     let (sender, receiver) = channel(WRITES_MAX);

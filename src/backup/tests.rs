@@ -42,7 +42,7 @@ const WRITERS: usize = 3;
 /// Time that a write may take.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-fn variable(name: &str) -> Option<u64> {
+pub(super) fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
@@ -56,16 +56,16 @@ impl Answers for Nobody {
 }
 
 /// A cluster whose nodes take part in backups.
-struct Play {
-    cluster: Arc<Cluster>,
-    agents: Mutex<BTreeMap<usize, Agent>>,
+pub(super) struct Play {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) agents: Mutex<BTreeMap<usize, Agent>>,
     over: AtomicBool,
     /// How often each writer has begun with new keys.
     begun: [AtomicU64; WRITERS],
 }
 
 impl Play {
-    async fn start(shape: Shape, seed: u64) -> Arc<Self> {
+    pub(super) async fn start(shape: Shape, seed: u64) -> Arc<Self> {
         let cluster = Cluster::new(shape, seed);
         let play = Arc::new(Self {
             cluster: Arc::clone(&cluster),

@@ -144,7 +144,8 @@ const SCHEDULE_HELP: &str = "Without --every it shows the schedule. One node mak
 kvstore.backup.url names. All backups stay without a --keep option.";
 
 const PRUNE_HELP: &str = "A backup stays if any rule keeps it. The rules go for each cluster in the place. Hours, days and
-weeks are those of UTC. Files stay while another command makes a backup; the next prune removes them.";
+weeks are those of UTC. Files stay while another command makes a backup; the next prune removes them.
+Files that kvstore did not write are never removed.";
 
 const CREATE_HELP: &str =
     "Every backup is complete. Only what is not in the place yet is sent and stored.
@@ -284,6 +285,10 @@ impl backup::Progress for Bar {
 
     fn advance(&self, done: u64) {
         self.0.inc(done);
+    }
+
+    fn warn(&self, message: &str) {
+        self.0.suspend(|| say(message));
     }
 }
 

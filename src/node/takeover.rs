@@ -4,6 +4,10 @@
 //! No log has this data, so a replica that joins later has to get it as files. Each engine is
 //! therefore marked as one that has applied entries which were cut off.
 //!
+//! The data may be older than writes that clients have seen, so all shards continue from a new
+//! version floor (`raft/state/version_floor`). The floor is chosen here, at the first start,
+//! because a restored directory may be copied or started long after the restore.
+//!
 //! Every step may be repeated. The data directory's identity notes last that the data was taken
 //! over.
 
@@ -19,6 +23,7 @@ use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, Membership, NodeName};
 use crate::storage::Environment;
 use crate::util::fs::FileSystem;
+use crate::util::time::{Clock as _, SystemClock};
 
 /// Makes the engines of `environment` the first replicas of the groups of `state`.
 ///
@@ -36,9 +41,13 @@ pub fn take_over(
 ) -> Result<()> {
     let failed = |error: io::Error| Error::new(Reason::Corruption, error.to_string());
     let mut table = ReplicaTable::open(Arc::clone(fs), directory).map_err(failed)?;
-    for (shard, _) in state.numbered() {
-        let group = GroupId(shard.0);
-        let Some(replica) = state.replica_on(shard, node) else { continue };
+    let replicas: BTreeMap<_, _> = state
+        .numbered()
+        .filter_map(|(shard, _)| Some((GroupId(shard.0), state.replica_on(shard, node)?)))
+        .collect();
+    let groups: Vec<_> = replicas.keys().copied().collect();
+    ReplicaState::raise_versions(environment, &groups, SystemClock.now())?;
+    for (group, replica) in replicas {
         let voters = vec![BTreeSet::from([replica])];
         let members = Membership::new(voters, BTreeMap::from([(replica, node.clone())]));
         let members = members.map_err(|error| Error::new(Reason::Internal, error.to_string()))?;

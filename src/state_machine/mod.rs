@@ -14,6 +14,7 @@ mod fingerprint;
 mod history;
 pub(crate) mod locks;
 pub(crate) mod record;
+pub(crate) mod request_rows;
 pub(crate) mod split;
 mod txn;
 mod txn_step;

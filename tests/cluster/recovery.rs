@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kvstore::net::Client;
+use kvstore::proto::v1::{PutRequest, put_request};
+
 use crate::PATIENCE;
 use crate::backups::until_done;
 use crate::cluster::{Cluster, Setup};
@@ -117,4 +120,41 @@ async fn two_nodes_of_four_are_recovered_and_take_others_in() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     get(cluster.nodes[2].grpc, &key(0)).await.expect_err("it has no majority");
+}
+
+async fn put_version(client: Client, key: String) -> u64 {
+    let content = Some(put_request::Content::Value("1".to_owned()));
+    client.put(PutRequest { key, content, ..PutRequest::default() }).await.expect("stored").version
+}
+
+/// One node of three is left, with one replica per shard, so most shards are lost entirely.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn repeated_recovery_reuses_no_version_even_in_lost_shards() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(3).shards(SHARDS).with(&[("KVSTORE_HASHRING_REPLICATIONFACTOR", "1")]);
+    let mut cluster = Cluster::start(&setup).await;
+    let mut newest = Vec::new();
+    for number in 0..KEYS {
+        newest.push(put_version(cluster.client(0), key(number)).await);
+    }
+    for node in 0..3 {
+        cluster.stop_node(node).await;
+    }
+    let (data, left) = (cluster.nodes[0].path("data"), [cluster.nodes[0].path("left")]);
+    std::fs::rename(&data, &left[0]).expect("one file system");
+    cluster.nodes[0].set("KVSTORE_CLUSTER_MEMBERS", "");
+    for _ in 0..2 {
+        let report = recover(&left, &data, &["--accept-loss"]).expect("recovered");
+        assert!(report.contains("lost with all their keys"), "{report}");
+        cluster.start_node(0);
+        cluster.nodes[0].ready().await;
+        for (number, newest) in (0..).zip(&mut newest) {
+            let version = put_version(cluster.client(0), key(number)).await;
+            assert!(version > *newest, "{}: version {version} follows {newest}", key(number));
+            *newest = version;
+        }
+        cluster.stop_node(0).await;
+        std::fs::remove_dir_all(&data).expect("removable");
+    }
 }

@@ -29,6 +29,7 @@ mod metrics;
 mod node;
 mod process;
 mod rest;
+mod restore;
 mod session;
 mod signals;
 mod snapshot;

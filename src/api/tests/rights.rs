@@ -47,7 +47,7 @@ const OPEN: &str = "ncPROWA";
 const KNOWN: &str = "PROWA";
 
 /// The callers who may use a method. Operations name a key of the prefix.
-const METHODS: [(&str, &str); 58] = [
+const METHODS: [(&str, &str); 59] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -86,6 +86,7 @@ const METHODS: [(&str, &str); 58] = [
     ("/kvstore.admin.v1.AdminService/EndBackup", "A"),
     ("/kvstore.admin.v1.AdminService/BeginRestore", "A"),
     ("/kvstore.admin.v1.AdminService/LoadRows", "A"),
+    ("/kvstore.admin.v1.AdminService/LoadRequestIds", "A"),
     ("/kvstore.admin.v1.AdminService/EndRestore", "A"),
     ("/kvstore.admin.v1.AdminService/ListSlow", "A"),
     ("/kvstore.admin.v1.AdminService/Echo", KNOWN),

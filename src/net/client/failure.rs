@@ -38,6 +38,11 @@ impl Failure {
         Self { code, reason, message, metadata, maybe_applied, retry_after, refused_tls }
     }
 
+    /// True if the node runs a release that does not have the called method.
+    pub(crate) fn is_unimplemented(&self) -> bool {
+        self.code == Code::Unimplemented
+    }
+
     /// Creates the failure of a call that was never sent.
     pub(super) fn unconnected(endpoint: &Endpoint, why: impl fmt::Display) -> Self {
         let message = format!("cannot connect to {}: {why}", endpoint.url());

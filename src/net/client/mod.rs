@@ -46,12 +46,13 @@ use crate::proto::admin::{
     FlushRequest, FlushResponse, GetAccessRequest, GetAccessResponse, GetCheckRequest,
     GetCheckResponse, GetClusterSettingsRequest, GetClusterSettingsResponse, GetConfigRequest,
     GetConfigResponse, ListNodesRequest, ListNodesResponse, ListShardsRequest, ListShardsResponse,
-    ListSlowRequest, ListSlowResponse, LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest,
-    MoveLeaderResponse, ObserveRequest, ObserveResponse, ReadBackupRequest, RemoveNodeRequest,
-    RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse, ReplaceNodeRequest,
-    ReplaceNodeResponse, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
-    StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
-    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, WhoAmIRequest, WhoAmIResponse,
+    ListSlowRequest, ListSlowResponse, LoadRequestIdsRequest, LoadRequestIdsResponse,
+    LoadRowsRequest, LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse, ObserveRequest,
+    ObserveResponse, ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest,
+    RenewNodeResponse, ReplaceNodeRequest, ReplaceNodeResponse, SetRoleRequest, SetRoleResponse,
+    SetUserRequest, SetUserResponse, StartCheckRequest, StartCheckResponse, StatusRequest,
+    StatusResponse, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, WhoAmIRequest,
+    WhoAmIResponse,
 };
 use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{
@@ -265,6 +266,8 @@ impl Client {
         begin_restore: admin(BeginRestoreRequest) -> BeginRestoreResponse, patient;
         /// Stores rows of a backup. A repeat changes nothing.
         load_rows: admin(LoadRowsRequest) -> LoadRowsResponse, patient;
+        /// Stores request ids of a backup. A retry changes nothing.
+        load_request_ids: admin(LoadRequestIdsRequest) -> LoadRequestIdsResponse, patient;
         /// Opens the cluster after a restore. A repeat changes nothing.
         end_restore: admin(EndRestoreRequest) -> EndRestoreResponse, patient;
         /// Makes a backup on the node. Has no deadline.

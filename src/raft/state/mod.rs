@@ -43,6 +43,7 @@ mod rows;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod version_floor;
 pub(crate) mod views;
 
 use std::collections::BTreeMap;
@@ -69,6 +70,7 @@ pub(crate) use self::hash::StateHasher;
 pub use self::hash::state_hash;
 pub use self::remains::{Remaining, Remains};
 pub use self::snapshot::{Received, SnapshotBuilder, SnapshotData};
+pub(crate) use self::version_floor::version_floor;
 use self::views::Views;
 use super::blocking::blocking;
 use super::types::{GroupId, LeaderId, LogId, Membership, ReplicaId, StoredMembership};

@@ -13,19 +13,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::closed::{apply, batch_of, lacks};
+use super::version_floor::{raise, version_floor};
 use super::{engine_name, rows};
 use crate::error::{Error, Reason, Result};
 use crate::raft::log::ClosedLog;
 use crate::raft::types::{GroupId, LogId, ReplicaId};
-use crate::state_machine::{last_version, record};
+use crate::state_machine::last_version;
 use crate::storage::lsm::{ClosedEngine, Inspection};
-use crate::storage::{self, Durability, Environment, WriteBatch};
-use crate::types::Version;
+use crate::storage::{self, Durability, Environment};
 use crate::util::fs::FileSystem;
-
-/// Versions that a recovered shard leaves out. Lost writes had some of them, and callers may still
-/// name these in conditions.
-const VERSIONS_SKIPPED: u64 = 1_000_000_000;
+use crate::util::time::{Clock as _, SystemClock};
 
 /// See the [module](self).
 pub struct Remains {
@@ -137,13 +134,9 @@ impl Remains {
             }
             Ok(())
         })?;
-        let last = last_version(&*engine)?;
-        if last > Version::ABSENT {
-            let mut batch = WriteBatch::new();
-            let next = last.0.saturating_add(VERSIONS_SKIPPED);
-            batch.put(&[&record::LAST_VERSION], &[&next.to_le_bytes()], None);
-            engine.write(&batch, Durability::None)?;
-        }
+        // Clients may still use the versions of lost writes in conditions. The first start raises
+        // the floor again, unless it runs an earlier release.
+        raise(&*engine, version_floor(last_version(&*engine)?, SystemClock.now()))?;
         Ok(engine.flush()?)
     }
 

@@ -3879,12 +3879,186 @@ func (*LoadRowsResponse) Descriptor() ([]byte, []int) {
 	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
+// Request ids of one slice.
+type LoadRequestIdsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The restore.
+	Run uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
+	// The slice, from 0.
+	Slice uint32 `protobuf:"varint,2,opt,name=slice,proto3" json:"slice,omitempty"`
+	// The number of the part. Continues the numbering of the slice's LoadRows parts.
+	Number uint64 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
+	// The request ids. An empty list stores nothing and does not count as a part; use it to check that the node supports the call.
+	Ids           []*LoadedRequestId `protobuf:"bytes,4,rep,name=ids,proto3" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadRequestIdsRequest) Reset() {
+	*x = LoadRequestIdsRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadRequestIdsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadRequestIdsRequest) ProtoMessage() {}
+
+func (x *LoadRequestIdsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadRequestIdsRequest.ProtoReflect.Descriptor instead.
+func (*LoadRequestIdsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *LoadRequestIdsRequest) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *LoadRequestIdsRequest) GetSlice() uint32 {
+	if x != nil {
+		return x.Slice
+	}
+	return 0
+}
+
+func (x *LoadRequestIdsRequest) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *LoadRequestIdsRequest) GetIds() []*LoadedRequestId {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+// A request id as a backup has it.
+type LoadedRequestId struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id that the client chose.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The recorded result of the write, in the storage format of the backup.
+	Result []byte `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
+	// Milliseconds until the id expires; at least 1.
+	LivesMs       uint64 `protobuf:"varint,3,opt,name=lives_ms,json=livesMs,proto3" json:"lives_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadedRequestId) Reset() {
+	*x = LoadedRequestId{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadedRequestId) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadedRequestId) ProtoMessage() {}
+
+func (x *LoadedRequestId) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadedRequestId.ProtoReflect.Descriptor instead.
+func (*LoadedRequestId) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *LoadedRequestId) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *LoadedRequestId) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *LoadedRequestId) GetLivesMs() uint64 {
+	if x != nil {
+		return x.LivesMs
+	}
+	return 0
+}
+
+// The request ids are stored.
+type LoadRequestIdsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadRequestIdsResponse) Reset() {
+	*x = LoadRequestIdsResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadRequestIdsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadRequestIdsResponse) ProtoMessage() {}
+
+func (x *LoadRequestIdsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadRequestIdsResponse.ProtoReflect.Descriptor instead.
+func (*LoadRequestIdsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+}
+
 // Names a restore that has sent all rows.
 type EndRestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The restore.
 	Run uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
-	// The newest version of the backup. Later writes get much larger ones.
+	// The newest version of the backup. Later writes get larger versions, derived from the time of the restore.
 	LastVersion uint64 `protobuf:"varint,2,opt,name=last_version,json=lastVersion,proto3" json:"last_version,omitempty"`
 	// Forgets the rows, and opens the cluster empty.
 	GiveUp        bool `protobuf:"varint,3,opt,name=give_up,json=giveUp,proto3" json:"give_up,omitempty"`
@@ -3894,7 +4068,7 @@ type EndRestoreRequest struct {
 
 func (x *EndRestoreRequest) Reset() {
 	*x = EndRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3906,7 +4080,7 @@ func (x *EndRestoreRequest) String() string {
 func (*EndRestoreRequest) ProtoMessage() {}
 
 func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3919,7 +4093,7 @@ func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreRequest.ProtoReflect.Descriptor instead.
 func (*EndRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *EndRestoreRequest) GetRun() uint64 {
@@ -3952,7 +4126,7 @@ type EndRestoreResponse struct {
 
 func (x *EndRestoreResponse) Reset() {
 	*x = EndRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3964,7 +4138,7 @@ func (x *EndRestoreResponse) String() string {
 func (*EndRestoreResponse) ProtoMessage() {}
 
 func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3977,7 +4151,7 @@ func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreResponse.ProtoReflect.Descriptor instead.
 func (*EndRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 // Asks for the slowest calls.
@@ -3989,7 +4163,7 @@ type ListSlowRequest struct {
 
 func (x *ListSlowRequest) Reset() {
 	*x = ListSlowRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4001,7 +4175,7 @@ func (x *ListSlowRequest) String() string {
 func (*ListSlowRequest) ProtoMessage() {}
 
 func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4014,7 +4188,7 @@ func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowRequest.ProtoReflect.Descriptor instead.
 func (*ListSlowRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 // The slowest calls.
@@ -4030,7 +4204,7 @@ type ListSlowResponse struct {
 
 func (x *ListSlowResponse) Reset() {
 	*x = ListSlowResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4042,7 +4216,7 @@ func (x *ListSlowResponse) String() string {
 func (*ListSlowResponse) ProtoMessage() {}
 
 func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4055,7 +4229,7 @@ func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowResponse.ProtoReflect.Descriptor instead.
 func (*ListSlowResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListSlowResponse) GetNode() string {
@@ -4095,7 +4269,7 @@ type SlowCall struct {
 
 func (x *SlowCall) Reset() {
 	*x = SlowCall{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4107,7 +4281,7 @@ func (x *SlowCall) String() string {
 func (*SlowCall) ProtoMessage() {}
 
 func (x *SlowCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4120,7 +4294,7 @@ func (x *SlowCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowCall.ProtoReflect.Descriptor instead.
 func (*SlowCall) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SlowCall) GetOp() string {
@@ -4189,7 +4363,7 @@ type WriteStages struct {
 
 func (x *WriteStages) Reset() {
 	*x = WriteStages{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4201,7 +4375,7 @@ func (x *WriteStages) String() string {
 func (*WriteStages) ProtoMessage() {}
 
 func (x *WriteStages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4214,7 +4388,7 @@ func (x *WriteStages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteStages.ProtoReflect.Descriptor instead.
 func (*WriteStages) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WriteStages) GetQueueSeconds() float64 {
@@ -4256,7 +4430,7 @@ type EchoRequest struct {
 
 func (x *EchoRequest) Reset() {
 	*x = EchoRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4268,7 +4442,7 @@ func (x *EchoRequest) String() string {
 func (*EchoRequest) ProtoMessage() {}
 
 func (x *EchoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4281,7 +4455,7 @@ func (x *EchoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoRequest.ProtoReflect.Descriptor instead.
 func (*EchoRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *EchoRequest) GetPayload() []byte {
@@ -4302,7 +4476,7 @@ type EchoResponse struct {
 
 func (x *EchoResponse) Reset() {
 	*x = EchoResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4314,7 +4488,7 @@ func (x *EchoResponse) String() string {
 func (*EchoResponse) ProtoMessage() {}
 
 func (x *EchoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4327,7 +4501,7 @@ func (x *EchoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoResponse.ProtoReflect.Descriptor instead.
 func (*EchoResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *EchoResponse) GetPayload() []byte {
@@ -4350,7 +4524,7 @@ type EchoStreamRequest struct {
 
 func (x *EchoStreamRequest) Reset() {
 	*x = EchoStreamRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4362,7 +4536,7 @@ func (x *EchoStreamRequest) String() string {
 func (*EchoStreamRequest) ProtoMessage() {}
 
 func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4375,7 +4549,7 @@ func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamRequest.ProtoReflect.Descriptor instead.
 func (*EchoStreamRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *EchoStreamRequest) GetId() uint64 {
@@ -4405,7 +4579,7 @@ type EchoStreamResponse struct {
 
 func (x *EchoStreamResponse) Reset() {
 	*x = EchoStreamResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4417,7 +4591,7 @@ func (x *EchoStreamResponse) String() string {
 func (*EchoStreamResponse) ProtoMessage() {}
 
 func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4430,7 +4604,7 @@ func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamResponse.ProtoReflect.Descriptor instead.
 func (*EchoStreamResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *EchoStreamResponse) GetId() uint64 {
@@ -4456,7 +4630,7 @@ type WhoAmIRequest struct {
 
 func (x *WhoAmIRequest) Reset() {
 	*x = WhoAmIRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4468,7 +4642,7 @@ func (x *WhoAmIRequest) String() string {
 func (*WhoAmIRequest) ProtoMessage() {}
 
 func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4481,7 +4655,7 @@ func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIRequest.ProtoReflect.Descriptor instead.
 func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 // The caller.
@@ -4507,7 +4681,7 @@ type WhoAmIResponse struct {
 
 func (x *WhoAmIResponse) Reset() {
 	*x = WhoAmIResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4519,7 +4693,7 @@ func (x *WhoAmIResponse) String() string {
 func (*WhoAmIResponse) ProtoMessage() {}
 
 func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4532,7 +4706,7 @@ func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIResponse.ProtoReflect.Descriptor instead.
 func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WhoAmIResponse) GetUser() string {
@@ -4593,7 +4767,7 @@ type GetAccessRequest struct {
 
 func (x *GetAccessRequest) Reset() {
 	*x = GetAccessRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4605,7 +4779,7 @@ func (x *GetAccessRequest) String() string {
 func (*GetAccessRequest) ProtoMessage() {}
 
 func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4618,7 +4792,7 @@ func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 // Roles, users and tokens.
@@ -4636,7 +4810,7 @@ type GetAccessResponse struct {
 
 func (x *GetAccessResponse) Reset() {
 	*x = GetAccessResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4648,7 +4822,7 @@ func (x *GetAccessResponse) String() string {
 func (*GetAccessResponse) ProtoMessage() {}
 
 func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4661,7 +4835,7 @@ func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessResponse.ProtoReflect.Descriptor instead.
 func (*GetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *GetAccessResponse) GetRoles() []*Role {
@@ -4698,7 +4872,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4710,7 +4884,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4723,7 +4897,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Change) GetBy() string {
@@ -4759,7 +4933,7 @@ type Role struct {
 
 func (x *Role) Reset() {
 	*x = Role{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4771,7 +4945,7 @@ func (x *Role) String() string {
 func (*Role) ProtoMessage() {}
 
 func (x *Role) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4784,7 +4958,7 @@ func (x *Role) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Role.ProtoReflect.Descriptor instead.
 func (*Role) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Role) GetName() string {
@@ -4845,7 +5019,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4857,7 +5031,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4870,7 +5044,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *User) GetName() string {
@@ -4939,7 +5113,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4951,7 +5125,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4964,7 +5138,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Token) GetId() string {
@@ -5012,7 +5186,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5024,7 +5198,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5037,7 +5211,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SetRoleRequest) GetName() string {
@@ -5079,7 +5253,7 @@ type SetRoleResponse struct {
 
 func (x *SetRoleResponse) Reset() {
 	*x = SetRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5091,7 +5265,7 @@ func (x *SetRoleResponse) String() string {
 func (*SetRoleResponse) ProtoMessage() {}
 
 func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5104,7 +5278,7 @@ func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleResponse.ProtoReflect.Descriptor instead.
 func (*SetRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SetRoleResponse) GetPending() []string {
@@ -5125,7 +5299,7 @@ type DeleteRoleRequest struct {
 
 func (x *DeleteRoleRequest) Reset() {
 	*x = DeleteRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5137,7 +5311,7 @@ func (x *DeleteRoleRequest) String() string {
 func (*DeleteRoleRequest) ProtoMessage() {}
 
 func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5150,7 +5324,7 @@ func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DeleteRoleRequest) GetName() string {
@@ -5173,7 +5347,7 @@ type DeleteRoleResponse struct {
 
 func (x *DeleteRoleResponse) Reset() {
 	*x = DeleteRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5185,7 +5359,7 @@ func (x *DeleteRoleResponse) String() string {
 func (*DeleteRoleResponse) ProtoMessage() {}
 
 func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5198,7 +5372,7 @@ func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DeleteRoleResponse) GetDeleted() bool {
@@ -5226,7 +5400,7 @@ type Names struct {
 
 func (x *Names) Reset() {
 	*x = Names{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5238,7 +5412,7 @@ func (x *Names) String() string {
 func (*Names) ProtoMessage() {}
 
 func (x *Names) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5251,7 +5425,7 @@ func (x *Names) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Names.ProtoReflect.Descriptor instead.
 func (*Names) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Names) GetNames() []string {
@@ -5286,7 +5460,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5298,7 +5472,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5311,7 +5485,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -5381,7 +5555,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5393,7 +5567,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5406,7 +5580,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SetUserResponse) GetPending() []string {
@@ -5429,7 +5603,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5441,7 +5615,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5454,7 +5628,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -5484,7 +5658,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5496,7 +5670,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5509,7 +5683,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DeleteUserResponse) GetDeleted() bool {
@@ -5541,7 +5715,7 @@ type AddTokenRequest struct {
 
 func (x *AddTokenRequest) Reset() {
 	*x = AddTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5553,7 +5727,7 @@ func (x *AddTokenRequest) String() string {
 func (*AddTokenRequest) ProtoMessage() {}
 
 func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5566,7 +5740,7 @@ func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenRequest.ProtoReflect.Descriptor instead.
 func (*AddTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *AddTokenRequest) GetUser() string {
@@ -5603,7 +5777,7 @@ type AddTokenResponse struct {
 
 func (x *AddTokenResponse) Reset() {
 	*x = AddTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5615,7 +5789,7 @@ func (x *AddTokenResponse) String() string {
 func (*AddTokenResponse) ProtoMessage() {}
 
 func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5628,7 +5802,7 @@ func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenResponse.ProtoReflect.Descriptor instead.
 func (*AddTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *AddTokenResponse) GetId() string {
@@ -5656,7 +5830,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5668,7 +5842,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5681,7 +5855,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -5704,7 +5878,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5716,7 +5890,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5729,7 +5903,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *DeleteTokenResponse) GetDeleted() bool {
@@ -6012,7 +6186,17 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\blives_ms\x18\x05 \x01(\x04H\x01R\alivesMs\x88\x01\x01B\a\n" +
 	"\x05valueB\v\n" +
 	"\t_lives_ms\"\x12\n" +
-	"\x10LoadRowsResponse\"a\n" +
+	"\x10LoadRowsResponse\"\x8c\x01\n" +
+	"\x15LoadRequestIdsRequest\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x14\n" +
+	"\x05slice\x18\x02 \x01(\rR\x05slice\x12\x16\n" +
+	"\x06number\x18\x03 \x01(\x04R\x06number\x123\n" +
+	"\x03ids\x18\x04 \x03(\v2!.kvstore.admin.v1.LoadedRequestIdR\x03ids\"T\n" +
+	"\x0fLoadedRequestId\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06result\x18\x02 \x01(\fR\x06result\x12\x19\n" +
+	"\blives_ms\x18\x03 \x01(\x04R\alivesMs\"\x18\n" +
+	"\x16LoadRequestIdsResponse\"a\n" +
 	"\x11EndRestoreRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12!\n" +
 	"\flast_version\x18\x02 \x01(\x04R\vlastVersion\x12\x17\n" +
@@ -6131,7 +6315,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"I\n" +
 	"\x13DeleteTokenResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
-	"\apending\x18\x02 \x03(\tR\apending2\xfd\x1a\n" +
+	"\apending\x18\x02 \x03(\tR\apending2\xe2\x1b\n" +
 	"\fAdminService\x12K\n" +
 	"\x06Status\x12\x1f.kvstore.admin.v1.StatusRequest\x1a .kvstore.admin.v1.StatusResponse\x12N\n" +
 	"\aObserve\x12 .kvstore.admin.v1.ObserveRequest\x1a!.kvstore.admin.v1.ObserveResponse\x12T\n" +
@@ -6161,7 +6345,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"ReadBackup\x12#.kvstore.admin.v1.ReadBackupRequest\x1a$.kvstore.admin.v1.ReadBackupResponse0\x01\x12T\n" +
 	"\tEndBackup\x12\".kvstore.admin.v1.EndBackupRequest\x1a#.kvstore.admin.v1.EndBackupResponse\x12]\n" +
 	"\fBeginRestore\x12%.kvstore.admin.v1.BeginRestoreRequest\x1a&.kvstore.admin.v1.BeginRestoreResponse\x12Q\n" +
-	"\bLoadRows\x12!.kvstore.admin.v1.LoadRowsRequest\x1a\".kvstore.admin.v1.LoadRowsResponse\x12W\n" +
+	"\bLoadRows\x12!.kvstore.admin.v1.LoadRowsRequest\x1a\".kvstore.admin.v1.LoadRowsResponse\x12c\n" +
+	"\x0eLoadRequestIds\x12'.kvstore.admin.v1.LoadRequestIdsRequest\x1a(.kvstore.admin.v1.LoadRequestIdsResponse\x12W\n" +
 	"\n" +
 	"EndRestore\x12#.kvstore.admin.v1.EndRestoreRequest\x1a$.kvstore.admin.v1.EndRestoreResponse\x12Q\n" +
 	"\bListSlow\x12!.kvstore.admin.v1.ListSlowRequest\x1a\".kvstore.admin.v1.ListSlowResponse\x12E\n" +
@@ -6193,7 +6378,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -6258,41 +6443,44 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*LoadRowsRequest)(nil),               // 60: kvstore.admin.v1.LoadRowsRequest
 	(*LoadedRow)(nil),                     // 61: kvstore.admin.v1.LoadedRow
 	(*LoadRowsResponse)(nil),              // 62: kvstore.admin.v1.LoadRowsResponse
-	(*EndRestoreRequest)(nil),             // 63: kvstore.admin.v1.EndRestoreRequest
-	(*EndRestoreResponse)(nil),            // 64: kvstore.admin.v1.EndRestoreResponse
-	(*ListSlowRequest)(nil),               // 65: kvstore.admin.v1.ListSlowRequest
-	(*ListSlowResponse)(nil),              // 66: kvstore.admin.v1.ListSlowResponse
-	(*SlowCall)(nil),                      // 67: kvstore.admin.v1.SlowCall
-	(*WriteStages)(nil),                   // 68: kvstore.admin.v1.WriteStages
-	(*EchoRequest)(nil),                   // 69: kvstore.admin.v1.EchoRequest
-	(*EchoResponse)(nil),                  // 70: kvstore.admin.v1.EchoResponse
-	(*EchoStreamRequest)(nil),             // 71: kvstore.admin.v1.EchoStreamRequest
-	(*EchoStreamResponse)(nil),            // 72: kvstore.admin.v1.EchoStreamResponse
-	(*WhoAmIRequest)(nil),                 // 73: kvstore.admin.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),                // 74: kvstore.admin.v1.WhoAmIResponse
-	(*GetAccessRequest)(nil),              // 75: kvstore.admin.v1.GetAccessRequest
-	(*GetAccessResponse)(nil),             // 76: kvstore.admin.v1.GetAccessResponse
-	(*Change)(nil),                        // 77: kvstore.admin.v1.Change
-	(*Role)(nil),                          // 78: kvstore.admin.v1.Role
-	(*User)(nil),                          // 79: kvstore.admin.v1.User
-	(*Token)(nil),                         // 80: kvstore.admin.v1.Token
-	(*SetRoleRequest)(nil),                // 81: kvstore.admin.v1.SetRoleRequest
-	(*SetRoleResponse)(nil),               // 82: kvstore.admin.v1.SetRoleResponse
-	(*DeleteRoleRequest)(nil),             // 83: kvstore.admin.v1.DeleteRoleRequest
-	(*DeleteRoleResponse)(nil),            // 84: kvstore.admin.v1.DeleteRoleResponse
-	(*Names)(nil),                         // 85: kvstore.admin.v1.Names
-	(*SetUserRequest)(nil),                // 86: kvstore.admin.v1.SetUserRequest
-	(*SetUserResponse)(nil),               // 87: kvstore.admin.v1.SetUserResponse
-	(*DeleteUserRequest)(nil),             // 88: kvstore.admin.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),            // 89: kvstore.admin.v1.DeleteUserResponse
-	(*AddTokenRequest)(nil),               // 90: kvstore.admin.v1.AddTokenRequest
-	(*AddTokenResponse)(nil),              // 91: kvstore.admin.v1.AddTokenResponse
-	(*DeleteTokenRequest)(nil),            // 92: kvstore.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),           // 93: kvstore.admin.v1.DeleteTokenResponse
-	nil,                                   // 94: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	(*LoadRequestIdsRequest)(nil),         // 63: kvstore.admin.v1.LoadRequestIdsRequest
+	(*LoadedRequestId)(nil),               // 64: kvstore.admin.v1.LoadedRequestId
+	(*LoadRequestIdsResponse)(nil),        // 65: kvstore.admin.v1.LoadRequestIdsResponse
+	(*EndRestoreRequest)(nil),             // 66: kvstore.admin.v1.EndRestoreRequest
+	(*EndRestoreResponse)(nil),            // 67: kvstore.admin.v1.EndRestoreResponse
+	(*ListSlowRequest)(nil),               // 68: kvstore.admin.v1.ListSlowRequest
+	(*ListSlowResponse)(nil),              // 69: kvstore.admin.v1.ListSlowResponse
+	(*SlowCall)(nil),                      // 70: kvstore.admin.v1.SlowCall
+	(*WriteStages)(nil),                   // 71: kvstore.admin.v1.WriteStages
+	(*EchoRequest)(nil),                   // 72: kvstore.admin.v1.EchoRequest
+	(*EchoResponse)(nil),                  // 73: kvstore.admin.v1.EchoResponse
+	(*EchoStreamRequest)(nil),             // 74: kvstore.admin.v1.EchoStreamRequest
+	(*EchoStreamResponse)(nil),            // 75: kvstore.admin.v1.EchoStreamResponse
+	(*WhoAmIRequest)(nil),                 // 76: kvstore.admin.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                // 77: kvstore.admin.v1.WhoAmIResponse
+	(*GetAccessRequest)(nil),              // 78: kvstore.admin.v1.GetAccessRequest
+	(*GetAccessResponse)(nil),             // 79: kvstore.admin.v1.GetAccessResponse
+	(*Change)(nil),                        // 80: kvstore.admin.v1.Change
+	(*Role)(nil),                          // 81: kvstore.admin.v1.Role
+	(*User)(nil),                          // 82: kvstore.admin.v1.User
+	(*Token)(nil),                         // 83: kvstore.admin.v1.Token
+	(*SetRoleRequest)(nil),                // 84: kvstore.admin.v1.SetRoleRequest
+	(*SetRoleResponse)(nil),               // 85: kvstore.admin.v1.SetRoleResponse
+	(*DeleteRoleRequest)(nil),             // 86: kvstore.admin.v1.DeleteRoleRequest
+	(*DeleteRoleResponse)(nil),            // 87: kvstore.admin.v1.DeleteRoleResponse
+	(*Names)(nil),                         // 88: kvstore.admin.v1.Names
+	(*SetUserRequest)(nil),                // 89: kvstore.admin.v1.SetUserRequest
+	(*SetUserResponse)(nil),               // 90: kvstore.admin.v1.SetUserResponse
+	(*DeleteUserRequest)(nil),             // 91: kvstore.admin.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),            // 92: kvstore.admin.v1.DeleteUserResponse
+	(*AddTokenRequest)(nil),               // 93: kvstore.admin.v1.AddTokenRequest
+	(*AddTokenResponse)(nil),              // 94: kvstore.admin.v1.AddTokenResponse
+	(*DeleteTokenRequest)(nil),            // 95: kvstore.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),           // 96: kvstore.admin.v1.DeleteTokenResponse
+	nil,                                   // 97: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	94, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	97, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,  // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,  // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,  // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -6311,93 +6499,96 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	52, // 16: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
 	59, // 17: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
 	61, // 18: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
-	67, // 19: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
-	68, // 20: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
-	78, // 21: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
-	79, // 22: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
-	80, // 23: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
-	77, // 24: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
-	77, // 25: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
-	77, // 26: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
-	85, // 27: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
-	85, // 28: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
-	0,  // 29: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,  // 30: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,  // 31: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	10, // 32: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	12, // 33: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	14, // 34: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	16, // 35: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	18, // 36: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	34, // 37: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	38, // 38: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	20, // 39: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	24, // 40: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	25, // 41: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	27, // 42: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	29, // 43: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	40, // 44: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	42, // 45: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	44, // 46: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	47, // 47: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	49, // 48: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	53, // 49: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	55, // 50: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	57, // 51: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	60, // 52: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	63, // 53: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	65, // 54: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	69, // 55: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	71, // 56: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	73, // 57: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	75, // 58: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	81, // 59: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	83, // 60: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	86, // 61: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	88, // 62: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	90, // 63: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	92, // 64: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	1,  // 65: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,  // 66: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,  // 67: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	11, // 68: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	13, // 69: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	15, // 70: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	17, // 71: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	19, // 72: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	35, // 73: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	39, // 74: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	21, // 75: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	33, // 76: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	26, // 77: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	28, // 78: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	30, // 79: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	41, // 80: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	43, // 81: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	45, // 82: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	48, // 83: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	50, // 84: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	54, // 85: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	56, // 86: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	58, // 87: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	62, // 88: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	64, // 89: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	66, // 90: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	70, // 91: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	72, // 92: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	74, // 93: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	76, // 94: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	82, // 95: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	84, // 96: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	87, // 97: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	89, // 98: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	91, // 99: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	93, // 100: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	65, // [65:101] is the sub-list for method output_type
-	29, // [29:65] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	64, // 19: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
+	70, // 20: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
+	71, // 21: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
+	81, // 22: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
+	82, // 23: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
+	83, // 24: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
+	80, // 25: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
+	80, // 26: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
+	80, // 27: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
+	88, // 28: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
+	88, // 29: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
+	0,  // 30: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,  // 31: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,  // 32: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	10, // 33: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	12, // 34: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	14, // 35: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	16, // 36: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	18, // 37: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	34, // 38: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	38, // 39: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	20, // 40: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	24, // 41: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	25, // 42: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	27, // 43: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	29, // 44: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	40, // 45: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	42, // 46: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	44, // 47: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	47, // 48: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	49, // 49: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	53, // 50: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	55, // 51: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	57, // 52: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	60, // 53: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	63, // 54: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	66, // 55: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	68, // 56: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	72, // 57: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	74, // 58: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	76, // 59: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	78, // 60: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	84, // 61: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	86, // 62: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	89, // 63: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	91, // 64: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	93, // 65: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	95, // 66: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	1,  // 67: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,  // 68: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,  // 69: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	11, // 70: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	13, // 71: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	15, // 72: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	17, // 73: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	19, // 74: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	35, // 75: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	39, // 76: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	21, // 77: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	33, // 78: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	26, // 79: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	28, // 80: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	30, // 81: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	41, // 82: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	43, // 83: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	45, // 84: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	48, // 85: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	50, // 86: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	54, // 87: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	56, // 88: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	58, // 89: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	62, // 90: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	65, // 91: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	67, // 92: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	69, // 93: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	73, // 94: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	75, // 95: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	77, // 96: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	79, // 97: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	85, // 98: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	87, // 99: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	90, // 100: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	92, // 101: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	94, // 102: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	96, // 103: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	67, // [67:104] is the sub-list for method output_type
+	30, // [30:67] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -6418,14 +6609,14 @@ func file_kvstore_admin_v1_admin_proto_init() {
 		(*LoadedRow_Json)(nil),
 		(*LoadedRow_Raw)(nil),
 	}
-	file_kvstore_admin_v1_admin_proto_msgTypes[86].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[89].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   95,
+			NumMessages:   98,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

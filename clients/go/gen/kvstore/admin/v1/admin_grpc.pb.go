@@ -45,6 +45,7 @@ const (
 	AdminService_EndBackup_FullMethodName             = "/kvstore.admin.v1.AdminService/EndBackup"
 	AdminService_BeginRestore_FullMethodName          = "/kvstore.admin.v1.AdminService/BeginRestore"
 	AdminService_LoadRows_FullMethodName              = "/kvstore.admin.v1.AdminService/LoadRows"
+	AdminService_LoadRequestIds_FullMethodName        = "/kvstore.admin.v1.AdminService/LoadRequestIds"
 	AdminService_EndRestore_FullMethodName            = "/kvstore.admin.v1.AdminService/EndRestore"
 	AdminService_ListSlow_FullMethodName              = "/kvstore.admin.v1.AdminService/ListSlow"
 	AdminService_Echo_FullMethodName                  = "/kvstore.admin.v1.AdminService/Echo"
@@ -126,6 +127,9 @@ type AdminServiceClient interface {
 	BeginRestore(ctx context.Context, in *BeginRestoreRequest, opts ...grpc.CallOption) (*BeginRestoreResponse, error)
 	// Stores rows with their versions. Repeating a part changes nothing.
 	LoadRows(ctx context.Context, in *LoadRowsRequest, opts ...grpc.CallOption) (*LoadRowsResponse, error)
+	// Stores the request ids of a backup, so that a write retried after the restore is applied once. Repeating a part changes
+	// nothing. Releases that do not restore request ids return UNIMPLEMENTED.
+	LoadRequestIds(ctx context.Context, in *LoadRequestIdsRequest, opts ...grpc.CallOption) (*LoadRequestIdsResponse, error)
 	// Opens the cluster after a restore.
 	EndRestore(ctx context.Context, in *EndRestoreRequest, opts ...grpc.CallOption) (*EndRestoreResponse, error)
 	// Lists the slowest calls of the last hour on this node, with their keys.
@@ -409,6 +413,16 @@ func (c *adminServiceClient) LoadRows(ctx context.Context, in *LoadRowsRequest, 
 	return out, nil
 }
 
+func (c *adminServiceClient) LoadRequestIds(ctx context.Context, in *LoadRequestIdsRequest, opts ...grpc.CallOption) (*LoadRequestIdsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadRequestIdsResponse)
+	err := c.cc.Invoke(ctx, AdminService_LoadRequestIds_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) EndRestore(ctx context.Context, in *EndRestoreRequest, opts ...grpc.CallOption) (*EndRestoreResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(EndRestoreResponse)
@@ -599,6 +613,9 @@ type AdminServiceServer interface {
 	BeginRestore(context.Context, *BeginRestoreRequest) (*BeginRestoreResponse, error)
 	// Stores rows with their versions. Repeating a part changes nothing.
 	LoadRows(context.Context, *LoadRowsRequest) (*LoadRowsResponse, error)
+	// Stores the request ids of a backup, so that a write retried after the restore is applied once. Repeating a part changes
+	// nothing. Releases that do not restore request ids return UNIMPLEMENTED.
+	LoadRequestIds(context.Context, *LoadRequestIdsRequest) (*LoadRequestIdsResponse, error)
 	// Opens the cluster after a restore.
 	EndRestore(context.Context, *EndRestoreRequest) (*EndRestoreResponse, error)
 	// Lists the slowest calls of the last hour on this node, with their keys.
@@ -704,6 +721,9 @@ func (UnimplementedAdminServiceServer) BeginRestore(context.Context, *BeginResto
 }
 func (UnimplementedAdminServiceServer) LoadRows(context.Context, *LoadRowsRequest) (*LoadRowsResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method LoadRows not implemented")
+}
+func (UnimplementedAdminServiceServer) LoadRequestIds(context.Context, *LoadRequestIdsRequest) (*LoadRequestIdsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method LoadRequestIds not implemented")
 }
 func (UnimplementedAdminServiceServer) EndRestore(context.Context, *EndRestoreRequest) (*EndRestoreResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method EndRestore not implemented")
@@ -1187,6 +1207,24 @@ func _AdminService_LoadRows_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_LoadRequestIds_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadRequestIdsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).LoadRequestIds(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_LoadRequestIds_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).LoadRequestIds(ctx, req.(*LoadRequestIdsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_EndRestore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(EndRestoreRequest)
 	if err := dec(in); err != nil {
@@ -1490,6 +1528,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "LoadRows",
 			Handler:    _AdminService_LoadRows_Handler,
+		},
+		{
+			MethodName: "LoadRequestIds",
+			Handler:    _AdminService_LoadRequestIds_Handler,
 		},
 		{
 			MethodName: "EndRestore",

@@ -1638,6 +1638,76 @@ class LoadRowsResponse(google.protobuf.message.Message):
 global___LoadRowsResponse = LoadRowsResponse
 
 @typing.final
+class LoadRequestIdsRequest(google.protobuf.message.Message):
+    """Request ids of one slice."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: builtins.int
+    SLICE_FIELD_NUMBER: builtins.int
+    NUMBER_FIELD_NUMBER: builtins.int
+    IDS_FIELD_NUMBER: builtins.int
+    run: builtins.int
+    """The restore."""
+    slice: builtins.int
+    """The slice, from 0."""
+    number: builtins.int
+    """The number of the part. Continues the numbering of the slice's LoadRows parts."""
+    @property
+    def ids(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedRequestId]:
+        """The request ids. An empty list stores nothing and does not count as a part; use it to check that the node supports the call."""
+
+    def __init__(
+        self,
+        *,
+        run: builtins.int = ...,
+        slice: builtins.int = ...,
+        number: builtins.int = ...,
+        ids: collections.abc.Iterable[global___LoadedRequestId] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["ids", b"ids", "number", b"number", "run", b"run", "slice", b"slice"]) -> None: ...
+
+global___LoadRequestIdsRequest = LoadRequestIdsRequest
+
+@typing.final
+class LoadedRequestId(google.protobuf.message.Message):
+    """A request id as a backup has it."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    RESULT_FIELD_NUMBER: builtins.int
+    LIVES_MS_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The id that the client chose."""
+    result: builtins.bytes
+    """The recorded result of the write, in the storage format of the backup."""
+    lives_ms: builtins.int
+    """Milliseconds until the id expires; at least 1."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+        result: builtins.bytes = ...,
+        lives_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "lives_ms", b"lives_ms", "result", b"result"]) -> None: ...
+
+global___LoadedRequestId = LoadedRequestId
+
+@typing.final
+class LoadRequestIdsResponse(google.protobuf.message.Message):
+    """The request ids are stored."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___LoadRequestIdsResponse = LoadRequestIdsResponse
+
+@typing.final
 class EndRestoreRequest(google.protobuf.message.Message):
     """Names a restore that has sent all rows."""
 
@@ -1649,7 +1719,7 @@ class EndRestoreRequest(google.protobuf.message.Message):
     run: builtins.int
     """The restore."""
     last_version: builtins.int
-    """The newest version of the backup. Later writes get much larger ones."""
+    """The newest version of the backup. Later writes get larger versions, derived from the time of the restore."""
     give_up: builtins.bool
     """Forgets the rows, and opens the cluster empty."""
     def __init__(

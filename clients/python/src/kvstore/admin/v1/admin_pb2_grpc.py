@@ -135,6 +135,11 @@ class AdminServiceStub(object):
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRowsRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRowsResponse.FromString,
                 )
+        self.LoadRequestIds = channel.unary_unary(
+                '/kvstore.admin.v1.AdminService/LoadRequestIds',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRequestIdsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRequestIdsResponse.FromString,
+                )
         self.EndRestore = channel.unary_unary(
                 '/kvstore.admin.v1.AdminService/EndRestore',
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.EndRestoreRequest.SerializeToString,
@@ -382,6 +387,14 @@ class AdminServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def LoadRequestIds(self, request, context):
+        """Stores the request ids of a backup, so that a write retried after the restore is applied once. Repeating a part changes
+        nothing. Releases that do not restore request ids return UNIMPLEMENTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def EndRestore(self, request, context):
         """Opens the cluster after a restore.
         """
@@ -588,6 +601,11 @@ def add_AdminServiceServicer_to_server(servicer, server):
                     servicer.LoadRows,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRowsRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRowsResponse.SerializeToString,
+            ),
+            'LoadRequestIds': grpc.unary_unary_rpc_method_handler(
+                    servicer.LoadRequestIds,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRequestIdsRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRequestIdsResponse.SerializeToString,
             ),
             'EndRestore': grpc.unary_unary_rpc_method_handler(
                     servicer.EndRestore,
@@ -1065,6 +1083,23 @@ class AdminService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/LoadRows',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRowsRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRowsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def LoadRequestIds(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.AdminService/LoadRequestIds',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRequestIdsRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadRequestIdsResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -189,6 +189,14 @@ class AdminServiceStub:
     ]
     """Stores rows with their versions. Repeating a part changes nothing."""
 
+    LoadRequestIds: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.LoadRequestIdsRequest,
+        kvstore.admin.v1.admin_pb2.LoadRequestIdsResponse,
+    ]
+    """Stores the request ids of a backup, so that a write retried after the restore is applied once. Repeating a part changes
+    nothing. Releases that do not restore request ids return UNIMPLEMENTED.
+    """
+
     EndRestore: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.EndRestoreRequest,
         kvstore.admin.v1.admin_pb2.EndRestoreResponse,
@@ -431,6 +439,14 @@ class AdminServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.LoadRowsResponse,
     ]
     """Stores rows with their versions. Repeating a part changes nothing."""
+
+    LoadRequestIds: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.LoadRequestIdsRequest,
+        kvstore.admin.v1.admin_pb2.LoadRequestIdsResponse,
+    ]
+    """Stores the request ids of a backup, so that a write retried after the restore is applied once. Repeating a part changes
+    nothing. Releases that do not restore request ids return UNIMPLEMENTED.
+    """
 
     EndRestore: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.EndRestoreRequest,
@@ -722,6 +738,16 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadRowsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadRowsResponse]]:
         """Stores rows with their versions. Repeating a part changes nothing."""
+
+    @abc.abstractmethod
+    def LoadRequestIds(
+        self,
+        request: kvstore.admin.v1.admin_pb2.LoadRequestIdsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadRequestIdsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadRequestIdsResponse]]:
+        """Stores the request ids of a backup, so that a write retried after the restore is applied once. Repeating a part changes
+        nothing. Releases that do not restore request ids return UNIMPLEMENTED.
+        """
 
     @abc.abstractmethod
     def EndRestore(

@@ -1,0 +1,223 @@
+//! Partitions a backup into the numbered parts that a restore sends to each slice of the target
+//! cluster.
+//!
+//! The same backup and slice count always give the same parts, so an interrupted restore can skip
+//! the parts that the cluster already has. Request ids follow all documents of a slice. Document
+//! parts therefore have the same numbers as in releases that restored no request ids, and either
+//! release can resume a restore that the other started.
+//!
+//! # Routing request ids
+//!
+//! The rule is that of a split (`state_machine/split`): the id of a single-key write follows its
+//! key, and any other id goes to every slice that takes over keys of the source shard. That
+//! includes the new primary shard of a transaction, which is the shard of its lowest key hash.
+//!
+//! A split also drops the fingerprint of a batch, so that any part of the batch counts as a retry.
+//! That is only safe if all keys of the target slice come from one source shard. Otherwise the
+//! backup may contain just some parts of a `per_shard` batch, and a retry would be acknowledged
+//! without writing the rest. Such slices keep the fingerprint, and reject a retry that differs.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::prepared::Prepared;
+use super::restore::{Row, read};
+use crate::cluster::{key_hash, slice_of};
+use crate::error::{Error, Reason, Result};
+use crate::proto::admin::loaded_row::Value as LoadedValue;
+use crate::proto::admin::{LoadedRequestId, LoadedRow};
+use crate::state_machine::request_rows;
+use crate::state_machine::split::{Needed, copied};
+use crate::storage::{EntryRef, KeyRange};
+use crate::types::Value;
+use crate::util::time::Timestamp;
+
+/// Identifies the partitioning scheme in the fingerprint of a restore. Change it whenever a part
+/// number would get different rows, so that an interrupted restore starts over.
+pub(super) const SCHEME: u32 = 1;
+
+/// Bytes of rows in a part.
+const PART_BYTES: usize = 1 << 20;
+
+/// Bytes of all parts that are being filled. With many slices the parts are smaller.
+const BUFFERED_BYTES: usize = 64 << 20;
+
+/// Minimum bytes of rows in a full part.
+const PART_BYTES_MIN: usize = 64 << 10;
+
+/// The rows of one restore request.
+#[derive(Debug, Clone)]
+pub(super) struct RestorePart {
+    pub(super) slice: u32,
+    /// The position among the parts of the slice, from 0.
+    pub(super) number: u64,
+    pub(super) rows: PartRows,
+}
+
+/// The contents of a part. Never empty.
+#[derive(Debug, Clone)]
+pub(super) enum PartRows {
+    Documents(Vec<LoadedRow>),
+    RequestIds(Vec<LoadedRequestId>),
+}
+
+/// Calls `emit` with every part for a cluster of `slices` slices. Returns the number of documents.
+pub(super) fn partition(
+    prepared: &Prepared,
+    slices: u32,
+    mut emit: impl FnMut(RestorePart) -> Result<()>,
+) -> Result<u64> {
+    let mut next = vec![0; slices as usize];
+    let mut emit = |slice: u32, rows: PartRows| {
+        let number = next[slice as usize];
+        next[slice as usize] += 1;
+        emit(RestorePart { slice, number, rows })
+    };
+    let keys = documents(prepared, slices, |slice, rows| emit(slice, PartRows::Documents(rows)))?;
+    request_ids(prepared, slices, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
+    Ok(keys)
+}
+
+fn documents(
+    prepared: &Prepared,
+    slices: u32,
+    emit: impl FnMut(u32, Vec<LoadedRow>) -> Result<()>,
+) -> Result<u64> {
+    let mut batcher = Batcher::new(slices, emit);
+    let mut keys = 0;
+    read(prepared, KeyRange::ALL, |Row { key, value, version, lives_ms }| {
+        let bytes = key.len() + value.bytes().len();
+        let value = Some(match value {
+            Value::Json(text) => LoadedValue::Json(text),
+            Value::Raw(bytes) => LoadedValue::Raw(bytes),
+        });
+        keys += 1;
+        let row = LoadedRow { key: key.to_owned(), value, version, lives_ms };
+        batcher.push(slice_of(key_hash(key.as_bytes()), slices), row, bytes)
+    })?;
+    batcher.finish()?;
+    Ok(keys)
+}
+
+fn request_ids(
+    prepared: &Prepared,
+    slices: u32,
+    emit: impl FnMut(u32, Vec<LoadedRequestId>) -> Result<()>,
+) -> Result<()> {
+    let mut batcher = Batcher::new(slices, emit);
+    let count = u32::try_from(prepared.shards.len()).expect("a cluster has few shards");
+    let shards = prepared.contents.shards.iter().zip(&prepared.shards);
+    for (index, (shard, rows)) in (0..).zip(shards) {
+        let source = HashSlice { index, count };
+        rows.read(request_rows::range(), |entry: EntryRef<'_>| {
+            let expires_ms = entry.expires_at.map_or(u64::MAX, Timestamp::as_millis);
+            let lives_ms = expires_ms.saturating_sub(shard.now_ms);
+            if lives_ms == 0 {
+                return Ok(());
+            }
+            let id = request_rows::id_of(entry.key).ok_or_else(|| {
+                let message = format!("shard {} has a malformed request id", shard.shard);
+                Error::new(Reason::Corruption, message)
+            })?;
+            let mut push = |slice: u32, result: &Bytes| {
+                let row = LoadedRequestId { id: id.to_owned(), result: result.clone(), lives_ms };
+                batcher.push(slice, row, id.len() + result.len())
+            };
+            let (needed, split_result) = copied(entry.key, entry.value)?;
+            if let Needed::At(hash) = needed {
+                return push(slice_of(hash, slices), &split_result);
+            }
+            let original = Bytes::copy_from_slice(entry.value);
+            source.overlapping(slices).try_for_each(|index| {
+                let is_split = source.strictly_contains(HashSlice { index, count: slices });
+                push(index, if is_split { &split_result } else { &original })
+            })
+        })?;
+    }
+    batcher.finish()
+}
+
+/// One of `count` equal slices of the hash space.
+#[derive(Debug, Clone, Copy)]
+struct HashSlice {
+    index: u32,
+    count: u32,
+}
+
+impl HashSlice {
+    /// Returns the slices that overlap this one when the hash space is divided into `count`.
+    fn overlapping(self, count: u32) -> Range<u32> {
+        let scaled = |index: u32| u64::from(index) * u64::from(count);
+        let start = scaled(self.index) / u64::from(self.count);
+        let end = scaled(self.index + 1).div_ceil(u64::from(self.count));
+        let narrow = |index: u64| u32::try_from(index).expect("it is at most count");
+        narrow(start)..narrow(end)
+    }
+
+    /// True if `other` is smaller than this slice and lies entirely within it.
+    fn strictly_contains(self, other: Self) -> bool {
+        other.count > self.count && other.overlapping(self.count) == (self.index..self.index + 1)
+    }
+}
+
+/// Buffers rows by slice, and emits a slice's rows when they fill a part.
+struct Batcher<T, F> {
+    /// The buffered rows of each slice, and their size in bytes.
+    buffers: Vec<(Vec<T>, usize)>,
+    part_bytes: usize,
+    emit: F,
+}
+
+impl<T, F: FnMut(u32, Vec<T>) -> Result<()>> Batcher<T, F> {
+    fn new(slices: u32, emit: F) -> Self {
+        let part_bytes = BUFFERED_BYTES / (slices as usize).max(1);
+        let part_bytes = part_bytes.clamp(PART_BYTES_MIN, PART_BYTES);
+        Self { buffers: (0..slices).map(|_| (Vec::new(), 0)).collect(), part_bytes, emit }
+    }
+
+    fn push(&mut self, slice: u32, row: T, bytes: usize) -> Result<()> {
+        let buffer = &mut self.buffers[slice as usize];
+        buffer.0.push(row);
+        buffer.1 += bytes;
+        if buffer.1 < self.part_bytes {
+            return Ok(());
+        }
+        (self.emit)(slice, std::mem::take(buffer).0)
+    }
+
+    fn finish(mut self) -> Result<()> {
+        for (slice, (rows, _)) in (0..).zip(self.buffers) {
+            if !rows.is_empty() {
+                (self.emit)(slice, rows)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_moves_to_an_overlapping_slice() {
+        let counts = [1, 2, 3, 4, 7, 16, 64];
+        for (from, to) in counts.into_iter().flat_map(|from| counts.map(|to| (from, to))) {
+            for number in 0..500_u32 {
+                let hash = key_hash(&number.to_le_bytes());
+                let source = HashSlice { index: slice_of(hash, from), count: from };
+                assert!(source.overlapping(to).contains(&slice_of(hash, to)), "{from} to {to}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_smaller_slices_inside_the_source_count_as_a_split() {
+        let source = HashSlice { index: 1, count: 2 };
+        let contains = |index, count| source.strictly_contains(HashSlice { index, count });
+        assert_eq!((source.overlapping(2), source.overlapping(3)), (1..2, 1..3));
+        assert!(contains(2, 3) && contains(2, 4) && contains(3, 4));
+        assert!(!contains(0, 1) && !contains(1, 2) && !contains(1, 3) && !contains(1, 4));
+    }
+}

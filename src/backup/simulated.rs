@@ -1,0 +1,87 @@
+//! Backup and restore for simulations, which have neither a backup target nor gRPC.
+//!
+//! Partitioning and the nodes' side of a restore are the production code. The tests here show that
+//! a simulation detects reused versions and lost request ids.
+
+mod tests;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::manifest::{Listed, ListedShard};
+use super::parts::{PartRows, RestorePart, partition};
+use super::{Agent, Cut, LoadRow, Prepared, TakenShard};
+use crate::error::Result;
+use crate::proto::admin::LoadedRow;
+use crate::proto::admin::loaded_row::Value as LoadedValue;
+use crate::storage::Checkpoint;
+use crate::types::{Key, Value, Version};
+use crate::util::fs::FileSystem;
+
+/// A backup in memory, partitioned for clusters with a given number of slices.
+pub(crate) struct SimBackup {
+    parts: Vec<RestorePart>,
+    slices: usize,
+    last_version: Version,
+}
+
+impl SimBackup {
+    /// Reads the checkpoints of `cut`. `disk` returns the file system of a node by its name, and
+    /// `directory` is the one that was given to [`Agent::new`].
+    pub(crate) fn read(
+        cut: &Cut,
+        disk: impl Fn(&str) -> Arc<dyn FileSystem>,
+        directory: &Path,
+        slices: u32,
+    ) -> Result<Self> {
+        let (mut shards, mut checkpoints) = (Vec::new(), Vec::new());
+        for taken in &cut.shards {
+            let TakenShard { shard, node, keys, last_version, now_ms, .. } = taken.clone();
+            let path = directory.join(format!("{}-{shard}", cut.run));
+            checkpoints.push(Checkpoint::open(&disk(&node), "lsm", &path)?);
+            shards.push(ListedShard { shard, node, keys, last_version, now_ms, files: Vec::new() });
+        }
+        let listed = Listed::new((cut.cluster, "lsm".to_owned()), 0, cut.consistent, None, shards);
+        let last_version = Version(listed.last_version());
+        let mut parts = Vec::new();
+        partition(&Prepared::of_checkpoints(listed, checkpoints)?, slices, |part| {
+            parts.push(part);
+            Ok(())
+        })?;
+        Ok(Self { parts, slices: slices as usize, last_version })
+    }
+
+    /// Restores the backup into the empty cluster of `agent`. Call it again after an error.
+    pub(crate) async fn restore(&self, agent: &Agent) -> Result<()> {
+        let loading = agent.begin_load(7).await?;
+        assert_eq!(loading.parts.len(), self.slices, "the backup was read for another cluster");
+        for RestorePart { slice, number, rows } in self.parts.iter().cloned() {
+            if loading.parts[slice as usize].is_none_or(|next| number < next) {
+                continue;
+            }
+            match rows {
+                PartRows::Documents(rows) => {
+                    let rows = rows.into_iter().map(document).collect();
+                    agent.load(loading.run, slice, number, rows).await?;
+                }
+                PartRows::RequestIds(ids) => {
+                    agent.load_request_ids(loading.run, slice, number, ids).await?;
+                }
+            }
+        }
+        agent.end_load(loading.run, self.last_version, false).await
+    }
+}
+
+fn document(LoadedRow { key, value, version, lives_ms }: LoadedRow) -> LoadRow {
+    let value = match value.expect("every document has a value") {
+        LoadedValue::Json(text) => Value::Json(text),
+        LoadedValue::Raw(bytes) => Value::Raw(bytes),
+    };
+    LoadRow {
+        key: Key::new(key).expect("a stored key"),
+        value,
+        version: Version(version),
+        lives_ms,
+    }
+}

@@ -1,0 +1,207 @@
+//! Restores backups into simulated clusters of other sizes, and checks versions and request ids.
+//!
+//! `KVSTORE_SIM_FIRST` and `KVSTORE_SIM_SEEDS` select the seeds.
+
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::time::Instant;
+
+use super::*;
+use crate::backup::tests::{Play, variable};
+use crate::cluster::{key_hash, slice_of};
+use crate::command::{Change, Command, Operation, Outcome, Txn};
+use crate::injected_bugs::{self, Bug};
+use crate::node::sim::{Shape, shape, simulate, wait};
+use crate::raft::types::GroupId;
+use crate::types::RequestId;
+
+const KEYS: u32 = 8;
+
+fn key(number: u32) -> Key {
+    Key::new(format!("k{number}")).expect("a key")
+}
+
+/// A simulated cluster with a known number of shards.
+struct TestCluster {
+    play: Arc<Play>,
+    shards: u32,
+}
+
+impl TestCluster {
+    /// Starts a cluster whose wall clocks continue those of clusters that started at `epoch`.
+    async fn start(shards: u32, seed: u64, epoch: Instant) -> Self {
+        let offset = i64::try_from(epoch.elapsed().as_millis()).expect("a short time");
+        let play = Play::start(Shape { groups: shards, ..shape() }, seed).await;
+        let cluster = &play.cluster;
+        (0..cluster.shape.nodes()).for_each(|node| cluster.clock(node).turn(offset));
+        wait("all are led", || cluster.groups().all(|it| cluster.leader(it).is_some())).await;
+        Self { play, shards }
+    }
+
+    fn agent(&self) -> Agent {
+        self.play.agents.lock()[&0].clone()
+    }
+
+    fn shard_of(&self, key: &Key) -> u32 {
+        slice_of(key_hash(key.as_bytes()), self.shards)
+    }
+
+    async fn propose(&self, shard: u32, change: Change, id: Option<&str>) -> Outcome {
+        let running = self.play.cluster.running(0).expect("it runs");
+        let command = Command { change, request_id: id.and_then(RequestId::new) };
+        running.route(GroupId(shard)).propose(command).expect("queued").await.expect("applied")
+    }
+
+    /// Overwrites every key, and returns the new versions.
+    async fn put_all(&self) -> Vec<Version> {
+        let mut versions = Vec::new();
+        for key in (0..KEYS).map(key) {
+            let (shard, value) = (self.shard_of(&key), Value::Json("0".into()));
+            let put = Change::Put { key, value, ttl: None, if_version: None };
+            match self.propose(shard, put, None).await {
+                Outcome::Put { version } => versions.push(version),
+                other => panic!("{other:?}"),
+            }
+        }
+        versions
+    }
+
+    /// Adds 1 to every key, always with the same request ids. Returns the outcomes.
+    async fn add_all(&self) -> Vec<Outcome> {
+        let mut outcomes = Vec::new();
+        for number in 0..KEYS {
+            let operations = vec![Operation::Add { key: key(number), by: 1 }];
+            let txn = Change::Txn(Box::new(Txn { operations, ..Txn::default() }));
+            let (shard, id) = (self.shard_of(&key(number)), format!("add-{number}"));
+            outcomes.push(self.propose(shard, txn, Some(&id)).await);
+        }
+        outcomes
+    }
+
+    /// Sends one shard its part of a `per_shard` batch of all keys.
+    async fn put_batch_part(&self, shard: u32) -> Outcome {
+        let keys = (0..KEYS).map(key).filter(|key| self.shard_of(key) == shard);
+        let entries = keys.map(|key| (key, Value::Json("1".into()))).collect();
+        self.propose(shard, Change::PutMany { entries, ttl: None }, Some("batch")).await
+    }
+
+    async fn back_up(&self, slices: u32) -> SimBackup {
+        let cut = self.agent().cut().await.expect("no faults");
+        let cluster = &self.play.cluster;
+        let disk = |name: &str| -> Arc<dyn FileSystem> {
+            let node = (0..cluster.shape.nodes()).find(|node| cluster.name(*node).0 == name);
+            Arc::new(cluster.fs(node.expect("a member")))
+        };
+        SimBackup::read(&cut, disk, Path::new("/node/copies"), slices).expect("readable")
+    }
+}
+
+/// Restores a backup twice, then does the same with a backup of the restored cluster. Returns the
+/// first violation.
+fn restore_repeatedly(seed: u64) -> Result<(), String> {
+    simulate(seed, async || {
+        let (mut random, epoch) = (StdRng::seed_from_u64(seed), Instant::now());
+        let mut cluster = TestCluster::start(random.random_range(1..=4), seed, epoch).await;
+        let first_outcomes = cluster.add_all().await;
+        cluster.put_all().await;
+        let mut violation = None;
+        for _ in 0..2 {
+            let shards = random.random_range(1..=4);
+            let backup = cluster.back_up(shards).await;
+            // These writes are lost, but clients have seen their versions.
+            let mut newest = cluster.put_all().await;
+            for _ in 0..2 {
+                cluster.play.cluster.end().await;
+                tokio::time::sleep(Duration::from_millis(random.random_range(0..100))).await;
+                cluster = TestCluster::start(shards, seed, epoch).await;
+                backup.restore(&cluster.agent()).await.expect("no faults");
+                if cluster.add_all().await != first_outcomes {
+                    violation.get_or_insert("a retry was applied again".to_owned());
+                }
+                let versions = cluster.put_all().await;
+                if versions.iter().min() <= newest.iter().max() {
+                    violation.get_or_insert(format!("versions {versions:?} follow {newest:?}"));
+                }
+                newest = versions;
+            }
+        }
+        cluster.play.cluster.end().await;
+        violation.map_or(Ok(()), Err)
+    })
+}
+
+#[test]
+fn restores_keep_request_ids_and_never_reuse_versions() {
+    let first = variable("KVSTORE_SIM_FIRST").unwrap_or(0);
+    for seed in first..first + variable("KVSTORE_SIM_SEEDS").unwrap_or(2) {
+        let result = restore_repeatedly(seed);
+        assert_eq!(result, Ok(()), "KVSTORE_SIM_FIRST={seed} KVSTORE_SIM_SEEDS=1 repeats it");
+    }
+}
+
+#[test]
+fn injected_restore_bugs_are_found() {
+    for (bug, expected) in
+        [(Bug::FixedVersionGap, "versions"), (Bug::DroppedRequestIds, "applied again")]
+    {
+        let found = injected_bugs::with(bug, || restore_repeatedly(0)).expect_err("a violation");
+        assert!(found.contains(expected), "{bug:?}: {found}");
+    }
+}
+
+/// The backup has only the first shard's part of a `per_shard` batch.
+#[test]
+fn retry_of_a_partial_batch_is_never_falsely_acknowledged() {
+    simulate(1, async || {
+        let epoch = Instant::now();
+        let source = TestCluster::start(2, 1, epoch).await;
+        assert!(matches!(source.put_batch_part(0).await, Outcome::PutMany { count: 1.. }));
+        for shards in [1, 2, 4] {
+            let backup = source.back_up(shards).await;
+            let target = TestCluster::start(shards, 1, epoch).await;
+            backup.restore(&target.agent()).await.expect("no faults");
+            for shard in 0..shards {
+                let replica =
+                    |node| Some(target.play.cluster.running(node)?.replica(GroupId(shard)));
+                let leader = target.play.cluster.leader(GroupId(shard)).and_then(replica);
+                let leader = leader.expect("it is led");
+                let before = leader.state().last_version();
+                let outcome = target.put_batch_part(shard).await;
+                let written = leader.state().last_version().0 - before.0;
+                match outcome {
+                    Outcome::RequestIdReused => assert_eq!((shards, written), (1, 0)),
+                    Outcome::PutMany { count } if shard < shards / 2 => {
+                        assert_eq!(written, 0, "{count} keys of shard {shard} were in the backup");
+                    }
+                    Outcome::PutMany { count } => assert_eq!(written, u64::from(count)),
+                    other => panic!("{other:?}"),
+                }
+            }
+            target.play.cluster.end().await;
+        }
+        source.play.cluster.end().await;
+    });
+}
+
+#[test]
+fn malformed_request_ids_are_rejected() {
+    use crate::proto::admin::LoadedRequestId;
+    simulate(1, async || {
+        let cluster = TestCluster::start(1, 1, Instant::now()).await;
+        let run = cluster.agent().begin_load(7).await.expect("it is empty").run;
+        // The result of a delete that found its key.
+        let valid = LoadedRequestId { id: "id".to_owned(), result: vec![2, 1].into(), lives_ms: 9 };
+        for invalid in [
+            LoadedRequestId { id: String::new(), ..valid.clone() },
+            LoadedRequestId { result: vec![99].into(), ..valid.clone() },
+            LoadedRequestId { lives_ms: 0, ..valid.clone() },
+        ] {
+            let loaded = cluster.agent().load_request_ids(run, 0, 0, vec![invalid]).await;
+            assert_eq!(loaded.expect_err("invalid").reason(), crate::error::Reason::InvalidRequest);
+        }
+        cluster.agent().load_request_ids(run, 0, 0, vec![valid]).await.expect("stored");
+        cluster.play.cluster.end().await;
+    });
+}
