@@ -42,7 +42,7 @@ const WRITERS: usize = 3;
 /// Time that a write may take.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-pub(super) fn variable(name: &str) -> Option<u64> {
+fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 

@@ -170,3 +170,33 @@ async fn destroyed_cluster_comes_back_in_other_sizes() {
     );
     assert_eq!(counts[0], counts[1]);
 }
+
+/// The last release can neither load request ids nor choose a version floor.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn restore_into_the_last_release_warns_and_reuses_no_version() {
+    let _turn = TURN.lock().await;
+    let setup = Setup { program: earlier().program, ..Setup::of(1) };
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let place = directory.path().to_str().expect("text");
+    let add = ["txn", "--add", "hits=1", "--request-id", "once"];
+    let source = Cluster::start(&setup).await;
+    source.done(&add).await;
+    source.done(&["backup", "create", place]).await;
+    drop(source);
+    let mut newest = 0;
+    for _ in 0..2 {
+        let target = Cluster::start(&setup).await;
+        let restored = target.command(&["backup", "restore", place]).output().expect("it runs");
+        let warnings = String::from_utf8_lossy(&restored.stderr);
+        assert!(restored.status.success(), "{warnings}");
+        target.done(&add).await;
+        let is_applied_twice = target.done(&["get", "hits"]).await != "1";
+        assert_eq!(warnings.contains("request ids"), is_applied_twice, "{warnings}");
+        let stored = target.done(&["put", "k", "1", "-o", "json"]).await;
+        let stored: Value = serde_json::from_str(&stored).expect("JSON");
+        let version = stored["version"].as_u64().expect("a version");
+        assert!(version > newest, "version {version} follows {newest}");
+        newest = version;
+    }
+}

@@ -1,6 +1,4 @@
 //! Restores backups into simulated clusters of other sizes, and checks versions and request ids.
-//!
-//! `KVSTORE_SIM_FIRST` and `KVSTORE_SIM_SEEDS` select the seeds.
 
 use std::time::Duration;
 
@@ -9,10 +7,11 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::time::Instant;
 
 use super::*;
-use crate::backup::tests::{Play, variable};
+use crate::backup::tests::Play;
 use crate::cluster::{key_hash, slice_of};
 use crate::command::{Change, Command, Operation, Outcome, Txn};
 use crate::injected_bugs::{self, Bug};
+use crate::node::sim::seeds::{replay_command, selected};
 use crate::node::sim::{Shape, shape, simulate, wait};
 use crate::raft::types::GroupId;
 use crate::types::RequestId;
@@ -134,10 +133,9 @@ fn restore_repeatedly(seed: u64) -> Result<(), String> {
 
 #[test]
 fn restores_keep_request_ids_and_never_reuse_versions() {
-    let first = variable("KVSTORE_SIM_FIRST").unwrap_or(0);
-    for seed in first..first + variable("KVSTORE_SIM_SEEDS").unwrap_or(2) {
-        let result = restore_repeatedly(seed);
-        assert_eq!(result, Ok(()), "KVSTORE_SIM_FIRST={seed} KVSTORE_SIM_SEEDS=1 repeats it");
+    for seed in selected(2, &[]) {
+        let replay = replay_command("restores_keep_request_ids", seed);
+        assert_eq!(restore_repeatedly(seed), Ok(()), "replay with {replay}");
     }
 }
 

@@ -72,7 +72,8 @@ impl Failure {
                 return Self::unconnected(endpoint, Over);
             }
             let message = one_line(&format!("{}: {}", endpoint.url(), with_root(status)));
-            return Self::new(status.code(), "", message, true);
+            // A node that lacks the method has not run it.
+            return Self::new(status.code(), "", message, status.code() != Code::Unimplemented);
         };
         Self {
             code: status.code(),
