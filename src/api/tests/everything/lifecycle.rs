@@ -127,12 +127,21 @@ impl<'a> Operator<'a> {
         self.nemesis.heal().await;
     }
 
-    /// Pauses a node, for less than an election timeout or for several.
+    /// Waits for less than an election timeout or for several. Ends during a burst of load, so that
+    /// the requests that a fault has held up race with new ones.
+    pub(super) async fn outage(&self) {
+        self.world.sleep_ms(20..self.world.pick(&[200, 1_500, 1_500])).await;
+        if self.world.is_splitting() {
+            self.world.burst();
+            self.world.sleep_ms(20..40).await;
+        }
+    }
+
     pub(super) async fn pause(&self, node: NodeIndex) {
         let Some(running) = self.cluster.running(node) else { return };
         self.world.count("fault: pause");
         running.process.pause();
-        self.world.sleep_ms(50..1_500).await;
+        self.outage().await;
         running.process.resume();
     }
 

@@ -113,7 +113,7 @@ impl Operator<'_> {
             let node = self.split_victim();
             tracing::info!(node, stage = ?stage(cluster), "injecting a fault into the split");
             world.count("fault: during the split");
-            match world.random(0..4) {
+            match world.random(0..5) {
                 0 => {
                     cluster.crash(node, world.one_in(2));
                     world.sleep_ms(1..1_000).await;
@@ -121,7 +121,7 @@ impl Operator<'_> {
                 }
                 1 => {
                     cluster.network.isolate(node);
-                    world.sleep_ms(50..1_500).await;
+                    self.outage().await;
                     cluster.network.heal();
                 }
                 _ => self.pause(node).await,

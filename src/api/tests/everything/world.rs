@@ -145,6 +145,10 @@ impl World {
         sleep(Duration::from_millis(self.random(range))).await;
     }
 
+    pub(super) fn is_splitting(&self) -> bool {
+        self.split.get().is_some_and(|split| split.ended.is_none())
+    }
+
     /// Raises the load for a short time. The load is light otherwise, to keep a run cheap.
     pub(super) fn burst(&self) {
         self.burst_until_ms.set(self.now().ms + BURST_MS);

@@ -1,6 +1,8 @@
 //! Transfers between accounts with `add`. The balances sum to zero in every SNAPSHOT BatchGet,
 //! snapshot and backup.
 
+use futures::future::join_all;
+
 use super::super::Check;
 use super::super::client::Client;
 use super::super::world::{Entry, Snapshot, World};
@@ -39,7 +41,12 @@ impl Workload for Bank {
                 if client.send(txn(credits.chain([add(&payer, -4 * amount)]))).await.is_ok() {
                     world.count("txn: add");
                 }
-            } else if let Ok(found) = client.get_many(&accounts, Consistency::Snapshot).await {
+                return Ok(());
+            }
+            // Only reads that are in flight at the end of the split can be overtaken by it.
+            let reads = 0..if world.is_splitting() { 3 } else { 1 };
+            let reads = reads.map(|_| client.get_many(&accounts, Consistency::Snapshot));
+            for found in join_all(reads).await.into_iter().flatten() {
                 world.count("batch get: snapshot");
                 check_sum(found.values()).map_err(|torn| format!("in a BatchGet, {torn}"))?;
             }

@@ -2,7 +2,8 @@
 //! read or snapshot has found them expired.
 //!
 //! A cross-shard transaction suspends the expiry of the keys that it locks. So the writers aim a
-//! transaction and a snapshot at the moment when their keys expire.
+//! transaction and a snapshot at the moment when their keys expire. During the split, more keys are
+//! written and polled, so that some of them expire while they are being copied.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -88,17 +89,31 @@ impl Expiry {
         keys.iter().try_for_each(|key| self.observe(world, key, started, found.contains_key(key)))
     }
 
-    /// Writes new keys, and locks and reads them as they expire.
-    async fn write(&self, client: &Client<'_>) -> Check {
+    /// Reads the keys that are alive or have expired recently.
+    async fn poll(&self, client: &Client<'_>) -> Check {
+        let now = client.world.now().ms;
+        let is_recent = |at: Moment| now < at.ms + POLLED_FOR_MS;
+        self.read(client, &self.keys_where(|life| life.expired.is_none_or(is_recent))).await
+    }
+
+    /// Writes new keys. Returns their prefix and the keys.
+    async fn create(&self, client: &Client<'_>, count: usize) -> Check<(String, Vec<String>)> {
         let (world, sent) = (client.world, client.world.now());
         let prefix = format!("ttl/{}/", world.unique());
-        let keys = keys(&prefix, 3);
+        let keys = keys(&prefix, count);
         let request = batch(&keys, 1, Some(world.request_id()));
         client.send_until_ok(BatchPutRequest { ttl: Some(TTL_SECONDS), ..request }).await?;
         for key in &keys {
             let life = Lifetime { sent, acknowledged: world.now(), expired: None };
             self.lifetimes.borrow_mut().insert(key.clone(), life);
         }
+        Ok((prefix, keys))
+    }
+
+    /// Writes new keys, and locks and reads them as they expire.
+    async fn race_expiry(&self, client: &Client<'_>) -> Check {
+        let (world, sent) = (client.world, client.world.now());
+        let (prefix, keys) = self.create(client, 3).await?;
         let left_ms = (sent.ms + TTL_MS).saturating_sub(world.now().ms);
         world.sleep_ms(left_ms.saturating_sub(8)..=left_ms).await;
         let lock = async {
@@ -124,17 +139,23 @@ impl Expiry {
 
 impl Workload for Expiry {
     fn profile(&self) -> Profile {
-        Profile { clients: 4, think_ms: 500, required: &["expiry"] }
+        Profile { clients: 5, think_ms: 500, required: &["expiry"] }
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
-            if client.number > 0 {
-                return self.write(client).await;
+            let world = client.world;
+            while client.number < 2 && world.is_splitting() {
+                match client.number {
+                    0 => self.poll(client).await?,
+                    _ => _ = self.create(client, 1).await?,
+                }
+                world.sleep_ms(5..40).await;
             }
-            let now = client.world.now().ms;
-            let is_recent = |at: Moment| now < at.ms + POLLED_FOR_MS;
-            self.read(client, &self.keys_where(|life| life.expired.is_none_or(is_recent))).await
+            match client.number {
+                0 | 1 => self.poll(client).await,
+                _ => self.race_expiry(client).await,
+            }
         })
     }
 
