@@ -5,6 +5,7 @@
 
 mod bank;
 mod batches;
+mod consistency;
 mod delete_range;
 mod expiry;
 mod lists;
@@ -69,5 +70,6 @@ pub(super) fn all() -> Vec<Box<dyn Workload>> {
         Box::new(expiry::Expiry::default()),
         Box::new(snapshots::Snapshots),
         Box::new(watch::Watch::default()),
+        Box::new(consistency::ConsistencyChecks),
     ]
 }
