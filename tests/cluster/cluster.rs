@@ -122,6 +122,12 @@ impl Cluster {
         cluster
     }
 
+    /// Changes a setting for the nodes that join from now on.
+    pub(crate) fn set_for_new_nodes(&mut self, name: &str, value: &str) {
+        self.environment.retain(|(other, _)| other != name);
+        self.environment.push((name.to_owned(), value.to_owned()));
+    }
+
     /// Adds a node under a new name, without starting it.
     fn new_node(&mut self, grpc: SocketAddr) -> usize {
         self.named += 1;

@@ -24,11 +24,13 @@ mod cluster;
 mod damage;
 #[cfg(target_os = "linux")]
 mod disk;
+mod everything;
 mod failover;
 mod lists;
 mod load;
 mod members;
 mod mirror;
+mod mixed;
 mod nemesis;
 mod operator;
 mod process;

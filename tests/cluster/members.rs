@@ -42,7 +42,7 @@ impl Cluster {
 
     /// Waits until all nodes except `gone` are the members, and every shard is in its planned
     /// place.
-    async fn others_settle(&self, gone: &[&str]) {
+    pub(crate) async fn others_settle(&self, gone: &[&str]) {
         let names = self.names();
         let stay = names.iter().map(String::as_str).filter(|name| !gone.contains(name));
         self.settles(&stay.collect::<Vec<_>>()).await;

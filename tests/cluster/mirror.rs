@@ -12,6 +12,7 @@ use kvstore::proto::v1::{
 };
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, Setup};
 use crate::story::TURN;
@@ -25,9 +26,11 @@ const LAST: usize = 40;
 
 type Documents = BTreeMap<String, (u64, String)>;
 
-/// Follows the store until the last keys are there. Returns its copy of the store.
-async fn mirror(client: Client) -> Documents {
-    let mut watch = client.watch(WatchRequest { state: true, ..WatchRequest::default() });
+/// Follows the keys under `prefix` until the last keys are there. Returns its copy of them.
+pub(crate) async fn mirror(client: Client, prefix: &str) -> Documents {
+    let prefixes = if prefix.is_empty() { Vec::new() } else { vec![prefix.to_owned()] };
+    let mut watch = client.watch(WatchRequest { prefixes, state: true, ..WatchRequest::default() });
+    let last_prefix = format!("{prefix}last/");
     let mut copy = Documents::new();
     loop {
         let message = watch.next().await.expect("some node goes on");
@@ -46,7 +49,7 @@ async fn mirror(client: Client) -> Documents {
                 }
             }
         }
-        let last = copy.keys().filter(|key| key.starts_with("last/")).count();
+        let last = copy.keys().filter(|key| key.starts_with(&last_prefix)).count();
         if !message.token.is_empty() && last == LAST {
             return copy;
         }
@@ -72,8 +75,13 @@ async fn write(client: Client, stops: Arc<AtomicBool>, seed: u64) -> u64 {
 
 /// Reads the store. True if some keys will expire.
 pub(crate) async fn read(client: &Client) -> (Documents, bool) {
+    read_under(client, "").await
+}
+
+async fn read_under(client: &Client, prefix: &str) -> (Documents, bool) {
     let (mut stored, mut expires) = (Documents::new(), false);
-    let mut items = client.scan(ScanRequest::default());
+    let mut items =
+        client.scan(ScanRequest { prefix: Some(prefix.to_owned()), ..ScanRequest::default() });
     while let Some(item) = items.next().await.expect("it is read") {
         let Some(scan_response::Content::Value(text)) = item.content else { panic!("{item:?}") };
         stored.insert(item.key, (item.version, text));
@@ -89,7 +97,8 @@ async fn mirror_equals_the_store_after_leaders_were_killed() {
     let seed = seed();
     println!("KVSTORE_TEST_CLUSTER_SEED={seed}");
     let mut cluster = Cluster::start(&Setup::of(3).shards(4)).await;
-    let mirrors: Vec<_> = (0..2).map(|node| tokio::spawn(mirror(cluster.client(node)))).collect();
+    let mirrors: Vec<_> =
+        (0..2).map(|node| tokio::spawn(mirror(cluster.client(node), ""))).collect();
     let stops = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..3)
         .map(|writer| tokio::spawn(write(cluster.client(0), Arc::clone(&stops), seed ^ writer)))
@@ -107,19 +116,28 @@ async fn mirror_equals_the_store_after_leaders_were_killed() {
     for writer in writers {
         writes += writer.await.expect("it sees no failure");
     }
-    let reader = cluster.client(0);
+    println!("{writes} writes, {killed} leaders killed");
+    assert_mirrors_equal(&cluster.client(0), "", mirrors).await;
+}
+
+/// Ends the `mirrors` of the keys under `prefix`, and compares them with the store.
+pub(crate) async fn assert_mirrors_equal(
+    reader: &Client,
+    prefix: &str,
+    mirrors: Vec<JoinHandle<Documents>>,
+) {
     let deadline = Instant::now() + PATIENCE;
-    while read(&reader).await.1 {
+    while read_under(reader, prefix).await.1 {
         assert!(Instant::now() < deadline, "keys do not expire");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     for number in 0..LAST {
         let content = Some(put_request::Content::Value("1".to_owned()));
-        let last = PutRequest { key: format!("last/{number}"), content, ..PutRequest::default() };
+        let last =
+            PutRequest { key: format!("{prefix}last/{number}"), content, ..PutRequest::default() };
         reader.put(last).await.expect("stored");
     }
-    let (stored, _) = read(&reader).await;
-    println!("{writes} writes, {} keys, {killed} leaders killed", stored.len());
+    let (stored, _) = read_under(reader, prefix).await;
     for mirror in mirrors {
         let copy = tokio::time::timeout(PATIENCE, mirror).await.expect("in time");
         let copy = copy.expect("it sees no failure");

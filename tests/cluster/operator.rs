@@ -152,6 +152,15 @@ impl Cluster {
         }
     }
 
+    /// Waits until any node has logged `text`.
+    pub(crate) async fn logs_anywhere(&self, text: &str) {
+        let deadline = Instant::now() + SETTLES_WITHIN;
+        while !self.nodes.iter().any(|node| node.has_logged(text)) {
+            assert!(Instant::now() < deadline, "{text}:\n{}", self.tails());
+            tokio::time::sleep(LOOK_AGAIN / 10).await;
+        }
+    }
+
     /// Returns the addresses of the nodes with replicas of a shard. Empty while they are not known.
     pub(crate) async fn holders(&self, shard: u32) -> Vec<SocketAddr> {
         let seen = self.seen().await;

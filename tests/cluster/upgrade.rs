@@ -1,7 +1,8 @@
 //! Upgrades a cluster node by node, and back.
 //!
-//! `KVSTORE_TEST_EARLIER` names the older program: `scripts/earlier-program` makes it.
-//! Without it, this program stands in. Either speaks only version 1 of the cluster.
+//! `KVSTORE_TEST_EARLIER` names the binary of the previous release, which supports cluster version
+//! 2; `scripts/earlier-program` builds it. Without the variable, the current binary stands in with
+//! a limit on its cluster version.
 
 use std::path::Path;
 
@@ -9,25 +10,62 @@ use serde_json::Value;
 
 use crate::cluster::{Cluster, Setup};
 use crate::members::assert_no_repeated_operation_failed;
+use crate::mixed::MixedLoad;
 use crate::process::PROGRAM;
 use crate::story::{OPERATIONS_BETWEEN, Scene, TURN, run};
 
-const OLDER: &str = "KVSTORE_CLUSTER_VERSIONMAX";
+pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 
-/// Three nodes with the older program.
+/// The newest cluster version of the current binary.
+const NEWEST: u64 = 3;
+
+/// Three nodes with the older binary, at cluster version 1.
 pub(crate) fn earlier() -> Setup {
+    earlier_at("1")
+}
+
+fn earlier_at(version: &'static str) -> Setup {
     let program = std::env::var_os("KVSTORE_TEST_EARLIER").unwrap_or_else(|| PROGRAM.into());
     println!("the older program is {}", program.display());
-    Setup { program: program.into(), ..Setup::of(3).with(&[(OLDER, "1")]) }
+    Setup { program: program.into(), ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
 }
 
 /// Restarts a node with this program, or with an `older` one.
 pub(crate) async fn exchange(cluster: &mut Cluster, node: usize, older: Option<&Path>) {
     assert_eq!(cluster.stop_node(node).await.code(), Some(0));
     cluster.nodes[node].program = older.unwrap_or(Path::new(PROGRAM)).into();
-    cluster.nodes[node].set(OLDER, if older.is_some() { "1" } else { "0" });
+    cluster.nodes[node].set(VERSION_MAX, if older.is_some() { "1" } else { "0" });
     cluster.start_node(node);
     cluster.ready().await;
+}
+
+/// Upgrades a cluster of version 2 node by node under load, and then raises its version.
+pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad) {
+    for node in 0..cluster.nodes.len() {
+        mixed.goes_on().await;
+        assert_eq!(version(cluster).await, 2);
+        exchange(cluster, node, None).await;
+    }
+    mixed.goes_on().await;
+    // A node announces its new binary shortly after it is ready.
+    cluster.kvstore_at_last(&["cluster", "upgrade", "--now"]).await;
+    cluster.set_for_new_nodes(VERSION_MAX, "0");
+    mixed.goes_on().await;
+    assert_eq!(version(cluster).await, NEWEST);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn previous_release_upgrades_under_mixed_load() {
+    let mut is_done = false;
+    let shared = run("rolling upgrade", earlier_at("2"), async |scene: &mut Scene<'_>| {
+        if !std::mem::replace(&mut is_done, true) {
+            let mixed = MixedLoad::new(scene.cluster);
+            Box::pin(mixed.during(upgrade_to_newest(scene.cluster, &mixed))).await;
+        }
+        Ok(())
+    });
+    assert_no_repeated_operation_failed(&shared.await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,7 +95,7 @@ async fn version(cluster: &Cluster) -> u64 {
 #[ignore = "long"]
 async fn cluster_uses_new_features_after_its_last_node() {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&Setup::of(3).whole().with(&[(OLDER, "1")])).await;
+    let mut cluster = Cluster::start(&Setup::of(3).whole().with(&[(VERSION_MAX, "1")])).await;
     let count = ["txn", "--add", "visits=1"];
     let refusal = cluster.kvstore(&count).await.expect_err("all nodes are old");
     assert!(refusal.contains("transactions need version 2 of the cluster"), "{refusal}");
@@ -72,13 +110,15 @@ async fn cluster_uses_new_features_after_its_last_node() {
     }
     // A node tells the others what it speaks shortly after it is ready.
     cluster.kvstore_at_last(&["cluster", "upgrade", "--now"]).await;
-    assert_eq!(version(&cluster).await, 2);
+    assert_eq!(version(&cluster).await, NEWEST);
     assert_eq!(cluster.kvstore(&count).await.expect("it is done").trim(), "visits\t1");
 
     // Each node notes the version, so its old program refuses to start.
     let noted = async |node: usize| {
         let file = cluster.nodes[node].path("data").join("identity.json");
-        std::fs::read_to_string(file).expect("a file").contains("\"cluster-version\":2")
+        std::fs::read_to_string(file)
+            .expect("a file")
+            .contains(&format!("\"cluster-version\":{NEWEST}"))
     };
     let deadline = std::time::Instant::now() + crate::PATIENCE;
     while !noted(0).await {
@@ -86,8 +126,8 @@ async fn cluster_uses_new_features_after_its_last_node() {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     cluster.stop_node(0).await;
-    cluster.nodes[0].set(OLDER, "1");
+    cluster.nodes[0].set(VERSION_MAX, "1");
     cluster.nodes[0].start();
     assert_eq!(cluster.nodes[0].ended().await.code(), Some(4), "no restart helps");
-    assert!(cluster.nodes[0].has_logged("is that of a cluster with version 2"));
+    assert!(cluster.nodes[0].has_logged(&format!("is that of a cluster with version {NEWEST}")));
 }

@@ -1,0 +1,81 @@
+//! The short version of the simulation in `api::tests::everything`, with real processes.
+//!
+//! Under mixed load a cluster grows from 1 to 3 nodes, is upgraded, splits, grows to 5 nodes,
+//! shrinks and renews a wiped node, while nodes are killed and paused. Then a backup is restored
+//! into a new cluster.
+
+use rand::Rng as _;
+
+use crate::Void;
+use crate::cluster::{Cluster, Setup};
+use crate::mixed::MixedLoad;
+use crate::renewal::{QUICK, renew};
+use crate::story::{Scene, run};
+use crate::upgrade::{VERSION_MAX, upgrade_to_newest};
+
+const SHARDS: u32 = 4;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn all_features_work_through_the_life_of_a_cluster() {
+    let setup = Setup::of(1).shards(SHARDS).whole().with(&QUICK).with(&[(VERSION_MAX, "2")]);
+    let mut is_done = false;
+    run("everything", setup, async |scene: &mut Scene<'_>| {
+        if !std::mem::replace(&mut is_done, true) {
+            let mixed = MixedLoad::new(scene.cluster);
+            Box::pin(mixed.during(lifecycle(scene, &mixed))).await?;
+            restore(scene.cluster, &mixed).await;
+        }
+        Ok(())
+    })
+    .await;
+}
+
+async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void> {
+    let cluster = &mut *scene.cluster;
+    mixed.goes_on().await;
+    cluster.join().await;
+    cluster.join().await;
+    cluster.all_settle().await;
+    upgrade_to_newest(cluster, mixed).await;
+
+    // The fourth node triggers the split. Its source shard loses its leader as the copy starts.
+    let source = cluster.leader_of(0).await.ok_or(Void("the shard has no leader".to_owned()))?;
+    cluster.join().await;
+    cluster.logs_anywhere("splitting the only shard").await;
+    cluster.nodes[source].pause();
+    mixed.goes_on().await;
+    cluster.nodes[source].resume();
+    cluster.shards = SHARDS;
+    cluster.all_settle().await;
+
+    cluster.join().await;
+    cluster.all_settle().await;
+    cluster.ready().await;
+    cluster.replace_leader(0).await;
+    mixed.goes_on().await;
+
+    let leaving = scene.random.random_range(1..cluster.nodes.len());
+    let name = cluster.nodes[leaving].name.clone();
+    cluster.kvstore_at_last(&["node", "remove", &name]).await;
+    cluster.others_settle(&[&name]).await;
+    cluster.forget(leaving).await;
+
+    let wiped = scene.random.random_range(1..cluster.nodes.len());
+    cluster.kill_node(wiped);
+    cluster.nodes[wiped].wipe();
+    cluster.start_node(wiped);
+    renew(cluster, wiped).await;
+    mixed.goes_on().await;
+    Ok(())
+}
+
+/// Restores a backup into a standalone node, which must have the same data and request ids.
+async fn restore(cluster: &Cluster, mixed: &MixedLoad) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let target = directory.path().to_str().expect("text");
+    cluster.kvstore_at_last(&["backup", "create", target]).await;
+    let restored = Cluster::start(&Setup::of(1).whole()).await;
+    restored.done(&["backup", "restore", target]).await;
+    mixed.verify(&restored.client(0)).await;
+}
