@@ -79,6 +79,11 @@ impl<'a> Client<'a> {
         node.is_some()
     }
 
+    /// Directs the next request to one of `nodes`, if there is any.
+    pub(super) fn prefer(&self, nodes: &[NodeIndex]) {
+        self.next_node.set((!nodes.is_empty()).then(|| self.world.pick(nodes)));
+    }
+
     fn pick_node(&self) -> NodeIndex {
         let cluster = &self.deployment.cluster;
         let is_paused = |node| cluster.running(node).is_some_and(|it| it.process.is_paused());

@@ -13,7 +13,7 @@ use crate::api::{self, Api, Member};
 use crate::backup::{self, Agent};
 use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute};
-use crate::raft::types::spawn;
+use crate::raft::types::{GroupId, spawn};
 use crate::router::maintenance::{end_transactions, keep_histories, move_clocks};
 use crate::router::{Answerer, Router};
 use crate::shard::{HistoryLimits, Shard};
@@ -67,6 +67,14 @@ impl Deployment {
     /// Returns the services of a node that is running.
     pub(super) fn services(&self, index: NodeIndex) -> Services {
         self.services.lock()[&index].clone()
+    }
+
+    /// Returns the nodes that are down or have not learned that the split has ended.
+    pub(super) fn unaware_of_split(&self) -> Vec<NodeIndex> {
+        let source = GroupId(self.cluster.shape.groups);
+        let is_aware =
+            |node| self.cluster.running(node).is_some_and(|it| it.route(source).was_split());
+        self.cluster.present().into_iter().filter(|node| !is_aware(*node)).collect()
     }
 
     /// Waits for the next node that starts. Returns before that node has loaded the cluster state.

@@ -3,6 +3,8 @@
 //! Each phase starts a change, injects random faults while the change is in progress, repairs them,
 //! and waits for the change to complete. A phase that does not complete fails the run.
 
+use std::ops::Range;
+
 use super::Check;
 use super::client::Client;
 use super::run::eventually;
@@ -47,7 +49,7 @@ impl Phase {
 
 /// See the [module](self).
 pub(super) struct Operator<'a> {
-    client: &'a Client<'a>,
+    pub(super) client: &'a Client<'a>,
     pub(super) world: &'a World,
     pub(super) cluster: &'a Cluster,
     pub(super) nemesis: Nemesis,
@@ -110,7 +112,7 @@ impl<'a> Operator<'a> {
             match self.world.random(0..6) {
                 0 => {
                     let node = self.nemesis.victim();
-                    self.pause(node).await;
+                    self.pause(node, 50..1_500).await;
                 }
                 1 => {
                     self.world.count("fault: crash");
@@ -127,21 +129,11 @@ impl<'a> Operator<'a> {
         self.nemesis.heal().await;
     }
 
-    /// Waits for less than an election timeout or for several. Ends during a burst of load, so that
-    /// the requests that a fault has held up race with new ones.
-    pub(super) async fn outage(&self) {
-        self.world.sleep_ms(20..self.world.pick(&[200, 1_500, 1_500])).await;
-        if self.world.is_splitting() {
-            self.world.burst();
-            self.world.sleep_ms(20..40).await;
-        }
-    }
-
-    pub(super) async fn pause(&self, node: NodeIndex) {
+    pub(super) async fn pause(&self, node: NodeIndex, millis: Range<u64>) {
         let Some(running) = self.cluster.running(node) else { return };
         self.world.count("fault: pause");
         running.process.pause();
-        self.outage().await;
+        self.world.sleep_ms(millis).await;
         running.process.resume();
     }
 

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Check;
 use super::client::TIMEOUT;
+use super::deployment::Deployment;
 use super::lifecycle::Operator;
 use super::world::{SplitSpan, World};
 use crate::node::sim::{Cluster, NodeIndex, Weather};
@@ -57,16 +58,14 @@ fn stage(cluster: &Cluster) -> Stage {
 
 /// Starts a burst of load whenever the split advances or another node learns of its end. Returns
 /// when all nodes have learned of it.
-async fn burst_at_each_step(world: &World, cluster: &Cluster) -> Check {
-    let (deadline, mut last) = (Instant::now() + TIMEOUT, (Stage::NotStarted, 0));
-    while last.1 < cluster.present().len() {
+async fn burst_at_each_step(world: &World, deployment: &Deployment) -> Check {
+    let (deadline, mut last) = (Instant::now() + TIMEOUT, (Stage::NotStarted, usize::MAX));
+    while last.1 > 0 {
         if Instant::now() > deadline {
             return Err(format!("the split is stuck at {last:?}"));
         }
         sleep(POLL_INTERVAL).await;
-        let nodes = cluster.all_running();
-        let informed = nodes.iter().filter(|(_, node)| node.route(source(cluster)).was_split());
-        let now = (stage(cluster), informed.count());
+        let now = (stage(&deployment.cluster), deployment.unaware_of_split().len());
         if now != last && now.0 >= Stage::Copying {
             world.burst();
         }
@@ -87,55 +86,96 @@ impl Operator<'_> {
         let span = SplitSpan { started: world.now(), ended: None, cluster_version };
         world.split.set(Some(span));
         self.admit(3).await?;
-        if world.one_in(2) {
+        if !world.one_in(4) {
             // A slower network widens the races between nodes.
-            let delay_ms = 0..=world.random(3..20);
+            let delay_ms = 1..=world.random(3..20);
             cluster.network.set_weather(Weather { delay_ms, lost_of_1000: 0 });
         }
-        let ((), ended) = join(self.disturb_split(), burst_at_each_step(world, cluster)).await;
+        let bursts = burst_at_each_step(world, self.client.deployment);
+        let ((), ended) = join(self.disturb_split(), bursts).await;
         world.split.set(Some(SplitSpan { ended: Some(world.now()), ..span }));
         world.sleep_ms(100..300).await;
         self.nemesis.heal().await;
         ended
     }
 
-    /// Injects up to two faults, each when the split reaches a random stage.
     async fn disturb_split(&mut self) {
-        let (world, cluster) = (self.world, self.cluster);
-        let deadline = Instant::now() + TIMEOUT;
-        for _ in 0..world.pick(&[0, 1, 1, 1, 2, 2]) {
-            let stages =
-                [Stage::Planned, Stage::Copying, Stage::Copying, Stage::Closed, Stage::Ended];
-            let target = world.pick(&stages);
-            while stage(cluster) < target && Instant::now() < deadline {
-                sleep(POLL_INTERVAL).await;
+        if self.world.one_in(3) {
+            for _ in 0..self.world.random(0..=2) {
+                self.fault_at_random_stage().await;
             }
-            let node = self.split_victim();
-            tracing::info!(node, stage = ?stage(cluster), "injecting a fault into the split");
-            world.count("fault: during the split");
-            match world.random(0..5) {
-                0 => {
-                    cluster.crash(node, world.one_in(2));
-                    world.sleep_ms(1..1_000).await;
-                    self.nemesis.start(node).await;
-                }
-                1 => {
-                    cluster.network.isolate(node);
-                    self.outage().await;
-                    cluster.network.heal();
-                }
-                _ => self.pause(node).await,
-            }
-            world.burst();
+            return;
+        }
+        if !self.world.one_in(3) {
+            self.delay_copied_rows().await;
+        }
+        if !self.world.one_in(3) {
+            self.leave_node_behind().await;
         }
     }
 
-    /// Picks the leader of the source shard, of a child shard or of the meta group, or any node.
-    fn split_victim(&mut self) -> NodeIndex {
-        let child = GroupId(self.world.random(0..self.cluster.shape.groups));
-        let groups =
-            [Some(source(self.cluster)), Some(child), Some(child), Some(GroupId::META), None];
-        let leader = self.world.pick(&groups).and_then(|group| self.cluster.leader(group));
-        leader.unwrap_or_else(|| self.nemesis.some_node())
+    async fn wait_for(&self, target: Stage) {
+        let deadline = Instant::now() + TIMEOUT;
+        while stage(self.cluster) < target && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        tracing::info!(stage = ?stage(self.cluster), "injecting a fault into the split");
+        self.world.count("fault: during the split");
+    }
+
+    /// Returns the leaders of the child shards that do not lead the source shard.
+    fn child_leaders(&self) -> Vec<NodeIndex> {
+        let cluster = self.cluster;
+        let leaders = (0..cluster.shape.groups).filter_map(|child| cluster.leader(GroupId(child)));
+        leaders.filter(|node| Some(*node) != cluster.leader(source(cluster))).collect()
+    }
+
+    /// Pauses the leader of a child shard while rows are in flight to it.
+    async fn delay_copied_rows(&self) {
+        self.wait_for(Stage::Copying).await;
+        let leaders = self.child_leaders();
+        if !leaders.is_empty() {
+            self.pause(self.world.pick(&leaders), 100..700).await;
+        }
+    }
+
+    /// Pauses a node that the split does not need, so that it misses the end of the split.
+    async fn leave_node_behind(&self) {
+        self.wait_for(Stage::Closed).await;
+        let mut needed = self.child_leaders();
+        needed.extend(self.cluster.leader(source(self.cluster)));
+        let mut nodes = self.cluster.present();
+        nodes.retain(|node| !needed.contains(node));
+        if nodes.is_empty() {
+            self.wait_for(Stage::Ended).await;
+            nodes = self.client.deployment.unaware_of_split();
+        }
+        if !nodes.is_empty() {
+            self.pause(self.world.pick(&nodes), 200..1_000).await;
+        }
+    }
+
+    /// Crashes, isolates or pauses a node when the split reaches a random stage.
+    async fn fault_at_random_stage(&mut self) {
+        let (world, cluster) = (self.world, self.cluster);
+        let stages = [Stage::Planned, Stage::Copying, Stage::Closed, Stage::Ended];
+        self.wait_for(world.pick(&stages)).await;
+        let child = GroupId(world.random(0..cluster.shape.groups));
+        let leader = cluster.leader(world.pick(&[source(cluster), child, GroupId::META]));
+        let node = leader.unwrap_or_else(|| self.nemesis.some_node());
+        match world.random(0..4) {
+            0 | 1 => {
+                cluster.crash(node, world.one_in(2));
+                world.sleep_ms(1..1_000).await;
+                self.nemesis.start(node).await;
+            }
+            2 => {
+                cluster.network.isolate(node);
+                world.sleep_ms(50..1_500).await;
+                cluster.network.heal();
+            }
+            _ => self.pause(node, 50..1_500).await,
+        }
+        world.burst();
     }
 }

@@ -1,7 +1,7 @@
 //! Transfers between accounts with `add`. The balances sum to zero in every SNAPSHOT BatchGet,
 //! snapshot and backup.
 
-use futures::future::join_all;
+use futures::future::try_join_all;
 
 use super::super::Check;
 use super::super::client::Client;
@@ -11,6 +11,7 @@ use super::{Profile, Step, Workload};
 use crate::proto::v1::Consistency;
 
 const PREFIX: &str = "bank/";
+const ACCOUNTS: usize = 5;
 
 /// Clients below this number transfer, and the others audit.
 const WRITERS: u32 = 2;
@@ -25,6 +26,29 @@ fn check_sum<'a>(accounts: impl Iterator<Item = &'a Entry>) -> Check {
     }
 }
 
+/// Moves money between all accounts, so that any torn read shows in the sum.
+async fn transfer(client: &Client<'_>) {
+    let (world, mut accounts) = (client.world, keys(PREFIX, ACCOUNTS));
+    let (payer, amount) = (accounts.remove(world.random(0..ACCOUNTS)), world.random(1..100));
+    let credits = accounts.iter().map(|account| add(account, amount));
+    let total: i64 = accounts.iter().map(|_| amount).sum();
+    if client.send(txn(credits.chain([add(&payer, -total)]))).await.is_ok() {
+        world.count("txn: add");
+    }
+}
+
+async fn audit(client: &Client<'_>) -> Check {
+    if client.world.is_splitting() {
+        // The split can only overtake a read at a node that still routes to the source shard.
+        client.prefer(&client.deployment.unaware_of_split());
+    }
+    let Ok(found) = client.get_many(&keys(PREFIX, ACCOUNTS), Consistency::Snapshot).await else {
+        return Ok(());
+    };
+    client.world.count("batch get: snapshot");
+    check_sum(found.values()).map_err(|torn| format!("in a BatchGet, {torn}"))
+}
+
 impl Workload for Bank {
     fn profile(&self) -> Profile {
         Profile { clients: 5, think_ms: 2_000, required: &["txn: add", "batch get: snapshot"] }
@@ -32,23 +56,17 @@ impl Workload for Bank {
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
-            let (world, mut accounts) = (client.world, keys(PREFIX, 5));
-            if client.number < WRITERS {
-                // A transfer changes every account, so any torn read shows in the sum.
-                let payer = accounts.remove(world.random(0..accounts.len()));
-                let amount = world.random(1..100);
-                let credits = accounts.iter().map(|account| add(account, amount));
-                if client.send(txn(credits.chain([add(&payer, -4 * amount)]))).await.is_ok() {
-                    world.count("txn: add");
-                }
-                return Ok(());
+            let (world, deployment) = (client.world, client.deployment);
+            if client.number >= WRITERS {
+                let audits = 0..if world.is_splitting() { 3 } else { 1 };
+                return try_join_all(audits.map(|_| audit(client))).await.map(drop);
             }
-            // Only reads that are in flight at the end of the split can be overtaken by it.
-            let reads = 0..if world.is_splitting() { 3 } else { 1 };
-            let reads = reads.map(|_| client.get_many(&accounts, Consistency::Snapshot));
-            for found in join_all(reads).await.into_iter().flatten() {
-                world.count("batch get: snapshot");
-                check_sum(found.values()).map_err(|torn| format!("in a BatchGet, {torn}"))?;
+            transfer(client).await;
+            // Reads that the split has overtaken need transfers to race with.
+            let has_ended = || deployment.cluster.state().is_some_and(|it| it.whole.is_none());
+            while client.number == 0 && world.is_splitting() && has_ended() {
+                world.sleep_ms(1..3).await;
+                transfer(client).await;
             }
             Ok(())
         })
