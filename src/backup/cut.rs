@@ -39,7 +39,7 @@ use super::question::Question;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::node::ShardRoute;
-use crate::raft::types::GroupId;
+use crate::raft::types::{GroupId, random_id};
 
 /// How often all shards are tried at one moment.
 const TRIES: u32 = 7;
@@ -71,7 +71,7 @@ impl Agent {
     /// NO_LEADER, NO_QUORUM or NOT_SERVING if a shard cannot be read now; those of the disks.
     pub async fn cut(&self) -> Result<Cut> {
         let cluster = self.node()?.cluster();
-        let mut run = Uuid::new_v4();
+        let mut run = new_run();
         for number in 1..=TRIES {
             let shards = self.serving()?;
             let taken = match shards[..] {
@@ -84,7 +84,7 @@ impl Agent {
                 Err(error) => {
                     tracing::info!(%error, number, "no moment for a backup yet");
                     self.end(run, self.members()).await;
-                    run = Uuid::new_v4();
+                    run = new_run();
                     if number < TRIES {
                         sleep(PAUSE * number).await;
                     } else if shards.len() == 1 {
@@ -194,6 +194,11 @@ impl Agent {
         taken.sort_by_key(|taken| taken.shard);
         Ok(taken)
     }
+}
+
+/// Returns a random name for a run. In a simulation it follows from the seed.
+fn new_run() -> Uuid {
+    Uuid::parse_str(&random_id()).expect("it has 32 hexadecimal digits")
 }
 
 impl Cut {

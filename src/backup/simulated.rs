@@ -51,6 +51,15 @@ impl SimBackup {
         Ok(Self { parts, slices: slices as usize, last_version })
     }
 
+    /// Returns all documents of the backup.
+    pub(crate) fn documents(&self) -> impl Iterator<Item = LoadRow> {
+        let rows = self.parts.iter().flat_map(|part| match &part.rows {
+            PartRows::Documents(rows) => rows.clone(),
+            PartRows::RequestIds(_) => Vec::new(),
+        });
+        rows.map(document)
+    }
+
     /// Restores the backup into the empty cluster of `agent`. Call it again after an error.
     pub(crate) async fn restore(&self, agent: &Agent) -> Result<()> {
         let loading = agent.begin_load(7).await?;

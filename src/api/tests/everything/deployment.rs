@@ -20,6 +20,9 @@ use crate::shard::{HistoryLimits, Shard};
 use crate::storage::memory::MemoryEnvironment;
 use crate::types::{RequestLimits, ShardId};
 
+/// The directory in which a node keeps its checkpoints for a backup.
+pub(super) const COPIES: &str = "/node/copies";
+
 /// The services of one running node.
 #[derive(Clone)]
 pub(super) struct Services {
@@ -89,7 +92,7 @@ impl Deployment {
         let router = Router::with_slices(shards, self.cluster.shape.groups);
         let cell = Arc::new(OnceLock::from(Arc::clone(node)));
         let fs = Arc::new(self.cluster.fs(index));
-        let agent = Agent::new(Arc::clone(&cell), fs, "/node/copies".into(), u64::MAX);
+        let agent = Agent::new(Arc::clone(&cell), fs, COPIES.into(), u64::MAX);
         node.answer_with(Arc::new(backup::Answering::new(&agent, Answerer::new(router.clone()))));
 
         let stopping = CancellationToken::new();

@@ -64,3 +64,15 @@ fn key_that_reappears_after_the_split_is_found() {
 fn locked_key_that_expires_in_a_snapshot_is_found() {
     assert_found(Bug::LockedKeyExpiresInSnapshot, Full, 0, &["reappeared"]);
 }
+
+#[test]
+#[ignore = "long"]
+fn version_reuse_after_a_restore_is_found() {
+    assert_found(Bug::FixedVersionGap, UntilSplit, 0, &["of register/", "got version"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn request_ids_lost_in_a_restore_are_found() {
+    assert_found(Bug::DroppedRequestIds, UntilSplit, 0, &["its retry", "restore: retry/"]);
+}

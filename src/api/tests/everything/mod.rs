@@ -60,6 +60,7 @@ const RARE_EVENTS: &[&str] = &[
     "retry: resolved an unknown outcome",
     "retry: across the split",
     "retry: at a restarted node",
+    "retry: after a restore",
     "watch: reset",
 ];
 const SEEDS_FOR_RARE_EVENTS: usize = 20;

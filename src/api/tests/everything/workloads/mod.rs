@@ -3,6 +3,7 @@
 //! To cover a new operation, implement [`Workload`] in a new file and add it to [`all`]. A new
 //! unary request also needs one line in `client`.
 
+mod backups;
 mod bank;
 mod batches;
 mod consistency;
@@ -70,6 +71,7 @@ pub(super) fn all() -> Vec<Box<dyn Workload>> {
         Box::new(expiry::Expiry::default()),
         Box::new(snapshots::Snapshots),
         Box::new(watch::Watch::default()),
+        Box::new(backups::Backups::default()),
         Box::new(consistency::ConsistencyChecks),
     ]
 }

@@ -1,0 +1,132 @@
+//! Backups under load. A backup that claims to be consistent must pass the checks of a snapshot.
+//!
+//! At the end one backup is restored twice, into new clusters. Each must have the backup's keys
+//! and versions, and pass every workload's `check_restored`. The clusters share the world's record
+//! of versions, so a version that one of them reuses is a violation.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::Check;
+use super::super::client::Client;
+use super::super::deployment::{COPIES, Deployment};
+use super::super::world::{Entries, Snapshot, World};
+use super::{Profile, Step, Workload};
+use crate::backup::LoadRow;
+use crate::backup::simulated::SimBackup;
+use crate::node::sim::Shape;
+use crate::proto::v1::{Item, item};
+use crate::shard::HistoryLimits;
+use crate::util::fs::FileSystem;
+
+#[derive(Default)]
+pub(super) struct Backups {
+    /// The backup to restore, the number of shards of its target, and its contents.
+    kept: RefCell<Option<(SimBackup, u32, Snapshot)>>,
+}
+
+/// Creates a backup for a target with so many `shards`. Returns `None` if that fails, or if the
+/// backup does not claim to be consistent.
+async fn create(client: &Client<'_>, shards: u32) -> Option<SimBackup> {
+    let cluster = &client.deployment.cluster;
+    let disk = |name: &str| -> Arc<dyn FileSystem> {
+        let node = (0..cluster.shape.nodes()).find(|node| cluster.name(*node).0 == name);
+        Arc::new(cluster.fs(node.expect("a node of the cluster")))
+    };
+    let created = client.call(async |node, _| {
+        let cut = node.agent.cut().await?;
+        // A node that has crashed since the cut may have lost its checkpoints.
+        let backup = SimBackup::read(&cut, disk, COPIES.as_ref(), shards).ok();
+        node.agent.end(cut.run, cut.nodes()).await;
+        Ok(backup.filter(|_| cut.consistent))
+    });
+    created.await.ok().flatten()
+}
+
+fn contents(world: &World, backup: &SimBackup) -> Entries {
+    let entry = |row: LoadRow| {
+        let text = String::from_utf8_lossy(row.value.bytes()).into_owned();
+        world.observe(Item {
+            key: row.key.into_string(),
+            version: row.version.0,
+            ttl: row.lives_ms.map(|_| 1),
+            content: Some(item::Content::Value(text)),
+        })
+    };
+    backup.documents().map(entry).collect()
+}
+
+async fn check_restored(client: &Client<'_>, backup: &Snapshot) -> Check {
+    let world = client.world;
+    let restored = client.read_all().await?.entries;
+    let differs = |key: &&String| match (backup.entries.get(*key), restored.get(*key)) {
+        (Some(expired), None) => !expired.has_ttl,
+        (saved, restored) => saved != restored,
+    };
+    if let Some(key) = backup.entries.keys().chain(restored.keys()).find(differs) {
+        let (saved, restored) = (backup.entries.get(key), restored.get(key));
+        return Err(format!("{key} was saved as {saved:?}, and restored as {restored:?}"));
+    }
+    for workload in &world.workloads {
+        workload.check_restored(client, backup).await?;
+    }
+    let entries = client.read_all().await?.entries;
+    world.check_finals(&Snapshot { entries, ..backup.clone() })
+}
+
+impl Workload for Backups {
+    fn profile(&self) -> Profile {
+        Profile { clients: 1, think_ms: 8_000, required: &["backup"] }
+    }
+
+    fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
+        Box::pin(async move {
+            let (world, started) = (client.world, client.world.now());
+            let shards = world.random(1..=4);
+            let Some(backup) = create(client, shards).await else { return Ok(()) };
+            world.count("backup");
+            let snapshot = Snapshot { started, entries: contents(world, &backup), is_backup: true };
+            world.check_snapshot(&snapshot)?;
+            if self.kept.borrow().is_none() || world.one_in(2) {
+                self.kept.replace(Some((backup, shards, snapshot)));
+            }
+            Ok(())
+        })
+    }
+
+    fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
+        Box::pin(async move {
+            let (world, original) = (client.world, &client.deployment.cluster);
+            let (backup, shards, snapshot) = self.kept.take().expect("every run has a backup");
+            world.phase.set("restore");
+            for _ in 0..2 {
+                let shape = Shape {
+                    founders: world.pick(&[1, 1, 3]),
+                    spares: 0,
+                    groups: shards,
+                    whole: false,
+                    version_max: None,
+                    ..original.shape.clone()
+                };
+                let history = HistoryLimits { time: Duration::ZERO, bytes: 0 };
+                let deployment = Deployment::new(shape, history, world.random(0..u64::MAX));
+                // The version floor of a restore follows the wall clock, which must not start over.
+                for node in deployment.cluster.present() {
+                    let elapsed_ms = i64::try_from(world.now().ms).expect("a run is short");
+                    deployment.cluster.clock(node).turn(elapsed_ms);
+                }
+                deployment.cluster.start_all().await.expect("empty disks that work");
+                let client = Client::new(world, &deployment, 0);
+                let restore =
+                    async || client.call(async |at, _| backup.restore(&at.agent).await).await;
+                client.until_ok("the restore", restore).await?;
+                let checked = check_restored(&client, &snapshot).await;
+                deployment.end().await;
+                checked?;
+                world.count("restore");
+            }
+            Ok(())
+        })
+    }
+}
