@@ -1,11 +1,15 @@
 //! Tests the promises of a replica's state on all engines: the same entries give the same state
-//! (`apply`), a restart continues from the flushed state (`restart`), snapshots (`snapshots`), and
+//! (`apply`, `determinism`), no entry is too large to apply (`large_entries`),
+//! a restart continues from the flushed state (`restart`), snapshots (`snapshots`), and
 //! everything together below openraft (`group`).
 
 mod apply;
 mod closed;
+mod commands;
+mod determinism;
 mod group;
 mod history;
+mod large_entries;
 mod restart;
 mod snapshots;
 

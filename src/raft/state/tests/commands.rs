@@ -1,0 +1,334 @@
+//! Generates random commands of every kind for the determinism test.
+//!
+//! [`CommandKind::of`] matches every command without a wildcard, so a new command does not compile
+//! until it has a kind, and [`Generator::change`] then has to generate it.
+
+use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
+use rand::{Rng as _, RngCore as _, SeedableRng as _};
+
+use super::*;
+use crate::command::{
+    self, Commit, Condition, CopiedRow, Decided, Operation, Prepare, Rest, Split, Test, Txn,
+    TxnAnswer, TxnId, TxnStep, Vote,
+};
+use crate::state_machine::record::{document_header, document_key};
+use crate::types::{RequestLimits, ShardId};
+
+macro_rules! command_kinds {
+    ($($kind:ident: $weight:literal),* $(,)?) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub(super) enum CommandKind { $($kind),* }
+
+        /// Every kind with its relative frequency.
+        pub(super) const COMMAND_KINDS: &[(CommandKind, u32)] = &[$((CommandKind::$kind, $weight)),*];
+    };
+}
+
+command_kinds! {
+    Put: 30, Delete: 4, PutMany: 10, DeleteMany: 12, Txn: 10, Tick: 3, Check: 1, History: 3,
+    Prepare: 6, Commit: 6, Finish: 12, Settle: 2, Forget: 2,
+    Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1,
+}
+
+impl CommandKind {
+    pub(super) fn of(change: &Change) -> Self {
+        match change {
+            Change::Put { .. } => Self::Put,
+            Change::Delete { .. } => Self::Delete,
+            Change::PutMany { .. } => Self::PutMany,
+            Change::DeleteMany { .. } => Self::DeleteMany,
+            Change::Txn(_) => Self::Txn,
+            Change::Tick => Self::Tick,
+            Change::Check { .. } => Self::Check,
+            Change::History(_) => Self::History,
+            Change::TxnStep(step) => match **step {
+                TxnStep::Prepare(_) => Self::Prepare,
+                TxnStep::Commit(_) => Self::Commit,
+                TxnStep::Finish { .. } => Self::Finish,
+                TxnStep::Settle { .. } => Self::Settle,
+                TxnStep::Forget { .. } => Self::Forget,
+            },
+            Change::Split(Split::Begin { .. }) => Self::Begin,
+            Change::Split(Split::Close { .. }) => Self::Close,
+            Change::Split(Split::Receive { .. }) => Self::Receive,
+            Change::Split(Split::AlignClock { .. }) => Self::AlignClock,
+            Change::Split(Split::Rows { .. }) => Self::Rows,
+            Change::Split(Split::Serve { .. }) => Self::Serve,
+        }
+    }
+}
+
+/// The data that a run works on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Workload {
+    /// The number of distinct keys.
+    pub(super) keys: usize,
+    /// The probability that a value has at least half of the maximum size.
+    pub(super) large_values: f64,
+    /// The longest ttl in seconds.
+    pub(super) ttl_max: u32,
+}
+
+/// A seeded source of commands. It sees their outcomes, so that later commands fit earlier ones.
+pub(super) struct Generator {
+    pub(super) random: StdRng,
+    pub(super) now: Timestamp,
+    workload: Workload,
+    /// Random bytes of the maximum value size. Large values are slices of it.
+    noise: Bytes,
+    /// Earlier commands with a request id, for retries.
+    sent: Vec<Command>,
+    prepared: Vec<(TxnId, Vote)>,
+    last_txn: u128,
+    last_version: Version,
+    copying: Option<Copying>,
+    is_closed: bool,
+}
+
+impl Generator {
+    pub(super) fn new(seed: u64, workload: Workload) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut noise = vec![0; RequestLimits::default().value_bytes];
+        random.fill_bytes(&mut noise);
+        Self {
+            random,
+            now: Timestamp::from_millis(NOON),
+            workload,
+            noise: noise.into(),
+            sent: Vec::new(),
+            prepared: Vec::new(),
+            last_txn: 0,
+            last_version: Version::ABSENT,
+            copying: None,
+            is_closed: false,
+        }
+    }
+
+    /// A put for each key, with a large value and a ttl that outlasts the run.
+    pub(super) fn fill(&mut self) -> Vec<Command> {
+        let (value, ttl) = (Value::Raw(self.noise.clone()), TtlSeconds::new(u32::MAX));
+        let put = |key| Change::Put { key, value: value.clone(), ttl, if_version: None };
+        let puts = (0..self.workload.keys).map(key).map(put);
+        puts.map(|change| Command { change, request_id: None }).collect()
+    }
+
+    /// Learns from an entry that `state` has applied.
+    pub(super) fn observe(
+        &mut self,
+        commands: &[Command],
+        outcomes: &Outcomes,
+        state: &ReplicaState,
+    ) {
+        for (command, outcome) in commands.iter().zip(&outcomes.0) {
+            if let (Change::TxnStep(step), Outcome::TxnStep(answer)) = (&command.change, outcome)
+                && let (TxnStep::Prepare(prepare), TxnAnswer::Prepared { vote, .. }) =
+                    (&**step, &**answer)
+            {
+                self.prepared.push((prepare.id, *vote));
+            }
+        }
+        self.last_version = state.last_version();
+        (self.copying, self.is_closed) = (state.copying(), state.is_closed());
+        self.now = self.now.max(state.engine().clock());
+    }
+
+    pub(super) fn command(&mut self) -> Command {
+        if self.random.random_ratio(1, 10)
+            && let Some(earlier) = self.sent.choose(&mut self.random)
+        {
+            return earlier.clone();
+        }
+        let kind = self.kind();
+        let change = self.change(kind);
+        assert_eq!(CommandKind::of(&change), kind);
+        let takes_id = !change.keys().is_empty() && kind != CommandKind::Prepare;
+        let id = (takes_id && self.random.random()).then(|| self.random.random_range(0..50));
+        let command =
+            Command { change, request_id: id.and_then(|id| RequestId::new(&id.to_string())) };
+        if command.request_id.is_some() {
+            self.sent.push(command.clone());
+        }
+        command
+    }
+
+    fn kind(&mut self) -> CommandKind {
+        use CommandKind::{AlignClock, Begin, Rows, Serve};
+        // A closed shard rejects most commands, so it soon opens again.
+        if self.is_closed && self.random.random_ratio(3, 4) {
+            let is_receiving = self.copying.is_some_and(|copying| copying.parts.is_some());
+            let kinds = if is_receiving { &[AlignClock, Rows, Rows, Serve][..] } else { &[Begin] };
+            return *kinds.choose(&mut self.random).expect("some");
+        }
+        COMMAND_KINDS.choose_weighted(&mut self.random, |(_, weight)| *weight).expect("some").0
+    }
+
+    fn change(&mut self, kind: CommandKind) -> Change {
+        let step = |step| Change::TxnStep(Box::new(step));
+        let attempt = self.copying.map_or(0, |copying| copying.attempt);
+        let not_after = self.now.saturating_add(Duration::from_secs(10));
+        match kind {
+            CommandKind::Put => {
+                let (key, value) = (self.key(), self.value());
+                Change::Put { key, value, ttl: self.ttl(), if_version: self.version() }
+            }
+            CommandKind::Delete => Change::Delete { key: self.key(), if_version: self.version() },
+            CommandKind::PutMany => {
+                let entries = self.keys(8).into_iter().map(|key| (key, self.value())).collect();
+                Change::PutMany { entries, ttl: self.ttl() }
+            }
+            CommandKind::DeleteMany => {
+                Change::DeleteMany { keys: self.keys(usize::MAX), upto: self.version() }
+            }
+            CommandKind::Txn => Change::Txn(Box::new(self.txn())),
+            CommandKind::Tick => Change::Tick,
+            CommandKind::Check => Change::Check { id: self.random.random() },
+            CommandKind::History => Change::History(command::History {
+                from: self.random.random_range(0..100),
+                expiring: self.keys(8),
+                is_whole: self.random.random(),
+            }),
+            CommandKind::Prepare => {
+                let (id, part) = (self.new_txn(), self.txn());
+                step(TxnStep::Prepare(Prepare { id, age: 1, home: ShardId(0), not_after, part }))
+            }
+            CommandKind::Commit => step(TxnStep::Commit(self.commit(not_after))),
+            CommandKind::Finish => {
+                let (id, vote) = self.prepared.pop().unwrap_or((self.old_txn(), 1));
+                let decided = Decided { succeeded: self.random.random(), vote };
+                let decided = self.random.random_ratio(3, 4).then_some(decided);
+                step(TxnStep::Finish { id, decided })
+            }
+            CommandKind::Settle => step(TxnStep::Settle { id: self.old_txn(), not_after }),
+            CommandKind::Forget => {
+                step(TxnStep::Forget { ids: (0..3).map(|_| self.old_txn()).collect() })
+            }
+            CommandKind::Begin => Change::Split(Split::Begin { attempt: attempt + 1 }),
+            CommandKind::Close => Change::Split(Split::Close { attempt }),
+            CommandKind::Receive => Change::Split(Split::Receive { attempt: attempt + 1 }),
+            CommandKind::AlignClock => {
+                let elapsed_ms = self.random.random_range(0..3_000);
+                Change::Split(Split::AlignClock { attempt, elapsed_ms })
+            }
+            CommandKind::Rows => {
+                let number = self.copying.and_then(|copying| copying.parts).unwrap_or(0);
+                let rows = self.keys(8).iter().map(|key| self.row(key)).collect();
+                Change::Split(Split::Rows { attempt, number, rows })
+            }
+            CommandKind::Serve => {
+                Change::Split(Split::Serve { attempt, last_version: self.last_version.next() })
+            }
+        }
+    }
+
+    fn txn(&mut self) -> Txn {
+        // Conditions cost the sender little, and make a cross-shard transaction rewrite values.
+        let count = if self.random.random_ratio(1, 3) { usize::MAX } else { 2 };
+        let keys = (0..self.workload.keys).map(key).take(count);
+        let condition = |key| {
+            let test = match self.random.random_range(0..20) {
+                0 => Test::Version(self.version().unwrap_or_default()),
+                1 => Test::Value(Value::Json("1".into())),
+                number => Test::Exists(number > 2),
+            };
+            Condition { key, test }
+        };
+        Txn {
+            conditions: keys.map(condition).collect(),
+            operations: self.operations(),
+            otherwise: self.operations(),
+            found_bytes_max: RequestLimits::default().page_bytes as u64,
+        }
+    }
+
+    fn operations(&mut self) -> Vec<Operation> {
+        let keys = self.keys(4);
+        let operation = |key| match self.random.random_range(0..8) {
+            0..3 => Operation::Put { key, value: self.value(), ttl: self.ttl() },
+            3 => Operation::Delete { key },
+            4 => Operation::Add {
+                key,
+                by: *[1, -5, i64::MAX].choose(&mut self.random).expect("some"),
+            },
+            _ => Operation::Get { key },
+        };
+        keys.into_iter().map(operation).collect()
+    }
+
+    fn commit(&mut self, not_after: Timestamp) -> Commit {
+        let id = if self.random.random_ratio(1, 5) { self.old_txn() } else { self.new_txn() };
+        let part = self.txn();
+        let rest = Rest {
+            conditions: (0..).take(part.conditions.len()).collect(),
+            failed: Vec::new(),
+            room: [part.found_bytes_max; 2],
+            lists: [vec![None; part.operations.len()], vec![None; part.otherwise.len()]],
+        };
+        let (fingerprint, votes) = (id.0.to_le_bytes(), vec![(ShardId(1), 7)]);
+        Commit { id, age: 1, not_after, fingerprint, votes, part, rest }
+    }
+
+    fn row(&mut self, key: &Key) -> CopiedRow {
+        let value = self.value();
+        let header = document_header(&value, self.last_version.next());
+        CopiedRow {
+            key: Bytes::copy_from_slice(&document_key(key.as_bytes())),
+            value: self
+                .random
+                .random_ratio(4, 5)
+                .then(|| [&header[..], value.bytes()].concat().into()),
+            lives_ms: self.random.random::<bool>().then(|| self.random.random_range(0..4_000)),
+        }
+    }
+
+    fn new_txn(&mut self) -> TxnId {
+        self.last_txn += 1;
+        TxnId(self.last_txn)
+    }
+
+    /// One of the latest transactions, or the next one.
+    fn old_txn(&mut self) -> TxnId {
+        TxnId((self.last_txn + 1).saturating_sub(self.random.random_range(0..5)))
+    }
+
+    fn key(&mut self) -> Key {
+        key(self.random.random_range(0..self.workload.keys))
+    }
+
+    /// Between one and `most` distinct keys.
+    fn keys(&mut self, most: usize) -> Vec<Key> {
+        let count = self.random.random_range(1..=most.min(self.workload.keys));
+        (0..self.workload.keys)
+            .choose_multiple(&mut self.random, count)
+            .into_iter()
+            .map(key)
+            .collect()
+    }
+
+    fn value(&mut self) -> Value {
+        if !self.random.random_bool(self.workload.large_values) {
+            return Value::Json(self.random.random_range(0..3).to_string().into());
+        }
+        let most = self.noise.len();
+        // Every third large value has exactly the maximum size.
+        let bytes = self.random.random_range(most / 2..most * 5 / 4).min(most);
+        Value::Raw(self.noise.slice(most - bytes..))
+    }
+
+    fn ttl(&mut self) -> Option<TtlSeconds> {
+        let seconds = self.random.random_range(1..=self.workload.ttl_max);
+        TtlSeconds::new(seconds).filter(|_| self.random.random())
+    }
+
+    fn version(&mut self) -> Option<Version> {
+        let version = self.last_version.0.saturating_sub(self.random.random_range(0..8));
+        self.random.random_ratio(1, 5).then_some(Version(version))
+    }
+}
+
+/// The first key has the maximum length.
+fn key(number: usize) -> Key {
+    let width = if number == 0 { RequestLimits::default().key_bytes } else { 3 };
+    Key::new(format!("{number:0width$}")).expect("a key")
+}

@@ -1,0 +1,248 @@
+//! Property test: the result of a command depends only on the log.
+//!
+//! A reference replica applies a random log one entry at a time. Other replicas apply it in other
+//! groupings, on other engines, with restarts, and by the standalone and offline paths. All must
+//! return the same outcomes and reach the same state hash, and none may fail.
+//!
+//! `KVSTORE_SIM_SEED=7` runs one seed, and `KVSTORE_SIM_SEEDS=100` runs that many.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::super::closed::batch_of;
+use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};
+use super::*;
+use crate::injected_bugs::{self, Bug};
+use crate::raft::encoding::entry_bytes;
+
+/// Few keys with short lifetimes, so that commands interact.
+const SMALL: Workload = Workload { keys: 8, large_values: 0.0, ttl_max: 4 };
+
+/// Values up to the size limit, so that range deletes stop early.
+const LARGE: Workload = Workload { keys: 16, large_values: 0.5, ttl_max: 600 };
+
+/// More bytes with a ttl than one entry may write.
+const HUGE: Workload = Workload { keys: 160, large_values: 0.5, ttl_max: 600 };
+
+type Verdict = std::result::Result<(), String>;
+
+/// A random log with the results of the reference replica.
+struct Log {
+    entries: Vec<Entry>,
+    outcomes: Vec<Outcomes>,
+    /// The state hash after each entry that follows the initial puts.
+    hashes: BTreeMap<usize, u64>,
+    /// The number of entries with initial puts.
+    filled: usize,
+    kinds: BTreeSet<CommandKind>,
+}
+
+impl Log {
+    fn generate(seed: u64, workload: Workload, count: usize) -> std::result::Result<Self, String> {
+        let mut generator = Generator::new(seed, workload);
+        let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
+        let state = open(&environment, &LogStub::new());
+        let puts = if workload.large_values > 0.0 { generator.fill() } else { Vec::new() };
+        let filled = puts.len();
+        let mut puts = puts.into_iter();
+        let (mut entries, mut outcomes) = (Vec::new(), Vec::new());
+        let (mut hashes, mut kinds) = (BTreeMap::new(), BTreeSet::new());
+        for index in 0..filled + count {
+            let commands: Vec<_> = match puts.next() {
+                Some(put) => vec![put],
+                None => {
+                    (0..generator.random.random_range(1..4)).map(|_| generator.command()).collect()
+                }
+            };
+            let passed = match generator.random.random_range(0..100) {
+                0 => 700_000,
+                1..30 => 0,
+                _ => generator.random.random_range(0..700),
+            };
+            generator.now = generator.now.saturating_add(Duration::from_millis(passed));
+            // A new leader's clock may be behind.
+            let stamp =
+                if generator.random.random_ratio(1, 20) { NOON } else { generator.now.as_millis() };
+            let proposal = Proposal::encode(Timestamp::from_millis(stamp), commands.iter());
+            let entry = entry(index, EntryPayload::Normal(proposal));
+            let applied = apply_now(&state, std::slice::from_ref(&entry))?.remove(0);
+            generator.observe(&commands, &applied, &state);
+            kinds.extend(commands.iter().map(|command| CommandKind::of(&command.change)));
+            if index >= filled {
+                hashes.insert(index, hash(&state));
+            }
+            entries.push(entry);
+            outcomes.push(applied);
+        }
+        Ok(Self { entries, outcomes, hashes, filled, kinds })
+    }
+
+    /// Applies `group` as one chunk, and compares the results.
+    fn check_group(&self, state: &ReplicaState, group: Range<usize>) -> Verdict {
+        let outcomes = apply_now(state, &self.entries[group.clone()])?;
+        let mut pairs = outcomes.iter().zip(&self.outcomes[group.clone()]);
+        if let Some(offset) = pairs.position(|(actual, expected)| actual != expected) {
+            return Err(format!("entry {} of {group:?} has other outcomes", group.start + offset));
+        }
+        self.check_hash(hash(state), group.end - 1)
+    }
+
+    fn check_hash(&self, hash: u64, index: usize) -> Verdict {
+        match self.hashes.get(&index) {
+            Some(expected) if *expected != hash => {
+                Err(format!("the state differs at entry {index}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies the log in random groups, with flushes and restarts in between.
+    fn check_with_restarts(&self, kind: Kind, seed: u64) -> Verdict {
+        let mut random = StdRng::seed_from_u64(seed);
+        let (disks, log) = (Disks::new(kind, seed), LogStub::new());
+        let mut environment = disks.open(0);
+        let mut state = open(&environment, &log);
+        while next(&state) < self.entries.len() {
+            let from = next(&state);
+            let to = self.entries.len().min(from + [1, 2, 3, 7, 40][random.random_range(0..5)]);
+            self.check_group(&state, from..to).map_err(|why| format!("{kind:?}: {why}"))?;
+            if random.random_ratio(2, 3) {
+                state.engine().flush().expect("flushes");
+            }
+            if random.random_ratio(1, 3) {
+                drop(state);
+                // The other engines lose what they have not flushed, and apply it again.
+                if kind != Kind::Memory {
+                    drop(environment);
+                    environment = disks.open(0);
+                }
+                state = open(&environment, &log);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the entries after the initial puts in each of their possible groupings.
+    fn check_every_grouping(&self) -> Verdict {
+        let count = self.entries.len() - self.filled;
+        for cuts in 0..1_u32 << (count - 1) {
+            let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
+            let state = open(&environment, &LogStub::new());
+            apply_now(&state, &self.entries[..self.filled])?;
+            for last in (0..count).filter(|last| cuts >> last & 1 == 1 || last + 1 == count) {
+                self.check_group(&state, next(&state)..self.filled + last + 1)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the log as a standalone node does before it logs an entry, and as offline tools do.
+    fn check_other_paths(&self) -> Verdict {
+        let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
+        let standalone = open(&environment, &LogStub::new());
+        let offline = environment.open("offline").expect("opens");
+        for (index, entry) in self.entries.iter().enumerate() {
+            let EntryPayload::Normal(proposal) = &entry.payload else { unreachable!() };
+            let (stamp, mut commands) = proposal.decode().expect("decodes");
+            let refuse = |_, error| panic!("entry {index}: {error}");
+            let (mut trial, outcomes) =
+                standalone.try_out(stamp, &mut commands, std::slice::from_ref, refuse);
+            standalone.publish(&mut trial, entry_bytes(entry), entry.log_id).expect("writes");
+            if outcomes != self.outcomes[index] {
+                return Err(format!("standalone: entry {index} has other outcomes"));
+            }
+            self.check_hash(hash(&standalone), index)
+                .map_err(|why| format!("standalone: {why}"))?;
+            let batch = batch_of(GROUP, &*offline, entry).expect("applies");
+            offline.write(&batch, Durability::None).expect("writes");
+            let hash = state_hash(&*offline).expect("reads");
+            self.check_hash(hash, index).map_err(|why| format!("offline: {why}"))?;
+        }
+        Ok(())
+    }
+}
+
+/// Applies entries that the log has durably, which needs no waiting.
+pub(super) fn apply_now(
+    state: &ReplicaState,
+    entries: &[Entry],
+) -> std::result::Result<Vec<Outcomes>, String> {
+    let applied = apply(state, entries).now_or_never().expect("nothing has to be waited for");
+    applied.map_err(|error| format!("the replica stops: {error}"))
+}
+
+/// Runs `check` with `usual` seeds, unless the environment names others.
+fn for_seeds(usual: u64, check: impl Fn(u64) -> Verdict) {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
+    let count = number("KVSTORE_SIM_SEEDS").unwrap_or(usual);
+    for seed in number("KVSTORE_SIM_SEED").map_or(0..count, |seed| seed..seed + 1) {
+        assert_eq!(check(seed), Ok(()), "KVSTORE_SIM_SEED={seed} repeats it");
+    }
+}
+
+fn check_large(seed: u64) -> Verdict {
+    Log::generate(seed, LARGE, 60)?.check_with_restarts(Kind::Memory, seed)
+}
+
+fn check_huge(seed: u64) -> Verdict {
+    Log::generate(seed, HUGE, 15)?.check_with_restarts(Kind::Memory, seed)
+}
+
+#[test]
+fn generator_produces_every_command() {
+    let log = Log::generate(0, SMALL, 1_000).expect("applies");
+    assert_eq!(log.kinds, COMMAND_KINDS.iter().map(|(kind, _)| *kind).collect());
+    let outcomes = log.outcomes.iter().flat_map(|outcomes| &outcomes.0);
+    let blocked = outcomes.clone().filter(|it| matches!(it, Outcome::Closed | Outcome::Locked));
+    assert!(2 * blocked.count() < outcomes.count(), "most commands have no effect");
+}
+
+#[test]
+fn every_engine_and_apply_path_gives_the_same_results() {
+    for_seeds(4, |seed| {
+        let log = Log::generate(seed, SMALL, 300)?;
+        KINDS.into_iter().try_for_each(|kind| log.check_with_restarts(kind, seed))?;
+        log.check_other_paths()
+    });
+}
+
+#[test]
+fn every_grouping_gives_the_same_results() {
+    for_seeds(4, |seed| Log::generate(seed, SMALL, 8)?.check_every_grouping());
+}
+
+#[test]
+#[ignore = "long"]
+fn values_up_to_the_size_limit_give_the_same_results() {
+    for_seeds(8, check_large);
+    for_seeds(2, |seed| {
+        Log::generate(seed, LARGE, 5)?.check_every_grouping()?;
+        let log = Log::generate(seed, LARGE, 20)?;
+        log.check_with_restarts(Kind::Lsm, seed)?;
+        log.check_other_paths()
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn no_command_stops_a_replica_with_huge_data() {
+    for_seeds(3, check_huge);
+}
+
+#[test]
+#[ignore = "long"]
+fn injected_bugs_are_found() {
+    let cases: [(_, fn(u64) -> Verdict, _); 2] = [
+        (Bug::ChunkDependentDelete, check_large, "other outcomes"),
+        (Bug::UnboundedEntry, check_huge, "the replica stops"),
+    ];
+    for (bug, check, symptom) in cases {
+        let run = |seed| Some((seed, injected_bugs::with(bug, || check(seed)).err()?));
+        let (seed, why) = (0..60).find_map(run).unwrap_or_else(|| panic!("{bug:?} is not found"));
+        println!("{bug:?}, seed {seed}: {why}");
+        assert!(why.contains(symptom), "{bug:?}: {why}");
+    }
+}

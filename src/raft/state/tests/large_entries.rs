@@ -1,0 +1,140 @@
+//! Tests entries that read or write far more bytes than they carry.
+
+use super::determinism::apply_now;
+use super::*;
+use crate::command::{
+    Condition, Decided, Operation, Prepare, Test, Txn, TxnAnswer, TxnId, TxnStep,
+};
+use crate::storage::VALUE_BYTES_MAX;
+use crate::types::ShardId;
+
+const MIB: usize = 1 << 20;
+
+/// A replica whose log the test writes.
+struct Shard {
+    state: Arc<ReplicaState>,
+    _environment: Arc<dyn Environment>,
+}
+
+impl Shard {
+    fn on(environment: Arc<dyn Environment>) -> Self {
+        Self { state: open(&environment, &LogStub::new()), _environment: environment }
+    }
+
+    fn in_memory() -> Self {
+        Self::on(Arc::new(MemoryEnvironment::new()))
+    }
+
+    /// Applies one chunk with an entry for each list of commands. Returns the last one's outcomes.
+    fn apply(&self, lists: &[&[Command]]) -> Vec<Outcome> {
+        let stamp = Timestamp::from_millis(NOON);
+        let entries = lists.iter().zip(next(&self.state)..).map(|(commands, index)| {
+            entry(index, EntryPayload::Normal(Proposal::encode(stamp, commands.iter())))
+        });
+        let outcomes = apply_now(&self.state, &entries.collect::<Vec<_>>());
+        outcomes.expect("applies").pop().expect("there is an entry").0
+    }
+
+    /// Stores `count` values of `bytes` bytes with a ttl.
+    fn fill(&self, count: usize, bytes: usize) {
+        let text = "x".repeat(bytes);
+        for number in 0..count {
+            self.apply(&[&[put(key(number).as_str(), &text, 60)]]);
+        }
+    }
+}
+
+fn key(number: usize) -> Key {
+    Key::new(format!("big/{number:03}")).expect("a key")
+}
+
+fn step(step: TxnStep) -> Command {
+    Command { change: Change::TxnStep(Box::new(step)), request_id: None }
+}
+
+/// Prepares a transaction with an `exists` condition on each of `keys`.
+fn prepare(id: u128, keys: std::ops::Range<usize>, operations: Vec<Operation>) -> Command {
+    let conditions = keys.map(|number| Condition { key: key(number), test: Test::Exists(true) });
+    let part = Txn { conditions: conditions.collect(), operations, ..Txn::default() };
+    let (id, home, not_after) = (TxnId(id), ShardId(0), Timestamp::NEVER);
+    step(TxnStep::Prepare(Prepare { id, age: 1, home, not_after, part }))
+}
+
+fn vote_of(outcome: &Outcome) -> u64 {
+    let Outcome::TxnStep(answer) = outcome else { panic!("{outcome:?}") };
+    let TxnAnswer::Prepared { vote, .. } = **answer else { panic!("{answer:?}") };
+    vote
+}
+
+#[test]
+fn range_delete_stops_at_the_same_key_in_every_grouping() {
+    let overwrite = [put(key(0).as_str(), &"y".repeat(600_000), 0)];
+    let change = Change::DeleteMany { keys: (0..30).map(key).collect(), upto: None };
+    let delete = [Command { change, request_id: None }];
+    let [together, apart, one_entry] = [(); 3].map(|()| Shard::in_memory());
+    for shard in [&together, &apart, &one_entry] {
+        shard.fill(30, 600_000);
+    }
+    let deleted = |done| [Outcome::DeleteMany { done, deleted: done, upto: Version(31) }];
+    assert_eq!(together.apply(&[&overwrite, &delete]), deleted(7));
+    apart.apply(&[&overwrite]);
+    assert_eq!(apart.apply(&[&delete]), deleted(7));
+    assert_eq!(hash(&together.state), hash(&apart.state));
+    // Standalone nodes have acknowledged this result, so their logs must replay to it.
+    assert_eq!(one_entry.apply(&[&[overwrite, delete].concat()])[1..], deleted(8));
+}
+
+#[test]
+#[ignore = "long"]
+fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let options = LsmOptions { log: false, ..LsmOptions::new(1) };
+    let fs = Arc::new(crate::util::fs::RealFileSystem);
+    let shard =
+        Shard::on(Arc::new(LsmEnvironment::open(fs, directory.path(), options).expect("opens")));
+    shard.fill(140, MIB);
+    let small = || put("small", "1", 0);
+
+    let outcomes = shard.apply(&[&[prepare(1, 0..140, Vec::new()), small()]]);
+    assert_eq!(outcomes, [Outcome::TooLarge, Outcome::Deferred]);
+    assert_eq!((shard.state.has_locks(), shard.state.last_version()), (false, Version(140)));
+
+    // The first transaction just fits. Its last step writes its values twice, and does not fit.
+    shard.apply(&[&[Command { change: Change::History(Default::default()), request_id: None }]]);
+    let value = Value::Raw(vec![0; MIB].into());
+    let store = |number| Operation::Put { key: key(number), value: value.clone(), ttl: None };
+    let first = prepare(2, 0..119, (200..208).map(store).collect());
+    let outcomes = shard.apply(&[&[first, prepare(3, 119..140, Vec::new()), small()]]);
+    assert_eq!(outcomes[1..], [Outcome::Deferred, Outcome::Deferred]);
+
+    let decided = Some(Decided { succeeded: true, vote: vote_of(&outcomes[0]) });
+    let finish = || step(TxnStep::Finish { id: TxnId(2), decided });
+    assert_eq!(shard.apply(&[&[small(), finish()]])[1], Outcome::Deferred);
+    let done = Outcome::TxnStep(Box::new(TxnAnswer::Done));
+    assert_eq!(shard.apply(&[&[finish(), small()]]), [done, Outcome::Deferred]);
+    assert!(!shard.state.has_locks());
+    let documents = documents(&shard.state);
+    let expiring = documents.values().filter(|(.., expires_at)| expires_at.is_some());
+    assert_eq!((documents.len(), expiring.count()), (149, 140));
+}
+
+/// `kvstore.limits.value-size` allows a value that leaves no room for the header of its row.
+#[test]
+#[ignore = "long"]
+fn value_that_no_engine_takes_is_rejected() {
+    let outcomes = Shard::in_memory().apply(&[&[put("k", &"x".repeat(VALUE_BYTES_MAX), 0)]]);
+    assert_eq!(outcomes, [Outcome::TooLarge]);
+}
+
+#[test]
+fn gets_of_a_retried_transaction_are_bounded() {
+    let shard = Shard::in_memory();
+    let operations = vec![Operation::Get { key: key(0) }; 10_000];
+    let txn = Txn { operations, found_bytes_max: 4 << 20, ..Txn::default() };
+    let txn = [Command { change: Change::Txn(Box::new(txn)), request_id: RequestId::new("a") }];
+    assert!(matches!(shard.apply(&[&txn])[..], [Outcome::Txn(_)]));
+    shard.fill(1, 1_000);
+    assert!(matches!(shard.apply(&[&txn])[..], [Outcome::Txn(_)]), "somewhat above the page size");
+    shard.fill(1, MIB);
+    assert_eq!(shard.apply(&[&txn]), [Outcome::RetryTooLarge]);
+}
