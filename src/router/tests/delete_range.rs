@@ -50,6 +50,17 @@ async fn range_goes_in_small_commands_from_all_shards() {
 }
 
 #[tokio::test]
+async fn below_cluster_version_3_each_key_has_its_own_command() {
+    let bench = Bench::new(1);
+    bench.batch_put(entries("a/", 0..1_100)).await.expect("stored");
+    bench.put("b", "1").await;
+    let deleted = bench.router.delete_range_with(below("a/"), DeleteCommands::OneKey, deadline());
+    assert_eq!(deleted.await.expect("done"), 1_100);
+    assert_eq!(bench.router.figures().await.expect("they are here")[0].writes, 2 + 1_100);
+    assert_eq!(left(&bench.router, "").await, ["b"]);
+}
+
+#[tokio::test]
 async fn keys_that_are_written_meanwhile_stay() {
     let bench = Bench::new(1);
     bench.batch_put(entries("a/", 0..5_000)).await.expect("stored");

@@ -9,7 +9,8 @@
 //! * reads of shards that are on other nodes (`elsewhere`)
 //! * all reads against a model while shards move (`gathered`)
 //! * batches of which a part fails (`torn`)
-//! * the split of a cluster's only shard, while nodes crash, come and go (`split`)
+//! * the split of a cluster's only shard, while nodes crash, come and go (`split`); requests
+//!   that it overtakes (`split_races`)
 //! * nodes whose answers do not fit the question (`unfit`)
 //! * nodes that cannot read their data (`damaged`)
 //! * the time that writes spend in each stage (`stages`)
@@ -32,6 +33,7 @@ mod pages;
 mod play;
 mod snapshot;
 mod split;
+mod split_races;
 mod stages;
 mod torn;
 mod txn;

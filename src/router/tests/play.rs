@@ -106,6 +106,11 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         self.wrong.lock().get_or_insert(what);
     }
 
+    /// The first violation that a client has reported.
+    pub(super) fn violation(&self) -> Option<String> {
+        self.wrong.lock().clone()
+    }
+
     pub(super) fn is_wrong(&self) -> bool {
         self.wrong.lock().is_some()
     }

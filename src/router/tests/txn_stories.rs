@@ -162,6 +162,24 @@ fn checked_key_outlives_its_ttl_until_the_decision() {
     });
 }
 
+#[test]
+fn snapshot_shows_a_locked_key_whose_ttl_is_over() {
+    holds_unless(Bug::LockedKeyExpiresInSnapshot, async |story| {
+        let lease = story.nodes.key_in(story.other, "lease");
+        story.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
+        story.prepare(vec![Condition { key: lease.clone(), test: Test::Exists(true) }]).await;
+        sleep(Duration::from_secs(2)).await;
+        let snapshot = story.router.snapshot(within(PATIENCE)).await.expect("it is taken");
+        let query =
+            Query::new("", "", "lease", storage::Direction::Forward, true).expect("a range");
+        let (query, limits) = (query.within(snapshot.id), PageLimits { items: 10, bytes: 1_000 });
+        let page = story.router.page(query, limits, Freshness::Linearizable, within(PATIENCE));
+        let items = page.await.expect("it reads").items;
+        assert!(story.get(&lease).await.is_some(), "the lock keeps the key");
+        items.len() == 1
+    });
+}
+
 /// The home's view is taken at once, the other one a message later.
 #[test]
 fn snapshot_has_no_write_without_the_one_before() {
