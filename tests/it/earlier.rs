@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use crate::node::PATIENCE;
 
 /// The releases whose directories are kept, named by their commits.
-pub(crate) const RELEASES: [&str; 1] = ["b71431e"];
+pub(crate) const RELEASES: [&str; 2] = ["b71431e", "1ecc62f"];
 
 /// The setting with which the nodes were made. It is fixed with the directory.
 const SHARDS: &str = "kvstore.hash-ring.shards=2";
