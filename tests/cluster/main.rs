@@ -26,6 +26,7 @@ mod damage;
 mod disk;
 mod everything;
 mod failover;
+mod large_writes;
 mod lists;
 mod load;
 mod members;

@@ -1,0 +1,91 @@
+//! A small request that makes a shard write a huge batch must not stop the cluster.
+
+use std::time::{Duration, Instant};
+
+use kvstore::proto::v1::kv_service_client::KvServiceClient;
+use kvstore::proto::v1::{PutRequest, TxnRequest, put_request};
+use kvstore::router::shard_of;
+use serde_json::json;
+use tonic::transport::Channel;
+
+use crate::client::why;
+use crate::cluster::{Cluster, Setup};
+use crate::process::Process;
+use crate::story::TURN;
+use crate::transfers::request;
+use crate::{PATIENCE, upgrade};
+
+/// Values of 1 MB in the participant shard, more than one log entry may write.
+const VALUES: usize = 140;
+
+fn keys_in(shard: u32) -> impl Iterator<Item = String> {
+    let keys = (0..).map(|number| format!("big/{number}"));
+    keys.filter(move |key| shard_of(key.as_bytes(), 2).0 == shard)
+}
+
+/// A cross-shard transaction that checks `keys` of the participant, and so rewrites their values.
+fn check_exists(keys: &[String]) -> TxnRequest {
+    let conditions: Vec<_> = keys.iter().map(|key| json!({"key": key, "exists": true})).collect();
+    let get = json!({"get": {"key": keys_in(0).next()}});
+    request(json!({"conditions": conditions, "operations": [get]}))
+}
+
+async fn connect(cluster: &Cluster) -> KvServiceClient<Channel> {
+    KvServiceClient::connect(format!("http://{}", cluster.nodes[0].grpc)).await.expect("it listens")
+}
+
+/// Repeats a call while leaders change. Returns its result, or the reason of a rejection.
+async fn answered<T>(call: impl AsyncFn() -> Result<T, tonic::Status>) -> Result<T, String> {
+    let deadline = Instant::now() + 4 * PATIENCE;
+    loop {
+        match call().await {
+            Err(status) if status.code() == tonic::Code::InvalidArgument => {
+                return Err(why(&status));
+            }
+            Err(status) => assert!(Instant::now() < deadline, "{status}"),
+            Ok(response) => return Ok(response),
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// With `KVSTORE_TEST_EARLIER`, the request first stops nodes of the earlier release, and this
+/// program has to replay their logs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn transaction_that_would_write_too_much_is_rejected() {
+    let _turn = TURN.lock().await;
+    let (setup, earlier) = (Setup::of(3).shards(2), upgrade::earlier().program);
+    let mut cluster = Cluster::start(&Setup { program: earlier.clone(), ..setup.clone() }).await;
+    let keys: Vec<_> = keys_in(1).take(VALUES).collect();
+    let client = connect(&cluster).await;
+    for key in &keys {
+        let content = Some(put_request::Content::Raw(vec![7; 1_000_000].into()));
+        let put =
+            PutRequest { key: key.clone(), content, ttl: Some(3_600), ..PutRequest::default() };
+        answered(async || client.clone().put(put.clone()).await).await.expect("stored");
+    }
+    if earlier != setup.program {
+        let deadline = Instant::now() + PATIENCE;
+        while !cluster.nodes.iter().any(|node| node.has_logged("at most 134217728")) {
+            assert!(Instant::now() < deadline, "no node of the earlier release has stopped");
+            let mut client = client.clone();
+            let sent = client.txn(check_exists(&keys));
+            drop(tokio::time::timeout(Duration::from_secs(2), sent).await);
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        cluster.kill_all();
+        for node in &mut cluster.nodes {
+            node.program.clone_from(&setup.program);
+        }
+        cluster.heal().await;
+    }
+
+    let client = connect(&cluster).await;
+    let check = async |keys| answered(async || client.clone().txn(check_exists(keys)).await).await;
+    assert_eq!(check(&keys).await.expect_err("it is too large"), "LIMIT_EXCEEDED");
+    for part in keys.chunks(VALUES / 10) {
+        assert!(check(part).await.expect("it fits").into_inner().succeeded, "a key is missing");
+    }
+    assert!(!cluster.nodes.iter_mut().any(Process::has_ended), "{}", cluster.tails());
+}
