@@ -6,7 +6,6 @@
 #[cfg(test)]
 use std::cell::Cell;
 
-use crate::types::Version;
 use crate::util::time::Timestamp;
 
 /// A short cut.
@@ -104,7 +103,7 @@ pub(crate) enum Bug {
 #[cfg(test)]
 thread_local! {
     static INJECTED: Cell<Option<Bug>> = const { Cell::new(None) };
-    static BEFORE_CHUNK: Cell<Version> = const { Cell::new(Version::ABSENT) };
+    static BEFORE_CHUNK: Cell<u64> = const { Cell::new(0) };
 }
 
 /// True if the running thread has this bug.
@@ -139,23 +138,23 @@ pub(crate) const fn stamp(stamp: Timestamp) -> Timestamp {
 
 /// Records the last version before a chunk of entries, for [`Bug::ChunkDependentDelete`].
 #[cfg(test)]
-pub(crate) fn begin_chunk(last_version: impl FnOnce() -> Version) {
+pub(crate) fn begin_chunk(last_version: impl FnOnce() -> u64) {
     BEFORE_CHUNK.set(last_version());
 }
 
 /// Records the last version before a chunk of entries, for [`Bug::ChunkDependentDelete`].
 #[cfg(not(test))]
-pub(crate) fn begin_chunk(_: impl FnOnce() -> Version) {}
+pub(crate) fn begin_chunk(_: impl FnOnce() -> u64) {}
 
 /// True if [`Bug::ChunkDependentDelete`] leaves out the bytes of the row with `version`.
 #[cfg(test)]
-pub(crate) fn is_uncounted(version: Version) -> bool {
+pub(crate) fn is_uncounted(version: u64) -> bool {
     is(Bug::ChunkDependentDelete) && version > BEFORE_CHUNK.get()
 }
 
 /// True if [`Bug::ChunkDependentDelete`] leaves out the bytes of the row with `version`.
 #[cfg(not(test))]
-pub(crate) const fn is_uncounted(_: Version) -> bool {
+pub(crate) const fn is_uncounted(_: u64) -> bool {
     false
 }
 

@@ -134,7 +134,7 @@ impl Queued {
     }
 
     /// True if `outcome` had no effect and this node proposes the command again: its entry was
-    /// full, or a key was locked. For a transaction step that meets a lock, the coordinator decides.
+    /// full, or a key was locked. A transaction step that hits a lock goes back to its coordinator.
     pub(crate) fn must_be_proposed_again(&self, outcome: Option<&Outcome>) -> bool {
         !self.is_forwarded()
             && match outcome {

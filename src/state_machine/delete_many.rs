@@ -40,7 +40,7 @@ impl CommandBatch<'_> {
         match self.pending.get(&record::document_key(key.as_bytes())) {
             Some(pending) => Ok(self.live(pending).map(|row| (row.version, 0))),
             None => self.in_engine(key, |stored, _| {
-                let is_uncounted = injected_bugs::is_uncounted(stored.version);
+                let is_uncounted = injected_bugs::is_uncounted(stored.version.0);
                 (stored.version, if is_uncounted { 0 } else { stored.content_bytes() })
             }),
         }

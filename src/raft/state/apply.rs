@@ -115,7 +115,7 @@ impl ReplicaState {
     {
         while let Some(Chunk { entries, waiting, last, .. }) = Chunk::take(&mut entries).await? {
             self.log.durable(last.index).await?;
-            injected_bugs::begin_chunk(|| self.last_version());
+            injected_bugs::begin_chunk(|| self.last_version().0);
             for (entry, waits) in entries.iter().zip(waiting) {
                 let outcomes = self.with_room("committed entries", || self.write(entry)).await;
                 answer(waits, outcomes.map_err(to_io)?);

@@ -1,4 +1,4 @@
-//! Tests applying: the same entries give the same state, one batch each, and never ahead of the log.
+//! Tests applying: the same entries give the same state, and never ahead of the log.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};

@@ -1,7 +1,7 @@
 //! Tests the promises of a replica's state on all engines: the same entries give the same state
-//! (`apply`, `determinism`), no entry is too large to apply (`large_entries`),
-//! a restart continues from the flushed state (`restart`), snapshots (`snapshots`), and
-//! everything together below openraft (`group`).
+//! (`apply`, `determinism`), no entry is too large to apply (`large_entries`), a restart continues
+//! from the flushed state (`restart`), snapshots (`snapshots`), and everything together below
+//! openraft (`group`).
 
 mod apply;
 mod closed;
