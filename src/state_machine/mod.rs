@@ -210,7 +210,9 @@ impl<'a> CommandBatch<'a> {
             }
             Split::Rows { rows, .. } => {
                 let origin = mark.origin.unwrap_or(self.clock);
-                rows.iter().for_each(|row| self.copy(row, origin));
+                for row in rows {
+                    self.copy(row, origin);
+                }
             }
             Split::Serve { last_version, .. } => {
                 self.head.last_version = self.head.last_version.max(*last_version);

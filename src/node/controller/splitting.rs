@@ -158,7 +158,7 @@ impl<'a> Attempt<'a> {
             }
             attempt.copy_again(notes.take()?).await?;
             if let Some(origin) = attempt.origin {
-                let clock = replica.state().with_engine(|engine| engine.clock());
+                let clock = replica.state().engine().clock();
                 let elapsed_ms = millis_between(origin, clock);
                 attempt.step_all(|| Split::AlignClock { attempt: number, elapsed_ms }).await?;
             }

@@ -235,7 +235,8 @@ fn no_command_stops_a_replica_with_huge_data() {
 #[test]
 #[ignore = "long"]
 fn injected_bugs_are_found() {
-    let cases: [(_, fn(u64) -> Verdict, _); 2] = [
+    type Check = fn(u64) -> Verdict;
+    let cases: [(_, Check, _); 2] = [
         (Bug::ChunkDependentDelete, check_large, "other outcomes"),
         (Bug::UnboundedEntry, check_huge, "the replica stops"),
     ];

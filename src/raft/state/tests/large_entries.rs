@@ -100,7 +100,10 @@ fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
     assert_eq!((shard.state.has_locks(), shard.state.last_version()), (false, Version(140)));
 
     // The first transaction just fits. Its last step writes its values twice, and does not fit.
-    shard.apply(&[&[Command { change: Change::History(Default::default()), request_id: None }]]);
+    shard.apply(&[&[Command {
+        change: Change::History(crate::command::History::default()),
+        request_id: None,
+    }]]);
     let value = Value::Raw(vec![0; MIB].into());
     let store = |number| Operation::Put { key: key(number), value: value.clone(), ttl: None };
     let first = prepare(2, 0..119, (200..208).map(store).collect());
