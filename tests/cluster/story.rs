@@ -131,7 +131,7 @@ async fn questions(cluster: &Cluster, shared: &Shared) -> Result<(), Wrong> {
     wrong_fresh(&shared.fresh(), &copies).map(broken).map_or(Ok(()), Err)
 }
 
-/// Marks a finding that no busy machine explains. `.ci/run` gives its test no second try.
+/// Marks a finding that no busy machine explains.
 fn broken(finding: impl std::fmt::Display) -> Wrong {
     format!("a promise is broken: {finding}")
 }
