@@ -32,47 +32,47 @@ fn assert_found(bug: Bug, extent: Extent, known_seed: u64, symptoms: &[&str]) {
 #[test]
 #[ignore = "long"]
 fn batch_before_the_version_is_loaded_is_found() {
-    assert_found(Bug::VersionNotLoaded, Full, 0, &["INVALID_REQUEST_ID", "retry/", "is torn"]);
+    assert_found(Bug::VersionNotLoaded, Full, 1, &["INVALID_REQUEST_ID", "retry/", "is torn"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn torn_batch_at_the_split_is_found() {
-    assert_found(Bug::TornBatchAtSplit, UntilSplit, 0, &["is torn"]);
+    assert_found(Bug::TornBatchAtSplit, UntilSplit, 1, &["is torn"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn torn_snapshot_at_the_split_is_found() {
-    assert_found(Bug::TornSnapshotAtSplit, UntilSplit, 0, &["in a BatchGet"]);
+    assert_found(Bug::TornSnapshotAtSplit, UntilSplit, 5, &["in a BatchGet"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn rejected_batch_retry_after_the_split_is_found() {
-    assert_found(Bug::BatchRetryAfterSplit, UntilSplit, 0, &["INVALID_REQUEST_ID"]);
+    assert_found(Bug::BatchRetryAfterSplit, UntilSplit, 1, &["INVALID_REQUEST_ID"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn key_that_reappears_after_the_split_is_found() {
-    assert_found(Bug::RelativeExpiryAtSplit, UntilSplit, 0, &["reappeared"]);
+    assert_found(Bug::RelativeExpiryAtSplit, UntilSplit, 8, &["reappeared"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn locked_key_that_expires_in_a_snapshot_is_found() {
-    assert_found(Bug::LockedKeyExpiresInSnapshot, Full, 0, &["reappeared"]);
+    assert_found(Bug::LockedKeyExpiresInSnapshot, Full, 2, &["reappeared"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn version_reuse_after_a_restore_is_found() {
-    assert_found(Bug::FixedVersionGap, UntilSplit, 0, &["of register/", "got version"]);
+    assert_found(Bug::FixedVersionGap, UntilSplit, 1, &["of register/", "got version"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn request_ids_lost_in_a_restore_are_found() {
-    assert_found(Bug::DroppedRequestIds, UntilSplit, 0, &["its retry", "restore: retry/"]);
+    assert_found(Bug::DroppedRequestIds, UntilSplit, 1, &["its retry", "restore: retry/"]);
 }

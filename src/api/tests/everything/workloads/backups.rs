@@ -8,6 +8,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::timeout;
+
 use super::super::Check;
 use super::super::client::Client;
 use super::super::deployment::{COPIES, Deployment};
@@ -19,6 +21,10 @@ use crate::node::sim::Shape;
 use crate::proto::v1::{Item, item};
 use crate::shard::HistoryLimits;
 use crate::util::fs::FileSystem;
+
+/// Time after which the client abandons a backup. A node waits two minutes for a checkpoint, and
+/// the simulated network has no keepalives that would report a lost response sooner.
+const CREATE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub(super) struct Backups {
@@ -41,7 +47,7 @@ async fn create(client: &Client<'_>, shards: u32) -> Option<SimBackup> {
         node.agent.end(cut.run, cut.nodes()).await;
         Ok(backup.filter(|_| cut.consistent))
     });
-    created.await.ok().flatten()
+    timeout(CREATE_MAX, created).await.ok()?.ok()?
 }
 
 fn contents(world: &World, backup: &SimBackup) -> Entries {
