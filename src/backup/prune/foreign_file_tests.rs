@@ -92,14 +92,14 @@ async fn prune_keeps_foreign_directories() {
         (".unfinished-thesis-draft", &["1"], true),
         (".unfinished-a1B2c3", &["0", "1.sealed", "list"], false),
     ];
-    let last_week = SystemTime::now() - Duration::from_hours(7 * 24);
+    let long_ago = SystemTime::UNIX_EPOCH + Duration::from_hours(24);
     for (name, files, _) in cases {
         let path = root.path().join(name);
         fs::create_dir(&path).expect("creates");
         for file in files {
             fs::write(path.join(file), "content").expect("writes");
         }
-        fs::File::open(&path).and_then(|it| it.set_modified(last_week)).expect("sets the time");
+        fs::File::open(&path).and_then(|it| it.set_modified(long_ago)).expect("sets the time");
     }
     prune(&place, KEEP_ONE, false).await.expect("prunes");
     for (name, _, stays) in cases {
