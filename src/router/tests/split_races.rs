@@ -1,7 +1,7 @@
 //! Tests requests that are in flight while a cluster's only shard is split. Nothing fails, but the
 //! network is slow. Each test also runs with an injected bug, which it has to find.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::future::{join, join_all, ready};
 use tokio::time::sleep;
@@ -11,7 +11,6 @@ use super::split::{Play, join_fourth, three_and_a_fourth};
 use super::*;
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{PATIENCE, Weather, simulate, wait};
-use crate::storage::Direction;
 
 /// A cluster of three that splits its shard once a fourth node joins.
 struct Race(Arc<Play>);
@@ -145,45 +144,6 @@ fn retried_batch_returns_its_first_result() {
         let reused = race.router(2).txn(other, RequestId::new("first"), within(PATIENCE));
         let reused = reused.expect("proposed").await.expect_err("the id belongs to the batch");
         assert_eq!(reused.reason(), Reason::InvalidRequestId);
-    });
-}
-
-#[test]
-#[ignore = "long"]
-fn keys_expire_on_time_and_never_reappear() {
-    holds_unless(Bug::RelativeExpiryAtSplit, async |race| {
-        // The start of each acknowledged put.
-        let stored = parking_lot::Mutex::new(BTreeMap::new());
-        let writer = async |client: usize| {
-            for round in (0..).take_while(|_| !race.is_split()) {
-                let (name, began) = (format!("{client}-{round}"), Instant::now());
-                let put = Put { ttl: TtlSeconds::new(1), ..put(&name, "1") };
-                if race.router(client).put(put, within(PATIENCE)).expect("room").await.is_ok() {
-                    stored.lock().insert(name, began);
-                }
-            }
-        };
-        let reader = async {
-            let (mut expired, mut is_last) = (BTreeSet::new(), false);
-            while !is_last {
-                is_last = race.is_split();
-                let expected = stored.lock().clone();
-                let all = Query::new("", "", "", Direction::Forward, true).expect("a range");
-                let limits = PageLimits { items: 100_000, bytes: usize::MAX };
-                let router = race.router(0);
-                let page = router.page(all, limits, Freshness::Linearizable, within(PATIENCE));
-                let items = page.await.expect("reads").items.into_iter();
-                let found: BTreeSet<_> = items.map(|item| item.key.into_string()).collect();
-                if let Some(name) = found.intersection(&expired).next() {
-                    race.0.says(format!("{name} has reappeared"));
-                }
-                for (name, began) in expected.into_iter().filter(|(it, _)| !found.contains(it)) {
-                    assert!(began.elapsed() >= Duration::from_millis(990), "{name} expired early");
-                    expired.insert(name);
-                }
-            }
-        };
-        race.split_during(join(join_all((0..9).map(writer)), reader)).await;
     });
 }
 

@@ -4,6 +4,8 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
+use crate::command::{CopiedRow, Split};
+use crate::state_machine::record::{document_header, document_key};
 
 /// A replica applies entries in chunks, with restarts and moves to other nodes in between. Another
 /// one applies them one by one.
@@ -182,6 +184,34 @@ async fn only_stamps_of_entries_move_the_clock_forwards() {
             let found: Vec<_> = documents(&state).into_keys().collect();
             assert_eq!(found, keys, "{kind:?}, step {index}");
         }
+    }
+}
+
+/// The rows of a split arrive 1.5 s late, and the source's clock then is 2.5 s past the origin.
+#[tokio::test]
+async fn copied_keys_expire_by_the_clock_of_the_source() {
+    let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
+    let state = open(&environment, &LogStub::new());
+    let header = document_header(&Value::Json("1".into()), Version(1));
+    let row = |lives_ms: u64| CopiedRow {
+        key: document_key(lives_ms.to_string().as_bytes()).to_vec().into(),
+        value: Some([&header[..], b"1"].concat().into()),
+        lives_ms: Some(lives_ms),
+    };
+    let (attempt, rows) = (1, [1_000, 2_000, 5_000].map(row).to_vec());
+    // Stamp, step, and the keys that exist afterwards.
+    let steps = [
+        (NOON, Split::Receive { attempt }, vec![]),
+        (NOON, Split::AlignClock { attempt, elapsed_ms: 0 }, vec![]),
+        (NOON + 1_500, Split::Rows { attempt, number: 0, rows }, vec!["2000", "5000"]),
+        (NOON + 1_600, Split::AlignClock { attempt, elapsed_ms: 2_500 }, vec!["5000"]),
+        (NOON + 4_999, Split::Serve { attempt, last_version: Version(1) }, vec!["5000"]),
+        (NOON + 5_000, Split::Serve { attempt, last_version: Version(1) }, vec![]),
+    ];
+    for (index, (stamp, step, keys)) in steps.into_iter().enumerate() {
+        let command = Command { change: Change::Split(step), request_id: None };
+        apply(&state, &[entry(index, proposal(stamp, command))]).await.expect("applies");
+        assert_eq!(documents(&state).into_keys().collect::<Vec<_>>(), keys, "step {index}");
     }
 }
 
