@@ -74,15 +74,21 @@ impl Router {
         let has_keys = |shard: &ShardId| more || found.contains(shard);
         let part = |shard| Part { shard, commands, left: range.clone(), upto: None, deleted: 0 };
         let mut parts: Vec<Part> = slices.shards().filter(has_keys).map(part).collect();
-        let mut before = 0;
+        let (mut before, mut is_uncertain) = (0, false);
         loop {
             let work = parts.iter_mut().map(|part| self.delete_part(slices, part, deadline));
-            let failure = join_all(work).await.into_iter().find_map(Result::err);
+            let errors: Vec<_> = join_all(work).await.into_iter().filter_map(Result::err).collect();
+            // The call is "not applied" only if that holds for every shard, also before a split.
+            is_uncertain |= errors.iter().any(|error| error.kind() == Kind::Unknown);
             let deleted = before + parts.iter().map(|part| part.deleted).sum::<u64>();
-            let Some(error) = failure else { return Ok(deleted) };
+            let Some(error) = errors.into_iter().next() else { return Ok(deleted) };
             let now = self.slices();
             if now == slices {
-                return Err(in_part(deleted, error));
+                return Err(if deleted > 0 || is_uncertain {
+                    in_part(deleted, error)
+                } else {
+                    error
+                });
             }
             // The only shard was split.
             let done = parts[0].clone();
@@ -182,9 +188,6 @@ impl Part {
 
 /// The failure of a call that has removed `deleted` keys, and perhaps more.
 fn in_part(deleted: u64, error: Error) -> Error {
-    if deleted == 0 && error.kind() != Kind::Unknown {
-        return error;
-    }
     let message = format!(
         "{deleted} keys are deleted, and others may be left; a repeat goes on with them: {}",
         error.message()
