@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 
 /// A seed takes a few seconds. A seed that takes this long is in a busy loop that stops virtual
 /// time. The watchdog counts its own ticks, so suspending the test process does not trigger it.
-const SEED_SECONDS_MAX: u32 = 120;
+/// The limit is generous because CI runs simulations at idle priority.
+const SEED_SECONDS_MAX: u32 = 600;
 
 fn variable(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
