@@ -92,14 +92,15 @@ pub(super) struct TxnRequest {
     pub(super) txn: Txn,
     pub(super) fingerprint: Fingerprint,
     pub(super) request_id: Option<RequestId>,
-    /// True if the client sent a batch, whose first attempt may have preceded a split.
-    pub(super) is_batch: bool,
+    /// For a batch with a request id, its fingerprint as a single command. One shard may have had
+    /// all its keys at the first attempt, before a split or a restore.
+    pub(super) batch_fingerprint: Option<Fingerprint>,
 }
 
 impl TxnRequest {
-    /// True if this may be a retry of a batch that stored `count` values before the split.
+    /// True if this may be a retry of a batch that stored `count` values in one shard.
     fn is_batch_of(&self, count: u32) -> bool {
-        self.is_batch && count as usize == self.txn.operations.len()
+        self.batch_fingerprint.is_some() && count as usize == self.txn.operations.len()
     }
 }
 
@@ -125,7 +126,18 @@ impl Coordinator {
     /// # Errors
     ///
     /// OUTCOME_UNKNOWN if the home does not answer in time; all others mean "not applied".
-    pub(super) async fn run(self) -> Result<TxnOutcome> {
+    pub(super) async fn run(mut self) -> Result<TxnOutcome> {
+        match (self.run_attempts().await, self.request.batch_fingerprint) {
+            (Err(error), Some(fingerprint)) if error.reason() == Reason::InvalidRequestId => {
+                // The id may belong to this very batch, recorded as a single command.
+                self.request.fingerprint = fingerprint;
+                Box::pin(self.run_attempts()).await
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    async fn run_attempts(&self) -> Result<TxnOutcome> {
         let (mut age, mut pause) = (None, FIRST_PAUSE);
         loop {
             let mut parts = cut(&self.request.txn, self.router.slices());

@@ -46,7 +46,7 @@ impl Router {
         if !slices.is_one_shard(txn.keys()) {
             let fingerprint = Fingerprint::of_txn(&txn);
             self.claim_id(request_id.as_ref(), || fingerprint)?;
-            let request = TxnRequest { txn, fingerprint, request_id, is_batch: false };
+            let request = TxnRequest { txn, fingerprint, request_id, batch_fingerprint: None };
             return Ok(Either::Left(self.coordinate(request, deadline)));
         }
         let change = Change::Txn(Box::new(txn));
@@ -70,9 +70,10 @@ impl Router {
     ) -> impl Future<Output = Result<u32>> + use<> {
         let Batch { entries, ttl, request_id } = batch;
         let count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+        let batch_fingerprint = request_id.as_ref().map(|_| Fingerprint::of_many(&entries, ttl));
         let txn = Txn::of_batch(entries, ttl);
         let fingerprint = Fingerprint::of_txn(&txn);
-        let request = TxnRequest { txn, fingerprint, request_id, is_batch: true };
+        let request = TxnRequest { txn, fingerprint, request_id, batch_fingerprint };
         let outcome = self.coordinate(request, deadline);
         async move {
             match outcome.await? {

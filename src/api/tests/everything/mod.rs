@@ -47,6 +47,10 @@ const TEST: &str = "everything::all_features";
 /// Number of seeds by default.
 const SEEDS: u64 = 6;
 
+/// Seeds that have found bugs: the retry of a batch after a restore, and a DeleteRange that was
+/// reported as not applied.
+const REGRESSIONS: &[u64] = &[110, 117];
+
 /// Events that a single run may lack. [`SEEDS_FOR_RARE_EVENTS`] runs must cover all of them.
 const RARE_EVENTS: &[&str] = &[
     "fault: crash",
@@ -68,7 +72,7 @@ const SEEDS_FOR_RARE_EVENTS: usize = 20;
 #[test]
 #[ignore = "long"]
 fn all_features_work_together_under_faults() {
-    let (seeds, began) = (selected(SEEDS, &[]), Instant::now());
+    let (seeds, began) = (selected(SEEDS, REGRESSIONS), Instant::now());
     let count = seeds.len();
     let reports = Mutex::new(Vec::new());
     run_all(TEST, seeds, |seed| {
