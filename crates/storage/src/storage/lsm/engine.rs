@@ -10,7 +10,7 @@
 //! | `running` | while a compaction is picked | reading range deletions |
 //! | `writer` | by one writer at a time | memory only, and taking a place in the log |
 //! | `manifest` | while an edit is made durable | a sync |
-//! | `switch` | while the tree is exchanged | nothing |
+//! | `switch` | while the tree is replaced | reporting its load to the pacer |
 //!
 //! Readers take none of them.
 
@@ -172,15 +172,20 @@ impl Engine {
     pub(super) fn commit_edit(&self, edit: &VersionEdit) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let version = manifest.commit(edit)?;
-        {
-            let _switch = self.switch.lock();
-            let tree = self.tree.load();
-            self.tree.store(Arc::new(tree.with_version(version)));
-        }
+        self.replace_tree(|tree| tree.with_version(version));
         drop(manifest);
-        self.report_load();
         self.note_progress();
         Ok(())
+    }
+
+    /// Replaces the tree and reports its load to the pacer.
+    ///
+    /// Both happen under one lock. Otherwise the report for an older tree could arrive last and
+    /// stop writes for good, because no flush or compaction would be left to report again.
+    fn replace_tree(&self, next: impl FnOnce(&Tree) -> Tree) {
+        let _switch = self.switch.lock();
+        self.tree.store(Arc::new(next(&self.tree.load())));
+        self.report_load();
     }
 
     /// True if memtables wait for their flush.
@@ -197,6 +202,7 @@ impl Engine {
             load.l0_tables = tree.version.level(0).tables().len();
             load.debt_bytes = debt_bytes(&tree.version, &self.shared.options.picker);
         }
+        interleave::at("load");
         self.pacer.report(load);
     }
 
@@ -208,11 +214,7 @@ impl Engine {
     /// Seals the active memtable and begins a new one. The caller holds the lock of writers, and
     /// all writes in the active memtable are published.
     pub(super) fn seal(&self, _writer: &mut Writer, log_end: Position) {
-        let _switch = self.switch.lock();
-        let tree = self.tree.load();
-        let active = Arc::new(tree.active.next());
-        self.tree.store(Arc::new(tree.with_active(active, log_end)));
-        self.report_load();
+        self.replace_tree(|tree| tree.with_active(Arc::new(tree.active.next()), log_end));
     }
 
     /// Records that everything up to `seqno` is durable.
@@ -279,5 +281,50 @@ impl Engine {
     /// Lets the next search for compactions also find those that only save space.
     pub(super) fn want_space(&self) {
         self.wants_space.store(true, Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shuttle::thread;
+
+    use super::*;
+    use crate::storage::Durability;
+    use crate::storage::lsm::{LsmEnvironment, LsmOptions};
+    use crate::storage::testing::put;
+    use crate::util::fs::sim::SimFileSystem;
+
+    /// The model runs all its threads on one, so a thread must not block on a real lock.
+    fn wait_until_unlocked(engine: &Engine) {
+        while engine.switch.is_locked() {
+            thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn writes_resume_after_a_flush_that_races_with_another_edit() {
+        interleave::explore("load", 100, || {
+            let mut options = LsmOptions { log: false, threads: 0, ..LsmOptions::new(1) };
+            options.pacer.sealed_stop = 2;
+            let fs = Arc::new(SimFileSystem::new(1));
+            let environment = LsmEnvironment::open(fs, "/data", options).expect("opens");
+            let engine = environment.engine("engine");
+            for value in 0..2 {
+                engine.write(&put(b"key", &[value]), Durability::None).expect("writes");
+                engine.seal_active();
+            }
+            assert_eq!(engine.pacer.rate(), Some(0), "two sealed memtables stop writes");
+
+            let other = Arc::clone(&engine);
+            let compaction = thread::spawn(move || {
+                wait_until_unlocked(&other);
+                other.commit_edit(&VersionEdit::default()).expect("commits");
+            });
+            thread::yield_now();
+            wait_until_unlocked(&engine);
+            engine.flush_sealed().expect("flushes");
+            compaction.join().expect("does not panic");
+            assert_eq!(engine.pacer.rate(), None);
+        });
     }
 }

@@ -84,14 +84,18 @@ impl Queue {
 
     /// Removes an engine. Returns when none of its jobs runs.
     pub(super) fn retire(&self, id: EngineId) {
-        let engine = self.state.lock().engines.remove(&id);
+        let mut state = self.state.lock();
+        // Under one lock: a worker that took a job of a removed engine would find no work, and
+        // would sleep although other engines have jobs queued.
+        let engine = state.engines.remove(&id);
+        state.flushes.retain(|other| *other != id);
+        state.level_zero.retain(|other| *other != id);
+        state.compactions.retain(|other| *other != id);
+        drop(state);
         if let Some(engine) = engine {
             engine.abort();
         }
         let mut state = self.state.lock();
-        state.flushes.retain(|other| *other != id);
-        state.level_zero.retain(|other| *other != id);
-        state.compactions.retain(|other| *other != id);
         while state.running.contains(&id) {
             self.changed.wait(&mut state);
         }

@@ -16,7 +16,10 @@
 mod model;
 mod run;
 
+use std::io::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -32,6 +35,9 @@ const OPERATIONS: u64 = 6 * OPERATIONS_EACH;
 /// settings. In fewer, the rarest may be missing: a compaction because entries expired.
 const OPERATIONS_THAT_SHOW_ALL: u64 = 100 * OPERATIONS_EACH;
 
+/// Generous, because CI runs this test at idle priority.
+const STUCK_AFTER: Duration = Duration::from_mins(5);
+
 fn variable(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
@@ -44,6 +50,21 @@ impl Drop for Repeat {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("repeat with KVSTORE_SOAK_SEED={}", self.0);
+        }
+    }
+}
+
+/// Returns when all senders of `finished` are dropped. Aborts the process if `done` stands still,
+/// because a thread that hangs cannot be stopped, and the test would never print its seed.
+fn abort_if_stuck(finished: &Receiver<()>, done: &AtomicU64, seed: u64) {
+    let mut before = 0;
+    while finished.recv_timeout(STUCK_AFTER) == Err(RecvTimeoutError::Timeout) {
+        let now = done.load(Ordering::Relaxed);
+        if std::mem::replace(&mut before, now) == now {
+            // Not `eprintln`: the test harness would capture that, and lose it in the abort.
+            let _ =
+                writeln!(std::io::stderr(), "error: stuck; repeat with KVSTORE_SOAK_SEED={seed}");
+            std::process::abort();
         }
     }
 }
@@ -72,10 +93,17 @@ fn long_history_reads_as_a_map() {
             }
         }
     };
+    let (running, finished) = sync_channel::<()>(0);
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(work);
+            let running = running.clone();
+            scope.spawn(move || {
+                work();
+                drop(running);
+            });
         }
+        drop(running);
+        abort_if_stuck(&finished, &done, seed);
     });
     let done = done.into_inner();
     println!("{done} operations: {:?}", figures.lock());
