@@ -71,6 +71,11 @@ impl Shard {
 
     /// Names all keys that will expire, so that they leave events.
     async fn name_expiring_keys(&self, replica: &Replica) -> Result<()> {
+        // A deposed leader may not have applied the entry that began the change log yet, and its
+        // scan would miss keys written before that entry. The new leader does the scan instead.
+        if replica.state().history().is_none() {
+            return Ok(());
+        }
         let mut start = document_key(&[]).to_vec();
         loop {
             let engine = replica.state().engine();

@@ -47,9 +47,9 @@ const TEST: &str = "everything::all_features";
 /// Number of seeds by default.
 const SEEDS: u64 = 6;
 
-/// Seeds that have found bugs: the retry of a batch after a restore, and a DeleteRange that was
-/// reported as not applied.
-const REGRESSIONS: &[u64] = &[110, 117];
+/// Seeds that have found bugs: the retry of a batch after a restore, a DeleteRange that was
+/// reported as not applied, and a key that expired without a watch event.
+const REGRESSIONS: &[u64] = &[110, 117, 321];
 
 /// Events that a single run may lack. [`SEEDS_FOR_RARE_EVENTS`] runs must cover all of them.
 const RARE_EVENTS: &[&str] = &[
