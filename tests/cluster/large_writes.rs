@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::proto::v1::{PutRequest, TxnRequest, put_request};
 use kvstore::router::shard_of;
@@ -17,6 +18,10 @@ use crate::{PATIENCE, upgrade};
 
 /// Values of 1 MB in the participant shard, more than one log entry may write.
 const VALUES: usize = 140;
+
+/// Times that the large request is sent, and increments that are sent together with it.
+const ROUNDS: usize = 3;
+const ADDS: usize = 200;
 
 fn keys_in(shard: u32) -> impl Iterator<Item = String> {
     let keys = (0..).map(|number| format!("big/{number}"));
@@ -42,7 +47,10 @@ async fn answered<T>(call: impl AsyncFn() -> Result<T, tonic::Status>) -> Result
             Err(status) if status.code() == tonic::Code::InvalidArgument => {
                 return Err(why(&status));
             }
-            Err(status) => assert!(Instant::now() < deadline, "{status}"),
+            Err(status) => {
+                assert!(status.code() != tonic::Code::Internal, "{status}");
+                assert!(Instant::now() < deadline, "{status}");
+            }
             Ok(response) => return Ok(response),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -83,7 +91,22 @@ async fn transaction_that_would_write_too_much_is_rejected() {
 
     let client = connect(&cluster).await;
     let check = async |keys| answered(async || client.clone().txn(check_exists(keys)).await).await;
-    assert_eq!(check(&keys).await.expect_err("it is too large"), "LIMIT_EXCEEDED");
+    // Increments that share a log entry with the large request are deferred to a later entry.
+    let counter = keys_in(1).nth(VALUES).expect("the keys do not end");
+    let add = async |id: String| {
+        let add = json!({"add": {"key": counter, "by": 1}});
+        let txn = request(json!({"operations": [add], "requestId": id}));
+        answered(async || client.clone().txn(txn.clone()).await).await.expect("it is added");
+    };
+    for round in 0..ROUNDS {
+        let adds = join_all((0..ADDS).map(|number| add(format!("add-{round}-{number}"))));
+        let (checked, _) = tokio::join!(check(&keys), adds);
+        assert_eq!(checked.expect_err("it is too large"), "LIMIT_EXCEEDED");
+    }
+    let sum = json!({"key": counter, "value": (ROUNDS * ADDS).to_string()});
+    let compare = request(json!({"conditions": [sum]}));
+    let compared = answered(async || client.clone().txn(compare.clone()).await).await;
+    assert!(compared.expect("it is valid").into_inner().succeeded, "each increment counts once");
     for part in keys.chunks(VALUES / 10) {
         assert!(check(part).await.expect("it fits").into_inner().succeeded, "a key is missing");
     }

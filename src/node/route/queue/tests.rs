@@ -97,6 +97,17 @@ fn no_quorum() -> Error {
 }
 
 #[test]
+fn command_that_no_peer_message_can_carry_is_rejected() {
+    let queue = queue();
+    let mut too_large = queue.push(put_bytes("large", PROPOSAL_BYTES_MAX)).expect("room");
+    let mut fitting = queue.push(put_bytes("fits", PROPOSAL_BYTES_MAX - 100)).expect("room");
+    let entry = queue.take(true);
+    assert_eq!(keys(&entry), ["fits"]);
+    assert_eq!(refused(&mut too_large), Reason::LimitExceeded);
+    assert!(waits(&mut fitting));
+}
+
+#[test]
 fn waiting_commands_become_one_entry_in_order() {
     let queue = queue();
     let mut a = queue.push(put("a")).expect("room");
