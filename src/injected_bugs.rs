@@ -98,6 +98,8 @@ pub(crate) enum Bug {
     FixedVersionGap,
     /// A restore discards the request ids of the backup.
     DroppedRequestIds,
+    /// A leader removes a voter although the remaining voters have no responding majority.
+    RemovalWithoutQuorum,
 }
 
 #[cfg(test)]

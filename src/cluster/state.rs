@@ -451,6 +451,9 @@ impl ClusterState {
                 if !change.cancelled && (!self.planned(id).contains(node) || gone.contains(node)) {
                     unwanted.push(id);
                 }
+            } else if !change.cancelled && !shard.keeps_majority(change.remove, 0, reached) {
+                // The next change removes an unreachable replica first.
+                unwanted.push(id);
             }
         }
         for id in unwanted {
@@ -511,14 +514,7 @@ impl ClusterState {
             let remove = extra.first().filter(|_| full).map(|(replica, _)| **replica);
             (Some(missing.into_iter().find(may_come)?.clone()), remove)
         };
-        // The change must be able to finish: a majority of the voters after it has to be up.
-        let stay = shard.voters.iter().filter(|(replica, _)| remove != Some(**replica));
-        let is_up =
-            |(replica, node): &(&_, &NodeName)| reached.contains(*node) && !is_void(replica);
-        let up = stay.clone().filter(is_up).count();
-        let comes = usize::from(add.is_some());
-        let voters = stay.count() + comes;
-        (2 * (up + comes) > voters).then_some((add, remove))
+        shard.keeps_majority(remove, usize::from(add.is_some()), reached).then_some((add, remove))
     }
 
     /// Takes a report of the leader of `shard`: the membership that its group has committed at
@@ -649,6 +645,21 @@ impl Shard {
         here.chain(comes.map(|(replica, node)| (*replica, node)))
     }
 
+    /// True if a majority of the voters is up after `remove` has left and `added` replicas have
+    /// joined. Without that majority a membership change cannot commit.
+    fn keeps_majority(
+        &self,
+        remove: Option<ReplicaNumber>,
+        added: usize,
+        reached: &BTreeSet<NodeName>,
+    ) -> bool {
+        let stay = self.voters.iter().filter(|(replica, _)| remove != Some(**replica));
+        let is_up = |(replica, node): &(&_, &NodeName)| {
+            reached.contains(*node) && !self.void.contains(replica)
+        };
+        2 * (stay.clone().filter(is_up).count() + added) > stay.count() + added
+    }
+
     fn names(&self, node: &NodeName) -> bool {
         self.all_replicas().any(|(_, other)| other == node)
     }
@@ -663,7 +674,7 @@ impl Change {
         let came = self.add.as_ref().is_none_or(|(replica, _)| voters.contains_key(replica));
         let went = self.remove.is_none_or(|replica| !there(replica));
         let undone =
-            self.cancelled && self.add.as_ref().is_some_and(|(replica, _)| !there(*replica));
+            self.cancelled && self.add.as_ref().is_none_or(|(replica, _)| !there(*replica));
         (came && went) || undone
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn carry_on(state: &mut ClusterState) {
         let Some(change) = shard.change else { continue };
         let mut voters = shard.voters.clone();
         let undone = change.cancelled
-            && change.add.as_ref().is_some_and(|(replica, _)| !voters.contains_key(replica));
+            && change.add.as_ref().is_none_or(|(replica, _)| !voters.contains_key(replica));
         if !undone {
             voters.extend(change.add.clone());
             if let Some(remove) = change.remove {

@@ -91,6 +91,9 @@ fn goal(replica: &Replica, shard: &Shard) -> Option<Goal> {
     let (voters, _) = replicas(&membership);
     let mut goal = Goal { voters: voters.keys().copied().collect(), nodes: voters };
     let Some(Change { add, remove, cancelled }) = &shard.change else { return Some(goal) };
+    if *cancelled && add.is_none() {
+        return Some(goal);
+    }
     if let Some((replica, node)) = add {
         let votes = goal.voters.contains(replica);
         if *cancelled && !votes {

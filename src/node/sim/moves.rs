@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use super::cluster::{Cluster, Shape, newcomer};
 use super::run::simulate;
 use super::stories::{GROUP, put, shape, wait};
+use crate::cluster::Settings;
 use crate::injected_bugs::{self, Bug};
 use crate::node::LogLimits;
 use crate::raft::types::GroupId;
@@ -55,6 +56,35 @@ async fn cut_power(cluster: &Cluster, node: usize) {
     cluster.network.isolate(node);
     cluster.start(node).await.expect("a disk that works");
     sleep(Duration::from_secs(5)).await;
+}
+
+/// Lowers the replication factor before the planner knows that node `lost` is down. Returns true
+/// if every shard reaches its new placement.
+async fn shrink_right_after_losing(lost: usize) -> bool {
+    let cluster = founded(1).await;
+    wait("all replicas are placed", || cluster.arrived().is_ok()).await;
+    let node = cluster.running((lost + 1) % 3).expect("up").node;
+    // Losing the meta leader would cause an election, after which the loss is known.
+    if cluster.leader(GroupId::META) != Some(lost) {
+        cluster.crash(lost, false);
+        cluster.gone(lost);
+    }
+    let change = node.meta().change(|state| {
+        state.set(Settings { replication_factor: 1, ..state.settings.clone() })?;
+        state.remove(cluster.name(lost))
+    });
+    change.await.expect("two nodes are a majority");
+    sleep(Duration::from_secs(30)).await;
+    let has_arrived = cluster.arrived().is_ok();
+    cluster.end().await;
+    has_arrived
+}
+
+#[test]
+fn shards_shrink_safely_right_after_a_node_is_lost() {
+    let arrives = |lost| simulate(1, async || shrink_right_after_losing(lost).await);
+    assert!((0..3).all(arrives));
+    assert!(!injected_bugs::with(Bug::RemovalWithoutQuorum, || (0..3).all(arrives)));
 }
 
 #[test]

@@ -11,7 +11,8 @@
 //! 2. A new voter first comes as a learner, with files if the log is long
 //!    ([`Replica::cut_for_newcomers`]).
 //! 3. Learners that are not wanted leave.
-//! 4. A new voter waits until it has nearly all entries.
+//! 4. A new voter waits until it has nearly all entries. A removal without a new voter waits until
+//!    a majority of the remaining voters responds.
 //! 5. A leader does not remove itself. It hands over to a voter that stays, which goes on. If none
 //!    stays, a new replica votes first.
 //! 6. All voters are exchanged at once, by a joint membership.
@@ -156,6 +157,12 @@ impl Replica {
                 Some(lag) if lag <= APPEND_ENTRIES_MAX => {}
                 lag => return Ok(Step::Copying(lag)),
             }
+        }
+        // The planner may not have noticed yet that a node is down. If the remaining voters had no
+        // majority, the joint membership could never commit, and the shard would stay unavailable.
+        if goal.voters.is_subset(&voters) && !self.has_responding_majority(&goal.voters).await {
+            let message = format!("{}: too few of the remaining voters respond", self.group);
+            return Err(Error::new(Reason::NoQuorum, message));
         }
         if goal.voters.contains(&self.id) {
             self.change(ChangeMembers::ReplaceAllVoters(goal.voters.clone()), at).await?;

@@ -28,6 +28,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use tokio::time::sleep;
@@ -112,6 +113,17 @@ impl Replica {
         agree.insert(self.id);
         self.with_server(|metrics| is_majority(metrics.membership_config.membership(), &agree))
             || injected_bugs::is(Bug::StaleAcknowledgement)
+    }
+
+    /// True if a majority of `voters`, which are members, responds now and follows this leader.
+    pub(super) async fn has_responding_majority(&self, voters: &BTreeSet<ReplicaId>) -> bool {
+        let Some(claim) = self.claim() else { return false };
+        let others = self.other_voters(claim.members()).into_iter();
+        let others = others.filter(|(voter, _)| voters.contains(voter));
+        let responses = join_all(others.map(|voter| self.ask_vote(voter, claim.vote))).await;
+        let responding = responses.iter().flatten().count();
+        2 * (responding + usize::from(voters.contains(&self.id))) > voters.len()
+            || injected_bugs::is(Bug::RemovalWithoutQuorum)
     }
 
     async fn confirm_claim(
