@@ -33,6 +33,7 @@ use super::remote::{
 };
 use super::slices::Slices;
 use super::snapshot::view_has_gone;
+use super::typed_read::Read;
 use crate::cluster::NodeName;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
@@ -49,9 +50,9 @@ pub(super) const ANSWER_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX - (64 << 10);
 pub(super) const PAGE_BYTES_MAX: usize = ANSWER_BYTES_MAX / 2;
 
 /// The outcome of a read over several nodes.
-pub(super) struct Gathered {
+pub(super) struct Gathered<T> {
     /// The results. Each shard is in one of them, except those in `left`.
-    pub(super) result: Vec<ReadResult>,
+    pub(super) result: Vec<T>,
     /// Shards for which no node answered.
     pub(super) left: BTreeSet<ShardId>,
     /// Locks that the reads have met.
@@ -60,13 +61,13 @@ pub(super) struct Gathered {
     why: BTreeMap<ShardId, Error>,
 }
 
-impl Gathered {
+impl<T> Gathered<T> {
     /// The results, if they are of all shards.
     ///
     /// # Errors
     ///
     /// The last error about a shard that is left, or NO_LEADER if there was none.
-    pub(super) fn whole(mut self) -> Result<Vec<ReadResult>> {
+    pub(super) fn whole(mut self) -> Result<Vec<T>> {
         let Some(shard) = self.left.first() else { return Ok(self.result) };
         Err(self.why.remove(shard).unwrap_or_else(|| {
             let message =
@@ -92,7 +93,7 @@ struct Search<'a> {
     request: Arc<ReadRequest>,
     freshness: Freshness,
     deadline: Instant,
-    found: Gathered,
+    found: Gathered<ReadResult>,
     /// The nodes that have not served a shard since the last pause. True if the node cannot read
     /// its data, or does not have the view.
     tried: BTreeMap<(ShardId, Whom), bool>,
@@ -100,35 +101,37 @@ struct Search<'a> {
 }
 
 impl Router {
-    /// Sends `request` about `shards` until all have answered or the deadline passes. The shards
+    /// Sends `read` about `shards` until all have answered or the deadline passes. The shards
     /// are some of `slices`.
     ///
     /// # Errors
     ///
     /// NOT_SERVING before this node has met its cluster, or when `slices` are of the past. An error
     /// that another node could not avoid is returned as it came.
-    pub(super) async fn gather(
+    pub(super) async fn gather<T>(
         &self,
-        request: Arc<ReadRequest>,
+        read: &Read<T>,
         (slices, shards): (Slices, BTreeSet<ShardId>),
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Gathered> {
+    ) -> Result<Gathered<T>> {
         let found = Gathered {
             result: Vec::new(),
             left: shards,
             locks: BTreeSet::new(),
             why: BTreeMap::new(),
         };
-        let tried = BTreeMap::new();
+        let (request, tried) = (read.request(), BTreeMap::new());
         let search =
             Search { router: self, slices, request, freshness, deadline, found, tried, round: 0 };
-        search.run().await
+        let Gathered { result, left, locks, why } = search.run().await?;
+        let result = result.into_iter().map(|it| read.response(it)).collect::<Result<_>>()?;
+        Ok(Gathered { result, left, locks, why })
     }
 }
 
 impl Search<'_> {
-    async fn run(mut self) -> Result<Gathered> {
+    async fn run(mut self) -> Result<Gathered<ReadResult>> {
         while !self.found.left.is_empty() {
             if self.slices != self.router.slices() {
                 return Err(Error::new(Reason::NotServing, "the shard was split meanwhile"));

@@ -31,6 +31,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod typed_read;
 mod watch;
 
 use std::future::Future;

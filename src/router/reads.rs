@@ -17,6 +17,7 @@ use super::remote::{
 };
 use super::slices::Slices;
 use super::txn::{decisions_of, met_locks};
+use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
 use crate::shard::{Document, Freshness, ReadHandle, Shard, key_text};
 use crate::types::{Key, ShardId};
@@ -78,11 +79,11 @@ impl Router {
         };
         let positions = vec![(shard.id(), vec![0])];
         let wanted = Wanted { keys: vec![key], positions, bytes_max: usize::MAX };
-        let request = Arc::new(ReadRequest::Documents(wanted));
+        let request = Read::documents(wanted);
         let shards = (slices, BTreeSet::from([shard.id()]));
         // Most reads end above, so they do without its large state.
         let found = Box::pin(self.gather_settled(&request, &shards, freshness, deadline)).await?;
-        Ok(documents(found).next().map(|(_, document)| document))
+        Ok(found.into_iter().flatten().next().map(|(_, document)| document))
     }
 
     /// True if a read has failed because its `slices` are of the past. They change once in the life
@@ -154,16 +155,13 @@ impl Router {
         }
         let shards = (slices, positions.keys().copied().collect());
         let (keys, positions) = (std::mem::take(unread), positions.into_iter().collect());
-        let request = Arc::new(ReadRequest::Documents(Wanted { keys, positions, bytes_max }));
+        let request = Read::documents(Wanted { keys, positions, bytes_max });
         let result = self.gather_settled(&request, &shards, freshness, deadline).await;
-        let ReadRequest::Documents(wanted) = Arc::unwrap_or_clone(request) else {
-            return Err(Error::new(Reason::Internal, "documents were asked for"));
-        };
-        *unread = wanted.keys;
+        *unread = request.into_keys();
         let (result, keys) = (result?, unread);
         let mut found: Vec<Option<Document>> = vec![None; keys.len()];
         let mut bytes = 0;
-        for (position, document) in documents(result) {
+        for (position, document) in result.into_iter().flatten() {
             bytes += keys[position].as_bytes().len() + document.value.bytes().len();
             check_bytes(bytes, bytes_max)?;
             found[position] = Some(document);
@@ -211,13 +209,9 @@ impl Router {
         deadline: Instant,
     ) -> Result<Page> {
         let direction = query.direction();
-        let request = Arc::new(ReadRequest::Page { query, limits });
-        let found = self.gather_settled(&request, &shards, freshness, deadline).await?;
-        let pages = found.into_iter().filter_map(|result| match result {
-            ReadResult::Page(page) => Some(page),
-            _ => None,
-        });
-        Ok(merge::join(pages.collect(), direction, limits))
+        let request = Read::page(query, limits);
+        let pages = self.gather_settled(&request, &shards, freshness, deadline).await?;
+        Ok(merge::join(pages, direction, limits))
     }
 
     /// Returns the figures of the shards in order. They are of the replica here, or of one on
@@ -231,16 +225,11 @@ impl Router {
         let deadline = Instant::now() + FIGURES_WITHIN;
         let slices = self.slices();
         let shards = (slices, slices.shards().collect());
-        let request = Arc::new(ReadRequest::Figures);
-        let gathered = self.gather(request, shards, Freshness::Stale, deadline).await?;
+        let gathered = self.gather(&Read::statistics(), shards, Freshness::Stale, deadline).await?;
         for shard in &gathered.left {
             tracing::warn!(%shard, "no node tells figures of it");
         }
-        let figures = gathered.result.into_iter().flat_map(|result| match result {
-            ReadResult::Figures(figures) => figures,
-            _ => Vec::new(),
-        });
-        let mut figures: Vec<_> = figures.collect();
+        let mut figures: Vec<_> = gathered.result.into_iter().flatten().collect();
         figures.sort_by_key(|figures| figures.shard);
         for figures in &mut figures {
             figures.shard.0 -= slices.first;
@@ -469,13 +458,6 @@ impl ReadRequest {
 /// more, or cannot read its data.
 fn is_elsewhere(shard: &Shard, handle: &ReadHandle, error: &Error) -> bool {
     error.reason() == Reason::NotServing || is_damage(error) || !shard.holds(handle)
-}
-
-fn documents(result: Vec<ReadResult>) -> impl Iterator<Item = (usize, Document)> {
-    result.into_iter().flat_map(|result| match result {
-        ReadResult::Documents(documents) => documents,
-        _ => Vec::new(),
-    })
 }
 
 fn figures_of(shard: &Shard) -> Result<Figures> {

@@ -30,6 +30,7 @@ use super::query::{PageLimits, Query};
 use super::reads::{SHORT_MAX, blocking};
 use super::remote::{Answer, Decisions, Question, ReadRequest, ReadResult, Step};
 use super::slices::Slices;
+use super::typed_read::Read;
 use super::watch::{Filter, token_before};
 use crate::cluster::NodeName;
 use crate::command::{Operation, OperationResult, Txn, TxnId, TxnOutcome};
@@ -112,11 +113,11 @@ impl Router {
             let (id, slices) = (new_id(), self.slices());
             let mut unclaimed = Unclaimed { router: self, id: Some(id) };
             let taken = if slices.count == 1 {
-                self.step(id, Step::Take { held: false }, slices, None, deadline).await
+                self.take_views(id, false, slices, deadline).await
             } else {
                 self.take_together(id, slices, deadline).await
             };
-            let error = match taken.map(taken_of) {
+            let error = match taken {
                 Ok(taken) if taken.len() == slices.count as usize => {
                     let next_changes = taken.into_values().map(|taken| taken.next_change).collect();
                     unclaimed.id.take();
@@ -144,15 +145,12 @@ impl Router {
     ) -> Result<Page> {
         let (slices, direction) = (self.slices(), query.direction());
         let limits = PageLimits { bytes: limits.bytes.min(PAGE_BYTES_MAX), ..limits };
-        let found = self.step(id, Step::Page { query, limits }, slices, None, deadline).await;
+        let read = Read::snapshot_page(id, query, limits);
+        let pages = self.read_views(&read, slices, None, deadline).await;
         if slices != self.slices() {
             return Err(view_has_gone());
         }
-        let pages = found?.into_iter().filter_map(|result| match result {
-            ReadResult::Page(page) => Some(page),
-            _ => None,
-        });
-        Ok(merge::join(pages.collect(), direction, limits))
+        Ok(merge::join(pages?, direction, limits))
     }
 
     /// Returns the documents under `keys`, as [`Self::batch_get`] does, all of one moment.
@@ -223,23 +221,30 @@ impl Router {
         self.shards().iter().for_each(crate::shard::Shard::end_old_views);
     }
 
-    /// Has some shards do a step; `None`: all of them.
-    async fn step(
+    /// Takes a view of every shard. `held` is true if their writes were paused for this snapshot.
+    async fn take_views(
         &self,
         id: Uuid,
-        step: Step,
+        held: bool,
+        slices: Slices,
+        deadline: Instant,
+    ) -> Result<BTreeMap<ShardId, Taken>> {
+        let (read, all) = (Read::take_views(id, held), (slices, slices.shards().collect()));
+        let views = self.gather(&read, all, Freshness::Linearizable, deadline).await?.whole()?;
+        Ok(views.into_iter().flatten().collect())
+    }
+
+    /// Sends `read` to the existing views of one shard, or with `None` of all shards. It needs no
+    /// quorum, because a view stays on the node that took it.
+    async fn read_views<T>(
+        &self,
+        read: &Read<T>,
         slices: Slices,
         only: Option<ShardId>,
         deadline: Instant,
-    ) -> Result<Vec<ReadResult>> {
-        let freshness = match step {
-            Step::Hold | Step::Take { .. } => Freshness::Linearizable,
-            // Views are where they were taken.
-            _ => Freshness::Stale,
-        };
+    ) -> Result<Vec<T>> {
         let shards = only.map_or_else(|| slices.shards().collect(), |only| [only].into());
-        let request = Arc::new(ReadRequest::Snapshot { id, step });
-        self.gather(request, (slices, shards), freshness, deadline).await?.whole()
+        self.gather(read, (slices, shards), Freshness::Stale, deadline).await?.whole()
     }
 
     /// Takes a view of each of several shards, while their writes are held back.
@@ -248,7 +253,7 @@ impl Router {
         id: Uuid,
         slices: Slices,
         deadline: Instant,
-    ) -> Result<Vec<ReadResult>> {
+    ) -> Result<BTreeMap<ShardId, Taken>> {
         let busy =
             || Error::new(Reason::NoQuorum, "the deadline passed while others took snapshots");
         let turn = timeout_at(deadline, self.snapshots.turn.lock()).await;
@@ -261,9 +266,10 @@ impl Router {
         }
         let turn = Turn { next, began: Instant::now() };
         let until = deadline.min(turn.began + HOLD_MAX);
-        self.step(id, Step::Hold, slices, None, until).await?;
+        let all = (slices, slices.shards().collect());
+        self.gather(&Read::pause_writes(id), all, Freshness::Linearizable, until).await?.whole()?;
         // All have to hold before the first view is taken.
-        let taken = self.step(id, Step::Take { held: true }, slices, None, until).await?;
+        let taken = self.take_views(id, true, slices, until).await?;
         drop(turn);
         self.finish_views(id, slices, &taken, deadline).await?;
         Ok(taken)
@@ -274,20 +280,19 @@ impl Router {
         &self,
         id: Uuid,
         slices: Slices,
-        taken: &[ReadResult],
+        taken: &BTreeMap<ShardId, Taken>,
         deadline: Instant,
     ) -> Result<()> {
-        let taken = taken_of(taken.to_vec());
         let mut homes = BTreeMap::<ShardId, Vec<TxnId>>::new();
         for (txn, home, _) in taken.values().flat_map(|taken| &taken.held) {
             homes.entry(*home).or_default().push(*txn);
         }
         let told = homes.into_iter().map(async |(home, ids)| {
-            let told = self.step(id, Step::Decisions(ids), slices, Some(home), deadline).await?;
-            Ok::<_, Error>(told.into_iter().flat_map(decisions_of).collect::<Vec<_>>())
+            self.read_views(&Read::snapshot_decisions(id, ids), slices, Some(home), deadline).await
         });
-        let told: Vec<Decisions> = try_join_all(told).await?.into_iter().flatten().collect();
-        let holding = taken.into_iter().filter(|(_, taken)| !taken.held.is_empty());
+        let told: Vec<Decisions> =
+            try_join_all(told).await?.into_iter().flatten().flatten().collect();
+        let holding = taken.clone().into_iter().filter(|(_, taken)| !taken.held.is_empty());
         let decided = holding.map(async |(shard, taken)| {
             let picked = |(txn, home, vote): &(TxnId, ShardId, u64)| {
                 let told = told.iter().find(|told| told.shard == *home)?;
@@ -296,7 +301,8 @@ impl Router {
                 votes.contains(&(shard, *vote)).then_some((*txn, *picked))
             };
             let committed = taken.held.iter().filter_map(picked).collect();
-            self.step(id, Step::Decide(committed), slices, Some(shard), deadline).await
+            let read = Read::resolve_intents(id, committed);
+            self.read_views(&read, slices, Some(shard), deadline).await
         });
         try_join_all(decided).await.map(drop)
     }
@@ -441,19 +447,4 @@ pub(super) fn view_has_gone() -> Error {
 
 fn new_id() -> Uuid {
     Uuid::parse_str(&random_id()).expect("it has 32 hexadecimal digits")
-}
-
-fn taken_of(results: Vec<ReadResult>) -> BTreeMap<ShardId, Taken> {
-    let taken = results.into_iter().flat_map(|result| match result {
-        ReadResult::Taken(taken) => taken,
-        _ => Vec::new(),
-    });
-    taken.collect()
-}
-
-fn decisions_of(result: ReadResult) -> Vec<Decisions> {
-    match result {
-        ReadResult::Decisions(decisions) => decisions,
-        _ => Vec::new(),
-    }
 }

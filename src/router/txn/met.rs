@@ -14,15 +14,15 @@
 //! transactions there are.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::super::Router;
 use super::super::gather::Gathered;
-use super::super::remote::{Decisions, MetLock, ReadRequest, ReadResult};
+use super::super::remote::{Decisions, MetLock, ReadRequest};
 use super::super::slices::Slices;
+use super::super::typed_read::Read;
 use crate::command::{Decided, TxnId};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -34,27 +34,26 @@ const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 impl Router {
-    /// Sends `request` about `shards`, as [`Self::gather`] does, until no transaction can have
+    /// Sends `read` about `shards`, as [`Self::gather`] does, until no transaction can have
     /// changed the results before.
     ///
     /// # Errors
     ///
     /// Those of [`Gathered::whole`]; NO_LEADER if the deadline passes before a decision is
     /// followed.
-    pub(in crate::router) async fn gather_settled(
+    pub(in crate::router) async fn gather_settled<T>(
         &self,
-        request: &Arc<ReadRequest>,
+        read: &Read<T>,
         shards: &(Slices, BTreeSet<ShardId>),
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Vec<ReadResult>> {
+    ) -> Result<Vec<T>> {
         let mut late = BTreeSet::new();
         let mut pause = FIRST_PAUSE;
         let mut first: Option<BTreeSet<MetLock>> = None;
         loop {
             let (slices, asked) = (shards.0, shards.1.clone());
-            let mut gathered =
-                self.gather(Arc::clone(request), (slices, asked), freshness, deadline).await?;
+            let mut gathered = self.gather(read, (slices, asked), freshness, deadline).await?;
             let mut met = std::mem::take(&mut gathered.locks);
             let result = gathered.whole()?;
             met.retain(|lock| first.as_ref().is_none_or(|first| first.contains(lock)));
@@ -100,15 +99,11 @@ impl Router {
         let (mut committed, mut is_right) = (Vec::new(), true);
         for (home, locks) in homes {
             let ids = locks.iter().map(|lock| lock.id).collect();
-            let request = Arc::new(ReadRequest::Decisions(ids));
+            let request = Read::decisions(ids);
             let asked = (slices, BTreeSet::from([home]));
-            let told = self.gather(request, asked, Freshness::Linearizable, deadline).await;
+            let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
             let told = told.and_then(Gathered::whole)?;
-            let told = told.into_iter().flat_map(|result| match result {
-                ReadResult::Decisions(decisions) => decisions,
-                _ => Vec::new(),
-            });
-            for decisions in told {
+            for decisions in told.into_iter().flatten() {
                 for lock in &locks {
                     let found = decisions.committed.iter().find(|(id, ..)| *id == lock.id);
                     match found {

@@ -22,8 +22,9 @@ use tokio_util::task::AbortOnDropHandle;
 use super::index::Index;
 use crate::error::{Error, Reason, Result};
 use crate::router::gather::Gathered;
-use crate::router::remote::{ReadRequest, ReadResult, ShardChanges};
+use crate::router::remote::ShardChanges;
 use crate::router::slices::Slices;
+use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::state_machine::{Changes, Event, decode_events};
 use crate::types::ShardId;
@@ -254,11 +255,11 @@ impl Router {
         from: u64,
         within: Duration,
     ) -> Result<ShardChanges> {
-        let request = ReadRequest::Changes { from: Some(from), bytes_max: READ_BYTES };
+        let request = Read::changes(Some(from), READ_BYTES);
         let shards = (slices, [shard].into());
         let deadline = Instant::now() + within;
-        let told = self.gather(Arc::new(request), shards, Freshness::Stale, deadline).await;
-        let told = told.and_then(Gathered::whole)?.into_iter().flat_map(told_of).next();
+        let told = self.gather(&request, shards, Freshness::Stale, deadline).await;
+        let told = told.and_then(Gathered::whole)?.into_iter().flatten().next();
         told.ok_or_else(|| Error::new(Reason::Internal, format!("{shard}: no node told changes")))
     }
 
@@ -270,23 +271,16 @@ impl Router {
         shards: &[ShardId],
         deadline: Instant,
     ) -> Result<Vec<u64>> {
-        let request = Arc::new(ReadRequest::Changes { from: None, bytes_max: 0 });
+        let request = Read::changes(None, 0);
         let asked = (slices, shards.iter().copied().collect());
-        let told = self.gather(request, asked, Freshness::Linearizable, deadline).await;
+        let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
         let told: BTreeMap<_, _> = told
             .and_then(Gathered::whole)?
             .into_iter()
-            .flat_map(told_of)
+            .flatten()
             .map(|told| (told.shard, told.next))
             .collect();
         Ok(shards.iter().map(|shard| told.get(shard).copied().unwrap_or(0)).collect())
-    }
-}
-
-fn told_of(result: ReadResult) -> Vec<ShardChanges> {
-    match result {
-        ReadResult::Changes(changes) => changes,
-        _ => Vec::new(),
     }
 }
 

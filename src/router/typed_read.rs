@@ -1,0 +1,116 @@
+//! Typed reads: each kind of read request has its own response type.
+//!
+//! [`ReadRequest`] and [`ReadResult`] are the messages of the peer protocol, which has one request
+//! and one response for all reads. Callers build a [`Read`] instead, and never match on either.
+
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::merge::Page;
+use super::query::{PageLimits, Query};
+use super::remote::{Decisions, Figures, ReadRequest, ReadResult, ShardChanges, Step, Wanted};
+use crate::command::TxnId;
+use crate::error::{Error, Reason, Result};
+use crate::shard::{Document, Taken};
+use crate::types::{Key, ShardId};
+
+/// A read request for which each node that serves some of the shards returns a `T`.
+pub(super) struct Read<T> {
+    request: Arc<ReadRequest>,
+    unpack: fn(ReadResult) -> Option<T>,
+}
+
+/// Builds a [`Read`] whose responses are the contents of one variant of [`ReadResult`].
+macro_rules! read {
+    ($request:expr => $variant:ident) => {
+        Read {
+            request: Arc::new($request),
+            unpack: |result| match result {
+                ReadResult::$variant(response) => Some(response),
+                _ => None,
+            },
+        }
+    };
+}
+
+impl<T> Read<T> {
+    pub(super) fn request(&self) -> Arc<ReadRequest> {
+        Arc::clone(&self.request)
+    }
+
+    /// Converts one node's result. Responses from peers are validated before, so a result of
+    /// another kind is a bug on this node.
+    pub(super) fn response(&self, result: ReadResult) -> Result<T> {
+        let wrong_kind =
+            || Error::new(Reason::Internal, "a read returned the wrong kind of result");
+        (self.unpack)(result).ok_or_else(wrong_kind)
+    }
+}
+
+impl Read<Vec<(usize, Document)>> {
+    /// Reads documents. Each is returned with the position of its key.
+    pub(super) fn documents(wanted: Wanted) -> Self {
+        read!(ReadRequest::Documents(wanted) => Documents)
+    }
+
+    /// Returns the requested keys.
+    pub(super) fn into_keys(self) -> Vec<Key> {
+        match Arc::unwrap_or_clone(self.request) {
+            ReadRequest::Documents(wanted) => wanted.keys,
+            _ => unreachable!("only `documents` creates a read of this type"),
+        }
+    }
+}
+
+impl Read<Page> {
+    pub(super) fn page(query: Query, limits: PageLimits) -> Self {
+        read!(ReadRequest::Page { query, limits } => Page)
+    }
+
+    pub(super) fn snapshot_page(id: Uuid, query: Query, limits: PageLimits) -> Self {
+        read!(ReadRequest::Snapshot { id, step: Step::Page { query, limits } } => Page)
+    }
+}
+
+impl Read<Vec<Figures>> {
+    pub(super) fn statistics() -> Self {
+        read!(ReadRequest::Figures => Figures)
+    }
+}
+
+impl Read<Vec<ShardChanges>> {
+    /// Reads change logs starting at `from`. With `None`, returns only where they end.
+    pub(super) fn changes(from: Option<u64>, bytes_max: usize) -> Self {
+        read!(ReadRequest::Changes { from, bytes_max } => Changes)
+    }
+}
+
+impl Read<Vec<Decisions>> {
+    /// Reads which of the transactions `ids` their primary shard has committed.
+    pub(super) fn decisions(ids: Vec<TxnId>) -> Self {
+        read!(ReadRequest::Decisions(ids) => Decisions)
+    }
+
+    /// Like [`Self::decisions`], as of the snapshot `id`.
+    pub(super) fn snapshot_decisions(id: Uuid, ids: Vec<TxnId>) -> Self {
+        read!(ReadRequest::Snapshot { id, step: Step::Decisions(ids) } => Decisions)
+    }
+}
+
+impl Read<Vec<(ShardId, Taken)>> {
+    /// Pauses the writes of each shard for the snapshot `id`. Returns no views.
+    pub(super) fn pause_writes(id: Uuid) -> Self {
+        read!(ReadRequest::Snapshot { id, step: Step::Hold } => Taken)
+    }
+
+    /// Takes a view of each shard. `held` is true if the shard's writes were paused for it.
+    pub(super) fn take_views(id: Uuid, held: bool) -> Self {
+        read!(ReadRequest::Snapshot { id, step: Step::Take { held } } => Taken)
+    }
+
+    /// Applies the `committed` transactions to the views. Returns no views.
+    pub(super) fn resolve_intents(id: Uuid, committed: Vec<(TxnId, bool)>) -> Self {
+        read!(ReadRequest::Snapshot { id, step: Step::Decide(committed) } => Taken)
+    }
+}
