@@ -35,7 +35,7 @@ use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, oneshot};
 use tokio::time::Instant;
 
 use crate::raft::queued::Queued;
-use crate::raft::replica::{Alone, PendingEntry, Replica};
+use crate::raft::replica::{Alone, PendingEntry, StandaloneWriter};
 
 /// Most committers of a node. More would sync more often for fewer commands each.
 const COMMITTERS_MAX: usize = 4;
@@ -147,9 +147,9 @@ impl Drop for AbortOnPanic {
 /// An item in a committer's queue.
 pub(super) enum Item {
     /// Commands of a group.
-    Commands(Arc<Replica>, Queued),
+    Commands(Arc<StandaloneWriter>, Queued),
     /// Commands of a group that wait for a lock may go on.
-    Held(Arc<Replica>),
+    Held(Arc<StandaloneWriter>),
     /// Stops a replica at the end of the round, and then notifies the sender.
     Stop(Arc<Alone>, oneshot::Sender<()>),
 }
@@ -234,7 +234,7 @@ impl Waiting {
 
 /// The commands of one group, in the log, until they are applied.
 struct Part {
-    replica: Arc<Replica>,
+    replica: Arc<StandaloneWriter>,
     entry: PendingEntry,
 }
 
@@ -253,10 +253,10 @@ impl Round {
         for item in items {
             match item {
                 // A round can queue work behind a stop, for example a write that hit a lock.
-                Item::Commands(replica, queued) if replica.is_stopped_standalone() => {
+                Item::Commands(replica, queued) if replica.is_stopped() => {
                     Alone::reject_stopped(queued);
                 }
-                Item::Held(replica) if replica.is_stopped_standalone() => {}
+                Item::Held(replica) if replica.is_stopped() => {}
                 // A caller that has left is dropped before its command is logged.
                 Item::Commands(replica, queued) if queued.take() => {
                     commands.push((replica, Some(queued)));
@@ -275,7 +275,7 @@ impl Round {
             while let Some((_, next)) = rest.next_if(|(next, _)| next.group() == replica.group()) {
                 commands.extend(next);
             }
-            if let Some(entry) = replica.append_alone(commands) {
+            if let Some(entry) = replica.append(commands) {
                 parts.push_back(Part { replica, entry });
             }
         }
@@ -287,9 +287,9 @@ impl Round {
     /// Syncs the log, which is the same for all groups: the last entry's position covers the rest.
     fn sync(&mut self) {
         let Some(last) = self.parts.back() else { return };
-        if let Err(error) = last.replica.sync_alone(&last.entry) {
+        if let Err(error) = last.replica.sync(&last.entry) {
             for Part { replica, entry } in self.parts.drain(..) {
-                replica.lose_alone(entry, &error);
+                replica.lose(entry, &error);
             }
         }
         self.durable = Instant::now();
@@ -298,11 +298,11 @@ impl Round {
     /// Applies what is durable and answers. Returns false if an engine has no room yet.
     fn apply(&mut self) -> bool {
         while let Some(Part { replica, entry }) = self.parts.front_mut() {
-            if !replica.apply_alone(entry) {
+            if !replica.apply(entry) {
                 return false;
             }
             let Some(Part { replica, entry }) = self.parts.pop_front() else { break };
-            replica.answer_alone(entry, self.durable);
+            replica.answer(entry, self.durable);
         }
         for (replica, done) in self.stops.drain(..) {
             replica.stop();

@@ -40,7 +40,7 @@ use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::raft::message::Reply;
 use crate::raft::queued::{Budget, Origin, Queued, size_bytes, unknown};
-use crate::raft::replica::Replica;
+use crate::raft::replica::{Replica, StandaloneWriter};
 use crate::ticket::{Ticket, ticket};
 use crate::util::time::Timestamp;
 
@@ -67,7 +67,7 @@ struct Waiting {
     queue: VecDeque<Queued>,
     closed: bool,
     /// The local replica, while it is alone in its group.
-    alone: Option<Arc<Replica>>,
+    standalone: Option<Arc<StandaloneWriter>>,
     /// The routes that take all commands, once the shard was split.
     heirs: Option<Heirs>,
     /// True if commands that wait for a lock may go on.
@@ -79,8 +79,8 @@ impl Waiting {
     fn pass_on(&mut self) {
         if let Some(heirs) = &self.heirs {
             self.queue.drain(..).for_each(|queued| heirs.queue(queued));
-        } else if let Some(replica) = &self.alone {
-            self.queue.drain(..).for_each(|queued| replica.commit_alone(queued));
+        } else if let Some(writer) = &self.standalone {
+            self.queue.drain(..).for_each(|queued| writer.commit(queued));
         }
     }
 }
@@ -139,8 +139,8 @@ impl CommandQueue {
             heirs.queue(queued);
             return None;
         }
-        if let Some(replica) = &waiting.alone {
-            replica.commit_alone(queued);
+        if let Some(writer) = &waiting.standalone {
+            writer.commit(queued);
             return None;
         }
         waiting.queue.push_back(queued);
@@ -153,7 +153,7 @@ impl CommandQueue {
     /// wait. With `None` they wait here again.
     pub(super) fn divert(&self, alone: Option<&Arc<Replica>>) {
         let mut waiting = self.waiting.lock();
-        waiting.alone = alone.cloned();
+        waiting.standalone = alone.and_then(StandaloneWriter::of);
         waiting.pass_on();
     }
 

@@ -178,6 +178,15 @@ impl Alone {
         self.holds.give_up().into_iter().for_each(Self::reject_stopped);
     }
 
+    /// Returns once the committer of `group` has processed all earlier commands and has called
+    /// [`Self::stop`].
+    pub(super) async fn stop_committing(self: &Arc<Self>, group: GroupId) {
+        let (done, stopped) = oneshot::channel();
+        self.committers.queue(group.0).push(Item::Stop(Arc::clone(self), done));
+        // An error means that the committer has ended, so it appends nothing either.
+        let _ = stopped.await;
+    }
+
     /// Rejects a command of a stopped replica as not applied.
     pub(crate) fn reject_stopped(queued: Queued) {
         if queued.take() {
@@ -237,48 +246,59 @@ impl Replica {
     }
 }
 
-/// The committer's work for the group. Each function panics for a group with openraft.
-impl Replica {
-    /// Hands the commands to a committer, in the order of the calls.
-    pub(crate) fn commit_alone(self: &Arc<Self>, queued: Queued) {
-        self.alone().committers.queue(self.group.0).push(Item::Commands(Arc::clone(self), queued));
+/// The standalone commit path of one replica. It is the only interface through which the command
+/// queue and the committers reach that path, and exists only for a standalone replica.
+pub(crate) struct StandaloneWriter {
+    replica: Arc<Replica>,
+    mode: Arc<Alone>,
+}
+
+impl StandaloneWriter {
+    /// Returns the commit path of `replica`, or `None` if the replica runs openraft.
+    pub(crate) fn of(replica: &Arc<Replica>) -> Option<Arc<Self>> {
+        let Consensus::Alone(mode) = &replica.consensus else { return None };
+        Some(Arc::new(Self { replica: Arc::clone(replica), mode: Arc::clone(mode) }))
     }
 
-    /// Returns once the committer has processed all earlier commands and stopped this replica.
-    pub(super) async fn stop_committing(&self) {
-        let (done, stopped) = oneshot::channel();
-        let alone = self.alone();
-        alone.committers.queue(self.group.0).push(Item::Stop(Arc::clone(alone), done));
-        // An error means that the committer has ended, so it appends nothing either.
-        let _ = stopped.await;
+    pub(crate) fn group(&self) -> GroupId {
+        self.replica.group
+    }
+
+    /// True once the replica was stopped. It then rejects all commands.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.mode.stopped.load(Ordering::Acquire)
+    }
+
+    /// Hands the commands to a committer, in the order of the calls.
+    pub(crate) fn commit(self: &Arc<Self>, queued: Queued) {
+        self.mode.committers.queue(self.group().0).push(Item::Commands(Arc::clone(self), queued));
     }
 
     /// Appends one entry with the commands that fit on the disk and can be applied. Refuses the
     /// others.
-    pub(crate) fn append_alone(&self, commands: Vec<Queued>) -> Option<PendingEntry> {
-        let alone = self.alone();
-        if let Some(why) = alone.failure.get() {
+    pub(crate) fn append(&self, commands: Vec<Queued>) -> Option<PendingEntry> {
+        if let Some(why) = self.mode.failure.get() {
             refuse(commands, &read_only(why));
             return None;
         }
-        let commands = alone.holds.pass(&self.state, commands);
+        let commands = self.mode.holds.pass(&self.replica.state, commands);
         let taken = Instant::now();
-        let mut commands = with_room(&self.settings.room, commands);
+        let mut commands = with_room(&self.replica.settings.room, commands);
         if commands.is_empty() {
             return None;
         }
-        let stamp = self.now();
+        let stamp = self.replica.now();
         // Try first, then log: an entry that cannot be applied would block the log for ever.
         let (trial, outcomes) =
-            self.state.try_out(stamp, &mut commands, Queued::commands, Queued::refuse);
+            self.replica.state.try_out(stamp, &mut commands, Queued::commands, Queued::refuse);
         if commands.is_empty() {
             return None;
         }
         let proposal = Proposal::encode(stamp, commands.iter().flat_map(Queued::commands));
-        let log_id = log_id(alone.leader, self.log.end());
+        let log_id = log_id(self.mode.leader, self.replica.log.end());
         let entry = Entry::new(log_id, EntryPayload::Normal(proposal));
         let bytes = entry_bytes(&entry);
-        match self.log.append_entry(entry) {
+        match self.replica.log.append_entry(entry) {
             Ok(position) => Some(PendingEntry {
                 commands,
                 outcomes,
@@ -301,23 +321,23 @@ impl Replica {
     }
 
     /// Makes the entry as safe as configured, and all that were appended before it to any group.
-    pub(crate) fn sync_alone(&self, entry: &PendingEntry) -> std::io::Result<()> {
-        self.log.commit(entry.position, self.settings.safety)
+    pub(crate) fn sync(&self, entry: &PendingEntry) -> std::io::Result<()> {
+        self.replica.log.commit(entry.position, self.replica.settings.safety)
     }
 
     /// Answers that the outcome is unknown, because the log failed.
-    pub(crate) fn lose_alone(&self, entry: PendingEntry, why: &std::io::Error) {
+    pub(crate) fn lose(&self, entry: PendingEntry, why: &std::io::Error) {
         self.fail(&format!("the log cannot be written: {why}"));
         entry.commands.into_iter().for_each(|queued| queued.lose(&why.to_string()));
     }
 
     /// Applies the entry. Returns false if the engine has no room for it yet.
-    pub(crate) fn apply_alone(&self, entry: &mut PendingEntry) -> bool {
-        match self.state.publish(&mut entry.trial, entry.bytes, entry.log_id) {
+    pub(crate) fn apply(&self, entry: &mut PendingEntry) -> bool {
+        match self.replica.state.publish(&mut entry.trial, entry.bytes, entry.log_id) {
             Err(error) if error.reason() == Reason::DiskFull && entry.refused < REFUSED_MAX => {
                 if entry.refused == 0 {
                     let why = "no room for committed entries; trying again";
-                    tracing::warn!(group = %self.group, %error, "{why}");
+                    tracing::warn!(group = %self.group(), %error, "{why}");
                 }
                 entry.refused += 1;
                 false
@@ -332,34 +352,33 @@ impl Replica {
 
     /// Answers the callers of an entry that was applied, or cannot be. The log had it at `durable`,
     /// and so had the whole group.
-    pub(crate) fn answer_alone(self: &Arc<Self>, entry: PendingEntry, durable: Instant) {
+    pub(crate) fn answer(self: &Arc<Self>, entry: PendingEntry, durable: Instant) {
         let PendingEntry { commands, outcomes: Outcomes(outcomes), taken, .. } = entry;
-        let alone = self.alone();
-        if let Some(why) = alone.failure.get() {
+        if let Some(why) = self.mode.failure.get() {
             return commands.into_iter().for_each(|queued| queued.lose(why));
         }
         let passage = Passage::new(taken, durable, durable, Instant::now());
-        count_stages(&self.settings.metrics.stages, &commands, &passage);
+        count_stages(&self.replica.settings.metrics.stages, &commands, &passage);
         let mut outcomes = outcomes.into_iter().peekable();
         for queued in commands {
             if queued.must_be_proposed_again(outcomes.peek()) {
                 outcomes.next();
                 queued.put_back();
-                self.commit_alone(queued);
+                self.commit(queued);
             } else {
                 queued.answer(&mut outcomes, Some(&passage));
             }
         }
-        if !alone.holds.is_empty() {
-            alone.committers.queue(self.group.0).push(Item::Held(Arc::clone(self)));
+        if !self.mode.holds.is_empty() {
+            self.mode.committers.queue(self.group().0).push(Item::Held(Arc::clone(self)));
         }
-        alone.applied.notify_waiters();
+        self.mode.applied.notify_waiters();
     }
 
     /// Commits nothing more. The durable state and the applied state may differ from here on.
     fn fail(&self, why: &str) {
-        if self.alone().failure.set(why.to_owned()).is_ok() {
-            tracing::error!(group = %self.group, "no more writes until a restart: {why}");
+        if self.mode.failure.set(why.to_owned()).is_ok() {
+            tracing::error!(group = %self.group(), "no more writes until a restart: {why}");
         }
     }
 }

@@ -78,7 +78,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-pub(crate) use self::alone::{Alone, PendingEntry};
+pub(crate) use self::alone::{Alone, PendingEntry, StandaloneWriter};
 use self::leadership::Heard;
 pub use self::leadership::Lead;
 pub(crate) use self::leadership::Leader;
@@ -338,7 +338,7 @@ impl Replica {
     pub async fn stop(&self) {
         self.reads.close();
         match &self.consensus {
-            Consensus::Alone(_) => self.stop_committing().await,
+            Consensus::Alone(alone) => alone.stop_committing(self.group).await,
             Consensus::Raft(raft) => {
                 if let Err(error) = raft.shutdown().await {
                     tracing::error!(group = %self.group, %error, "a task of Raft panicked");
@@ -388,13 +388,6 @@ impl Replica {
     /// The log of the replica.
     pub(crate) const fn log(&self) -> &GroupLog {
         &self.log
-    }
-
-    fn alone(&self) -> &Arc<Alone> {
-        match &self.consensus {
-            Consensus::Alone(alone) => alone,
-            Consensus::Raft(_) => unreachable!("only a replica that is alone has a committer"),
-        }
     }
 
     /// openraft, which decides where the group has other replicas.

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::command::{Operation, Prepare, Txn, TxnId, TxnStep};
+use crate::raft::replica::StandaloneWriter;
 use crate::types::ShardId;
 
 const TXN: TxnId = TxnId(1);
@@ -27,7 +28,7 @@ fn abort() -> Change {
 
 fn submit(fixture: &Fixture, change: Change) -> Ticket {
     let (queued, ticket) = fixture.command(change);
-    fixture.replica.commit_alone(queued);
+    StandaloneWriter::of(&fixture.replica).expect("it is standalone").commit(queued);
     ticket
 }
 
@@ -99,7 +100,7 @@ fn stopped_replica_does_not_affect_its_successor() {
         let new = Replica::start(GROUP, 1, log, state, settings, mode).await.expect("it restarts");
         let late = submit(&old, put());
         let (queued, write) = old.command(put());
-        new.commit_alone(queued);
+        StandaloneWriter::of(&new).expect("it is standalone").commit(queued);
         write.await.expect("the successor applies its write");
         assert!(is_rejected(late).await);
     });
