@@ -102,6 +102,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
+use openraft::EntryPayload;
 use parking_lot::RwLock;
 
 pub(in crate::raft) use self::closed::ClosedGroup;
@@ -111,7 +112,8 @@ use self::group::{Group, GroupState};
 pub use self::read::READ_BYTES_MAX;
 use self::record::{Record, decode, is_known};
 use self::replay::Replay;
-use super::types::GroupId;
+use super::types::{Entry, GroupId};
+use crate::command::Change;
 use crate::injected_bugs::{self, Bug};
 use crate::util::fs::FileSystem;
 use crate::wal::{self, Background, Level, Owner, Position, RecordRef, Wal};
@@ -240,12 +242,23 @@ impl LogStore {
         GroupLog { shared: Arc::clone(&self.shared), group }
     }
 
-    /// True if any group except the meta group has, or had, an entry after its founding.
+    /// True if the log of any shard contains a command that may have written data. A node proposes
+    /// clock ticks, change log maintenance and consistency checks by itself, so those do not count.
+    /// An entry that cannot be read counts as a write. Purged entries are in the engines.
     pub fn has_commands(&self) -> bool {
-        let groups = self.shared.groups.read();
-        let shards = groups.values().filter(|group| group.id != GroupId::META);
-        let mut states = shards.map(|group| group.state.lock().index.range());
-        states.any(|entries| entries.start > 0 || entries.end > 1)
+        let is_write = |entry: io::Result<Entry>| {
+            let Ok(entry) = entry else { return true };
+            let EntryPayload::Normal(proposal) = entry.payload else { return false };
+            let Ok((_, commands)) = proposal.decode() else { return true };
+            commands.iter().any(|command| {
+                !matches!(command.change, Change::Tick | Change::History(_) | Change::Check { .. })
+            })
+        };
+        self.groups().into_iter().filter(|group| *group != GroupId::META).any(|group| {
+            let log = self.group(group);
+            let first = log.group.state.lock().index.range().start;
+            log.entries(first).any(is_write)
+        })
     }
 
     /// Makes all writes durable. Blocks.
