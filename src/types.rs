@@ -4,7 +4,7 @@
 //! layer below `api/` checks them again.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -105,9 +105,30 @@ impl fmt::Display for Version {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u32);
 
+/// The id of the shard that holds all keys before the split. It is process-wide because shard ids
+/// appear in messages at every layer, most of which do not know the shard count.
+static UNSPLIT: OnceLock<ShardId> = OnceLock::new();
+
+impl ShardId {
+    /// Declares that this id is the unsplit shard, which users know as shard 0. Only a process that
+    /// runs a single node calls this.
+    #[doc(hidden)]
+    pub fn declare_unsplit(self) {
+        let _ = UNSPLIT.set(self);
+    }
+
+    /// Returns the number that `kvstore shard list` shows for this shard.
+    #[doc(hidden)]
+    pub fn public_number(self) -> u32 {
+        if UNSPLIT.get() == Some(&self) { 0 } else { self.0 }
+    }
+}
+
 impl fmt::Display for ShardId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "shard-{}", self.0)
+        // During the split, both the unsplit shard and its first child have the number 0.
+        let suffix = if UNSPLIT.get() == Some(self) { "(unsplit)" } else { "" };
+        write!(f, "shard-{}{suffix}", self.public_number())
     }
 }
 

@@ -213,7 +213,11 @@ async fn bring(
     let (synced, checked) = both.map_err(panicked)?;
     synced.map_err(broken)?;
     checked.map_err(|error| {
-        let message = format!("{} of shard {shard} is damaged on its node: {error}", file.name);
+        let message = format!(
+            "{} of {} is corrupt on its node: {error}",
+            file.name,
+            crate::types::ShardId(shard)
+        );
         Error::new(Reason::Corruption, message)
     })?;
     Ok(place.store(&path, to).await?)

@@ -121,7 +121,7 @@ impl Agent {
 
     pub(super) fn route(&self, shard: u32) -> Result<&std::sync::Arc<ShardRoute>> {
         self.node()?.route(GroupId(shard)).ok_or_else(|| {
-            Error::new(Reason::NotServing, format!("this node knows no shard {shard}"))
+            Error::new(Reason::NotServing, format!("{} does not exist", GroupId(shard)))
         })
     }
 
@@ -132,7 +132,7 @@ impl Agent {
             return Ok(node.name().clone());
         }
         route.holders()?.into_iter().next().ok_or_else(|| {
-            Error::new(Reason::NoLeader, format!("no node is known to hold shard {shard}"))
+            Error::new(Reason::NoLeader, format!("no known node holds {}", GroupId(shard)))
         })
     }
 
@@ -152,7 +152,8 @@ impl Agent {
         if route.reader(false).is_some() {
             return self.ask_for(self.node()?.name(), question).await;
         }
-        let mut why = Error::new(Reason::NoLeader, format!("no node has shard {shard} now"));
+        let mut why =
+            Error::new(Reason::NoLeader, format!("no node serves {} now", GroupId(shard)));
         for _ in 0..ASKED_MAX {
             let holder = self.leader(shard)?;
             match self.ask_for(&holder, question.clone()).await {

@@ -72,11 +72,6 @@ impl Damage {
     }
 }
 
-/// Names a group in messages.
-fn group_name(id: GroupId) -> String {
-    if id == GroupId::META { id.to_string() } else { ShardId(id.0).to_string() }
-}
-
 /// Notes that every replica in the table of `directory` has lost its log, durably. None of them
 /// runs again.
 ///
@@ -162,7 +157,8 @@ impl Node {
                 "{} is damaged, and no other node has it: {what}; {RESTORE}",
                 ShardId(id.0)
             );
-            let error = Error::new(Reason::Corruption, message).with("shard", id.0);
+            let error = Error::new(Reason::Corruption, message)
+                .with("shard", ShardId(id.0).public_number());
             route.set_damage(Some(error));
         }
         self.damages.lock().insert(id, Damage::new(replica, what, false));
@@ -187,7 +183,7 @@ impl Node {
         let mut damages = self.damages.lock();
         if damages.get(&id).is_none_or(|damage| damage.replica != replica) {
             self.replica_with_id(id, replica)?;
-            tracing::error!("{}: replacing the replica on this node: {reason}", group_name(id));
+            tracing::error!("{id}: replacing the replica on this node: {reason}");
             self.settings.metrics.checks.replacements.inc();
             damages.insert(id, Damage::new(replica, reason, true));
         }
@@ -236,13 +232,13 @@ impl Node {
         let next = if is_alone { RESTORE } else { "the other nodes replace it" };
         let describe = |(id, damage): (&GroupId, &Damage)| {
             let next = damage.refused.as_deref().unwrap_or(next);
-            format!("{}: {}; {next}", group_name(*id), damage.what)
+            format!("{id}: {}; {next}", damage.what)
         };
         let damages = self.damages.lock().clone();
         let mut all: Vec<_> = damages.iter().map(describe).collect();
         let next = if is_alone { RESTORE } else { AWAITS_MAJORITY };
         let scrubbed = self.scrub_findings().into_iter().filter(|it| !damages.contains_key(&it.0));
-        all.extend(scrubbed.map(|(id, what)| format!("{}: {what}; {next}", group_name(id))));
+        all.extend(scrubbed.map(|(id, what)| format!("{id}: {what}; {next}")));
         let aside = set_aside(&*self.settings.fs, &self.directory);
         all.extend(aside.into_iter().map(|path| {
             format!("{} was set aside; remove it when nobody needs it", path.display())

@@ -30,6 +30,7 @@ use rand_core::TryRng;
 
 use super::responder::Responder;
 use crate::command::{Outcome, Proposal};
+use crate::types::ShardId;
 
 /// A Raft group. Groups of shards have the shard's number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,7 +45,7 @@ impl fmt::Display for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::META => f.write_str("the meta group"),
-            Self(number) => write!(f, "group {number}"),
+            Self(number) => ShardId(number).fmt(f),
         }
     }
 }

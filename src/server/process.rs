@@ -17,6 +17,7 @@ use super::workers::Threads;
 use super::{Error, Server};
 use crate::config::{Loaded, LogFormat, LogLevel, Logging, SyncMode};
 use crate::telemetry::{LogOptions, Metrics, logs};
+use crate::types::ShardId;
 
 /// Files that the node needs beside those of tables: connections, logs, and files that are being
 /// written.
@@ -40,6 +41,8 @@ const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 /// See [`enum@Error`].
 pub fn run(loaded: &Loaded) -> Result<(), Error> {
     let log = logs::init(&log_options(&loaded.config.logging)).map_err(Error::Log)?;
+    // The unsplit shard has the id after those of its future children.
+    ShardId(loaded.config.hash_ring.shards).declare_unsplit();
     let metrics = Arc::new(Metrics::new());
     log.watch(&metrics);
     let runtime = runtime::Builder::new_multi_thread()

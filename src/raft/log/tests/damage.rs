@@ -31,7 +31,7 @@ fn bad_record_is_refused_with_file_and_offset() {
         (vec![row(0..2), (1, TRUNCATE, vec![])], "no record of a truncation"),
         (vec![row(0..2), (1, FORGET, vec![0])], "no record of a removal"),
         (vec![row(0..2), (1 << 32, ENTRIES, vec![])], "which is no group"),
-        (vec![row(0..2), row(3..4)], "group 1: entries from index 3 on, where those from 2 on"),
+        (vec![row(0..2), row(3..4)], "shard-1: entries from index 3 on, where those from 2 on"),
         (vec![row(0..2), (1, TRUNCATE, encode_truncate(7))], "cut off from 7 on"),
         (vec![row(1..4)], "begins with entry 0"),
     ];

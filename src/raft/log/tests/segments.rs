@@ -105,7 +105,7 @@ fn forgotten_group_leaves_nothing_and_may_begin_anew() {
     done(&store, store.forget(IDLE)).expect("forgotten");
     assert_eq!(store.groups(), []);
     let error = append(&old, vec![entry(1, 50, 1)]).err().expect("refused");
-    assert!(error.to_string().contains("group 1 was removed"), "{error}");
+    assert!(error.to_string().contains("shard-1 was removed"), "{error}");
     assert!(now(old.set_generation(4)).is_err());
     // The removal is durable: a crash does not undo it.
     for survival in 0..10 {
