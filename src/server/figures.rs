@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus::core::Collector;
-use prometheus::{Gauge, IntCounter, IntGauge};
+use prometheus::{Gauge, IntCounter, IntGauge, Opts};
 
 use super::storage::Storage;
 use crate::cluster::Backups;
@@ -27,6 +27,12 @@ const NAMED: &str = "its metrics have names of their own";
 
 /// Registers the metrics of the node's parts.
 pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Storage) {
+    let build = Opts::new("kvstore_build_info", "Version and commit of the binary; always 1")
+        .const_label("version", env!("CARGO_PKG_VERSION"))
+        .const_label("commit", env!("BUILD_GIT_COMMIT"));
+    let build = IntGauge::with_opts(build).expect(NAMED);
+    build.set(1);
+    register(metrics, build);
     storage.cluster.metrics().register(metrics).expect(NAMED);
     let (cluster, router) = (Arc::clone(&storage.cluster), storage.router.clone());
     let shards = KeptGauges::new(OF_SHARD, "shard", move || {

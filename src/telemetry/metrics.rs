@@ -169,12 +169,6 @@ impl Metrics {
             "Bytes of the requests that are worked on",
             "hop",
         );
-        let build = Opts::new("kvstore_build_info", "The build of this program; always 1")
-            .const_label("version", env!("CARGO_PKG_VERSION"))
-            .const_label("commit", env!("BUILD_GIT_COMMIT"));
-        let build = IntGauge::with_opts(build).expect("the options are valid");
-        build.set(1);
-        register(&registry, &build);
         let fsync = ("kvstore_wal_fsync_duration_seconds", "Time of a sync of the log");
         let wal_fsync = KeptHistogram::new(fsync, 1e6, FSYNC_BOUNDED);
         let group_size = ("kvstore_wal_group_size", "Writes that shared one sync of the log");
@@ -413,7 +407,6 @@ mod tests {
             "kvstore_disk_usage_bytes",
             "kvstore_operation_duration_seconds",
             "kvstore_inflight_requests",
-            "kvstore_build_info",
             "kvstore_streams",
             "kvstore_watchers",
             "kvstore_watch_events_total",

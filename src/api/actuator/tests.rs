@@ -296,12 +296,15 @@ async fn prometheus_reads_text_and_open_metrics() {
 async fn included_names_choose_families() {
     let node = Node::new();
     let all = node.get("/actuator/prometheus").await.body;
-    assert!(all.contains("\nkvstore_build_info{") && all.contains("\nprocess_open_fds "), "{all}");
+    assert!(
+        all.contains("\nkvstore_log_lines_dropped_total ") && all.contains("\nprocess_open_fds "),
+        "{all}"
+    );
     for (query, families) in [
         ("includedNames=", all.matches("# TYPE").count()),
         ("includedNames=nothing", 0),
-        ("includedNames=kvstore_build_info,process_open_fds", 2),
-        ("includedNames=kvstore_build_info&includedNames=process_open_fds", 2),
+        ("includedNames=kvstore_log_lines_dropped_total,process_open_fds", 2),
+        ("includedNames=kvstore_log_lines_dropped_total&includedNames=process_open_fds", 2),
         ("includedNames=kvstore_rejected", 0), // no series yet
         ("includedNames=kvstore_operations", 1),
         ("includedNames=kvstore_wal_group_size_bucket", 1),
