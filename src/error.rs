@@ -122,7 +122,8 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons, in order.
-    const ALL: [Self; 36] = [
+    #[doc(hidden)]
+    pub const ALL: [Self; 36] = [
         Self::KeyNotFound,
         Self::InvalidKey,
         Self::InvalidJson,
@@ -200,6 +201,89 @@ impl Reason {
             Self::Quota => "QUOTA",
             Self::Corruption => "CORRUPTION",
             Self::Internal => "INTERNAL",
+        }
+    }
+
+    /// Describes the reason for the error reference.
+    #[doc(hidden)]
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::KeyNotFound => "The key does not exist or has expired.",
+            Self::InvalidKey => "A key is empty or is not valid UTF-8.",
+            Self::InvalidJson => "A value is not valid JSON.",
+            Self::InvalidValue => "A value is missing or has the wrong form.",
+            Self::InvalidTtl => "A ttl is below one second or is not a whole number.",
+            Self::InvalidRange => {
+                "The bounds of a range are invalid, for example because it ends before it starts."
+            }
+            Self::InvalidLimit => "A page limit is zero.",
+            Self::InvalidPageToken => "A page token was not issued for this query.",
+            Self::InvalidToken => {
+                "A watch token is malformed, or belongs to another cluster or to other keys."
+            }
+            Self::TokenExpired => "The changes after a watch token are no longer retained.",
+            Self::SnapshotGone => "The snapshot of a page token has expired or was lost.",
+            Self::InvalidRequestId => {
+                "A request id is empty or too long, or was already used for a different write."
+            }
+            Self::InvalidConsistency => "The consistency level is unknown or is not enabled.",
+            Self::InvalidVersion => "A version in a condition is malformed.",
+            Self::UnknownField => "The request has an unknown field or parameter.",
+            Self::InvalidRequest => "The request is malformed in some other way.",
+            Self::LimitExceeded => "A size or count exceeds a limit. The error names the limit.",
+            Self::VersionMismatch => {
+                "The key does not have the version that `if_version` requires."
+            }
+            Self::Overloaded => "The node has too much work in flight.",
+            Self::DiskFull => "The disk is full, or the node cannot open more files.",
+            Self::NotServing => "The node is starting or stopping.",
+            Self::ReadOnly => "The node rejects writes after a disk failure.",
+            Self::NoLeader => "The shard currently has no reachable leader.",
+            Self::NoQuorum => "The shard's leader cannot reach a quorum.",
+            Self::OutcomeUnknown => "The write may or may not have been applied.",
+            Self::DeadlineExceeded => "A read did not finish before its deadline.",
+            Self::FailedPrecondition => {
+                "The state of the node or cluster does not allow the request."
+            }
+            Self::UnknownPath => "The HTTP path does not exist.",
+            Self::MethodNotAllowed => "The HTTP path does not support this method.",
+            Self::CrossOrigin => {
+                "A browser sent the request for an origin or host that is not allowed."
+            }
+            Self::LoginRequired => "The request needs a credential.",
+            Self::BadCredential => "The credential is unknown, revoked or expired.",
+            Self::NotAllowed => "The user lacks the required permission.",
+            Self::Quota => "The user has reached a rate or concurrency limit.",
+            Self::Corruption => "Stored data on this node is corrupt.",
+            Self::Internal => "An unexpected error occurred, such as a failed disk read or a bug.",
+        }
+    }
+
+    /// Says whether and how a client should retry, for the error reference.
+    #[doc(hidden)]
+    pub const fn retry_advice(self) -> &'static str {
+        match (self, self.kind()) {
+            (Self::TokenExpired, _) => "Read the current state again, and watch from there.",
+            (Self::SnapshotGone, _) => "Start the range again from its first page.",
+            (Self::DiskFull, _) => "Not applied. Retry after space has been freed.",
+            (Self::KeyNotFound, _) => "Do not retry, unless you are waiting for the key.",
+            (_, Kind::Invalid | Kind::NotFound | Kind::Unimplemented) => {
+                "Do not retry. Fix the request."
+            }
+            (_, Kind::Mismatch) => "Not applied. Read the key again, then decide.",
+            (_, Kind::Overloaded) => "Not applied. Retry with backoff.",
+            (_, Kind::Unavailable) => {
+                "Not applied. Retry with backoff, preferably on another node."
+            }
+            (_, Kind::Unknown) => "Retry only with the same request id, within 10 minutes.",
+            (_, Kind::Deadline) => "Safe to retry, possibly with a longer deadline.",
+            (_, Kind::Precondition) => "Retry only after the cause in the message is fixed.",
+            (_, Kind::Forbidden) => "Do not retry until an administrator has granted access.",
+            (_, Kind::Unauthenticated) => "Retry with a valid credential.",
+            (_, Kind::Corruption) => "Retry on another node.",
+            (_, Kind::Internal) => {
+                "Retry a read on another node. Treat a write's outcome as unknown."
+            }
         }
     }
 

@@ -77,6 +77,7 @@ pub use self::http::{Web, http_router};
 pub use self::member::Member;
 pub(crate) use self::member::SPLITTING;
 pub use self::observe::{Answering, Observer, Others};
+pub(crate) use self::status::codes;
 pub use self::traced::TraceLayer;
 pub use self::transport::grpc_routes;
 use crate::access::{Access, Caller, Granted, Locked};

@@ -40,7 +40,7 @@ use crate::telemetry::traces::{TraceId, current};
 pub(super) const DOMAIN: &str = "kvstore";
 
 /// The code and HTTP status of a kind.
-pub(super) const fn codes(kind: Kind) -> (Code, StatusCode) {
+pub(crate) const fn codes(kind: Kind) -> (Code, StatusCode) {
     match kind {
         Kind::Invalid => (Code::InvalidArgument, StatusCode::BAD_REQUEST),
         Kind::NotFound => (Code::NotFound, StatusCode::NOT_FOUND),

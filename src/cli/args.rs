@@ -36,6 +36,15 @@ pub(super) struct ConfigArgs {
     /// Directory of the node's data [default: ./data]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
+    /// Name of this node, unique within its cluster [default: node1]
+    #[arg(long, value_name = "NAME")]
+    node_id: Option<String>,
+    /// Initial members of a new cluster, including this node, with their gRPC addresses
+    #[arg(long, value_name = "NAME=HOST:PORT,...")]
+    members: Option<String>,
+    /// Join the existing cluster that has nodes at these gRPC addresses
+    #[arg(long, value_name = "HOST:PORT,...")]
+    join: Option<String>,
 }
 
 impl ConfigArgs {
@@ -46,6 +55,9 @@ impl ConfigArgs {
             ("--grpc-port", "kvstore.grpc.port", self.grpc_port),
             ("--address", "server.address", self.address),
             ("--data-dir", "kvstore.storage.data-dir", self.data_dir),
+            ("--node-id", "kvstore.node.id", self.node_id),
+            ("--members", "kvstore.cluster.members", self.members),
+            ("--join", "kvstore.cluster.join", self.join),
         ];
         let options = options.into_iter();
         let sources = Sources {

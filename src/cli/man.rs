@@ -16,8 +16,8 @@ use super::error::{Error, Result};
 
 const SECTION: &str = "1";
 
-/// The address of the other documents.
-const HOME: &str = env!("CARGO_PKG_REPOSITORY");
+/// Where the rest of the documentation is.
+const MANUAL: &str = "the manual in the docs directory of the kvstore source tree";
 
 /// Writes a page for `command` and for each visible command below it into `directory`.
 pub(super) fn write(command: Command, directory: &Path) -> Result<()> {
@@ -73,7 +73,7 @@ fn page(command: &Command, parent: Option<&str>) -> io::Result<Vec<u8>> {
     if let Some(parent) = parent {
         rest.text([bold(parent), roman(format!("({SECTION}),"))]);
     }
-    rest.text([roman(HOME)]);
+    rest.text([roman(MANUAL)]);
     rest.to_writer(&mut page)?;
     Ok(page)
 }

@@ -17,16 +17,19 @@ mod check;
 mod cluster;
 mod config;
 mod delete;
+mod dev;
 mod doctor;
 mod document;
 mod engine;
 mod error;
 mod findings;
+mod help;
 mod kv;
 mod man;
 mod output;
 mod range;
 mod recover;
+mod reference;
 mod serve;
 mod top;
 mod txn;
@@ -79,6 +82,9 @@ enum Command {
     /// Run a node until SIGTERM or Ctrl-C (also the default)
     #[command(after_help = SERVE_HELP)]
     Serve(ConfigArgs),
+    /// Run a local cluster in this terminal until Ctrl-C
+    #[command(after_help = dev::HELP)]
+    Dev(dev::DevArgs),
     /// Store a value under a key; prints its new version
     #[command(alias = "set")]
     Put(kv::Put),
@@ -163,6 +169,9 @@ enum Command {
         /// Directory for the pages; it is created if absent
         directory: PathBuf,
     },
+    /// Print the settings, error reasons and alarms as JSON, for the reference pages
+    #[command(hide = true)]
+    Reference,
 }
 
 /// Runs the command line of this process.
@@ -196,7 +205,7 @@ pub fn run() -> ExitCode {
 
 /// Returns the command line of this process, and the result of [`usage::check`] for it.
 fn parse() -> Result<(Line, Result<()>), clap::Error> {
-    let mut command = without_empty_variables(Line::command());
+    let mut command = help::grouped(without_empty_variables(Line::command()));
     let mut matches = command.try_get_matches_from_mut(env::args_os())?;
     let usage = usage::check(&command, &matches);
     Ok((Line::from_arg_matches_mut(&mut matches)?, usage))
@@ -214,6 +223,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 fn execute(command: Command, output: &mut Output) -> Result<()> {
     match command {
         Command::Serve(config) => serve::serve(config),
+        Command::Dev(dev) => block_on(dev.run(output)),
         Command::Put(put) => block_on(put.run(output)),
         Command::Get(get) => block_on(get.run(output)),
         Command::Delete(delete) => block_on(delete.run(output)),
@@ -255,6 +265,7 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
             output.bytes(&script)
         }
         Command::Man { directory } => man::write(Line::command(), &directory),
+        Command::Reference => output.json(&reference::document()),
     }
 }
 

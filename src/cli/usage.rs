@@ -19,8 +19,18 @@ use crate::net::Endpoint;
 use crate::net::tls::CallerSecurity;
 
 /// The options that configure a node on this machine.
-const NODE_OPTIONS: [&str; 7] =
-    ["config", "profile", "set", "port", "grpc-port", "address", "data-dir"];
+const NODE_OPTIONS: [&str; 10] = [
+    "config",
+    "profile",
+    "set",
+    "port",
+    "grpc-port",
+    "address",
+    "data-dir",
+    "node-id",
+    "members",
+    "join",
+];
 
 /// Settings that `bench --self` overrides, because it reads the log of its server.
 const BENCH_SETTINGS: [&str; 3] = ["logging.file.name", "logging.level", "logging.format"];

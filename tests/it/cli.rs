@@ -567,7 +567,7 @@ fn the_program_tells_its_version_help_and_completions() {
         "{version}"
     );
     let help = run(program().arg("--help"), b"").done();
-    for word in ["serve", "backup", "scan", "Exit codes"] {
+    for word in ["Monitor:", "serve", "backup", "scan", "--members", "Exit codes"] {
         assert!(help.contains(word), "{word}: {help}");
     }
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {

@@ -2,6 +2,8 @@
 
 use std::net::TcpListener;
 
+use kvstore::proto::v1::WatchRequest;
+
 use crate::node::{get, put, text};
 use crate::process::Program;
 
@@ -33,6 +35,8 @@ fn options_of_serve_stand_for_settings() {
             "--data-dir=~/kv",
             "--address",
             "::1",
+            "--node-id=n2",
+            "--join=[::1]:9090",
         ])
         .current_dir(directory.path())
         .env_clear()
@@ -47,6 +51,8 @@ fn options_of_serve_stand_for_settings() {
         ["kvstore.grpc.port", "9091", "--grpc-port"],
         ["kvstore.storage.data-dir", "/home/ada/kv", "--data-dir"],
         ["server.address", "::1", "--address"],
+        ["kvstore.node.id", "n2", "--node-id"],
+        ["kvstore.cluster.join", "[::1]:9090", "--join"],
     ] {
         assert!(rows.contains(&row.to_vec()), "{row:?} in {shown}");
     }
@@ -59,7 +65,10 @@ async fn node_started_by_itself_joins_another_later() {
     let old = Program::start(first.path(), &["kvstore.node.id=n1"]);
     let seed = old.grpc.replace("http://", "kvstore.cluster.join=");
     let settings = ["kvstore.node.id=n2", seed.as_str()];
-    drop(Program::start(second.path(), &settings[..1]));
+    // A watch starts only once the node has logged the entry that begins its change log.
+    let unused = Program::start(second.path(), &settings[..1]);
+    drop(unused.client().await.watch(WatchRequest::default()).await.expect("it starts"));
+    drop(unused);
     let mut client = old.client().await;
     client.put(put("k", "1")).await.expect("stored");
     {

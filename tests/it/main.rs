@@ -17,6 +17,7 @@ mod conditions;
 mod connections;
 mod console;
 mod crowds;
+mod dev;
 mod disk;
 mod doors;
 mod earlier;

@@ -17,7 +17,8 @@ mod tests;
 use std::time::{Duration, Instant};
 
 pub use self::table::{Figures, Scheduled};
-use self::table::{Row, TABLE};
+#[doc(hidden)]
+pub use self::table::{Row, TABLE};
 pub use self::trend::Trend;
 use super::Episode;
 

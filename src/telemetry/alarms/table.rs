@@ -82,19 +82,25 @@ pub struct Scheduled {
 }
 
 /// An alarm that may be raised.
-pub(super) struct Row {
-    pub(super) name: &'static str,
-    pub(super) severity: Severity,
+#[doc(hidden)]
+pub struct Row {
+    pub name: &'static str,
+    /// The condition, for the alarm reference.
+    pub description: &'static str,
+    pub severity: Severity,
     /// How long the condition has to hold.
-    pub(super) after: Duration,
+    pub after: Duration,
     /// Returns the text while the condition holds. It gets true if the alarm is raised.
     pub(super) condition: fn(&Figures, bool) -> Option<String>,
-    pub(super) remedy: &'static str,
+    pub remedy: &'static str,
 }
 
-pub(super) static TABLE: [Row; 18] = [
+/// All alarms.
+#[doc(hidden)]
+pub static TABLE: [Row; 18] = [
     Row {
         name: "no_leader",
+        description: "A shard has no leader.",
         severity: Page,
         after: Duration::from_secs(10),
         condition: |figures, _| {
@@ -105,6 +111,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "at_risk",
+        description: "A shard would lose its quorum if one more node failed.",
         severity: Page,
         after: Duration::from_mins(1),
         condition: |figures, _| {
@@ -115,6 +122,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "read_only",
+        description: "A disk write or sync failed, so the node rejects writes.",
         severity: Page,
         after: Duration::ZERO,
         condition: |figures, _| {
@@ -124,6 +132,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "disk_full",
+        description: "Free disk space is at or below the reserve, so the node rejects writes.",
         severity: Page,
         after: Duration::from_secs(5),
         condition: |figures, is_raised| {
@@ -138,6 +147,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "disk_filling",
+        description: "At the rate of the last hour, the disk will be full within 24 hours.",
         severity: Warn,
         after: Duration::from_mins(10),
         condition: |figures, is_raised| {
@@ -150,6 +160,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "slow_disk",
+        description: "The p99 latency of log syncs exceeds 100 ms.",
         severity: Warn,
         after: Duration::from_mins(1),
         condition: |figures, is_raised| {
@@ -161,6 +172,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "behind",
+        description: "A replica lags far behind its leader's log.",
         severity: Warn,
         after: Duration::from_mins(1),
         condition: |figures, _| {
@@ -171,6 +183,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "damaged",
+        description: "A replica on the node has corrupt files.",
         severity: Warn,
         after: Duration::ZERO,
         condition: |figures, _| {
@@ -183,6 +196,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "diverged",
+        description: "A consistency check found a replica that differs from the majority.",
         severity: Warn,
         after: Duration::ZERO,
         condition: |figures, _| {
@@ -195,6 +209,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "inconsistent",
+        description: "A consistency check found that replicas differ and no state has a majority.",
         severity: Page,
         after: Duration::ZERO,
         condition: |figures, _| {
@@ -205,6 +220,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "backup_failed",
+        description: "The last scheduled backup failed.",
         severity: Warn,
         after: Duration::ZERO,
         condition: |figures, _| {
@@ -215,6 +231,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "backup_late",
+        description: "No scheduled backup has finished within twice the backup interval.",
         severity: Warn,
         after: Duration::from_mins(10),
         condition: |figures, _| {
@@ -227,6 +244,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "mixed_versions",
+        description: "The nodes run different releases.",
         severity: Warn,
         after: Duration::from_hours(24),
         condition: |figures, _| {
@@ -240,6 +258,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "clocks_apart",
+        description: "The clocks of two nodes differ by more than 2 seconds.",
         severity: Warn,
         after: Duration::from_secs(30),
         condition: |figures, is_raised| {
@@ -253,6 +272,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "certificate_ended",
+        description: "A certificate of the node has expired.",
         severity: Page,
         after: Duration::ZERO,
         condition: |figures, _| {
@@ -264,6 +284,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "certificate_ends",
+        description: "A certificate of the node expires within 14 days.",
         severity: Warn,
         after: Duration::ZERO,
         condition: |figures, _| {
@@ -276,6 +297,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "few_files",
+        description: "The process uses more than 80 % of its open file limit.",
         severity: Warn,
         after: Duration::from_secs(30),
         condition: |figures, is_raised| {
@@ -287,6 +309,7 @@ pub(super) static TABLE: [Row; 18] = [
     },
     Row {
         name: "no_secret",
+        description: "The node is reachable from other machines and has neither TLS nor a cluster secret.",
         severity: Warn,
         after: Duration::ZERO,
         condition: |figures, _| {
