@@ -1,22 +1,21 @@
-# Three nodes that replicate to each other, and nginx in front of them: docker-compose up -d --build
+# A three-node cluster behind nginx. Start it with: docker-compose up -d --build
 #
 #   HTTP (REST, gRPC-Web, actuator)   http://127.0.0.1:8080
 #   gRPC                              127.0.0.1:9090
 #   logs                              docker-compose logs kv-store-node1
-#   remove it, all data included      docker-compose down --volumes
+#   remove the cluster and its data   docker-compose down --volumes
 #
-# Every node takes every request, so clients need to know nobody but nginx. Works with docker-compose 1.29 and with `docker compose`.
+# Every node accepts every request, so clients connect only to nginx. Works with docker-compose 1.29 and `docker compose`.
 #
-# Who may do what: these nodes are open. Whoever reaches the published ports may read and write everything, hence
-# 127.0.0.1. Peers prove to each other that they know the secret of the cluster (below); clients do not have it. deploy/secure.yml adds
-# TLS and users.
+# Client authentication is off: anyone who can reach the published ports can read and write all keys, so the ports
+# are published on 127.0.0.1. Nodes authenticate each other with the cluster secret. deploy/secure.yml adds TLS and users.
 #
-# What may be set in the environment or in .env:
+# Variables that you can set in the environment or in .env (defaults in parentheses):
 #
-#   KV_STORE_IMAGE        image of the nodes, built from this directory when it is not there (kvstore)
-#   KV_STORE_SECRET_DIR   own directory with a file `cluster-secret`, readable for uid 10001, instead of a made-up secret
-#   KV_STORE_PUBLISH      address that the ports are published on (127.0.0.1)
-#   KV_STORE_NETWORK      first three parts of the addresses inside, if the default meets a network of yours (172.30.57)
+#   KV_STORE_IMAGE        node image, built from this directory if it does not exist (kvstore)
+#   KV_STORE_SECRET_DIR   directory with your own `cluster-secret` file, readable by uid 10001 (a generated secret)
+#   KV_STORE_PUBLISH      address on which the ports are published (127.0.0.1)
+#   KV_STORE_NETWORK      first three octets of the internal subnet; change it if it overlaps another network (172.30.57)
 #   NGINX_IMAGE           nginx:1.28
 
 x-hardened: &hardened
@@ -29,16 +28,16 @@ x-hardened: &hardened
 x-node: &node
   <<: *hardened
   image: ${KV_STORE_IMAGE:-kvstore}
-  # Backups into a bucket stage up to 800 MB in /tmp. So each node has a volume there, not memory.
+  # Backups to object storage stage up to 800 MB in /tmp, so each node mounts a volume there instead of tmpfs.
   tmpfs: []
   init: true
   restart: unless-stopped
-  # Memtables, cache and requests follow from it; a node works with 256m.
+  # The node sizes its memtables, cache and request budget from this limit. 256m is enough to run.
   mem_limit: 2g
   pids_limit: 1024
-  # kvstore.http2.connections-max (10,000), and the files of the engine.
+  # Covers kvstore.http2.connections-max (10,000) plus the storage engine's files.
   ulimits: { nofile: 16384 }
-  # kvstore.shutdown.timeout (20s), and time to hand over and to flush.
+  # Covers kvstore.shutdown.timeout (20s), plus time to transfer leadership and flush.
   stop_grace_period: 40s
   depends_on:
     kv-store-secret: { condition: service_completed_successfully }
@@ -54,8 +53,8 @@ x-environment: &environment
   KVSTORE_CLUSTER_SECRETFILE: /run/kvstore/cluster-secret
 
 services:
-  # Runs once before the nodes: makes up the secret that they share, so that none stands in a file that everyone has. It stays
-  # in its volume; a directory of your own (KV_STORE_SECRET_DIR) takes its place, and a secret that is there is left alone.
+  # Runs before the nodes and generates the cluster secret, so that no secret is checked in. The secret is stored in a
+  # volume, or in KV_STORE_SECRET_DIR if set. An existing secret is never overwritten.
   kv-store-secret:
     <<: *hardened
     image: ${KV_STORE_IMAGE:-kvstore}
@@ -119,8 +118,8 @@ services:
       - "${KV_STORE_PUBLISH:-127.0.0.1}:9090:9090"
     volumes: ["./deploy/nginx/nginx.conf:/etc/nginx/nginx.conf:ro"]
     networks: { kv-store: { ipv4_address: "${KV_STORE_NETWORK:-172.30.57}.10" } }
-    # nginx looks names up once, when it starts, and does not start with one that is unknown, as the name of a stopped container
-    # is. With fixed addresses it starts beside a node that is down, and finds it again.
+    # nginx resolves names once at startup and fails on an unknown name, such as that of a stopped container. Fixed
+    # addresses let it start while a node is down, and reconnect when the node returns.
     extra_hosts:
       - "kv-store-node1:${KV_STORE_NETWORK:-172.30.57}.11"
       - "kv-store-node2:${KV_STORE_NETWORK:-172.30.57}.12"

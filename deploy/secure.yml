@@ -1,19 +1,19 @@
-# Lays TLS and users over docker-compose.yml, which is beside this folder:
+# Overlay for docker-compose.yml that enables TLS and authentication. Run it from the repository root:
 #
 #   docker-compose -f docker-compose.yml -f deploy/secure.yml up -d --build
 #
-# The first start makes a CA and certificates. Each node gets its own in a volume of its own, and nobody else gets the key of the CA.
-# nginx passes connections on as they are, so TLS ends at the nodes, and nginx has neither key nor credential. So the ports may be
-# published on any address (KV_STORE_PUBLISH). docs/security.md has the commands for the first user.
+# The first start generates a CA and certificates. Each node's files are in a separate volume, and no node gets the CA key.
+# nginx passes connections through, so TLS terminates at the nodes and nginx holds no keys or credentials. The ports can
+# therefore be published on any address (KV_STORE_PUBLISH). docs/security.md shows how to create the first user.
 #
-# What else may be set in the environment or in .env:
+# An additional variable that you can set in the environment or in .env:
 #
-#   KV_STORE_HOSTS   host names and addresses under which callers reach the ports, parted by commas (localhost)
+#   KV_STORE_HOSTS   comma-separated host names and addresses that clients connect to (localhost)
 #
-# KV_STORE_SECRET_DIR has no meaning here.
+# KV_STORE_SECRET_DIR is ignored.
 
 services:
-  # `run --rm kv-store-secret --renew` makes new certificates, which the nodes notice by themselves.
+  # `run --rm kv-store-secret --renew` renews the certificates. The nodes reload them automatically.
   kv-store-secret:
     container_name: kv-store-certificates
     volumes:

@@ -1,14 +1,14 @@
-# Settings of all pods. All keys with their values: kubectl exec kvstore-0 -- kvstore config
+# Configuration for all pods. To list all settings: kubectl exec kvstore-0 -- kvstore config
 logging: { format: json }
 kvstore:
   cluster:
-    # A pod that is new joins the others.
+    # Additional pods join through the initial members.
     join: [kvstore-0.kvstore-peers:9090, kvstore-1.kvstore-peers:9090, kvstore-2.kvstore-peers:9090]
     secret-file: /run/kvstore/secret
-    # A pod that lost its volume gets its data from the others.
+    # A pod that lost its volume rejoins automatically and copies the data from its peers.
     renew: auto
 ---
-# The first three pods found the cluster together. Each pod has its name as profile.
+# The first three pods bootstrap the cluster. Each pod's active profile is its own name.
 spring.config.activate.on-profile: kvstore-0 | kvstore-1 | kvstore-2
 kvstore:
   cluster:

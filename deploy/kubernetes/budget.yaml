@@ -1,4 +1,4 @@
-# Machines are drained one pod at a time: two of three keep a majority.
+# Evict one pod at a time, so that two of three replicas keep a quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

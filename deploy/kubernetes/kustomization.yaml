@@ -3,12 +3,12 @@
 #   kubectl apply -k deploy/kubernetes
 #   kubectl scale statefulset/kvstore --replicas=3
 #
-# docs/kubernetes.md has the steps. Your changes go into a kustomization that names this one below
-# `resources`: image, size of the volumes, memory, namespace.
+# See docs/kubernetes.md. To change the image, volume size, memory or namespace, write your own
+# kustomization that lists this directory under `resources`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [statefulset.yaml, services.yaml, budget.yaml]
-# Its name follows from its content. So pods get new settings one after the other.
+# The ConfigMap's name includes a hash of its content, so a change triggers a rolling restart.
 configMapGenerator:
   - name: kvstore
     files: [application.yml]

@@ -1,5 +1,5 @@
-# Gives each pod a name of its own, under which the others reach it. Nodes that found a cluster are
-# not ready before they have met, so names of pods that are not ready count as well.
+# Headless service that gives each pod a stable DNS name. It includes pods that are not ready, because
+# the initial members must reach each other before they can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,7 +11,7 @@ spec:
   ports:
     - { name: grpc, port: 9090, targetPort: grpc }
 ---
-# For callers: any pod that is ready.
+# Client service, which routes to any ready pod.
 apiVersion: v1
 kind: Service
 metadata:

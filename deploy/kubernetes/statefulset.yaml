@@ -6,9 +6,9 @@ spec:
   # `replicas` is left out, because every apply would reset it and so scale down a cluster that has
   # grown. Set it with `kubectl scale`; see docs/kubernetes.md.
   serviceName: kvstore-peers
-  # Founders wait for each other, so none may wait for the one before to be ready.
+  # The initial members wait for each other during bootstrap, so they must start in parallel.
   podManagementPolicy: Parallel
-  # Callers and leaders settle before the next pod is exchanged.
+  # Lets clients reconnect and leadership stabilise before the next pod is replaced.
   minReadySeconds: 10
   # Only the operator deletes volumes, so a scale-down by mistake loses no data.
   persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
@@ -24,7 +24,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # kvstore.shutdown.timeout (20s), the pause below, and time to hand over and to flush.
+      # Covers kvstore.shutdown.timeout (20s), the preStop sleep, leadership transfer and the final flush.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -49,22 +49,22 @@ spec:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - { name: NODE_ID, value: $(POD_NAME) }
-            # Never its IP: after a restart of all pods nobody would find anybody.
+            # Use the DNS name, because all IP addresses change when all pods restart.
             - { name: NODE_HOST, value: $(POD_NAME).kvstore-peers }
             - { name: SPRING_PROFILES_ACTIVE, value: $(POD_NAME) }
-            # Kubernetes gives pods the zone of their machine from 1.35 on. It is empty before.
+            # Kubernetes 1.35 and later copy the zone label to pods. On earlier versions, this is empty.
             - name: KVSTORE_NODE_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            # The root of a volume may have a directory `lost+found`.
+            # Use a subdirectory, because the root of a volume may contain `lost+found`.
             - { name: KVSTORE_STORAGE_DATADIR, value: /data/node }
           ports:
             - { name: http, containerPort: 8080 }
             - { name: grpc, containerPort: 9090 }
-          # Memtables, cache and requests follow from the limit.
+          # The node sizes its memtables, cache and request budget from the memory limit.
           resources:
             requests: { cpu: 500m, memory: 1Gi }
             limits: { memory: 1Gi }
-          # Time to read a long log after a machine was lost.
+          # Allows time to replay a long write-ahead log after a crash.
           startupProbe:
             httpGet: { path: /actuator/health/liveness, port: http }
             periodSeconds: 2
@@ -80,7 +80,7 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 2
           lifecycle:
-            # Balancers hear that the pod ends before it refuses connections.
+            # Gives load balancers time to remove the pod before it stops accepting connections.
             preStop: { sleep: { seconds: 5 } }
           securityContext:
             allowPrivilegeEscalation: false
@@ -92,8 +92,8 @@ spec:
             - { name: settings, mountPath: /etc/kvstore, readOnly: true }
             - { name: secret, mountPath: /run/kvstore, readOnly: true }
       volumes:
-        # A backup into a bucket stages four tables of 100 MB here, twice that when it encrypts.
-        # The rest is for files that a killed container left. Memory would count against the limit.
+        # A backup to object storage stages four 100 MB SSTables here, or twice that with encryption. The rest
+        # is for files left by a killed container. A memory-backed volume would count against the memory limit.
         - name: tmp
           emptyDir: { sizeLimit: 2Gi }
         - name: settings

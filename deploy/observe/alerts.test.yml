@@ -1,4 +1,4 @@
-# What the alert rules say about made-up nodes: promtool test rules alerts.test.yml
+# Unit tests for the alert rules. Run them with: promtool test rules alerts.test.yml
 
 rule_files: [alerts.yml]
 evaluation_interval: 1m
@@ -15,7 +15,7 @@ tests:
         alertname: KvstoreNodeGone
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n2, severity: page }
-            exp_annotations: { summary: "n2 does not answer" }
+            exp_annotations: { summary: "n2 is unreachable" }
 
   - name: calls that fail
     interval: 1m
@@ -29,7 +29,7 @@ tests:
         alertname: KvstoreCallsFail
         exp_alerts:
           - exp_labels: { job: kvstore, severity: page }
-            exp_annotations: { summary: "5% of all calls fail", description: "kvstore_rejected_total has the reasons." }
+            exp_annotations: { summary: "5% of requests are failing", description: "See kvstore_rejected_total for the error reasons." }
 
   - name: calls that are slow
     interval: 1m
@@ -46,8 +46,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore, op: put, severity: warn }
             exp_annotations:
-              summary: "25% of the calls of put take more than 131 ms"
-              description: "`kvstore slow` lists the slowest with their keys."
+              summary: "25% of put requests take more than 131 ms"
+              description: "`kvstore slow` lists the slowest requests and their keys."
 
   - name: consistency checks that stop passing
     interval: 1m
@@ -75,9 +75,9 @@ tests:
         alertname: KvstoreAlarmPage
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1, name: read_only, severity: page }
-            exp_annotations: { summary: "n1: read_only", description: "`kvstore doctor` tells what to do." }
+            exp_annotations: { summary: "n1: read_only", description: "Run `kvstore doctor` for the remedy." }
       - eval_time: 2m
         alertname: KvstoreAlarmWarn
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1, name: backup_old, severity: warn }
-            exp_annotations: { summary: "n1: backup_old", description: "`kvstore doctor` tells what to do." }
+            exp_annotations: { summary: "n1: backup_old", description: "Run `kvstore doctor` for the remedy." }

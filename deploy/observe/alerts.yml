@@ -1,5 +1,5 @@
-# Alert rules for Prometheus. The first four are about what only an outsider sees. The nodes know the rest by themselves: `kvstore_alarms`
-# is 1 for each of their alarms, so there is one rule for each severity.
+# Prometheus alert rules. The first four cover conditions for which nodes raise no alarm. The last two forward
+# the nodes' own alarms (`kvstore_alarms`), with one rule for each severity.
 
 groups:
   - name: kvstore
@@ -9,7 +9,7 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
 
       - alert: KvstoreCallsFail
         expr: |
@@ -18,10 +18,10 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of all calls fail"
-          description: "kvstore_rejected_total has the reasons."
+          summary: "{{ $value | humanizePercentage }} of requests are failing"
+          description: "See kvstore_rejected_total for the error reasons."
 
-      # Buckets double, so the bound of a bucket is exact, and a quantile is not. Poll waits on purpose.
+      # Uses a bucket boundary, which is exact, instead of an estimated quantile. Poll is excluded because it blocks by design.
       - alert: KvstoreCallsSlow
         expr: |
           1 - sum by (job, op) (rate(kvstore_operation_duration_seconds_bucket{op!="poll",le="0.131072"}[5m]))
@@ -29,8 +29,8 @@ groups:
         for: 5m
         labels: { severity: warn }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls of {{ $labels.op }} take more than 131 ms"
-          description: "`kvstore slow` lists the slowest with their keys."
+          summary: "{{ $value | humanizePercentage }} of {{ $labels.op }} requests take more than 131 ms"
+          description: "`kvstore slow` lists the slowest requests and their keys."
 
       # Checks that stay inconclusive raise no alarm. Adjust the times if kvstore.check.interval is not 24h.
       - alert: KvstoreCheckOverdue
@@ -46,11 +46,11 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.name }}"
-          description: "`kvstore doctor` tells what to do."
+          description: "Run `kvstore doctor` for the remedy."
 
       - alert: KvstoreAlarmWarn
         expr: max by (job, instance, name) (kvstore_alarms{severity="warn"}) > 0
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.name }}"
-          description: "`kvstore doctor` tells what to do."
+          description: "Run `kvstore doctor` for the remedy."

@@ -1,13 +1,13 @@
-# Lays Prometheus and Grafana over docker-compose.yml, which is two folders up:
+# Overlay for docker-compose.yml that adds Prometheus and Grafana. Run it from the repository root:
 #
 #   docker-compose -f docker-compose.yml -f deploy/observe/compose.yml up -d --build
 #
-#   the board      http://127.0.0.1:3000
-#   the alerts     http://127.0.0.1:9091/alerts
+#   dashboard      http://127.0.0.1:3000
+#   alerts         http://127.0.0.1:9091/alerts
 #
-# Nobody has to log in, hence 127.0.0.1. Nodes with deploy/secure.yml need a token in prometheus.yml.
+# Neither requires a login, so both are published on 127.0.0.1. With deploy/secure.yml, add a token to prometheus.yml.
 #
-# What may be set in the environment or in .env:
+# Variables that you can set in the environment or in .env:
 #
 #   PROMETHEUS_IMAGE   prom/prometheus:v3.5.0
 #   GRAFANA_IMAGE      grafana/grafana:12.1.1
@@ -38,7 +38,7 @@ services:
     <<: *hardened
     image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.1}
     container_name: kv-store-grafana
-    # Everything comes from the files below, so nothing has to be kept.
+    # Grafana is provisioned from the files below, so it needs no persistent storage.
     tmpfs: ["/tmp:size=64m,mode=1777", "/var/lib/grafana:size=256m,mode=1777"]
     environment:
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"

@@ -1,6 +1,6 @@
-# Scrapes the nodes of docker-compose.yml, and evaluates the alert rules beside this file.
+# Scrapes the nodes of docker-compose.yml, and evaluates the rules in alerts.yml.
 #
-# Nodes with TLS and users (deploy/secure.yml) want https and the token of a user with the role `observer`:
+# Secured nodes (deploy/secure.yml) require HTTPS and the token of a user with the `observer` role:
 #
 #   scheme: https
 #   tls_config: { ca_file: /run/kvstore/ca.crt }

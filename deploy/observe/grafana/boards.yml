@@ -1,4 +1,4 @@
-# Tells Grafana where the board is.
+# Provisions the kvstore dashboard.
 apiVersion: 1
 providers:
   - { name: kvstore, type: file, options: { path: /etc/grafana/boards } }

@@ -1,4 +1,4 @@
-# Tells Grafana where Prometheus is.
+# Provisions the Prometheus data source.
 apiVersion: 1
 datasources:
   - { name: Prometheus, uid: prometheus, type: prometheus, access: proxy, url: "http://prometheus:9090", isDefault: true }
