@@ -14,7 +14,6 @@ ARG BUILD_PROFILE
 WORKDIR /build
 # The dependencies first, with an empty crate: they are compiled again only when these files change.
 COPY Cargo.toml Cargo.lock build.rs ./
-COPY build build
 COPY proto proto
 COPY benches benches
 COPY tests tests

@@ -15,27 +15,20 @@
 //!
 //! ARCHITECTURE.md follows a Put and a Get through them.
 
-pub mod access;
 pub mod api;
 pub mod backup;
-pub mod bench;
 pub mod cli;
-pub mod cluster;
-pub mod command;
-pub mod config;
-pub mod error;
 mod injected_bugs;
-pub mod net;
 pub mod node;
-pub mod peers;
-pub mod proto;
 pub mod raft;
 pub mod router;
 pub mod server;
 pub mod shard;
 pub mod state_machine;
-pub mod telemetry;
-pub mod ticket;
-pub mod types;
 
+pub use kvstore_bench as bench;
+pub use kvstore_config as config;
+pub use kvstore_core::{access, cluster, command, error, telemetry, ticket, types};
+pub use kvstore_net::{net, proto};
+pub use kvstore_peers as peers;
 pub use kvstore_storage::{storage, util, wal};

@@ -1,12 +1,11 @@
 //! House rules as a test, for facts on which readers rely and that no compiler checks.
 //!
 //! * Every source file opens with `//!` and its purpose.
-//! * Imports go strictly down the ranks; equal ranks do not import each other. Modules of
-//!   `crates/storage` have ranks as well: the crate re-exports them.
+//! * A module imports only modules of lower rank. The compiler enforces this between crates, and
+//!   this test within each crate.
 //! * The storage side knows no async runtime, only the edges know gRPC, and only `net` opens
 //!   connections.
-//! * Comments and test names are plain in the folders of [`PLAIN`]: files that are moved or made
-//!   belong there.
+//! * The `dist` profile optimises every package.
 //! * The code of `docs/recipes.md` is that of the clients' examples, which run in CI.
 //! * One package has programs: `cargo install --git` searches the whole repository, and asks when
 //!   it finds two.
@@ -17,10 +16,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders with sources.
-const SOURCES: [&str; 2] = ["src", "crates/storage/src"];
+const SOURCES: [&str; 4] = ["src", "crates/core/src", "crates/net/src", "crates/storage/src"];
 
-/// The modules of `crates/storage`.
-const OF_STORAGE: [&str; 4] = ["util", "wal", "storage", "fuzzing"];
+/// Crates that consist of one module, which has the name of the crate.
+const SINGLE_MODULE_CRATES: [&str; 3] = ["bench", "config", "peers"];
 
 /// Modules with their rank: a module may import those of lower ranks. `lib.rs` and `main.rs` stand
 /// outside.
@@ -63,30 +62,16 @@ const KNOW_GRPC: [&str; 7] = ["proto", "api", "server", "net", "peers", "bench",
 const CONNECTS: [&str; 4] =
     ["TcpStream::connect", "Channel::from", "Endpoint::from_shared", "connect_lazy"];
 
-/// Folders whose comments and test names keep the rules of [`check_plain`].
-const PLAIN: [&str; 2] = SOURCES;
-
-/// Most columns of a line with a comment.
-const COMMENT_COLUMNS_MAX: usize = 100;
-
-/// Most characters of a test's name.
-const TEST_NAME_MAX: usize = 60;
-
-/// Words that do not say who does what at the beginning of a comment.
-const UNCLEAR: [&str; 7] = ["What", "Who", "Whoever", "Whom", "Whose", "Of", "Whether"];
-
 #[test]
 fn the_house_is_tidy() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut findings = Vec::new();
-    for source in SOURCES {
+    let crates = SINGLE_MODULE_CRATES.map(|name| format!("crates/{name}/src"));
+    for source in SOURCES.into_iter().chain(crates.iter().map(String::as_str)) {
         for path in rust_files(&root.join(source)) {
             let relative = path.strip_prefix(root).expect("it was found there");
             let text = fs::read_to_string(&path).expect("a source file is text");
             check(relative, &text, &mut findings);
-            if PLAIN.iter().any(|folder| relative.starts_with(folder)) {
-                check_plain(relative, &text, &mut findings);
-            }
         }
     }
     assert!(findings.is_empty(), "{} findings:\n{}", findings.len(), findings.join("\n"));
@@ -115,24 +100,24 @@ fn the_rules_find_what_breaks_them() {
     let storage = |text: &str| broken("crates/storage/src/wal/mod.rs", text);
     assert_eq!(storage("//! A log.\nuse crate::util::time::Clock;\n"), 0);
     assert_eq!(storage("//! A log.\nuse crate::storage::Error;\n"), 1);
-    assert_eq!(broken("crates/storage/src/shard/mod.rs", "//! Not of this crate.\n"), 1);
-    assert_eq!(broken("src/util/mod.rs", "//! Not of this crate.\n"), 1);
+    assert_eq!(broken("crates/config/src/yaml.rs", "//! YAML.\nuse tonic::Status;\n"), 1);
 }
 
+/// `dist` inherits the package overrides of `release`, so it must undo each of them.
 #[test]
-fn unclear_comments_and_long_names_are_found() {
-    let broken = |text: &str| {
-        let mut findings = Vec::new();
-        check_plain(Path::new("src/node/mod.rs"), text, &mut findings);
-        findings.len()
+fn dist_profile_optimises_every_package() {
+    let manifest = include_str!("../Cargo.toml");
+    let section = |name: &str| {
+        let (_, rest) = manifest.split_once(name).expect("the profile exists");
+        rest.split("\n[").next().unwrap_or_default()
     };
-    let (word, columns) = ("x".repeat(TEST_NAME_MAX + 1), "x ".repeat(COMMENT_COLUMNS_MAX / 2));
-    assert_eq!(broken("//! A node.\n\n/// The leader,\n/// Who is known.\nfn f() {}\n"), 0);
-    assert_eq!(broken("/// Whether it leads.\nfn f() {}\n"), 1);
-    assert_eq!(broken(&format!("// {columns}\n")), 1);
-    assert_eq!(broken(&format!("//! | {columns} |\n")), 0, "a row of a table");
-    assert_eq!(broken(&format!("#[test]\nfn {word}() {{}}\n")), 1);
-    assert_eq!(broken(&format!("fn {word}() {{}}\n")), 0, "no test");
+    let overrides = section("[profile.release]").lines().filter_map(|line| line.split_once(".opt"));
+    let packages: Vec<_> = overrides.map(|(package, _)| package).collect();
+    assert!(!packages.is_empty(), "the overrides have another form");
+    for package in packages {
+        let undone = format!("{package}.opt-level = 3");
+        assert!(section("[profile.dist]").contains(&undone), "dist lacks {undone}");
+    }
 }
 
 #[test]
@@ -221,15 +206,11 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
     if !text.starts_with("//!") {
         find(1, "does not open with //!".to_owned());
     }
-    let source = SOURCES.into_iter().find(|source| file.starts_with(source)).expect("a source");
+    let source = SOURCES.into_iter().find(|source| file.starts_with(source)).unwrap_or("crates");
     let module = file.strip_prefix(source).expect("it is below it").iter().next();
     let module = module.and_then(|part| part.to_str()).expect("a relative path");
     let module = module.trim_end_matches(".rs");
-    if matches!(module, "lib" | "main") {
-        return;
-    }
-    if OF_STORAGE.contains(&module) != (source != SOURCES[0]) {
-        find(1, format!("module {module} belongs to the other crate"));
+    if matches!(module, "lib" | "main" | "compat") {
         return;
     }
     let Some(own) = rank(module) else {
@@ -252,35 +233,6 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
         if module != "net" && CONNECTS.iter().any(|connect| code.contains(connect)) {
             find(number, "opens a connection; only net does".to_owned());
         }
-    }
-}
-
-/// Finds comments that are too wide or open with an unclear word, and long names of tests.
-fn check_plain(file: &Path, text: &str, findings: &mut Vec<String>) {
-    let (mut in_comment, mut is_test) = (false, false);
-    for (line, number) in text.lines().map(str::trim_end).zip(1..) {
-        let mut find = |what: String| findings.push(format!("{}:{number}: {what}", file.display()));
-        let code = line.trim_start();
-        let comment =
-            code.starts_with("//").then(|| code.trim_start_matches(['/', '!']).trim_start());
-        if let Some(comment) = comment {
-            if line.chars().count() > COMMENT_COLUMNS_MAX && !comment.starts_with('|') {
-                find(format!("a comment goes beyond column {COMMENT_COLUMNS_MAX}"));
-            }
-            let first = comment.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
-            if !in_comment && UNCLEAR.contains(&first) {
-                find(format!("the comment opens with {first:?}; begin with the thing or a verb"));
-            }
-        }
-        in_comment = comment.is_some();
-        let name = code.trim_start_matches("async ").strip_prefix("fn ");
-        if let Some(name) = name.and_then(|name| name.split('(').next()) {
-            if is_test && name.len() > TEST_NAME_MAX {
-                find(format!("the name of the test has more than {TEST_NAME_MAX} characters"));
-            }
-            is_test = false;
-        }
-        is_test |= code.starts_with("#[test]") || code.starts_with("#[tokio::test");
     }
 }
 

@@ -7,32 +7,28 @@ use crate::telemetry::{SlowCall, Stages};
 impl Api {
     /// Lists the slowest calls of the last hour, the slowest first.
     pub(super) fn slow_calls(&self) -> ListSlowResponse {
-        let calls = self.0.slow.calls().into_iter().map(admin::SlowCall::from);
+        let calls = self.0.slow.calls().into_iter().map(encode_call);
         ListSlowResponse { node: self.0.node.id.clone(), calls: calls.collect() }
     }
 }
 
-impl From<SlowCall> for admin::SlowCall {
-    fn from(call: SlowCall) -> Self {
-        Self {
-            op: call.op.as_str().to_owned(),
-            key: call.key,
-            more_keys: u32::try_from(call.more_keys).unwrap_or(u32::MAX),
-            began_ms: call.began.as_millis(),
-            seconds: call.took.as_secs_f64(),
-            stages: call.stages.map(admin::WriteStages::from),
-            reason: call.reason.unwrap_or_default().to_owned(),
-        }
+fn encode_call(call: SlowCall) -> admin::SlowCall {
+    admin::SlowCall {
+        op: call.op.as_str().to_owned(),
+        key: call.key,
+        more_keys: u32::try_from(call.more_keys).unwrap_or(u32::MAX),
+        began_ms: call.began.as_millis(),
+        seconds: call.took.as_secs_f64(),
+        stages: call.stages.map(encode_stages),
+        reason: call.reason.unwrap_or_default().to_owned(),
     }
 }
 
-impl From<Stages> for admin::WriteStages {
-    fn from(stages: Stages) -> Self {
-        Self {
-            queue_seconds: stages.queue.as_secs_f64(),
-            log_seconds: stages.log.as_secs_f64(),
-            majority_seconds: stages.majority.as_secs_f64(),
-            apply_seconds: stages.apply.as_secs_f64(),
-        }
+fn encode_stages(stages: Stages) -> admin::WriteStages {
+    admin::WriteStages {
+        queue_seconds: stages.queue.as_secs_f64(),
+        log_seconds: stages.log.as_secs_f64(),
+        majority_seconds: stages.majority.as_secs_f64(),
+        apply_seconds: stages.apply.as_secs_f64(),
     }
 }

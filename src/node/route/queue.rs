@@ -300,7 +300,7 @@ impl CommandQueue {
     pub(super) fn close(&self) {
         let mut waiting = self.waiting.lock();
         waiting.closed = true;
-        waiting.alone = None;
+        waiting.standalone = None;
         let rest = std::mem::take(&mut waiting.queue);
         drop(waiting);
         for queued in rest {

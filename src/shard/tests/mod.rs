@@ -124,12 +124,6 @@ fn wait<F: Future>(future: F) -> F::Output {
         .block_on(async { timeout(DEADLINE, future).await.expect("an answer within the deadline") })
 }
 
-impl From<Change> for Command {
-    fn from(change: Change) -> Self {
-        Self { change, request_id: None }
-    }
-}
-
 fn key(text: &str) -> Key {
     Key::new(text.to_owned()).expect("a key")
 }

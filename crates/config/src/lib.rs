@@ -1,0 +1,333 @@
+//! Configuration: turns files, environment and command line into one typed [`Config`].
+//!
+//! Layers, of which the later one wins: defaults, `application.yml`, `application-{profile}.yml`,
+//! environment, `SPRING_APPLICATION_JSON`, `--set`, options such as `--port`. Files are found,
+//! ordered and read as Spring Boot 3 does.
+//!
+//! All keys stand in one table ([`KEYS`]). Unknown keys, values that are not allowed and
+//! combinations that cannot work refuse the start. All of them are reported at once.
+//!
+//! This module is synchronous. The caller passes the environment and the working directory in, so
+//! that tests need no global state. The command line calls it before anything else starts.
+
+use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
+
+mod check;
+mod decode;
+mod environment;
+mod files;
+mod json;
+mod keys;
+mod layers;
+mod locations;
+mod meant;
+mod memory;
+mod names;
+mod placeholder;
+mod problem;
+mod profiles;
+mod properties;
+mod settings;
+mod table;
+#[cfg(test)]
+mod tests;
+mod value;
+mod yaml;
+
+use kvstore_core::cluster;
+use kvstore_storage::util;
+
+pub use keys::Key;
+pub use memory::{Found, Memory, memory};
+pub use names::environment_name;
+pub use problem::{ConfigError, Origin, Problem};
+pub use settings::{
+    Backup, Check, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing, Http2, Jwt, Limits,
+    LogFormat, LogLevel, Logging, Member, Node, Raft, Renew, Server, Shutdown, Storage, SyncMode,
+    Traces,
+};
+pub use table::{KEYS, REPLICATION_FACTOR_MAX};
+pub use value::{duration, endpoint, size};
+
+use layers::{Item, Layers, Target, row};
+use memory::Fitted;
+
+/// Variables that begin as the server's do, but belong to the command line and the clients.
+pub const CLIENT_ENVIRONMENT: &[&str] = &[
+    "KVSTORE_ENDPOINT",
+    "KVSTORE_ENDPOINTS",
+    "KVSTORE_HTTP",
+    "KVSTORE_OUTPUT",
+    "KVSTORE_TIMEOUT",
+    "KVSTORE_CONFIG",
+    "KVSTORE_PROFILE",
+];
+
+/// Variables with this beginning belong to tests.
+pub const TEST_ENVIRONMENT: &str = "KVSTORE_TEST_";
+
+/// The log in the directory of `logging.file.path`.
+const LOG_FILE: &str = "kvstore.log";
+
+/// Shown in place of a secret.
+pub const MASK: &str = "******";
+
+/// The sources of a configuration.
+#[derive(Clone, Default)]
+pub struct Sources {
+    /// Directory of `application.yml` when `file` is absent, and of relative paths of `file`.
+    pub working_dir: PathBuf,
+    /// `--config FILE`; it must exist.
+    pub file: Option<PathBuf>,
+    /// `--profile A,B`; stronger than `SPRING_PROFILES_ACTIVE`.
+    pub profile: Option<String>,
+    /// `--set key=value`, in order.
+    pub set: Vec<String>,
+    /// Options that stand for one key, stronger than `set`: the option, the key, the value.
+    pub options: Vec<(&'static str, &'static str, String)>,
+    /// The environment, such as [`environment()`] gives it.
+    pub environment: Vec<(String, String)>,
+    /// The memory of this machine, such as [`memory()`] finds it. `None`: as much as a node takes.
+    pub memory: Option<Found>,
+}
+
+impl Sources {
+    /// The variable `name`, unless it is empty.
+    fn variable(&self, name: &str) -> Option<&str> {
+        let found = self.environment.iter().find(|(variable, _)| variable == name);
+        found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+    }
+}
+
+/// One effective value, for people. The value of a secret is [`MASK`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Setting {
+    /// The documented path.
+    pub key: String,
+    /// The text as it was given.
+    pub value: String,
+    /// The source of the value.
+    pub origin: Origin,
+    /// The reason why a key of the replaced system has no effect.
+    pub ignored: Option<&'static str>,
+}
+
+/// A valid configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loaded {
+    /// The values.
+    pub config: Config,
+    /// All values with their origin: the keys in the order of [`KEYS`], then loggers, then ignored
+    /// keys.
+    pub settings: Vec<Setting>,
+    /// Notes for the log on things that were read, looked for or ignored: files, profiles without a
+    /// file, keys of other programs.
+    pub notes: Vec<String>,
+    /// Warnings for the log on values that were perhaps meant differently.
+    pub warnings: Vec<String>,
+}
+
+/// Returns the environment of this process. Leaves out variables whose name is not UTF-8, because
+/// no key has such a name.
+pub fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
+        })
+        .collect()
+}
+
+/// Reads all layers. Returns all problems at once.
+pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
+    let Layers { items, mut problems, notes, mut warnings } = Layers::read(sources);
+    let mut config = Config::default();
+    let mut bad: HashSet<Target> = HashSet::new();
+    let last: HashMap<Target, usize> =
+        items.iter().enumerate().map(|(index, item)| (item.target.clone(), index)).collect();
+    let lookup = |name: &str| lookup(name, sources, &items);
+
+    let mut values: HashMap<Target, Setting> = HashMap::new();
+    for (index, item) in items.iter().enumerate() {
+        let effective = last.get(&item.target) == Some(&index);
+        // A variable of one layer may be missing where another layer gives the value.
+        let resolved = match placeholder::resolve(&item.text, &lookup) {
+            Err(_) if !effective => continue,
+            // The program never reads a foreign value.
+            Err(_) if item.ignored.is_some() => Ok(item.text.clone()),
+            other => other,
+        };
+        let resolved = resolved.and_then(|text| {
+            if effective { meant(item, text, sources, &mut warnings) } else { Ok(text) }
+        });
+        match resolved.and_then(|text| apply(&mut config, item, &text).map(|()| text)) {
+            Ok(_) if item.ignored == Some(layers::OWN) => {}
+            Ok(text) => {
+                values.insert(item.target.clone(), setting(item, &text));
+            }
+            Err(message) => {
+                bad.insert(item.target.clone());
+                let (origin, key) = (Some(item.origin.clone()), item.key.clone());
+                problems.push(Problem { origin, key, message });
+            }
+        }
+    }
+
+    let is_set = |key: &str| row(key).is_some_and(|index| last.contains_key(&Target::Key(index)));
+    for Fitted { key, text, origin } in memory::fit(&config, sources.memory, is_set) {
+        let index = row(key).expect("the table has the key");
+        KEYS[index].apply(&mut config, &text).expect("budgets are within the bounds of their keys");
+        let setting = Setting { key: key.to_owned(), value: text, origin, ignored: None };
+        values.insert(Target::Key(index), setting);
+    }
+    warnings.extend(memory::warn(&config, sources.memory));
+
+    let is_bad = |key: &str| row(key).is_some_and(|index| bad.contains(&Target::Key(index)));
+    let mut conflicts = check::conflicts(&config, &is_bad);
+    if conflicts.is_empty() && !is_bad("kvstore.cluster.secret-file") {
+        conflicts.extend(check::read_secret(&mut config, &sources.working_dir).err());
+    }
+    for (key, message) in conflicts {
+        let value = row(key).and_then(|index| values.get(&Target::Key(index)));
+        let origin = Some(value.map_or(Origin::Default, |setting| setting.origin.clone()));
+        problems.push(Problem { origin, key: key.to_owned(), message });
+    }
+    if !problems.is_empty() {
+        return Err(ConfigError { problems });
+    }
+    if config.logging.file.is_none() {
+        config.logging.file = config.logging.directory.as_ref().map(|path| path.join(LOG_FILE));
+    }
+    Ok(Loaded { config, settings: listing(values), notes, warnings })
+}
+
+/// Returns the text of a placeholder's name: a variable, else a key of any layer, else a key's
+/// default.
+fn lookup(name: &str, sources: &Sources, items: &[Item]) -> Option<String> {
+    let variable = sources.environment.iter().find(|(variable, _)| variable == name);
+    if let Some((_, value)) = variable {
+        return Some(value.clone());
+    }
+    let target = Target::named(name);
+    let given = items.iter().rev().find(|item| item.target == target).map(|item| item.text.clone());
+    given.or_else(|| match target {
+        Target::Key(index) => Some(KEYS[index].default.to_owned()),
+        _ => java_property(name, sources),
+    })
+}
+
+/// Returns the value of a Java property that files of Java programs use.
+fn java_property(name: &str, sources: &Sources) -> Option<String> {
+    let variable = |name: &str| sources.variable(name).map(str::to_owned);
+    match name {
+        "user.home" => variable("HOME"),
+        "user.name" => variable("USER"),
+        "user.dir" => Some(sources.working_dir.display().to_string()),
+        "java.io.tmpdir" => variable("TMPDIR").or_else(|| Some("/tmp".to_owned())),
+        "file.separator" => Some("/".to_owned()),
+        _ => None,
+    }
+}
+
+/// Returns `text` without quotes around it, and a path with its home directory.
+fn meant(
+    item: &Item,
+    text: String,
+    sources: &Sources,
+    warnings: &mut Vec<String>,
+) -> Result<String, String> {
+    let Target::Key(index) = &item.target else {
+        return Ok(if item.ignored.is_some() { text } else { meant::unquoted(&text).to_owned() });
+    };
+    let (key, literal) = (&KEYS[*index], text.trim());
+    let plain = meant::unquoted(literal);
+    if key.secret {
+        if plain != literal {
+            // Other nodes may have the same value, and have to keep it.
+            let path = key.path;
+            warnings.push(format!(
+                "{}: {path} has quotes around it, which are part of it",
+                item.origin
+            ));
+        }
+        return Ok(text);
+    }
+    if !key.is_path() {
+        return Ok(plain.to_owned());
+    }
+    let path = meant::path(literal, sources.variable("HOME"));
+    if path.as_deref() != Ok(literal) && sources.working_dir.join(literal).exists() {
+        // An earlier release made the directory, and keeps its data there.
+        let (origin, path) = (&item.origin, path.unwrap_or_else(|_| "its place".to_owned()));
+        warnings.push(format!(
+            "{origin}: {} is {literal} as it is written, for there is such a path; move it to {path}",
+            key.path
+        ));
+        return Ok(literal.to_owned());
+    }
+    path
+}
+
+/// Stores one value.
+fn apply(config: &mut Config, item: &Item, text: &str) -> Result<(), String> {
+    let refuse = |secret: bool, not: keys::NotAllowed| {
+        let value =
+            if secret { "the value".to_owned() } else { format!("\"{}\"", names::shown(text)) };
+        let meant =
+            not.suggestion.map(|word| format!("; did you mean {word}?")).unwrap_or_default();
+        format!("{value} is not allowed: {}{meant}", not.allowed)
+    };
+    match &item.target {
+        Target::Key(index) => {
+            let key = &KEYS[*index];
+            key.apply(config, text.trim()).map_err(|not| refuse(key.secret, not))
+        }
+        Target::Logger(logger) => {
+            let level = keys::level(text.trim()).ok_or_else(|| {
+                let suggestion =
+                    names::nearest(&text.to_ascii_lowercase(), LogLevel::WORDS.iter().copied());
+                let allowed = keys::any_of(LogLevel::WORDS);
+                refuse(
+                    false,
+                    keys::NotAllowed { allowed, suggestion: suggestion.map(str::to_owned) },
+                )
+            })?;
+            config.logging.levels.retain(|(known, _)| known != logger);
+            config.logging.levels.push((logger.clone(), level));
+            Ok(())
+        }
+        Target::Foreign(_) => Ok(()),
+    }
+}
+
+/// Returns the line of the listing for a given value.
+fn setting(item: &Item, text: &str) -> Setting {
+    let (key, secret) = match &item.target {
+        Target::Key(index) => (KEYS[*index].path.to_owned(), KEYS[*index].secret),
+        Target::Logger(logger) => (format!("logging.level.{logger}"), false),
+        // Passwords of the old system's data sources must not show either.
+        Target::Foreign(_) => (item.key.clone(), names::sounds_secret(&item.key)),
+    };
+    let value = if secret && !text.is_empty() { MASK.to_owned() } else { text.to_owned() };
+    Setting { key, value, origin: item.origin.clone(), ignored: item.ignored }
+}
+
+/// Lists all keys in the order of the table, then loggers, then ignored keys, both by name.
+fn listing(mut values: HashMap<Target, Setting>) -> Vec<Setting> {
+    let mut settings: Vec<Setting> = KEYS
+        .iter()
+        .enumerate()
+        .map(|(index, key)| {
+            values.remove(&Target::Key(index)).unwrap_or_else(|| Setting {
+                key: key.path.to_owned(),
+                value: key.default.to_owned(),
+                origin: Origin::Default,
+                ignored: None,
+            })
+        })
+        .collect();
+    let mut rest: Vec<Setting> = values.into_values().collect();
+    rest.sort_by(|a, b| (a.ignored.is_some(), &a.key).cmp(&(b.ignored.is_some(), &b.key)));
+    settings.append(&mut rest);
+    settings
+}

@@ -1,0 +1,182 @@
+//! The record of each group's last consistency check. The schedule and the alarms follow from these
+//! records, so both survive restarts and are the same on every node.
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterState, NodeName, Unknown};
+use crate::types::ShardId;
+
+/// The meta group's number among the records. Shards have their own numbers.
+const META: u32 = u32::MAX;
+
+/// A check that did not pass is repeated after the interval divided by this number.
+const RETRY_DIVISOR: u64 = 8;
+
+/// The outcome of a check, as far as the cluster records it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum CheckOutcome {
+    /// All replicas were equal and intact at this log index.
+    Passed { index: u64 },
+    /// Replicas differed at this log index. `diverged` is empty if there was no majority.
+    Mismatch { index: u64, diverged: Vec<NodeName> },
+    /// The check neither passed nor found a mismatch.
+    Incomplete,
+}
+
+/// The checks of one group. Times are milliseconds since 1970, and 0 means never.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CheckRecord {
+    /// The start of the last check.
+    started_ms: u64,
+    /// The start of the last check that passed.
+    passed_ms: u64,
+    /// The log index of the last check that passed or found a mismatch.
+    index: u64,
+    /// Set from a mismatch until a later check passes: the nodes whose replicas differed from the
+    /// majority, or no nodes if there was no majority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    diverged: Option<Vec<NodeName>>,
+    #[serde(flatten)]
+    unknown: Unknown,
+}
+
+impl CheckRecord {
+    fn is_due(&self, now_ms: u64, interval_ms: u64) -> bool {
+        let passed = self.passed_ms == self.started_ms && self.diverged.is_none();
+        let wait_ms = if passed { interval_ms } else { interval_ms / RETRY_DIVISOR };
+        // A time far in the future came from a wrong clock, and must not suspend the schedule.
+        now_ms.abs_diff(self.started_ms) >= wait_ms
+    }
+}
+
+impl ClusterState {
+    /// Returns the number by which clients know a shard; `None` if the shard does not serve. The
+    /// shard that has all keys before the split is number 0.
+    #[doc(hidden)]
+    pub fn client_number(&self, id: ShardId) -> Option<ShardId> {
+        (0..).zip(self.serving()).find(|(_, (other, _))| *other == id).map(|it| ShardId(it.0))
+    }
+
+    fn checked_groups(&self) -> impl Iterator<Item = u32> {
+        std::iter::once(META).chain(self.serving().map(|(id, _)| id.0))
+    }
+
+    /// Returns the group that has waited longest among those that are due for a check. No group is
+    /// due during the split, which is about to replace the shard.
+    #[doc(hidden)]
+    pub fn due_check(&self, now_ms: u64, interval_ms: u64) -> Option<u32> {
+        if self.is_splitting() {
+            return None;
+        }
+        let is_due = |group: &u32| {
+            self.checks.get(group).is_none_or(|record| record.is_due(now_ms, interval_ms))
+        };
+        let started = |group: &u32| self.checks.get(group).map(|record| record.started_ms);
+        self.checked_groups().filter(is_due).min_by_key(started)
+    }
+
+    /// Records that the check of the [due](Self::due_check) group starts, and returns that group.
+    #[doc(hidden)]
+    pub fn claim_check(&mut self, now_ms: u64, interval_ms: u64) -> Option<u32> {
+        let group = self.due_check(now_ms, interval_ms)?;
+        self.checks.entry(group).or_default().started_ms = now_ms;
+        Some(group)
+    }
+
+    /// Records the outcome of a check. A result for an older log index never overrides a newer one.
+    #[doc(hidden)]
+    pub fn finish_check(&mut self, group: u32, started_ms: u64, outcome: &CheckOutcome) {
+        let record = self.checks.entry(group).or_default();
+        match outcome {
+            CheckOutcome::Passed { index } | CheckOutcome::Mismatch { index, .. }
+                if *index < record.index =>
+            {
+                return;
+            }
+            CheckOutcome::Passed { index } => {
+                (record.passed_ms, record.index, record.diverged) = (started_ms, *index, None);
+            }
+            CheckOutcome::Mismatch { index, diverged } => {
+                (record.index, record.diverged) = (*index, Some(diverged.clone()));
+            }
+            CheckOutcome::Incomplete => {}
+        }
+        record.started_ms = started_ms;
+    }
+
+    /// Returns the groups with an unresolved mismatch: the shard's number for clients, or `None`
+    /// for the meta group, and the diverged nodes. There are no nodes if there was no majority.
+    #[doc(hidden)]
+    pub fn mismatches(&self) -> impl Iterator<Item = (Option<ShardId>, &[NodeName])> {
+        self.checked_groups().filter_map(|group| {
+            let diverged = self.checks.get(&group)?.diverged.as_deref()?;
+            Some((self.client_number(ShardId(group)), diverged))
+        })
+    }
+
+    /// Returns the time since which every group has passed a check; 0 if some group never has.
+    #[doc(hidden)]
+    pub fn all_checked_since_ms(&self) -> u64 {
+        let passed = |group| self.checks.get(&group).map_or(0, |record| record.passed_ms);
+        self.checked_groups().map(passed).min().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{SHARDS, founded};
+    use super::*;
+
+    const INTERVAL: u64 = 8_000;
+    const START: u64 = 1_000_000;
+
+    /// Returns a state in which every group has passed a check at [`START`].
+    fn checked() -> ClusterState {
+        let mut state = founded(&["n1", "n2", "n3"]);
+        for _ in 0..=SHARDS {
+            assert_eq!(state.all_checked_since_ms(), 0);
+            let group = state.claim_check(START, INTERVAL).expect("a group is due");
+            state.finish_check(group, START, &CheckOutcome::Passed { index: 10 });
+        }
+        state
+    }
+
+    #[test]
+    fn each_group_is_due_once_per_interval() {
+        let state = checked();
+        assert_eq!(state.all_checked_since_ms(), START);
+        assert_eq!(state.due_check(START + INTERVAL - 1, INTERVAL), None);
+        assert_eq!(state.due_check(START + INTERVAL, INTERVAL), Some(META));
+        assert_eq!(state.due_check(START - INTERVAL, INTERVAL), Some(META), "a wrong clock");
+        assert_eq!(ClusterState::from_json(&state.to_json()), Ok(state));
+    }
+
+    #[test]
+    fn interrupted_check_is_retried_after_the_other_groups() {
+        let (mut state, now) = (checked(), START + INTERVAL);
+        assert_eq!(state.claim_check(now, INTERVAL), Some(META));
+        let later = now + INTERVAL / RETRY_DIVISOR;
+        for shard in 0..SHARDS {
+            assert_eq!(state.claim_check(later, INTERVAL), Some(shard));
+        }
+        assert_eq!(state.claim_check(later, INTERVAL), Some(META));
+        assert_eq!(state.claim_check(later, INTERVAL), None);
+    }
+
+    #[test]
+    fn only_a_later_pass_clears_a_mismatch() {
+        let mut state = checked();
+        let diverged = vec![NodeName::from("n2")];
+        let mismatch = CheckOutcome::Mismatch { index: 20, diverged: diverged.clone() };
+        state.finish_check(3, START + 1, &mismatch);
+        for outcome in [CheckOutcome::Incomplete, CheckOutcome::Passed { index: 19 }] {
+            state.finish_check(3, START + 2, &outcome);
+            let found: Vec<_> = state.mismatches().collect();
+            assert_eq!(found, [(Some(ShardId(3)), diverged.as_slice())]);
+        }
+        assert_eq!(state.due_check(START + 2 + INTERVAL / RETRY_DIVISOR, INTERVAL), Some(3));
+        state.finish_check(3, START + 3, &CheckOutcome::Passed { index: 21 });
+        assert_eq!(state.mismatches().count(), 0);
+    }
+}

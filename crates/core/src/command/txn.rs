@@ -1,0 +1,542 @@
+//! A transaction: conditions on keys, and two lists of operations. The first list is done if all
+//! conditions hold, else the second. Either is done whole or not at all. A transaction within one
+//! shard is one command. One over several shards takes steps (`txn_step.rs`).
+//!
+//! # Bytes
+//!
+//! | part | bytes |
+//! |---|---|
+//! | transaction | most bytes that gets may find (varint); conditions, operations, other operations: of each list the number (varint), then its parts |
+//! | condition | key (slice), test (1): `1` version (varint); `2` exists (1); `3` value |
+//! | operation | tag (1): `1` put, key (slice), value, ttl in seconds (varint, 0: none); `2` delete, key (slice); `3` get, key (slice); `4` add, key (slice), number (8) |
+//! | value | kind (1): `1` JSON text, `2` raw bytes; content (slice) |
+//! | outcome | `0` refused: conditions held (1), operation (varint), reason (1); or `1` the conditions held, or `2` they did not; then the failed conditions (varints, their number first) and the results (their number first) |
+//! | result | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` get, nothing found; `4` get, version (varint), milliseconds until it expires (varint, 0: never), value; `5` add, sum (8), version (varint) |
+
+use bytes::Bytes;
+
+use super::TtlSeconds;
+use crate::types::{Key, Value, Version};
+use crate::util::coding::{Cursor, put_slice, put_varint};
+
+/// See the [module](self).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Txn {
+    /// All of them must hold for `operations`.
+    pub conditions: Vec<Condition>,
+    /// Done if the conditions hold. No list writes a key twice.
+    pub operations: Vec<Operation>,
+    /// Done if a condition does not hold.
+    pub otherwise: Vec<Operation>,
+    /// Most bytes of keys and values that all gets may find.
+    pub found_bytes_max: u64,
+}
+
+/// A condition on one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Condition {
+    /// The key.
+    pub key: Key,
+    /// The test that it must pass.
+    pub test: Test,
+}
+
+/// A test of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Test {
+    /// The key has this version. [`Version::ABSENT`]: it does not exist.
+    Version(Version),
+    /// The key exists, or it does not.
+    Exists(bool),
+    /// The key has this value, of the same kind and byte for byte.
+    Value(Value),
+}
+
+/// An operation on one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Operation {
+    /// Stores a value.
+    Put {
+        /// The key.
+        key: Key,
+        /// The value.
+        value: Value,
+        /// Its lifetime, counted from the command's stamp; `None`: unlimited.
+        ttl: Option<TtlSeconds>,
+    },
+    /// Removes a key.
+    Delete {
+        /// The key.
+        key: Key,
+    },
+    /// Reads a key as it was before the transaction.
+    Get {
+        /// The key.
+        key: Key,
+    },
+    /// Adds to a JSON integer. A missing key counts as 0. The key keeps its lifetime.
+    Add {
+        /// The key.
+        key: Key,
+        /// The number to add.
+        by: i64,
+    },
+}
+
+/// The outcome of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TxnOutcome {
+    /// One list of operations was done.
+    Done {
+        /// True if all conditions held.
+        succeeded: bool,
+        /// Positions of the conditions that did not hold.
+        failed: Vec<u32>,
+        /// The results of the operations, in their order.
+        results: Vec<OperationResult>,
+    },
+    /// An operation was not possible. Nothing changed.
+    Refused {
+        /// True if all conditions held.
+        succeeded: bool,
+        /// Its position in the list that was chosen.
+        operation: u32,
+        /// The reason.
+        why: Obstacle,
+    },
+}
+
+/// A reason for which an operation is not possible.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The value is no JSON integer of 64 bits.
+    NoInteger,
+    /// The sum does not fit into 64 bits.
+    Overflow,
+    /// The gets find too many bytes.
+    TooLarge,
+}
+
+/// The result of an operation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OperationResult {
+    /// The value is stored.
+    Put(Version),
+    /// The key is absent. True if it was there before.
+    Delete(bool),
+    /// The key as it was before the transaction.
+    Get(Option<Found>),
+    /// The number is stored.
+    Add {
+        /// The sum.
+        sum: i64,
+        /// The version of the key.
+        version: Version,
+    },
+}
+
+/// A key that was found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Found {
+    /// Its value.
+    pub value: Value,
+    /// Its version.
+    pub version: Version,
+    /// Milliseconds until it expires; `None`: never.
+    pub lives_ms: Option<u64>,
+}
+
+const VERSION: u8 = 1;
+const EXISTS: u8 = 2;
+const VALUE: u8 = 3;
+
+const PUT: u8 = 1;
+const DELETE: u8 = 2;
+const GET: u8 = 3;
+const ADD: u8 = 4;
+
+const JSON: u8 = 1;
+const RAW: u8 = 2;
+
+const REFUSED: u8 = 0;
+const HELD: u8 = 1;
+const NOT_HELD: u8 = 2;
+
+const OBSTACLES: [Obstacle; 3] = [Obstacle::NoInteger, Obstacle::Overflow, Obstacle::TooLarge];
+
+const STORED: u8 = 1;
+const DELETED: u8 = 2;
+const NOTHING: u8 = 3;
+const FOUND: u8 = 4;
+const ADDED: u8 = 5;
+
+impl Txn {
+    /// The transaction that stores a batch atomically. Batches arrive as maps, so the keys are
+    /// sorted to give every attempt the same fingerprint.
+    #[doc(hidden)]
+    pub fn of_batch(mut entries: Vec<(Key, Value)>, ttl: Option<TtlSeconds>) -> Self {
+        entries.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        let put = |(key, value)| Operation::Put { key, value, ttl };
+        Self { operations: entries.into_iter().map(put).collect(), ..Self::default() }
+    }
+
+    /// The keys of all conditions and operations. Some may come several times.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        let conditions = self.conditions.iter().map(|condition| &condition.key);
+        conditions.chain(self.operations.iter().chain(&self.otherwise).map(Operation::key))
+    }
+
+    /// True if no operation stores anything.
+    pub fn is_delete(&self) -> bool {
+        let frees = |operation: &Operation| {
+            matches!(operation, Operation::Delete { .. } | Operation::Get { .. })
+        };
+        self.operations.iter().chain(&self.otherwise).all(frees)
+    }
+
+    /// Bytes of keys and values.
+    pub fn size_bytes(&self) -> usize {
+        let tests = self.conditions.iter().map(|condition| match &condition.test {
+            Test::Value(value) => value.bytes().len(),
+            Test::Version(_) | Test::Exists(_) => 0,
+        });
+        let values = self.operations.iter().chain(&self.otherwise).map(|operation| {
+            if let Operation::Put { value, .. } = operation { value.bytes().len() } else { 0 }
+        });
+        let keys = self.keys().map(|key| key.as_bytes().len());
+        keys.chain(tests).chain(values).sum()
+    }
+
+    /// Returns the bytes of the transaction.
+    #[doc(hidden)]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut buffer = Vec::with_capacity(self.size_bytes() + 64);
+        self.put(&mut buffer);
+        buffer
+    }
+
+    /// Adds the bytes of the transaction to `buffer`.
+    pub(super) fn put(&self, buffer: &mut Vec<u8>) {
+        put_varint(buffer, self.found_bytes_max);
+        put_varint(buffer, self.conditions.len() as u64);
+        for Condition { key, test } in &self.conditions {
+            put_slice(buffer, key.as_bytes());
+            match test {
+                Test::Version(version) => {
+                    buffer.push(VERSION);
+                    put_varint(buffer, version.0);
+                }
+                Test::Exists(exists) => buffer.extend_from_slice(&[EXISTS, (*exists).into()]),
+                Test::Value(value) => {
+                    buffer.push(VALUE);
+                    put_value(buffer, value);
+                }
+            }
+        }
+        for operations in [&self.operations, &self.otherwise] {
+            put_varint(buffer, operations.len() as u64);
+            for operation in operations {
+                operation.put(buffer);
+            }
+        }
+    }
+
+    /// Reads a transaction. Its values share the memory of `bytes`.
+    pub(super) fn read(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Self> {
+        let found_bytes_max = cursor.varint()?;
+        let mut conditions = Vec::new();
+        for _ in 0..cursor.varint()? {
+            let key = read_key(cursor)?;
+            let test = match cursor.u8()? {
+                VERSION => Test::Version(Version(cursor.varint()?)),
+                EXISTS => Test::Exists(cursor.u8()? != 0),
+                VALUE => Test::Value(read_value(bytes, cursor)?),
+                _ => return None,
+            };
+            conditions.push(Condition { key, test });
+        }
+        let mut operations = || {
+            let mut operations = Vec::new();
+            for _ in 0..cursor.varint()? {
+                operations.push(Operation::read(bytes, cursor)?);
+            }
+            Some(operations)
+        };
+        let (operations, otherwise) = (operations()?, operations()?);
+        Some(Self { conditions, operations, otherwise, found_bytes_max })
+    }
+}
+
+impl Operation {
+    /// Its key.
+    pub const fn key(&self) -> &Key {
+        match self {
+            Self::Put { key, .. }
+            | Self::Delete { key }
+            | Self::Get { key }
+            | Self::Add { key, .. } => key,
+        }
+    }
+
+    fn put(&self, buffer: &mut Vec<u8>) {
+        buffer.push(match self {
+            Self::Put { .. } => PUT,
+            Self::Delete { .. } => DELETE,
+            Self::Get { .. } => GET,
+            Self::Add { .. } => ADD,
+        });
+        put_slice(buffer, self.key().as_bytes());
+        match self {
+            Self::Put { value, ttl, .. } => {
+                put_value(buffer, value);
+                put_varint(buffer, ttl.map_or(0, |ttl| ttl.get().into()));
+            }
+            Self::Add { by, .. } => buffer.extend_from_slice(&by.to_le_bytes()),
+            Self::Delete { .. } | Self::Get { .. } => {}
+        }
+    }
+
+    fn read(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Self> {
+        let tag = cursor.u8()?;
+        let key = read_key(cursor)?;
+        Some(match tag {
+            PUT => {
+                let value = read_value(bytes, cursor)?;
+                let ttl = TtlSeconds::new(u32::try_from(cursor.varint()?).ok()?);
+                Self::Put { key, value, ttl }
+            }
+            DELETE => Self::Delete { key },
+            GET => Self::Get { key },
+            ADD => Self::Add { key, by: i64::from_le_bytes(cursor.u64()?.to_le_bytes()) },
+            _ => return None,
+        })
+    }
+}
+
+impl TxnOutcome {
+    /// True if all conditions held.
+    #[doc(hidden)]
+    pub const fn succeeded(&self) -> bool {
+        match *self {
+            Self::Done { succeeded, .. } | Self::Refused { succeeded, .. } => succeeded,
+        }
+    }
+
+    /// The same without documents that were read, as a row keeps it for repeats.
+    #[doc(hidden)]
+    pub fn without_found(mut self) -> Self {
+        if let Self::Done { results, .. } = &mut self {
+            for result in results {
+                if let OperationResult::Get(found) = result {
+                    *found = None;
+                }
+            }
+        }
+        self
+    }
+
+    /// Adds the bytes of the outcome to `buffer`.
+    #[doc(hidden)]
+    pub fn put(&self, buffer: &mut Vec<u8>) {
+        let (succeeded, failed, results) = match self {
+            Self::Refused { succeeded, operation, why } => {
+                buffer.extend_from_slice(&[REFUSED, (*succeeded).into()]);
+                put_varint(buffer, (*operation).into());
+                return buffer.push(why.tag());
+            }
+            Self::Done { succeeded, failed, results } => (succeeded, failed, results),
+        };
+        buffer.push(if *succeeded { HELD } else { NOT_HELD });
+        put_varint(buffer, failed.len() as u64);
+        for &position in failed {
+            put_varint(buffer, position.into());
+        }
+        put_varint(buffer, results.len() as u64);
+        for result in results {
+            result.put(buffer);
+        }
+    }
+
+    /// Reads an outcome. Its values are copied.
+    #[doc(hidden)]
+    pub fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
+        let succeeded = match cursor.u8()? {
+            REFUSED => {
+                let succeeded = cursor.u8()? != 0;
+                let operation = u32::try_from(cursor.varint()?).ok()?;
+                let why = Obstacle::of_tag(cursor.u8()?)?;
+                return Some(Self::Refused { succeeded, operation, why });
+            }
+            HELD => true,
+            NOT_HELD => false,
+            _ => return None,
+        };
+        let mut failed = Vec::new();
+        for _ in 0..cursor.varint()? {
+            failed.push(u32::try_from(cursor.varint()?).ok()?);
+        }
+        let mut results = Vec::new();
+        for _ in 0..cursor.varint()? {
+            results.push(OperationResult::read(cursor)?);
+        }
+        Some(Self::Done { succeeded, failed, results })
+    }
+}
+
+impl Obstacle {
+    /// The byte that stands for it.
+    pub(super) fn tag(self) -> u8 {
+        let position = OBSTACLES.iter().position(|other| *other == self).unwrap_or_default();
+        u8::try_from(position).unwrap_or_default()
+    }
+
+    /// The obstacle that this byte stands for.
+    pub(super) fn of_tag(tag: u8) -> Option<Self> {
+        OBSTACLES.get(usize::from(tag)).copied()
+    }
+}
+
+impl OperationResult {
+    /// Adds the bytes of the result to `buffer`.
+    pub(super) fn put(&self, buffer: &mut Vec<u8>) {
+        match self {
+            Self::Put(version) => {
+                buffer.push(STORED);
+                put_varint(buffer, version.0);
+            }
+            Self::Delete(deleted) => buffer.extend_from_slice(&[DELETED, (*deleted).into()]),
+            Self::Get(None) => buffer.push(NOTHING),
+            Self::Get(Some(Found { value, version, lives_ms })) => {
+                buffer.push(FOUND);
+                put_varint(buffer, version.0);
+                put_varint(buffer, lives_ms.unwrap_or(0));
+                put_value(buffer, value);
+            }
+            Self::Add { sum, version } => {
+                buffer.push(ADDED);
+                buffer.extend_from_slice(&sum.to_le_bytes());
+                put_varint(buffer, version.0);
+            }
+        }
+    }
+
+    /// Reads a result. Its value is copied.
+    pub(super) fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
+        Some(match cursor.u8()? {
+            STORED => Self::Put(Version(cursor.varint()?)),
+            DELETED => Self::Delete(cursor.u8()? != 0),
+            NOTHING => Self::Get(None),
+            FOUND => {
+                let version = Version(cursor.varint()?);
+                let lives_ms = Some(cursor.varint()?).filter(|lives| *lives > 0);
+                let kind = cursor.u8()?;
+                let value = value(kind, Bytes::copy_from_slice(cursor.slice()?))?;
+                Self::Get(Some(Found { value, version, lives_ms }))
+            }
+            ADDED => Self::Add {
+                sum: i64::from_le_bytes(cursor.u64()?.to_le_bytes()),
+                version: Version(cursor.varint()?),
+            },
+            _ => return None,
+        })
+    }
+}
+
+fn put_value(buffer: &mut Vec<u8>, value: &Value) {
+    buffer.push(match value {
+        Value::Json(_) => JSON,
+        Value::Raw(_) => RAW,
+    });
+    put_slice(buffer, value.bytes());
+}
+
+fn read_value(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Value> {
+    let kind = cursor.u8()?;
+    value(kind, bytes.slice_ref(cursor.slice()?))
+}
+
+fn value(kind: u8, content: Bytes) -> Option<Value> {
+    match kind {
+        JSON => Some(Value::Json(content)),
+        RAW => Some(Value::Raw(content)),
+        _ => None,
+    }
+}
+
+fn read_key(cursor: &mut Cursor<'_>) -> Option<Key> {
+    Key::new(std::str::from_utf8(cursor.slice()?).ok()?.to_owned()).ok()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn keys() -> impl Strategy<Value = Key> {
+        "\\PC{1,20}".prop_map(|text| Key::new(text).expect("1 to 80 bytes"))
+    }
+
+    fn values() -> impl Strategy<Value = Value> {
+        (any::<bool>(), any::<Vec<u8>>()).prop_map(|(json, bytes)| {
+            if json { Value::Json(bytes.into()) } else { Value::Raw(bytes.into()) }
+        })
+    }
+
+    fn operations() -> impl Strategy<Value = Vec<Operation>> {
+        let operation = prop_oneof![
+            (keys(), values(), any::<Option<TtlSeconds>>())
+                .prop_map(|(key, value, ttl)| Operation::Put { key, value, ttl }),
+            keys().prop_map(|key| Operation::Delete { key }),
+            keys().prop_map(|key| Operation::Get { key }),
+            (keys(), any::<i64>()).prop_map(|(key, by)| Operation::Add { key, by }),
+        ];
+        prop::collection::vec(operation, 0..4)
+    }
+
+    pub(in crate::command) fn transactions() -> impl Strategy<Value = Txn> {
+        let test = prop_oneof![
+            any::<u64>().prop_map(|version| Test::Version(Version(version))),
+            any::<bool>().prop_map(Test::Exists),
+            values().prop_map(Test::Value),
+        ];
+        let condition = (keys(), test).prop_map(|(key, test)| Condition { key, test });
+        let conditions = prop::collection::vec(condition, 0..4);
+        (conditions, operations(), operations(), any::<u64>()).prop_map(
+            |(conditions, operations, otherwise, found_bytes_max)| Txn {
+                conditions,
+                operations,
+                otherwise,
+                found_bytes_max,
+            },
+        )
+    }
+
+    pub(in crate::command) fn results() -> impl Strategy<Value = OperationResult> {
+        let found = (values(), any::<u64>(), any::<Option<u64>>());
+        let found = found.prop_map(|(value, version, lives_ms)| Found {
+            value,
+            version: Version(version),
+            lives_ms: lives_ms.filter(|lives| *lives > 0),
+        });
+        prop_oneof![
+            any::<u64>().prop_map(|version| OperationResult::Put(Version(version))),
+            any::<bool>().prop_map(OperationResult::Delete),
+            prop::option::of(found).prop_map(OperationResult::Get),
+            (any::<i64>(), any::<u64>())
+                .prop_map(|(sum, version)| OperationResult::Add { sum, version: Version(version) }),
+        ]
+    }
+
+    pub(in crate::command) fn outcomes() -> impl Strategy<Value = TxnOutcome> {
+        let done = (any::<bool>(), any::<Vec<u32>>(), prop::collection::vec(results(), 0..4));
+        prop_oneof![
+            done.prop_map(|(succeeded, failed, results)| {
+                TxnOutcome::Done { succeeded, failed, results }
+            }),
+            (any::<bool>(), any::<u32>(), prop::sample::select(&OBSTACLES[..])).prop_map(
+                |(succeeded, operation, why)| TxnOutcome::Refused { succeeded, operation, why }
+            ),
+        ]
+    }
+}

@@ -1,0 +1,366 @@
+//! The log: text or JSON to standard output and, where configured, to a file as well.
+//!
+//! Lines go through a bounded queue for each destination to a thread of its own. A full queue drops
+//! lines and counts them, because a stuck terminal or a slow disk must not stop the store. Lines
+//! that a destination refuses are counted, too.
+//!
+//! The file is appended to and never rotated here. If another program rotates it, the log follows.
+//! No line holds a value, and keys appear only at debug. Lines about a call have its id.
+
+mod output;
+mod with_id;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use tracing::level_filters::LevelFilter;
+use tracing::{Dispatch, Subscriber};
+use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt as _};
+use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+use self::output::Lines;
+pub use self::output::LogFile;
+use self::with_id::WithId;
+use super::metrics::Metrics;
+
+/// Lines that wait for a destination before others are dropped.
+const LINES_MAX: usize = 16_384;
+
+/// Longest wait at the end for a destination that accepts no lines.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Parts of openraft whose errors say that a group ends, each in its own words. A group ends at
+/// every stop. Otherwise the whole node ends, and logs the reason once.
+const ENDS: [&str; 5] = [
+    "openraft::core::heartbeat::worker",
+    "openraft::core::raft_core",
+    "openraft::raft::raft_inner",
+    "openraft::raft::stream_append",
+    "openraft::storage::callback",
+];
+
+/// The logger of calls that operators may have to account for. No level switches it off.
+const AUDIT: &str = "audit";
+
+/// Modules whose lines follow the level of `kvstore::raft`, unless they have one of their own.
+const WITH_RAFT: [&str; 2] = ["kvstore::node", "kvstore_peers"];
+
+/// Logger names that users configure, and the targets of these modules in their own crates.
+const MOVED_TARGETS: [(&str, &str); 2] =
+    [("kvstore::peers", "kvstore_peers"), ("kvstore::telemetry", "kvstore_core::telemetry")];
+
+/// Options of the log: lines, form and destinations.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogOptions {
+    /// Level of every target that `levels` does not name.
+    pub level: LevelFilter,
+    /// Levels by target. The longest matching target wins.
+    pub levels: Vec<(String, LevelFilter)>,
+    /// One JSON object for each line, instead of text.
+    pub json: bool,
+    /// A file that receives the lines too; its directory is created.
+    pub file: Option<PathBuf>,
+    /// A file of its own for the lines of [`AUDIT`]; `None` leaves them in the log.
+    pub audit: Option<PathBuf>,
+}
+
+/// Keeps the log running. Dropping it writes out the queued lines. Hold it until the end of `main`.
+pub struct LogGuard {
+    workers: Vec<WorkerGuard>,
+    dropped: Vec<ErrorCounter>,
+    lost: Arc<AtomicU64>,
+    file: Option<LogFile>,
+}
+
+impl LogGuard {
+    /// The file that receives the log, if there is one.
+    pub const fn file(&self) -> Option<&LogFile> {
+        self.file.as_ref()
+    }
+
+    /// Puts a queue and a thread in front of `file`.
+    fn keep(&mut self, file: LogFile, path: &Path, thread: &str) -> NonBlocking {
+        let lines = Lines::new(file, path.display().to_string(), Arc::clone(&self.lost));
+        let (file, worker) = queued(lines, thread);
+        self.dropped.push(file.error_counter());
+        self.workers.push(worker);
+        file
+    }
+
+    /// Shows the number of dropped lines in `metrics`.
+    pub fn watch(&self, metrics: &Metrics) {
+        let (counters, lost) = (self.dropped.clone(), Arc::clone(&self.lost));
+        let shown = metrics.log_lines_dropped.clone();
+        metrics.on_scrape(Box::new(move || {
+            let dropped: usize = counters.iter().map(ErrorCounter::dropped_lines).sum();
+            let dropped = u64::try_from(dropped).unwrap_or(u64::MAX);
+            let dropped = dropped.saturating_add(lost.load(Ordering::Relaxed));
+            shown.inc_by(dropped.saturating_sub(shown.get()));
+        }));
+    }
+}
+
+impl Drop for LogGuard {
+    fn drop(&mut self) {
+        // A worker may be stuck at a terminal or pipe without a reader, and its guard with it.
+        let workers = std::mem::take(&mut self.workers);
+        let (done, wait) = mpsc::sync_channel(1);
+        std::thread::spawn(move || {
+            drop(workers);
+            let _ = done.send(());
+        });
+        let _ = wait.recv_timeout(END_TIMEOUT);
+    }
+}
+
+/// Starts the log of this process. Fails when the file cannot be opened or the process has a log
+/// already.
+pub fn init(options: &LogOptions) -> io::Result<LogGuard> {
+    let (dispatch, guard) = build(options, output::standard()?)?;
+    dispatch.try_init().map_err(io::Error::other)?;
+    Ok(guard)
+}
+
+/// Builds the log that `options` describe, with `output` in place of standard output.
+fn build<W>(options: &LogOptions, output: W) -> io::Result<(Dispatch, LogGuard)>
+where
+    W: io::Write + Send + 'static,
+{
+    let lost = Arc::new(AtomicU64::new(0));
+    let lines = Lines::new(output, "standard output".to_owned(), Arc::clone(&lost));
+    let (output, worker) = queued(lines, "log-output");
+    let dropped = vec![output.error_counter()];
+    let mut guard = LogGuard { dropped, workers: vec![worker], lost, file: None };
+    let audit = match &options.audit {
+        Some(path) => Some(guard.keep(LogFile::open(path)?, path, "log-audit")),
+        None => None,
+    };
+    let Some(path) = &options.file else {
+        return Ok((Dispatch::new(subscriber(options, output, audit)), guard));
+    };
+    let file = LogFile::open(path)?;
+    guard.file = Some(file.clone());
+    let file = guard.keep(file, path, "log-file");
+    Ok((Dispatch::new(subscriber(options, output.and(file), audit)), guard))
+}
+
+fn queued<W: io::Write + Send + 'static>(writer: W, thread: &str) -> (NonBlocking, WorkerGuard) {
+    NonBlockingBuilder::default()
+        .lossy(true)
+        .buffered_lines_limit(LINES_MAX)
+        .thread_name(thread)
+        .finish(writer)
+}
+
+/// Returns the `tracing` target that a configured logger name selects.
+fn target_of(name: &str) -> String {
+    let moved = |(old, new): &(&str, &str)| Some(format!("{new}{}", name.strip_prefix(old)?));
+    MOVED_TARGETS.iter().find_map(moved).unwrap_or_else(|| name.to_owned())
+}
+
+fn subscriber<M>(
+    options: &LogOptions,
+    writer: M,
+    audit: Option<NonBlocking>,
+) -> impl Subscriber + Send + Sync + use<M>
+where
+    M: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+{
+    let mut filter = Targets::new()
+        .with_default(options.level)
+        // openraft logs every message of every group, and every lost one. A level for it in
+        // `levels` overrides this below.
+        .with_target("openraft", options.level.min(LevelFilter::ERROR));
+    if !options.levels.iter().any(|(target, _)| target.starts_with("openraft")) {
+        filter = filter.with_targets(ENDS.map(|target| (target, LevelFilter::OFF)));
+    }
+    if let Some((_, level)) = options.levels.iter().find(|(target, _)| target == "kvstore::raft") {
+        filter = filter.with_targets(WITH_RAFT.map(|target| (target, *level)));
+    }
+    let levels = options.levels.iter().map(|(name, level)| (target_of(name), *level));
+    let in_log = if audit.is_some() { LevelFilter::OFF } else { LevelFilter::INFO };
+    let filter = filter.with_targets(levels).with_target(AUDIT, in_log);
+    let audit = audit.map(|file| {
+        let lines = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(file);
+        let only = Targets::new().with_target(AUDIT, LevelFilter::INFO);
+        let lines = lines.json().flatten_event(true);
+        lines.map_event_format(|inner| WithId { inner, is_json: true }).with_filter(only)
+    });
+    let lines = tracing_subscriber::fmt::layer().with_ansi(false);
+    let lines = lines.with_writer(BoxMakeWriter::new(writer));
+    let lines = if options.json {
+        let lines = lines.json().flatten_event(true);
+        lines.map_event_format(|inner| WithId { inner, is_json: true }).boxed()
+    } else {
+        lines.map_event_format(|inner| WithId { inner, is_json: false }).boxed()
+    };
+    tracing_subscriber::registry().with(lines.with_filter(filter)).with(audit)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::telemetry::traces::TraceId;
+    use crate::telemetry::traces::current::Call;
+
+    /// A writer whose content tests can read.
+    #[derive(Clone, Default)]
+    struct Output(Arc<Mutex<Vec<u8>>>);
+
+    impl io::Write for Output {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().extend_from_slice(bytes);
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn logged(options: &LogOptions) -> String {
+        let output = Output::default();
+        let (dispatch, guard) = build(options, output.clone()).expect("the log starts");
+        tracing::dispatcher::with_default(&dispatch, || {
+            tracing::info!(target: "kvstore::raft", shard = 3, "elected");
+            tracing::warn!(target: "kvstore::api", "slow");
+            tracing::info!(target: "h2::codec", "chatter");
+        });
+        // Both hold the queue. Its end writes everything out.
+        drop((dispatch, guard));
+        String::from_utf8(output.0.lock().clone()).expect("the log is UTF-8")
+    }
+
+    fn options() -> LogOptions {
+        let (level, levels) = (LevelFilter::INFO, Vec::new());
+        LogOptions { level, levels, json: false, file: None, audit: None }
+    }
+
+    #[test]
+    fn levels_hold_for_each_logger() {
+        let levels = vec![
+            ("h2".to_owned(), LevelFilter::OFF),
+            ("kvstore::api".to_owned(), LevelFilter::ERROR),
+        ];
+        let text = logged(&LogOptions { levels, ..options() });
+        assert!(text.contains("INFO kvstore::raft: elected shard=3"), "{text}");
+        assert_eq!(text.lines().count(), 1, "{text}");
+    }
+
+    #[test]
+    fn level_of_raft_holds_for_nodes_and_peers() {
+        let shown = |levels: &[(&str, LevelFilter)]| {
+            let levels = levels.iter().map(|(target, level)| ((*target).to_owned(), *level));
+            let output = Output::default();
+            let options = LogOptions { levels: levels.collect(), ..options() };
+            let (dispatch, guard) = build(&options, output.clone()).expect("the log starts");
+            tracing::dispatcher::with_default(&dispatch, || {
+                tracing::debug!(target: "kvstore::node::meta", "a node");
+                tracing::debug!(target: "kvstore_peers::link", "a peer");
+            });
+            drop((dispatch, guard));
+            output.0.lock().split(|byte| *byte == b'\n').count() - 1
+        };
+        let raft = ("kvstore::raft", LevelFilter::DEBUG);
+        assert_eq!(shown(&[]), 0);
+        assert_eq!(shown(&[raft]), 2);
+        assert_eq!(shown(&[raft, ("kvstore::peers", LevelFilter::INFO)]), 1);
+    }
+
+    #[test]
+    fn openraft_errors_are_logged_except_those_of_stopping_groups() {
+        let lines = |levels: &[(&str, LevelFilter)]| {
+            let levels = levels.iter().map(|(target, level)| ((*target).to_owned(), *level));
+            let output = Output::default();
+            let options = LogOptions { levels: levels.collect(), ..options() };
+            let (dispatch, guard) = build(&options, output.clone()).expect("the log starts");
+            tracing::dispatcher::with_default(&dispatch, || {
+                tracing::error!(target: "openraft::replication::stream_state", "broken");
+                tracing::warn!(target: "openraft::replication::stream_state", "not so bad");
+                tracing::error!(target: "openraft::core::heartbeat::worker", "ended");
+            });
+            drop((dispatch, guard));
+            let text = String::from_utf8(output.0.lock().clone()).expect("the log is UTF-8");
+            let said = |word: &&str| text.contains(word);
+            ["broken", "not so bad", "ended"].into_iter().filter(said).collect::<Vec<_>>()
+        };
+        assert_eq!(lines(&[]), ["broken"]);
+        assert_eq!(lines(&[("openraft", LevelFilter::WARN)]), ["broken", "not so bad", "ended"]);
+    }
+
+    #[test]
+    fn json_lines_are_one_object_each() {
+        let text = logged(&LogOptions { json: true, ..options() });
+        let lines: Vec<serde_json::Value> =
+            text.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect();
+        assert_eq!(lines.len(), 3);
+        let first = lines.first().expect("three lines");
+        assert_eq!((&first["message"], &first["shard"]), (&"elected".into(), &3.into()));
+        assert_eq!(first["target"], "kvstore::raft");
+    }
+
+    #[test]
+    fn lines_about_a_call_have_its_id() {
+        let id = TraceId::random();
+        let call = Call::new(Some(id), None);
+        let text = call.run(|| logged(&options()));
+        assert!(text.lines().all(|line| line.ends_with(&format!(" trace_id={id}"))), "{text}");
+        let text = call.run(|| logged(&LogOptions { json: true, ..options() }));
+        for line in text.lines() {
+            let line: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
+            assert_eq!(line["trace_id"], id.to_string());
+        }
+        assert_eq!(text.lines().count(), 3);
+    }
+
+    #[test]
+    fn the_file_receives_the_same_lines_after_the_older_ones() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("logs/kvstore.log");
+        let options = LogOptions { file: Some(path.clone()), ..options() };
+        let both = [logged(&options), logged(&options)].concat();
+        assert_eq!(fs::read_to_string(&path).expect("the file is there"), both);
+    }
+
+    #[test]
+    fn audit_lines_are_always_kept_and_go_to_their_own_file() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("audit.log");
+        let log = |audit: Option<PathBuf>| {
+            let output = Output::default();
+            let levels = vec![(AUDIT.to_owned(), LevelFilter::OFF)];
+            let options = LogOptions { level: LevelFilter::OFF, levels, audit, ..options() };
+            let (dispatch, guard) = build(&options, output.clone()).expect("the log starts");
+            tracing::dispatcher::with_default(&dispatch, || {
+                tracing::info!(target: "audit", user = "ada", "refused");
+                tracing::info!(target: "kvstore::api", "something else");
+            });
+            drop((dispatch, guard));
+            output.0.lock().split(|byte| *byte == b'\n').count() - 1
+        };
+        assert_eq!((log(None), log(Some(path.clone()))), (1, 0));
+        let text = fs::read_to_string(&path).expect("the file is there");
+        let line: serde_json::Value = serde_json::from_str(&text).expect("one object");
+        assert_eq!((&line["user"], &line["message"]), (&"ada".into(), &"refused".into()));
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_opened_is_named() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let options = LogOptions { file: Some(dir.path().to_path_buf()), ..options() };
+        let error = build(&options, io::sink()).err().expect("a directory is no file");
+        assert!(error.to_string().contains("log file "), "{error}");
+    }
+}

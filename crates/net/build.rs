@@ -1,0 +1,71 @@
+//! Compiles the top-level `proto/` into Rust: messages and gRPC traits (tonic), proto3 JSON (pbjson),
+//! the REST router and OpenAPI document (rest_over_grpc), and the descriptor set for reflection.
+//! protox parses the files, so `protoc` is not needed.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::{env, fs};
+
+#[path = "build/openapi.rs"]
+mod openapi;
+
+const PROTO: &str = "../../proto";
+
+/// Public files: in reflection, REST and the clients. The last one has the details of errors, which tools look up by name when they show them.
+const PUBLIC: [&str; 3] =
+    ["kvstore/v1/kv.proto", "kvstore/admin/v1/admin.proto", "google/rpc/error_details.proto"];
+
+/// The packages with paths in REST.
+const PACKAGES: [&str; 2] = ["kvstore.v1", "kvstore.admin.v1"];
+
+/// Spoken between nodes only, and to a collector of traces.
+const PRIVATE: [&str; 2] =
+    ["kvstore/raft/v1/raft.proto", "opentelemetry/proto/collector/trace/v1/trace_service.proto"];
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rerun-if-changed={PROTO}");
+    println!("cargo:rerun-if-changed=build");
+
+    let out_dir = PathBuf::from(env::var("OUT_DIR")?);
+    let mut compiler = protox::Compiler::new([PROTO])?;
+    compiler.include_imports(true).include_source_info(true).open_files(PUBLIC)?;
+    // The encoded form keeps the google.api.http options, which prost's decoded form loses.
+    let descriptors = compiler.encode_file_descriptor_set();
+    fs::write(out_dir.join("descriptors.bin"), &descriptors)?;
+
+    tonic_prost_build::configure()
+        .bytes(".")
+        .codec_path("crate::proto::codec::PublicCodec")
+        .extern_path(".google.rpc", "::tonic_types")
+        .compile_well_known_types(true)
+        .extern_path(".google.protobuf", "::pbjson_types")
+        .compile_fds(compiler.file_descriptor_set())?;
+
+    let mut private = protox::Compiler::new([PROTO])?;
+    private.include_source_info(true).open_files(PRIVATE)?;
+    tonic_prost_build::configure().bytes(".").compile_fds(private.file_descriptor_set())?;
+
+    pbjson_build::Builder::new()
+        .register_descriptors(&descriptors)?
+        // Else `{"deleted": false}` and `"items": []` vanish from answers. Unknown fields stay errors.
+        .emit_fields()
+        // Never in REST, and google.protobuf.Any has no JSON form here.
+        .exclude([".kvstore.v1.SessionRequest", ".kvstore.v1.SessionResponse"])
+        .build(&PACKAGES.map(|package| format!(".{package}")))?;
+
+    let options = rest_over_grpc::build::DescriptorOptions::new();
+    let info = rest_over_grpc::build::OpenApiInfo::new("kvstore", "v1");
+    let mut generator = rest_over_grpc::build::Generator::builder()
+        .emit_tonic_bridge(false)
+        .emit_openapi_spec(Some(info))
+        .build();
+    generator.add_all(rest_over_grpc::build::ServiceDefinition::from_fds(&descriptors, &options)?);
+    generator.write(&out_dir)?;
+
+    let generated =
+        PACKAGES.map(|package| fs::read_to_string(out_dir.join(format!("{package}.openapi.json"))));
+    let generated = generated.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let document = openapi::complete(&generated, &compiler.file_descriptor_set())?;
+    fs::write(out_dir.join("openapi.json"), document)?;
+    Ok(())
+}

@@ -1,0 +1,166 @@
+//! The receiving end of a lane: takes messages in order, works on them at the same time, and
+//! answers each when it is done.
+//!
+//! The connection asks this stream for replies, and that drives it. Each time it begins new
+//! messages, then gives out finished replies.
+//!
+//! * The future of a message is polled once before the next message's is made. So order is kept up
+//!   to the point where the work on a message first waits.
+//! * Messages of at most [`IN_FLIGHT_BYTES_MAX`] are worked on. Above that none is read, and flow
+//!   control holds the sender back.
+//! * When the sender ends its side, messages that were begun are answered, then the stream ends.
+//! * When this node stops, or the sender was removed from the cluster, no more messages are read.
+//!   Those that were begun are answered, and the stream ends with the reason.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::vec;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt as _};
+use tonic::Status;
+
+use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
+use super::refusal::Refusal;
+use super::traced::work_for;
+use crate::cluster::NodeName;
+use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
+use crate::telemetry::Tracer;
+use crate::transport::{IN_FLIGHT_BYTES_MAX, Receiver};
+
+/// The replies to one peer's messages `M`, as a stream.
+pub struct Exchange<M> {
+    from: NodeName,
+    receiver: Arc<dyn Receiver>,
+    tracer: Tracer,
+    messages: M,
+    /// Messages that have arrived and are not begun yet.
+    arrived: vec::IntoIter<Frame>,
+    working: FuturesUnordered<Working>,
+    working_bytes: usize,
+    /// Ends when the peer must not be served further.
+    over: BoxFuture<'static, Refusal>,
+    end: Option<Result<(), Status>>,
+}
+
+/// A message that is being worked on.
+struct Working {
+    id: u64,
+    bytes: usize,
+    reply: BoxFuture<'static, Bytes>,
+}
+
+struct Finished {
+    bytes: usize,
+    frame: Frame,
+}
+
+impl Future for Working {
+    type Output = Finished;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Finished> {
+        let (id, bytes) = (self.id, self.bytes);
+        self.reply
+            .as_mut()
+            .poll(context)
+            .map(|message| Finished { bytes, frame: Frame { id, message, traced: Bytes::new() } })
+    }
+}
+
+impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
+    pub(super) fn new(
+        from: NodeName,
+        (receiver, tracer): (Arc<dyn Receiver>, Tracer),
+        messages: M,
+        over: BoxFuture<'static, Refusal>,
+    ) -> Self {
+        Self {
+            from,
+            receiver,
+            tracer,
+            messages,
+            arrived: Vec::new().into_iter(),
+            working: FuturesUnordered::new(),
+            working_bytes: 0,
+            over,
+            end: None,
+        }
+    }
+
+    /// The next message that may begin. Pending while there is none, or too much is worked on.
+    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame>> {
+        loop {
+            if self.working_bytes >= IN_FLIGHT_BYTES_MAX {
+                return Poll::Pending;
+            }
+            if let Some(frame) = self.arrived.next() {
+                return Poll::Ready(Some(frame));
+            }
+            if self.end.is_some() {
+                return Poll::Ready(None);
+            }
+            match self.messages.poll_next_unpin(context) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(Some(Ok(request))) => self.arrived = request.frames.into_iter(),
+                Poll::Ready(Some(Err(status))) => self.end = Some(Err(status)),
+                Poll::Ready(None) => self.end = Some(Ok(())),
+            }
+        }
+    }
+
+    /// Begins with a message. Returns the reply if it is there at once.
+    fn begin(&mut self, frame: Frame, context: &mut Context<'_>) -> Option<Frame> {
+        let bytes = frame.message.len() + FRAME_OVERHEAD_BYTES;
+        let work = || self.receiver.receive(&self.from, frame.message);
+        let reply = work_for(&frame.traced, &self.tracer, &self.from, work);
+        let mut working = Working { id: frame.id, bytes, reply };
+        match Pin::new(&mut working).poll(context) {
+            Poll::Ready(finished) => Some(finished.frame),
+            Poll::Pending => {
+                self.working_bytes += bytes;
+                self.working.push(working);
+                None
+            }
+        }
+    }
+}
+
+impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Stream for Exchange<M> {
+    type Item = Result<ExchangeResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = &mut *self;
+        if this.end.is_none()
+            && let Poll::Ready(refusal) = this.over.as_mut().poll(context)
+        {
+            this.end = Some(Err(refusal.into()));
+            this.arrived = Vec::new().into_iter();
+        }
+        let mut replies = Batch::default();
+        while replies.has_room()
+            && let Poll::Ready(Some(frame)) = this.poll_message(context)
+        {
+            replies.extend(this.begin(frame, context));
+        }
+        while replies.has_room()
+            && let Poll::Ready(Some(finished)) = this.working.poll_next_unpin(context)
+        {
+            this.working_bytes -= finished.bytes;
+            replies.extend([finished.frame]);
+        }
+        if !replies.is_empty() {
+            return Poll::Ready(Some(Ok(ExchangeResponse { frames: replies.into_frames() })));
+        }
+        if !this.working.is_empty() {
+            return Poll::Pending;
+        }
+        match &mut this.end {
+            None => Poll::Pending,
+            Some(end) => Poll::Ready(std::mem::replace(end, Ok(())).err().map(Err)),
+        }
+    }
+}

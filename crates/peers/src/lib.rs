@@ -1,0 +1,95 @@
+//! Connections between the nodes of a cluster, on the gRPC port. They decide who may speak to whom,
+//! and carry messages and files. The layers above send through [`transport`].
+//!
+//! | file | what |
+//! |---|---|
+//! | `transport` | the traits that the layers above send and receive with; a simulated network implements them, too |
+//! | `handshake` | what both sides prove, and what they conclude: pure |
+//! | `refusal` | the reasons for which a node does not speak to another |
+//! | `secured` | the facts of a TLS connection, which the proofs cover |
+//! | `local` | this node: its name, its cluster, the addresses of the others |
+//! | `dial`, `link`, `grpc` | the side that sends: [`GrpcTransport`] |
+//! | `sessions`, `exchange`, `service` | the side that is called: [`PeerService`] |
+//! | `wire` | the bytes of a direct lane |
+//! | `files/` | files from one node to another |
+//! | `form` | the first meeting of a cluster's members: [`form()`] |
+//! | `join` | a node that becomes a member of an existing cluster: [`join()`] |
+//! | `admit` | the side that is asked to let it in: [`Admits`] |
+//! | `batch` | frames that travel together |
+//! | `progress` | the progress of a transfer of files |
+//! | `round_trip` | how far away a node is |
+//! | `traced` | this node's part in traced calls of others |
+//!
+//! # A stream, step by step
+//!
+//! 1. The sender opens a connection for each node and lane.
+//! 2. It greets as a **direct lane** does (`wire`). An older node, or a proxy for HTTP/2, answers
+//!    otherwise. The sender then opens another connection, and speaks gRPC.
+//! 3. Both sides shake hands. The handshake ends with a token, which opens one stream. From then on
+//!    both sides know each other, and messages need no proof.
+//!
+//! Messages are opaque here (`raft/message.rs`). Each names cluster, group, sender and receiver,
+//! and the receiver checks them once more.
+//!
+//! # Wiring
+//!
+//! 1. [`Local`] is made from the data directory's identity and the configuration.
+//! 2. [`PeerService`] answers on the gRPC port.
+//! 3. If the node belongs to no cluster yet, [`form()`] or [`join()`] finds one. The result goes to
+//!    disk first, then to [`Local::set_formed`].
+//! 4. The replicas start with a [`GrpcTransport`], [`PeerService::receive_with`] and
+//!    [`PeerService::admit_with`].
+//!
+//! Whenever the list of members changes, it goes to disk first, then to [`Local::set_formed`] and
+//! [`Local::set_addresses`].
+
+mod admit;
+mod batch;
+mod dial;
+mod exchange;
+mod files;
+mod form;
+mod grpc;
+mod handshake;
+mod join;
+mod link;
+mod local;
+mod progress;
+mod refusal;
+mod round_trip;
+mod secured;
+mod service;
+mod sessions;
+mod traced;
+pub mod transport;
+mod wire;
+
+use kvstore_core::{cluster, telemetry};
+use kvstore_net::{net, proto};
+use kvstore_storage::util;
+
+pub use self::admit::{Admits, Admitted};
+pub use self::form::form;
+pub use self::grpc::{GrpcTransport, Sent};
+pub use self::handshake::{Secret, Who};
+pub use self::join::{About, Joined, join, leads_here};
+pub use self::local::{Addresses, Local};
+pub use self::progress::{Copied, Progress};
+pub use self::refusal::{Reason, Refusal};
+pub use self::secured::Secured;
+pub use self::service::{PeerServer, PeerService};
+pub use self::transport::Answers;
+use self::transport::IN_FLIGHT_BYTES_MAX;
+pub use self::wire::{GREETING, Io};
+
+/// Largest message on the wire: the bytes that may be in flight, and what is around them.
+const MESSAGE_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX + (1 << 20);
+
+/// Largest message of a handshake. Each member of a cluster takes less than a hundred bytes.
+const HANDSHAKE_BYTES_MAX: usize = 128 << 10;
+
+/// The metadata key of a stream's token.
+const TOKEN_HEADER: &str = "kvstore-peer-token-bin";
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,68 @@
+//! Serves a direct lane (`peers/wire`): greeting, handshake, and one stream of messages.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::PeerService;
+use super::handshakes::{HANDSHAKE_TIMEOUT, Handshake};
+use crate::proto::raft::{ExchangeResponse, handshake_response};
+use crate::secured::Secured;
+use crate::wire::{Io, Reader, Writer, greet};
+
+/// Silence after which a lane is closed. Its sender gives up much earlier.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// Time for the sender to read the last packets and hang up.
+const LINGER_MAX: Duration = Duration::from_secs(1);
+
+impl PeerService {
+    /// Serves a connection that begins with [`GREETING`](crate::GREETING), until it ends or
+    /// the node stops. `secured` has its facts, if it has TLS.
+    pub async fn serve_direct(self, io: Box<dyn Io>, secured: Option<Secured>) {
+        let stopping = &self.0.stopping;
+        let greeted = timeout(HANDSHAKE_TIMEOUT, greet(io, SILENCE_MAX));
+        let Some(Ok(Some((mut reader, mut writer)))) = stopping.run_until_cancelled(greeted).await
+        else {
+            return;
+        };
+        let welcomed = self.welcome(&mut reader, &mut writer, secured);
+        let token = stopping.run_until_cancelled(welcomed).await;
+        let served = async {
+            let token = token.ok_or_else(|| self.0.stops())??;
+            reader.trust();
+            let replies = self.replies(&token, reader.messages())?;
+            // An empty reply tells the sender that the stream is open.
+            writer.send(&ExchangeResponse::default()).await?;
+            writer.send_all(replies).await
+        };
+        let served: Result<(), Status> = served.await;
+        if let Err(status) = served
+            && let Err(status) = writer.refuse(status).await
+        {
+            return tracing::debug!(why = status.message(), "a lane of another node has ended");
+        }
+        // The sender may have gone.
+        let _ = timeout(LINGER_MAX, reader.drain()).await;
+    }
+
+    /// Shakes hands, and returns the token.
+    async fn welcome(
+        &self,
+        reader: &mut Reader,
+        writer: &mut Writer,
+        secured: Option<Secured>,
+    ) -> Result<Bytes, Status> {
+        let mut handshake = Handshake::begin(&self.0, secured)?;
+        let mut token = Bytes::new();
+        while let Some(answer) = handshake.answer(&mut reader.messages()).await? {
+            writer.send(&answer).await?;
+            if let Some(handshake_response::Step::Welcome(welcome)) = answer.step {
+                token = welcome.token;
+            }
+        }
+        Ok(token)
+    }
+}

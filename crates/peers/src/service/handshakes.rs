@@ -1,0 +1,124 @@
+//! The handshakes of the side that is called, over gRPC and direct lanes alike. `peers/handshake`
+//! decides; this file bounds their number and time, and gives out the token.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use super::Inner;
+use crate::handshake::{Called, Claim};
+use crate::proto::raft::{
+    HandshakeRequest, HandshakeResponse, Proof, handshake_request, handshake_response,
+};
+use crate::refusal::{Reason, Refusal};
+use crate::secured::Secured;
+use crate::sessions::Session;
+
+/// Most handshakes at a time.
+pub(super) const HANDSHAKES_MAX: usize = 64;
+
+/// Time limit of a handshake.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One handshake, between its steps.
+pub(super) struct Handshake {
+    service: Arc<Inner>,
+    called: Option<Called>,
+    /// The TLS connection, if it is one.
+    secured: Option<Secured>,
+    deadline: Instant,
+    over: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Handshake {
+    /// Begins one, unless too many run or the node stops.
+    pub(super) fn begin(service: &Arc<Inner>, secured: Option<Secured>) -> Result<Self, Refusal> {
+        let Ok(permit) = Arc::clone(&service.handshakes).try_acquire_owned() else {
+            let message = format!("{HANDSHAKES_MAX} handshakes are going on");
+            return Err(Refusal::new(Reason::Busy, message));
+        };
+        if service.stopping.is_cancelled() {
+            return Err(service.stops());
+        }
+        Ok(Self {
+            service: Arc::clone(service),
+            called: None,
+            secured,
+            deadline: Instant::now() + HANDSHAKE_TIMEOUT,
+            over: false,
+            _permit: permit,
+        })
+    }
+
+    /// Answers the next of the caller's `steps`. Returns `None` after the welcome.
+    pub(super) async fn answer(
+        &mut self,
+        steps: &mut (impl Stream<Item = Result<HandshakeRequest, Status>> + Unpin),
+    ) -> Result<Option<HandshakeResponse>, Refusal> {
+        if self.over {
+            return Ok(None);
+        }
+        let late =
+            |_| Refusal::new(Reason::Busy, format!("no handshake within {HANDSHAKE_TIMEOUT:?}"));
+        let step = timeout_at(self.deadline, steps.next()).await.map_err(late);
+        let step = step.and_then(|step| self.step(step.and_then(Result::ok)));
+        let step = step.inspect_err(|refusal| self.service.log(refusal))?;
+        Ok(Some(HandshakeResponse { step: Some(step) }))
+    }
+
+    fn step(
+        &mut self,
+        step: Option<HandshakeRequest>,
+    ) -> Result<handshake_response::Step, Refusal> {
+        match (step.and_then(|request| request.step), self.called.take()) {
+            (Some(handshake_request::Step::Hello(hello)), None) => {
+                let called = Called::new(hello, self.secured.is_some())?;
+                let challenge = called.challenge();
+                self.called = Some(called);
+                Ok(handshake_response::Step::Challenge(challenge))
+            }
+            (Some(handshake_request::Step::Proof(proof)), Some(called)) => {
+                self.over = true;
+                self.welcome(&called, &proof)
+            }
+            _ => Err(Refusal::malformed("the handshake")),
+        }
+    }
+
+    fn welcome(&self, called: &Called, proof: &Proof) -> Result<handshake_response::Step, Refusal> {
+        let service = &self.service;
+        let (local, standing) = (&service.local, service.local.standing());
+        let secrets = local.secrets(self.secured.as_ref());
+        // The answer proves the secret that the caller knows.
+        let secret = secrets.iter().find(|secret| called.proves(secret, proof));
+        let secret = secret.unwrap_or(&secrets[0]);
+        if called.proves(secret, proof) && !matches!(called.claim(), Claim::Member { .. }) {
+            local.note_directory(&called.node, called.incarnation);
+        }
+        called.check(secret, &local.who, &standing, proof)?;
+        local.check_certificate(&called.node, self.secured.as_ref())?;
+        if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
+            return Err(Refusal::new(Reason::NotAdmitted, why));
+        }
+        // Founders take over the cluster that they are told of, and come again as members.
+        let token = if called.claim() == Claim::Founder {
+            Bytes::new()
+        } else {
+            service.sessions.begin(Session {
+                node: called.node.clone(),
+                incarnation: called.incarnation,
+                claim: called.claim(),
+                addressed: called.is_addressed(),
+            })
+        };
+        let age = service.stream_age;
+        let welcome = called.welcome(secret, &local.who, &standing, token, age);
+        Ok(handshake_response::Step::Welcome(welcome))
+    }
+}

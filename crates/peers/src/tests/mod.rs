@@ -1,0 +1,336 @@
+//! Nodes over real loopback sockets. Each has a runtime of its own, which ends like a killed
+//! process.
+
+mod exchange;
+mod files;
+mod form;
+mod handshake;
+mod join;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{Stream, StreamExt as _};
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::TcpListenerStream;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::*;
+use crate::cluster::{Formed, Incarnation, NodeName, Standing};
+use crate::net::Endpoint;
+use crate::transport::{Failure, Lane, Receiver, Transport as _};
+use crate::util::fs::{FileSystem, RealFileSystem};
+
+/// Longer than any step takes, even on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Number of shards of the test clusters.
+const SHARDS: u32 = 4;
+
+/// The setup of a node.
+#[derive(Clone)]
+struct Setup {
+    name: &'static str,
+    incarnation: u128,
+    secret: &'static str,
+    shards: u32,
+    standing: Standing,
+    connection_age: Option<Duration>,
+    /// False for an older node, which speaks gRPC only.
+    has_direct_lanes: bool,
+}
+
+fn name(name: &str) -> NodeName {
+    NodeName::from(name)
+}
+
+fn incarnation(number: u128) -> Incarnation {
+    Incarnation(Uuid::from_u128(number))
+}
+
+fn names(list: &[&str]) -> BTreeSet<NodeName> {
+    list.iter().map(|one| name(one)).collect()
+}
+
+/// A formed cluster of members with their incarnations.
+fn formed(members: &[(&str, u128)]) -> Formed {
+    let members = members.iter().map(|(one, number)| (name(one), incarnation(*number)));
+    Formed::new(members.collect(), SHARDS)
+}
+
+/// The cluster of n1, n2 and n3 with incarnations 1, 2 and 3.
+fn three() -> Formed {
+    formed(&[("n1", 1), ("n2", 2), ("n3", 3)])
+}
+
+/// Free ports, for nodes that start later.
+fn ports(count: usize) -> Vec<SocketAddr> {
+    let bound: Vec<_> =
+        (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").expect("a port")).collect();
+    bound.iter().map(|one| one.local_addr().expect("it is bound")).collect()
+}
+
+fn fs() -> Arc<dyn FileSystem> {
+    Arc::new(RealFileSystem)
+}
+
+/// A member of [`three`].
+fn member(name: &'static str, incarnation: u128) -> Setup {
+    let standing = Standing::Formed(three());
+    let (connection_age, has_direct_lanes) = (None, true);
+    Setup {
+        name,
+        incarnation,
+        secret: "s3cret",
+        shards: SHARDS,
+        standing,
+        connection_age,
+        has_direct_lanes,
+    }
+}
+
+/// A node that is served.
+struct Node {
+    runtime: Option<Runtime>,
+    local: Arc<Local>,
+    service: PeerService,
+    transport: GrpcTransport,
+    endpoint: Endpoint,
+    stopping: CancellationToken,
+}
+
+/// Opens `address`. A connecting socket may hold its port for a moment.
+fn bind(address: SocketAddr) -> std::net::TcpListener {
+    let until = std::time::Instant::now() + PATIENCE;
+    loop {
+        match std::net::TcpListener::bind(address) {
+            Ok(listener) => return listener,
+            Err(error) if std::time::Instant::now() > until => panic!("{address}: {error}"),
+            Err(_) => std::thread::yield_now(),
+        }
+    }
+}
+
+/// Has `service` serve the direct lanes among `incoming`, and returns the other connections.
+fn without_lanes(
+    incoming: TcpListenerStream,
+    service: Option<PeerService>,
+) -> impl Stream<Item = std::io::Result<TcpStream>> {
+    let sort = move |stream: std::io::Result<TcpStream>| {
+        let service = service.clone();
+        async move {
+            let (stream, mut first) = (stream.ok()?, [0]);
+            stream.set_nodelay(true).ok()?;
+            stream.peek(&mut first).await.ok()?;
+            let Some(service) = service.filter(|_| first[0] == GREETING[0]) else {
+                return Some(Ok(stream));
+            };
+            tokio::spawn(service.serve_direct(Box::new(stream), None));
+            None
+        }
+    };
+    incoming.map(sort).buffer_unordered(1_000).filter_map(std::future::ready)
+}
+
+impl Node {
+    /// Starts a node on a port that is free.
+    fn start(setup: Setup, receiver: &Arc<Double>) -> Self {
+        let node = Self::start_at(setup, ([127, 0, 0, 1], 0).into());
+        node.service.receive_with(Arc::clone(receiver) as Arc<dyn Receiver>);
+        node
+    }
+
+    /// Starts a node on `address` that takes no messages yet.
+    fn start_at(setup: Setup, address: SocketAddr) -> Self {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .expect("a runtime");
+        let inside = runtime.enter();
+        let listener = bind(address);
+        listener.set_nonblocking(true).expect("a socket");
+        let endpoint = listener.local_addr().expect("it is bound").to_string();
+        let who = Who {
+            node: name(setup.name),
+            incarnation: incarnation(setup.incarnation),
+            shards: setup.shards,
+        };
+        let secret = Secret::new(setup.secret);
+        let local = Local::new(who, secret, setup.standing, BTreeMap::new(), None);
+        let stopping = CancellationToken::new();
+        let service =
+            PeerService::new(Arc::clone(&local), fs(), setup.connection_age, stopping.clone());
+        let incoming = TcpListenerStream::new(TcpListener::from_std(listener).expect("a listener"));
+        let incoming = without_lanes(incoming, setup.has_direct_lanes.then(|| service.clone()));
+        let serving = tonic::transport::Server::builder()
+            .add_service(service.clone().into_server())
+            .serve_with_incoming_shutdown(incoming, stopping.clone().cancelled_owned());
+        runtime.spawn(serving);
+        let transport = GrpcTransport::new(Arc::clone(&local), fs(), None);
+        drop(inside);
+        let endpoint = endpoint.parse().expect("an address");
+        Self { runtime: Some(runtime), local, service, transport, endpoint, stopping }
+    }
+
+    fn address(&self) -> SocketAddr {
+        self.endpoint.to_string().parse().expect("a loopback address")
+    }
+
+    /// Tells this node the addresses of others.
+    fn knows(&self, others: &[&Self]) {
+        let others =
+            others.iter().map(|other| (other.local.who.node.clone(), other.endpoint.clone()));
+        self.local.set_addresses(others.collect());
+    }
+
+    /// Ends at once: sockets are closed, and tasks are gone.
+    fn kill(mut self) -> SocketAddr {
+        let address = self.address();
+        let runtime = self.runtime.take().expect("it runs");
+        // A blocking thread waits until all of it is gone.
+        let ended = std::thread::spawn(move || runtime.shutdown_timeout(PATIENCE));
+        ended.join().expect("a runtime ends");
+        address
+    }
+
+    fn call(
+        &self,
+        to: &str,
+        lane: Lane,
+        message: impl Into<Bytes>,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        self.transport.call(&name(to), lane, message.into(), timeout)
+    }
+
+    /// Calls until there is a reply, as Raft does.
+    async fn call_until_replied(&self, to: &str, lane: Lane, message: &'static str) -> Bytes {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            match self.call(to, lane, message, PATIENCE).await {
+                Ok(reply) => return reply,
+                Err(error) if Instant::now() > until => panic!("no reply: {error}"),
+                Err(_) => sleep(Duration::from_millis(10)).await,
+            }
+        }
+    }
+
+    /// Returns once it has refused a node with a sentence that contains `part`.
+    async fn refuses(&self, part: &str) {
+        let until = Instant::now() + PATIENCE;
+        while !self.service.refusals().iter().any(|said| said.contains(part)) {
+            assert!(Instant::now() < until, "{:?}", self.service.refusals());
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Calls until there is a refusal other than a broken connection, and returns it.
+    async fn refusal(&self, to: &str) -> String {
+        let failure = self.call(to, Lane::Control, "hello", PATIENCE).await;
+        match failure.expect_err("it is refused") {
+            Failure::Unreachable(why) => why,
+            Failure::Lost(why) => panic!("lost: {why}"),
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// A receiver that answers `re: ` and the message. A message that begins with `hold` waits until
+/// the test lets it go.
+#[derive(Default)]
+struct Double {
+    /// The messages that came, in order.
+    received: Mutex<Vec<Bytes>>,
+    count: watch::Sender<usize>,
+    /// True if held messages may go.
+    released: watch::Sender<bool>,
+    /// The directory for files. Without it none are wanted.
+    staging: Mutex<Option<PathBuf>>,
+    /// The files that came: the header, and each file by name.
+    installed: Mutex<Vec<(Bytes, Files)>>,
+}
+
+/// Files by name.
+type Files = BTreeMap<String, Vec<u8>>;
+
+/// The files in `directory`.
+fn read_all(directory: &Path) -> Files {
+    let entries = std::fs::read_dir(directory).expect("it is there");
+    let read = |path: PathBuf| {
+        let name = path.file_name().expect("it has one").to_string_lossy().into_owned();
+        (name, std::fs::read(&path).expect("a file"))
+    };
+    entries.map(|entry| read(entry.expect("an entry").path())).collect()
+}
+
+impl Double {
+    fn new() -> Arc<Self> {
+        Arc::default()
+    }
+
+    fn received(&self) -> Vec<Bytes> {
+        self.received.lock().clone()
+    }
+
+    /// Returns once `count` messages came.
+    async fn came(&self, count: usize) {
+        let mut counted = self.count.subscribe();
+        let came = counted.wait_for(|now| *now >= count);
+        tokio::time::timeout(PATIENCE, came).await.expect("they come").expect("it lives");
+    }
+
+    fn release(&self) {
+        self.released.send_replace(true);
+    }
+}
+
+impl Receiver for Double {
+    fn receive(&self, from: &NodeName, message: Bytes) -> BoxFuture<'static, Bytes> {
+        assert_eq!(from.0, "n1", "only n1 sends here");
+        let came = {
+            let mut received = self.received.lock();
+            received.push(message.clone());
+            received.len()
+        };
+        self.count.send_replace(came);
+        let mut released = self.released.subscribe();
+        Box::pin(async move {
+            if message.starts_with(b"hold") {
+                released.wait_for(|now| *now).await.expect("the test lets them go");
+            }
+            [b"re: ", &message[..message.len().min(100)]].concat().into()
+        })
+    }
+
+    fn staging(&self, _: &NodeName, _: &Bytes) -> Result<PathBuf, Bytes> {
+        self.staging.lock().clone().ok_or_else(|| Bytes::from_static(b"no files are wanted here"))
+    }
+
+    fn received_files(
+        &self,
+        _: &NodeName,
+        header: Bytes,
+        directory: PathBuf,
+    ) -> BoxFuture<'static, Bytes> {
+        self.installed.lock().push((header, read_all(&directory)));
+        Box::pin(std::future::ready(Bytes::from_static(b"installed")))
+    }
+}

@@ -1,0 +1,151 @@
+//! Packets over connections in memory: their bytes, silence, limits, and arbitrary input.
+
+use futures::{TryStreamExt as _, stream};
+use proptest::prelude::*;
+use tokio::io::{DuplexStream, duplex};
+
+use super::*;
+use crate::Reason;
+use crate::proto::raft::Frame;
+
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// Returns one side of a lane, and the bare other end behind both greetings.
+async fn lane() -> (Reader, Writer, DuplexStream) {
+    let (near, mut far) = duplex(1 << 20);
+    far.write_all(GREETING).await.expect("it has room");
+    let (reader, writer) = greet(Box::new(near), SILENCE_MAX).await.expect("it was greeted");
+    far.read_exact(&mut [0; GREETING.len()]).await.expect("it has greeted");
+    (reader, writer, far)
+}
+
+fn frame(id: u64) -> Frame {
+    Frame { id, ..Frame::default() }
+}
+
+async fn all(reader: &mut Reader) -> Result<Vec<Frame>, String> {
+    let frames: Result<_, Status> = reader.messages().try_collect().await;
+    frames.map_err(|status| status.message().to_owned())
+}
+
+#[tokio::test]
+async fn message_and_refusal_have_the_documented_bytes() {
+    let (reader, mut writer, mut far) = lane().await;
+    writer.send(&frame(7)).await.expect("it has room");
+    writer.refuse(Refusal::new(Reason::Busy, "no").into()).await.expect("it has room");
+    drop((reader, writer));
+    let mut bytes = Vec::new();
+    far.read_to_end(&mut bytes).await.expect("it ends");
+    assert_eq!(bytes, b"\0\0\0\x03\0\x08\x07\0\0\0\x0d\x03PEER_BUSY no");
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_server_is_told_by_its_first_byte() {
+    for answer in [&b"\0"[..], b"HTTP/1.1 400", b"kvstore lane 2\r\n\r\n"] {
+        let (near, mut far) = duplex(100);
+        far.write_all(answer).await.expect("it has room");
+        let greeted = timeout(SILENCE_MAX, greet(Box::new(near), SILENCE_MAX)).await;
+        assert!(greeted.expect("it does not wait").is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_lane_lives_by_signs_that_tell_the_clock() {
+    let (near, far) = duplex(100);
+    let greeted = [near, far].map(|io| greet(Box::new(io), SILENCE_MAX));
+    let [near, far] = <[_; 2]>::try_from(futures::future::join_all(greeted).await).ok().expect("2");
+    let ((mut reader, _), (_, mut writer)) = (near.expect("greeted"), far.expect("greeted"));
+    let (told, clock) = tokio::sync::watch::channel(Timestamp::from_millis(0));
+    reader.trust();
+    reader.tell_clock(move |time| _ = told.send(time));
+    let before = SystemClock.now();
+    let late = stream::once(async {
+        sleep(10 * SILENCE_MAX).await;
+        Ok(frame(1))
+    });
+    let (read, sent) = tokio::join!(all(&mut reader), writer.send_all(late));
+    assert_eq!((read, sent.is_ok()), (Ok(vec![frame(1)]), true));
+    assert!(*clock.borrow() >= before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_bytes_are_no_silence_but_none_are() {
+    let (mut reader, _writer, mut far) = lane().await;
+    let trickle = async {
+        for byte in b"\0\0\0\x03\0\x08\x07" {
+            sleep(SILENCE_MAX / 4).await;
+            far.write_u8(*byte).await.expect("it has room");
+        }
+    };
+    let mut messages = reader.messages::<Frame>();
+    let (read, ()) = tokio::join!(messages.next(), trickle);
+    assert_eq!(read.and_then(Result::ok), Some(frame(7)));
+    let began = Instant::now();
+    assert_eq!(all(&mut reader).await, Err("no sign of life for 2s".to_owned()));
+    assert_eq!(began.elapsed(), SILENCE_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn side_that_reads_nothing_is_given_up() {
+    let (_reader, mut writer, _far) = lane().await;
+    let large = Frame { message: vec![0; 2 << 20].into(), ..frame(1) };
+    let status = writer.send(&large).await.expect_err("nobody reads");
+    assert_eq!(status.message(), "it took no byte for 10s");
+}
+
+#[tokio::test]
+async fn large_message_is_taken_only_after_the_handshake() {
+    let large = Frame { message: vec![0; HANDSHAKE_BYTES_MAX].into(), ..frame(1) };
+    let body = large.encode_to_vec();
+    let length = u32::try_from(1 + body.len()).expect("it is small").to_be_bytes();
+    for is_trusted in [false, true] {
+        let (mut reader, _writer, mut far) = lane().await;
+        if is_trusted {
+            reader.trust();
+        }
+        let packets = [&length[..], &[MESSAGE], &body, b"\0\0\0\x01\x02"].concat();
+        far.write_all(&packets).await.expect("it has room");
+        assert_eq!(all(&mut reader).await.is_ok(), is_trusted);
+    }
+}
+
+#[tokio::test]
+async fn stranger_may_send_nothing_but_messages() {
+    for kind in [LIFE, 9] {
+        let (mut reader, _writer, mut far) = lane().await;
+        far.write_all(&[0, 0, 0, 1, kind, 0, 0, 0, 1, END]).await.expect("it has room");
+        assert!(all(&mut reader).await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn unknown_kind_is_passed_over_and_a_cut_is_an_error() {
+    let (mut reader, _writer, mut far) = lane().await;
+    reader.trust();
+    far.write_all(b"\0\0\0\x02\x09x\0\0\0\x03\0\x08\x07").await.expect("it has room");
+    drop(far);
+    assert_eq!(reader.messages().next().await.and_then(Result::ok), Some(frame(7)));
+    assert_eq!(all(&mut reader).await, Err("the connection has ended".to_owned()));
+}
+
+proptest! {
+    #[test]
+    fn arbitrary_packets_end_in_order_only_if_they_say_so(
+        packets in prop::collection::vec((0..5_u8, prop::collection::vec(any::<u8>(), 0..12)), 0..6),
+        rest in prop::collection::vec(any::<u8>(), 0..4),
+    ) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        let read = runtime.expect("a runtime").block_on(async {
+            let (mut reader, _writer, mut far) = lane().await;
+            reader.trust();
+            for (kind, body) in &packets {
+                far.write_u32(1 + u32::try_from(body.len()).expect("a few")).await.expect("room");
+                far.write_all(&[&[*kind], &body[..]].concat()).await.expect("it has room");
+            }
+            far.write_all(&rest).await.expect("it has room");
+            drop(far);
+            all(&mut reader).await
+        });
+        prop_assert!(read.is_err() || packets.iter().any(|(kind, _)| *kind == END));
+    }
+}
