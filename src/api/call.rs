@@ -9,7 +9,7 @@ use http::{Extensions, HeaderMap};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use super::validate;
+use super::kv::validate;
 use crate::access::{Caller, Connection};
 use crate::error::Result;
 use crate::types::{RequestId, RequestLimits};

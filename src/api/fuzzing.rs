@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue, header};
 use rustls::pki_types::CertificateDer;
 
-use super::gate::secret;
+use super::middleware::auth::secret;
 use crate::access::{
     ADMIN, Access, Connection, Document, Issuer, IssuerKeys, LastToken, Need, Secrets, Token,
     TokenHash, allow, make_proof,

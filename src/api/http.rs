@@ -13,13 +13,14 @@ use tonic_web::GrpcWebLayer;
 use tower::Layer as _;
 use tower_http::cors::{AllowOrigin, Cors, CorsLayer};
 
-use super::admission::{Admission, AdmissionLayer, InFlight};
-use super::epoch::EPOCH_HEADER;
-use super::gate::{Gate, GateLayer};
-use super::guard::{Guard, Guarded};
+use super::Api;
+use super::middleware::admission::{Admission, AdmissionLayer, InFlight};
+use super::middleware::auth::{Gate, GateLayer};
+use super::middleware::cross_origin::{Guard, Guarded};
+use super::middleware::epoch::EPOCH_HEADER;
+use super::middleware::trace::{TRACE_PARENT, TRACE_STATE};
 use super::rest::Rest;
-use super::traced::{TRACE_PARENT, TRACE_STATE};
-use super::{Api, console};
+use super::rest::console;
 use crate::config;
 use crate::proto::OPENAPI;
 

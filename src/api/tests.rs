@@ -17,8 +17,8 @@ use tonic::Code;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-use super::cluster::{Asked, ChangeUsers, Operate, UsersChanged, refused};
-use super::epoch::EPOCH_HEADER;
+use super::admin::cluster::{Asked, ChangeUsers, Operate, UsersChanged, refused};
+use super::middleware::epoch::EPOCH_HEADER;
 use super::*;
 use crate::access::Document;
 use crate::backup::Agent;

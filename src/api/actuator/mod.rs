@@ -46,7 +46,8 @@ use tokio::sync::Semaphore;
 
 pub use self::info::Info;
 use self::metrics::Query;
-use super::{body, call};
+use super::call;
+use super::rest::body;
 use crate::access::{Need, allow};
 use crate::telemetry::{Health, Metrics, Status};
 use crate::util::time::{Clock, SystemClock};

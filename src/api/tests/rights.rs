@@ -19,7 +19,7 @@ use crate::access::{
     Certificate, Changed, Connection, LastToken, Role, Secrets, Token, TokenHash, UserChange,
     make_proof, make_token,
 };
-use crate::api::gate::Gate;
+use crate::api::middleware::auth::Gate;
 use crate::proto::v1::session_request::Operation;
 use crate::proto::v1::{
     BatchGetRequest, BatchPutRequest, DeleteRangeRequest, DeleteRequest, RangeRequest, ScanRequest,

@@ -1,0 +1,155 @@
+//! The operators' calls for backups of a whole cluster: turns messages into calls of
+//! [`Agent`].
+
+use std::pin::Pin;
+
+use futures::{Stream, StreamExt as _, stream};
+use tonic::Status;
+use uuid::Uuid;
+
+use crate::access::Document;
+use crate::api::kv::validate;
+use crate::api::status;
+use crate::backup::{Agent, FilePart, LoadRow, Loading, PART_BYTES, TakenShard};
+use crate::cluster::NodeName;
+use crate::error::{Error, Reason, Result};
+use crate::proto::admin::loaded_row::Value as LoadedValue;
+use crate::proto::admin::{
+    BackupFile, BackupShard, BeginBackupResponse, BeginRestoreResponse, EndBackupRequest,
+    EndRestoreRequest, LoadRequestIdsRequest, LoadRowsRequest, LoadedRow, ReadBackupRequest,
+    ReadBackupResponse, RestoredSlice,
+};
+use crate::types::{Key, Value, Version};
+
+/// Parts of a file that are read ahead of the caller.
+const READ_AHEAD: usize = 2;
+
+/// Largest version that a restore accepts. Above it, the version counter could overflow.
+const RESTORED_VERSION_MAX: u64 = 1 << 63;
+
+/// A file, part by part.
+pub(in crate::api) type FileStream =
+    Pin<Box<dyn Stream<Item = Result<ReadBackupResponse, Status>> + Send>>;
+
+pub(in crate::api) async fn begin(
+    agent: &Agent,
+    engine: &str,
+    users: &Document,
+) -> Result<BeginBackupResponse> {
+    let cut = agent.cut().await?;
+    let access = Some(users).filter(|users| **users != Document::default());
+    Ok(BeginBackupResponse {
+        run: cut.run.to_string(),
+        cluster: cut.cluster.to_string(),
+        engine: engine.to_owned(),
+        consistent: cut.consistent,
+        access: access.map(Document::to_json).unwrap_or_default(),
+        shards: cut.shards.into_iter().map(shard).collect(),
+    })
+}
+
+#[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+fn shard(taken: TakenShard) -> BackupShard {
+    let files = taken.files.into_iter();
+    BackupShard {
+        shard: taken.shard,
+        node: taken.node,
+        keys: taken.keys as f64,
+        last_version: taken.last_version,
+        now_ms: taken.now_ms,
+        files: files
+            .map(|file| BackupFile { name: file.name, bytes: file.bytes, uid: file.uid })
+            .collect(),
+    }
+}
+
+fn run(text: &str) -> Result<Uuid> {
+    Uuid::try_parse(text).map_err(|_| {
+        Error::new(Reason::InvalidRequest, format!("{text:?} names no run; BeginBackup does"))
+    })
+}
+
+/// Reads a file to its end.
+pub(in crate::api) fn read(agent: &Agent, request: ReadBackupRequest) -> Result<FileStream> {
+    let ReadBackupRequest { run: id, node, shard, file, offset } = request;
+    let (id, node, agent) = (run(&id)?, validate::node("node", node)?, agent.clone());
+    let offsets = stream::iter((0..).map(move |part| offset.saturating_add(part * STEP)));
+    let parts = offsets.map(move |offset| {
+        let (agent, node, file) = (agent.clone(), node.clone(), file.clone());
+        async move { agent.read(&node, id, shard, file, offset).await }
+    });
+    // The first part that is not full is the last.
+    let parts = parts.buffered(READ_AHEAD).scan(false, |ended, part: Result<FilePart>| {
+        let was_over = *ended;
+        *ended = part.as_ref().map_or(true, |part| part.data.len() < PART_BYTES);
+        std::future::ready((!was_over).then_some(part))
+    });
+    Ok(Box::pin(parts.map(|part| match part {
+        Ok(FilePart { crc32c, data }) => Ok(ReadBackupResponse { data, crc32c }),
+        Err(error) => Err(status::to_tonic(&error)),
+    })))
+}
+
+const STEP: u64 = PART_BYTES as u64;
+
+pub(in crate::api) async fn end(agent: &Agent, request: EndBackupRequest) -> Result<()> {
+    let nodes = request.nodes.into_iter().map(|node| validate::node("nodes", node));
+    let nodes: Vec<NodeName> = nodes.collect::<Result<_>>()?;
+    agent.end(run(&request.run)?, nodes).await;
+    Ok(())
+}
+
+pub(in crate::api) fn begun(loading: Loading) -> BeginRestoreResponse {
+    let slice = |parts: Option<u64>| RestoredSlice {
+        next: parts.unwrap_or_default(),
+        done: parts.is_none(),
+    };
+    let slices = loading.parts.into_iter().map(slice).collect();
+    BeginRestoreResponse { run: loading.run, slices }
+}
+
+pub(in crate::api) async fn load(agent: &Agent, request: LoadRowsRequest) -> Result<()> {
+    let LoadRowsRequest { run, slice, number, rows } = request;
+    let rows = rows.into_iter().map(row).collect::<Result<_>>()?;
+    agent.load(run, slice, number, rows).await
+}
+
+/// Reads a row. Limits that were lowered since the backup do not matter.
+fn row(row: LoadedRow) -> Result<LoadRow> {
+    let LoadedRow { key, value, version, lives_ms } = row;
+    let key =
+        Key::new(key).map_err(|_| Error::new(Reason::InvalidKey, "a row has no legal key"))?;
+    let value = match value {
+        Some(LoadedValue::Json(text)) => {
+            let text = std::str::from_utf8(&text).ok();
+            let text =
+                text.ok_or_else(|| Error::new(Reason::InvalidJson, "a document is no text"))?;
+            validate::json_text(text)?;
+            Value::Json(bytes::Bytes::copy_from_slice(text.as_bytes()))
+        }
+        Some(LoadedValue::Raw(bytes)) => Value::Raw(bytes),
+        None => return Err(Error::new(Reason::InvalidValue, "a row has no value")),
+    };
+    if version == 0 || lives_ms == Some(0) {
+        let message = "a row has a version and a lifetime of at least 1";
+        return Err(Error::new(Reason::InvalidRequest, message));
+    }
+    Ok(LoadRow { key, value, version: Version(version), lives_ms })
+}
+
+pub(in crate::api) async fn load_request_ids(
+    agent: &Agent,
+    request: LoadRequestIdsRequest,
+) -> Result<()> {
+    let LoadRequestIdsRequest { run, slice, number, ids } = request;
+    agent.load_request_ids(run, slice, number, ids).await
+}
+
+pub(in crate::api) async fn end_restore(agent: &Agent, request: EndRestoreRequest) -> Result<()> {
+    let EndRestoreRequest { run, last_version, give_up } = request;
+    if last_version > RESTORED_VERSION_MAX {
+        let message = format!("last_version is {last_version}; at most {RESTORED_VERSION_MAX}");
+        return Err(Error::new(Reason::InvalidRequest, message));
+    }
+    agent.end_load(run, Version(last_version), give_up).await
+}

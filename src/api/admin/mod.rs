@@ -1,0 +1,545 @@
+//! The operators' service: status, configuration, maintenance and backups. The load generator
+//! measures the transport with its no-op echo.
+//!
+//! Requests about the cluster are checked here and passed to [`Operate`], which refuses them on a
+//! node that runs alone.
+
+pub(super) mod backups;
+pub(super) mod cluster;
+pub(super) mod member;
+pub(super) mod observe;
+pub(super) mod slow;
+pub(super) mod users;
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt as _};
+use tonic::{Request, Response, Status, Streaming};
+
+use self::cluster::Operate;
+use super::kv::validate;
+use super::{Api, Observer, call, status};
+use crate::access::{Caller, Granted, Need, allow};
+use crate::backup::{self, Agent};
+use crate::cluster::Feature;
+use crate::error::{Error, Reason, Result};
+use crate::proto::admin::admin_service_server::AdminService;
+use crate::proto::admin::{
+    AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, BeginBackupRequest,
+    BeginBackupResponse, BeginRestoreRequest, BeginRestoreResponse, CompactRequest,
+    CompactResponse, ConfigValue, CreateBackupRequest, CreateBackupResponse, DeleteRoleRequest,
+    DeleteRoleResponse, DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest,
+    DeleteUserResponse, DrainNodeRequest, DrainNodeResponse, EchoRequest, EchoResponse,
+    EchoStreamRequest, EchoStreamResponse, EndBackupRequest, EndBackupResponse, EndRestoreRequest,
+    EndRestoreResponse, FinishUpgradeRequest, FinishUpgradeResponse, FlushRequest, FlushResponse,
+    GetAccessRequest, GetAccessResponse, GetCheckRequest, GetCheckResponse,
+    GetClusterSettingsRequest, GetClusterSettingsResponse, GetConfigRequest, GetConfigResponse,
+    ListNodesRequest, ListNodesResponse, ListShardsRequest, ListShardsResponse, ListSlowRequest,
+    ListSlowResponse, LoadRequestIdsRequest, LoadRequestIdsResponse, LoadRowsRequest,
+    LoadRowsResponse, MoveLeaderRequest, MoveLeaderResponse, ObserveRequest, ObserveResponse,
+    ReadBackupRequest, RemoveNodeRequest, RemoveNodeResponse, RenewNodeRequest, RenewNodeResponse,
+    ReplaceNodeRequest, ReplaceNodeResponse, SetRoleRequest, SetRoleResponse, SetUserRequest,
+    SetUserResponse, StartCheckRequest, StartCheckResponse, StatusRequest, StatusResponse,
+    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse, WhoAmIRequest, WhoAmIResponse,
+};
+use crate::telemetry::Health;
+use crate::telemetry::Status::Up;
+use crate::types::ShardId;
+use crate::util::time::{Clock as _, SystemClock};
+
+/// Things that the operators' calls need beside the [`Api`].
+pub struct Operations {
+    /// Tells if the node is ready.
+    pub health: Arc<Health>,
+    /// The effective configuration, secrets masked.
+    pub config: Vec<ConfigValue>,
+    /// Where copies of this node go; `None` refuses them.
+    pub backups: Option<PathBuf>,
+    /// Copies shards for backups of the whole cluster.
+    pub agent: Agent,
+    /// Tells what is wrong, here and on the other nodes.
+    pub observer: Observer,
+}
+
+/// The operators' service. Cheap to clone.
+#[derive(Clone)]
+pub struct AdminApi {
+    api: Api,
+    operations: Arc<Operations>,
+}
+
+impl AdminApi {
+    /// Creates the service for the node of `api`.
+    pub fn new(api: Api, operations: Operations) -> Self {
+        Self { api, operations: Arc::new(operations) }
+    }
+
+    /// Returns the health of the node.
+    pub(super) fn health(&self) -> Arc<Health> {
+        Arc::clone(&self.operations.health)
+    }
+
+    pub(super) fn cluster(&self) -> &dyn Operate {
+        &*self.api.0.cluster
+    }
+
+    fn node_id(&self) -> &str {
+        &self.api.0.node.id
+    }
+
+    /// Runs `work` on a thread that may block for long.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<Response<T>, Status> {
+        let admin = self.clone();
+        let done = tokio::task::spawn_blocking(move || {
+            admin.api.check_serving()?;
+            work(&admin)
+        });
+        let result =
+            done.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())));
+        result.map(Response::new).map_err(|error| status::to_tonic(&error))
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    fn describe(&self, granted: Granted) -> StatusResponse {
+        let environment = &self.api.0.node.environment;
+        let figures = environment.status();
+        let not_ready_reason = self.operations.health.why_not_ready();
+        let backups = self.cluster().backups().unwrap_or_default();
+        StatusResponse {
+            node: self.node_id().to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            engine: environment.kind().to_owned(),
+            ready: not_ready_reason.is_none(),
+            not_ready_reason: not_ready_reason.unwrap_or_default(),
+            writable: figures.writable && self.operations.health.overall().status == Up,
+            shards: self.api.router(granted).shard_count(),
+            uptime_seconds: self.api.uptime().as_secs_f64(),
+            disk_bytes: self.api.0.node.disk_bytes() as f64,
+            memory_bytes: figures.memory_bytes as f64,
+            engine_figures: figures
+                .figures
+                .into_iter()
+                .map(|(name, value)| (name.to_owned(), value))
+                .collect(),
+            damage: self.cluster().damage(),
+            backup_seconds: backups.made_ms as f64 / 1_000.0,
+            backup_trouble: backups.trouble.unwrap_or_default(),
+            alarms: self.operations.observer.alarms(),
+            now_ms: SystemClock.now().as_millis(),
+        }
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    async fn shards(&self, granted: Granted) -> Result<ListShardsResponse> {
+        let mut shards = self.cluster().shards();
+        let figures = self.api.router(granted).figures().await?;
+        let figures: HashMap<u32, _> = figures.into_iter().map(|it| (it.shard.0, it)).collect();
+        for shard in &mut shards {
+            if let Some(figures) = figures.get(&shard.id) {
+                (shard.keys, shard.bytes) = (figures.keys as f64, figures.bytes as f64);
+                if let Some(leader) = &figures.leader {
+                    shard.leader.clone_from(&leader.0);
+                }
+            }
+        }
+        Ok(ListShardsResponse { shards })
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    fn create_backup_now(
+        &self,
+        granted: Granted,
+        name: Option<String>,
+    ) -> Result<CreateBackupResponse> {
+        let Some(directory) = &self.operations.backups else {
+            let message = "backups are switched off; set kvstore.backup.dir to the directory that they go into";
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        };
+        let users = self.cluster().users()?;
+        let made = backup::create_copy(
+            directory,
+            name,
+            self.node_id(),
+            self.api.0.node.environment.kind(),
+            self.api.router(granted).shards(),
+            &users,
+        )?;
+        Ok(CreateBackupResponse {
+            path: made.path.display().to_string(),
+            bytes: made.bytes as f64,
+            files: made.files,
+            keys: made.keys as f64,
+        })
+    }
+}
+
+/// Allows a call that reaches the router.
+fn granted<T>(request: &Request<T>, need: Need<'_>) -> Result<Granted, Status> {
+    allow(&call::caller(request.extensions()), need).map_err(|error| status::to_tonic(&error))
+}
+
+/// Parts a request from its caller.
+fn parted<T>(request: Request<T>) -> (T, Caller) {
+    let caller = call::caller(request.extensions());
+    (request.into_inner(), caller)
+}
+
+fn answer<T>(result: Result<T>) -> Result<Response<T>, Status> {
+    result.map(Response::new).map_err(|error| status::to_tonic(&error))
+}
+
+#[tonic::async_trait]
+impl AdminService for AdminApi {
+    async fn status(
+        &self,
+        request: Request<StatusRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
+        let granted = granted(&request, Need::Observe)?;
+        self.blocking(|admin| Ok(admin.describe(granted))).await
+    }
+
+    async fn observe(
+        &self,
+        _: Request<ObserveRequest>,
+    ) -> Result<Response<ObserveResponse>, Status> {
+        Ok(Response::new(self.operations.observer.observe().await))
+    }
+
+    async fn list_nodes(
+        &self,
+        _: Request<ListNodesRequest>,
+    ) -> Result<Response<ListNodesResponse>, Status> {
+        Ok(Response::new(self.cluster().nodes()))
+    }
+
+    async fn add_node(
+        &self,
+        request: Request<AddNodeRequest>,
+    ) -> Result<Response<AddNodeResponse>, Status> {
+        let AddNodeRequest { id, address } = request.into_inner();
+        let added = async {
+            let node = validate::node("id", id)?;
+            let start_command = self.cluster().add(node, validate::address(address)?).await?;
+            Ok(AddNodeResponse { start_command })
+        };
+        answer(added.await)
+    }
+
+    async fn remove_node(
+        &self,
+        request: Request<RemoveNodeRequest>,
+    ) -> Result<Response<RemoveNodeResponse>, Status> {
+        let RemoveNodeRequest { id, force } = request.into_inner();
+        let removed = async {
+            self.cluster().remove(validate::node("id", id)?, force).await?;
+            Ok(RemoveNodeResponse {})
+        };
+        answer(removed.await)
+    }
+
+    async fn drain_node(
+        &self,
+        request: Request<DrainNodeRequest>,
+    ) -> Result<Response<DrainNodeResponse>, Status> {
+        let DrainNodeRequest { id } = request.into_inner();
+        let drained = async {
+            self.cluster().drain(validate::node("id", id)?).await?;
+            Ok(DrainNodeResponse {})
+        };
+        answer(drained.await)
+    }
+
+    async fn replace_node(
+        &self,
+        request: Request<ReplaceNodeRequest>,
+    ) -> Result<Response<ReplaceNodeResponse>, Status> {
+        let replaced = async {
+            let (node, by) = validate::exchange(request.into_inner())?;
+            self.cluster().replace(node, by).await?;
+            Ok(ReplaceNodeResponse {})
+        };
+        answer(replaced.await)
+    }
+
+    async fn renew_node(
+        &self,
+        request: Request<RenewNodeRequest>,
+    ) -> Result<Response<RenewNodeResponse>, Status> {
+        let RenewNodeRequest { id } = request.into_inner();
+        let renewed = async {
+            self.cluster().renew(validate::node("id", id)?).await?;
+            Ok(RenewNodeResponse {})
+        };
+        answer(renewed.await)
+    }
+
+    async fn get_cluster_settings(
+        &self,
+        _: Request<GetClusterSettingsRequest>,
+    ) -> Result<Response<GetClusterSettingsResponse>, Status> {
+        let settings = self.cluster().settings();
+        answer(settings.map(|it| GetClusterSettingsResponse { settings: Some(it) }))
+    }
+
+    async fn update_cluster_settings(
+        &self,
+        request: Request<UpdateClusterSettingsRequest>,
+    ) -> Result<Response<UpdateClusterSettingsResponse>, Status> {
+        let changed = async {
+            let change = validate::settings_change(request.into_inner())?;
+            let settings = self.cluster().change_settings(change).await?;
+            Ok(UpdateClusterSettingsResponse { settings: Some(settings) })
+        };
+        answer(changed.await)
+    }
+
+    async fn finish_upgrade(
+        &self,
+        _: Request<FinishUpgradeRequest>,
+    ) -> Result<Response<FinishUpgradeResponse>, Status> {
+        let version = self.cluster().finish_upgrade().await;
+        answer(version.map(|version| FinishUpgradeResponse { version }))
+    }
+
+    async fn start_check(
+        &self,
+        request: Request<StartCheckRequest>,
+    ) -> Result<Response<StartCheckResponse>, Status> {
+        let shard = request.into_inner().shard.map(ShardId);
+        let started = async {
+            self.api.check_serving()?;
+            self.cluster().check_feature(Feature::ConsistencyChecks)?;
+            self.cluster().start_check(shard).await
+        };
+        answer(started.await)
+    }
+
+    async fn get_check(
+        &self,
+        request: Request<GetCheckRequest>,
+    ) -> Result<Response<GetCheckResponse>, Status> {
+        let GetCheckRequest { node, id, offset } = request.into_inner();
+        let page =
+            async { self.cluster().check_report(validate::node("node", node)?, id, offset).await };
+        answer(page.await)
+    }
+
+    async fn move_leader(
+        &self,
+        request: Request<MoveLeaderRequest>,
+    ) -> Result<Response<MoveLeaderResponse>, Status> {
+        let MoveLeaderRequest { shard, node } = request.into_inner();
+        let moved = async {
+            self.cluster().move_leader(ShardId(shard), validate::node("node", node)?).await?;
+            Ok(MoveLeaderResponse {})
+        };
+        answer(moved.await)
+    }
+
+    async fn list_shards(
+        &self,
+        request: Request<ListShardsRequest>,
+    ) -> Result<Response<ListShardsResponse>, Status> {
+        self.shards(granted(&request, Need::Observe)?)
+            .await
+            .map(Response::new)
+            .map_err(|error| status::to_tonic(&error))
+    }
+
+    async fn compact(
+        &self,
+        request: Request<CompactRequest>,
+    ) -> Result<Response<CompactResponse>, Status> {
+        let granted = granted(&request, Need::Admin)?;
+        let only = request.into_inner().shard.map(ShardId);
+        self.blocking(move |admin| {
+            Ok(CompactResponse { shards: admin.api.router(granted).compact(only)? })
+        })
+        .await
+    }
+
+    async fn flush(
+        &self,
+        request: Request<FlushRequest>,
+    ) -> Result<Response<FlushResponse>, Status> {
+        let granted = granted(&request, Need::Admin)?;
+        self.blocking(|admin| admin.api.router(granted).flush().map(|()| FlushResponse {})).await
+    }
+
+    async fn get_config(
+        &self,
+        _: Request<GetConfigRequest>,
+    ) -> Result<Response<GetConfigResponse>, Status> {
+        Ok(Response::new(GetConfigResponse { values: self.operations.config.clone() }))
+    }
+
+    async fn create_backup(
+        &self,
+        request: Request<CreateBackupRequest>,
+    ) -> Result<Response<CreateBackupResponse>, Status> {
+        let granted = granted(&request, Need::Admin)?;
+        let name = request.into_inner().name;
+        self.blocking(|admin| admin.create_backup_now(granted, name)).await
+    }
+
+    async fn begin_backup(
+        &self,
+        _: Request<BeginBackupRequest>,
+    ) -> Result<Response<BeginBackupResponse>, Status> {
+        let begun = async {
+            self.api.check_serving()?;
+            let engine = self.api.0.node.environment.kind();
+            let users = self.cluster().users()?;
+            backups::begin(&self.operations.agent, engine, &users).await
+        };
+        answer(begun.await)
+    }
+
+    type ReadBackupStream = backups::FileStream;
+
+    async fn read_backup(
+        &self,
+        request: Request<ReadBackupRequest>,
+    ) -> Result<Response<Self::ReadBackupStream>, Status> {
+        answer(backups::read(&self.operations.agent, request.into_inner()))
+    }
+
+    async fn end_backup(
+        &self,
+        request: Request<EndBackupRequest>,
+    ) -> Result<Response<EndBackupResponse>, Status> {
+        let ended = backups::end(&self.operations.agent, request.into_inner());
+        answer(ended.await.map(|()| EndBackupResponse {}))
+    }
+
+    async fn begin_restore(
+        &self,
+        request: Request<BeginRestoreRequest>,
+    ) -> Result<Response<BeginRestoreResponse>, Status> {
+        let fingerprint = request.into_inner().fingerprint;
+        let begun = async {
+            self.cluster().check_feature(Feature::Restores)?;
+            self.operations.agent.begin_load(fingerprint).await.map(backups::begun)
+        };
+        answer(begun.await)
+    }
+
+    async fn load_rows(
+        &self,
+        request: Request<LoadRowsRequest>,
+    ) -> Result<Response<LoadRowsResponse>, Status> {
+        let loaded = backups::load(&self.operations.agent, request.into_inner());
+        answer(loaded.await.map(|()| LoadRowsResponse {}))
+    }
+
+    async fn load_request_ids(
+        &self,
+        request: Request<LoadRequestIdsRequest>,
+    ) -> Result<Response<LoadRequestIdsResponse>, Status> {
+        let loaded = backups::load_request_ids(&self.operations.agent, request.into_inner());
+        answer(loaded.await.map(|()| LoadRequestIdsResponse {}))
+    }
+
+    async fn end_restore(
+        &self,
+        request: Request<EndRestoreRequest>,
+    ) -> Result<Response<EndRestoreResponse>, Status> {
+        let ended = backups::end_restore(&self.operations.agent, request.into_inner());
+        answer(ended.await.map(|()| EndRestoreResponse {}))
+    }
+
+    async fn list_slow(
+        &self,
+        _: Request<ListSlowRequest>,
+    ) -> Result<Response<ListSlowResponse>, Status> {
+        Ok(Response::new(self.api.slow_calls()))
+    }
+
+    async fn echo(&self, request: Request<EchoRequest>) -> Result<Response<EchoResponse>, Status> {
+        Ok(Response::new(EchoResponse { payload: request.into_inner().payload }))
+    }
+
+    type EchoStreamStream = Pin<Box<dyn Stream<Item = Result<EchoStreamResponse, Status>> + Send>>;
+
+    async fn echo_stream(
+        &self,
+        request: Request<Streaming<EchoStreamRequest>>,
+    ) -> Result<Response<Self::EchoStreamStream>, Status> {
+        let stopping = self.api.0.stopping.clone().cancelled_owned();
+        let answers = request
+            .into_inner()
+            .map(|message| {
+                message.map(|EchoStreamRequest { id, payload }| EchoStreamResponse { id, payload })
+            })
+            .take_until(stopping);
+        Ok(Response::new(Box::pin(answers)))
+    }
+
+    async fn who_am_i(
+        &self,
+        request: Request<WhoAmIRequest>,
+    ) -> Result<Response<WhoAmIResponse>, Status> {
+        Ok(Response::new(users::describe(&call::caller(request.extensions()))))
+    }
+
+    async fn get_access(
+        &self,
+        request: Request<GetAccessRequest>,
+    ) -> Result<Response<GetAccessResponse>, Status> {
+        answer(self.api.users(&call::caller(request.extensions())))
+    }
+
+    async fn set_role(
+        &self,
+        request: Request<SetRoleRequest>,
+    ) -> Result<Response<SetRoleResponse>, Status> {
+        let (request, caller) = parted(request);
+        answer(self.api.set_role(request, &caller).await)
+    }
+
+    async fn delete_role(
+        &self,
+        request: Request<DeleteRoleRequest>,
+    ) -> Result<Response<DeleteRoleResponse>, Status> {
+        let (request, caller) = parted(request);
+        answer(self.api.delete_role(request, &caller).await)
+    }
+
+    async fn set_user(
+        &self,
+        request: Request<SetUserRequest>,
+    ) -> Result<Response<SetUserResponse>, Status> {
+        let (request, caller) = parted(request);
+        answer(self.api.set_user(request, &caller).await)
+    }
+
+    async fn delete_user(
+        &self,
+        request: Request<DeleteUserRequest>,
+    ) -> Result<Response<DeleteUserResponse>, Status> {
+        let (request, caller) = parted(request);
+        answer(self.api.delete_user(request, &caller).await)
+    }
+
+    async fn add_token(
+        &self,
+        request: Request<AddTokenRequest>,
+    ) -> Result<Response<AddTokenResponse>, Status> {
+        let (request, caller) = parted(request);
+        answer(self.api.add_token(request, &caller).await)
+    }
+
+    async fn delete_token(
+        &self,
+        request: Request<DeleteTokenRequest>,
+    ) -> Result<Response<DeleteTokenResponse>, Status> {
+        let (request, caller) = parted(request);
+        answer(self.api.delete_token(request, &caller).await)
+    }
+}

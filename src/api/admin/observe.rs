@@ -1,0 +1,267 @@
+//! `Observe`: the alarms and present figures of all nodes, by the node that is asked.
+//!
+//! It asks each other node once ([`Others`]) and waits for [`COLLECT_WITHIN`]. Callers that come
+//! meanwhile, or soon after, get the same answer. Many consoles cost the cluster no more than one.
+//!
+//! A question has the byte [`KIND`], which none of `router`, `node/users` and `backup/question`
+//! begins with. The answer has the same byte, then an `ObserveResponse` of that node alone. Older
+//! programs answer something else.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all, ready};
+use prost::Message as _;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use crate::cluster::NodeName;
+use crate::node::Node;
+use crate::peers::Answers;
+use crate::proto::admin::{Alarm, NodeFigures, ObserveResponse, SilentNode};
+use crate::telemetry::{self, Observed};
+
+/// First byte of questions and answers.
+const KIND: u8 = 4;
+
+/// Longest wait for the other nodes. The whole call takes a second at most.
+const COLLECT_WITHIN: Duration = Duration::from_millis(900);
+
+/// Time for which an answer is given again.
+const KEPT: Duration = Duration::from_millis(900);
+
+/// Most bytes of an answer.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes of a message's tag and length in the answer, at most.
+const FRAME_BYTES: usize = 4;
+
+/// Longest reason of a silent node, in characters.
+const REASON_CHARS_MAX: usize = 200;
+
+/// The other nodes of the cluster.
+pub trait Others: Send + Sync + 'static {
+    /// Returns their names.
+    fn names(&self) -> Vec<NodeName>;
+
+    /// Asks one of them, and waits at most `limit`. An error tells why there is no answer.
+    fn ask(
+        &self,
+        node: &NodeName,
+        question: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, String>>;
+}
+
+/// The members of the cluster that the node has met, if it has.
+impl Others for Arc<OnceLock<Arc<Node>>> {
+    fn names(&self) -> Vec<NodeName> {
+        let Some(node) = self.get() else { return Vec::new() };
+        let state = node.meta().state();
+        let members = state.iter().flat_map(|state| state.members.keys());
+        members.filter(|name| *name != node.name()).cloned().collect()
+    }
+
+    fn ask(
+        &self,
+        node: &NodeName,
+        question: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        let Some(here) = self.get() else {
+            return Box::pin(ready(Err("this node has not met its cluster yet".to_owned())));
+        };
+        match here.meta().route().ask(node, question, limit) {
+            Ok(asked) => Box::pin(async move { asked.await.map_err(|why| why.to_string()) }),
+            Err(error) => Box::pin(ready(Err(error.to_string()))),
+        }
+    }
+}
+
+/// The newest look at this node. Clones share it.
+#[derive(Clone)]
+struct Here {
+    node: String,
+    newest: Arc<ArcSwap<Observed>>,
+}
+
+/// See the [module](self). Clones are the same observer.
+#[derive(Clone)]
+pub struct Observer {
+    here: Here,
+    others: Arc<dyn Others>,
+    kept: Arc<Mutex<Option<(Instant, ObserveResponse)>>>,
+}
+
+impl Observer {
+    /// Creates the observer of `node`, which has looked at nothing yet.
+    pub fn new(node: String, others: impl Others) -> Self {
+        let here = Here { node, newest: Arc::default() };
+        Self { here, others: Arc::new(others), kept: Arc::default() }
+    }
+
+    /// Tells the newest look at this node from now on.
+    pub fn note(&self, observed: Observed) {
+        self.here.newest.store(Arc::new(observed));
+    }
+
+    /// Returns the newest look at this node.
+    pub fn newest(&self) -> Arc<Observed> {
+        self.here.newest.load_full()
+    }
+
+    /// Answers the questions of other observers, and leaves all others to `others`.
+    pub fn answering<R: Answers>(&self, others: R) -> Answering<R> {
+        Answering { here: self.here.clone(), others }
+    }
+
+    /// Returns the alarms of this node.
+    pub(in crate::api) fn alarms(&self) -> Vec<Alarm> {
+        self.here.answer().alarms
+    }
+
+    /// Asks all nodes.
+    pub(in crate::api) async fn observe(&self) -> ObserveResponse {
+        let mut kept = self.kept.lock().await;
+        if let Some((at, answer)) = &*kept
+            && at.elapsed() < KEPT
+        {
+            return answer.clone();
+        }
+        let answer = self.collect().await;
+        *kept = Some((Instant::now(), answer.clone()));
+        answer
+    }
+
+    async fn collect(&self) -> ObserveResponse {
+        let others = self.others.names();
+        let asked = others.into_iter().map(async |node: NodeName| {
+            let answer = self.others.ask(&node, Bytes::from_static(&[KIND]), COLLECT_WITHIN);
+            let answer = match timeout(COLLECT_WITHIN, answer).await {
+                Ok(answer) => answer.and_then(|answer| decode(&answer)),
+                Err(_) => Err(format!("no answer within {COLLECT_WITHIN:?}")),
+            };
+            answer.map_err(|why| SilentNode {
+                id: node.0,
+                reason: why.chars().take(REASON_CHARS_MAX).collect(),
+            })
+        });
+        let answers = join_all(asked).await;
+        merge(std::iter::once(Ok(self.here.answer())).chain(answers))
+    }
+}
+
+impl Here {
+    fn answer(&self) -> ObserveResponse {
+        let observed = self.newest.load();
+        let alarm = |alarm: &telemetry::Alarm| Alarm {
+            name: alarm.name.to_owned(),
+            severity: alarm.severity.as_str().to_owned(),
+            text: alarm.text.clone(),
+            remedy: alarm.remedy.to_owned(),
+            nodes: vec![self.node.clone()],
+        };
+        ObserveResponse {
+            alarms: observed.alarms.iter().map(alarm).collect(),
+            nodes: vec![self.figures(&observed)],
+            ..ObserveResponse::default()
+        }
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    fn figures(&self, observed: &Observed) -> NodeFigures {
+        let Observed { pace, disk, leads, .. } = observed;
+        NodeFigures {
+            id: self.node.clone(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            leaders: u32::try_from(*leads).unwrap_or(u32::MAX),
+            calls: pace.calls,
+            errors: pace.errors,
+            p99_seconds: pace.p99.map(|time| time.as_secs_f64()),
+            sync_p99_seconds: pace.sync_p99.map(|time| time.as_secs_f64()),
+            disk_total_bytes: disk.map_or(0.0, |disk| disk.total as f64),
+            disk_free_bytes: disk.map_or(0.0, |disk| disk.available as f64),
+        }
+    }
+}
+
+/// Reads the answer of another node.
+fn decode(answer: &Bytes) -> Result<ObserveResponse, String> {
+    let Some((&KIND, message)) = answer.split_first() else {
+        return Err("its program is older, and does not know the question".to_owned());
+    };
+    ObserveResponse::decode(message).map_err(|error| format!("its answer is malformed: {error}"))
+}
+
+/// Puts the answers of all nodes together. Alarms with the same words become one.
+fn merge(answers: impl Iterator<Item = Result<ObserveResponse, SilentNode>>) -> ObserveResponse {
+    let mut merged = ObserveResponse::default();
+    let mut alarms: BTreeMap<_, Alarm> = BTreeMap::new();
+    for answer in answers {
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(silent) => {
+                merged.silent.push(silent);
+                continue;
+            }
+        };
+        merged.nodes.extend(answer.nodes);
+        merged.left_out += answer.left_out;
+        for alarm in answer.alarms {
+            // The words of severity happen to be in the order of urgency.
+            let key = (alarm.severity.clone(), alarm.name.clone(), alarm.text.clone());
+            match alarms.get_mut(&key) {
+                Some(known) => known.nodes.extend(alarm.nodes),
+                None => _ = alarms.insert(key, alarm),
+            }
+        }
+    }
+    merged.alarms = alarms.into_values().collect();
+    for alarm in &mut merged.alarms {
+        alarm.nodes.sort_unstable();
+    }
+    merged.nodes.sort_unstable_by(|one, two| one.id.cmp(&two.id));
+    merged.silent.sort_unstable_by(|one, two| one.id.cmp(&two.id));
+    shorten(merged)
+}
+
+/// Leaves out what does not fit into an answer: figures before silent nodes, and alarms last.
+fn shorten(mut answer: ObserveResponse) -> ObserveResponse {
+    let (mut room, mut left_out) = (ANSWER_BYTES_MAX - 2 * FRAME_BYTES, answer.left_out);
+    let mut fits = |bytes: usize| {
+        let rest = room.checked_sub(bytes + FRAME_BYTES);
+        match rest {
+            Some(rest) => room = rest,
+            None => left_out = left_out.saturating_add(1),
+        }
+        rest.is_some()
+    };
+    answer.alarms.retain(|alarm| fits(alarm.encoded_len()));
+    answer.silent.retain(|silent| fits(silent.encoded_len()));
+    answer.nodes.retain(|node| fits(node.encoded_len()));
+    answer.left_out = left_out;
+    answer
+}
+
+/// Answers the questions of other nodes: those of observers, and all others by `R`.
+pub struct Answering<R> {
+    here: Here,
+    others: R,
+}
+
+impl<R: Answers> Answers for Answering<R> {
+    fn answer(&self, from: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
+        if question.first() != Some(&KIND) {
+            return self.others.answer(from, question);
+        }
+        let mut answer = vec![KIND];
+        self.here.answer().encode(&mut answer).expect("memory takes it");
+        Box::pin(ready(Bytes::from(answer)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

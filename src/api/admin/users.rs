@@ -1,0 +1,207 @@
+//! The calls about users, over gRPC and REST alike: turns messages into changes of the access
+//! document, and the document into answers. No answer holds a secret.
+
+use std::time::Duration;
+
+use crate::access::{
+    Caller, Changed, Document, Keys, Need, Rights, Role, Token, TokenHash, UserChange, allow,
+};
+use crate::api::Api;
+use crate::api::admin::cluster::{ChangeUsers, UsersChanged};
+use crate::error::{Error, Reason, Result};
+use crate::proto::admin::{
+    self, AddTokenRequest, AddTokenResponse, DeleteRoleRequest, DeleteRoleResponse,
+    DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest, DeleteUserResponse,
+    GetAccessResponse, Names, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
+    WhoAmIResponse,
+};
+use crate::util::time::{Clock as _, SystemClock, Timestamp};
+
+impl Api {
+    /// Has the cluster agree on a change of its users, under the name of the caller.
+    async fn change_users(
+        &self,
+        caller: &Caller,
+        change: impl FnOnce(Changed) -> ChangeUsers,
+    ) -> Result<UsersChanged> {
+        allow(caller, Need::Admin).map(drop)?;
+        let by = caller.name().unwrap_or_default().to_owned();
+        let changed = Changed { by, at: SystemClock.now().as_millis() };
+        self.0.cluster.change_users(change(changed)).await
+    }
+
+    /// Lists roles, users and tokens.
+    pub(in crate::api) fn users(&self, caller: &Caller) -> Result<GetAccessResponse> {
+        allow(caller, Need::Admin).map(drop)?;
+        self.0.cluster.users().map(|document| list(&document))
+    }
+
+    /// Makes a role, or replaces its rights.
+    pub(in crate::api) async fn set_role(
+        &self,
+        request: SetRoleRequest,
+        caller: &Caller,
+    ) -> Result<SetRoleResponse> {
+        let changed = self.change_users(caller, |changed| set_role(request, changed)).await?;
+        Ok(SetRoleResponse { pending: changed.pending })
+    }
+
+    /// Removes a role.
+    pub(in crate::api) async fn delete_role(
+        &self,
+        request: DeleteRoleRequest,
+        caller: &Caller,
+    ) -> Result<DeleteRoleResponse> {
+        let delete: ChangeUsers = Box::new(move |document| document.delete_role(&request.name));
+        let UsersChanged { done, pending } = self.change_users(caller, |_| delete).await?;
+        Ok(DeleteRoleResponse { deleted: done, pending })
+    }
+
+    /// Makes or changes a user.
+    pub(in crate::api) async fn set_user(
+        &self,
+        request: SetUserRequest,
+        caller: &Caller,
+    ) -> Result<SetUserResponse> {
+        let changed = self.change_users(caller, |changed| set_user(request, changed)).await?;
+        Ok(SetUserResponse { pending: changed.pending })
+    }
+
+    /// Removes a user with its tokens.
+    pub(in crate::api) async fn delete_user(
+        &self,
+        request: DeleteUserRequest,
+        caller: &Caller,
+    ) -> Result<DeleteUserResponse> {
+        let delete: ChangeUsers =
+            Box::new(move |document| document.delete_user(&request.name, request.force));
+        let UsersChanged { done, pending } = self.change_users(caller, |_| delete).await?;
+        Ok(DeleteUserResponse { deleted: done, pending })
+    }
+
+    /// Gives a user a token.
+    pub(in crate::api) async fn add_token(
+        &self,
+        request: AddTokenRequest,
+        caller: &Caller,
+    ) -> Result<AddTokenResponse> {
+        let hash = token_hash(&request)?;
+        let changed =
+            self.change_users(caller, |changed| add_token(hash, request, changed)).await?;
+        Ok(AddTokenResponse { id: hash.id(), pending: changed.pending })
+    }
+
+    /// Revokes a token.
+    pub(in crate::api) async fn delete_token(
+        &self,
+        request: DeleteTokenRequest,
+        caller: &Caller,
+    ) -> Result<DeleteTokenResponse> {
+        let delete: ChangeUsers = Box::new(move |document| document.delete_token(&request.id));
+        let UsersChanged { done, pending } = self.change_users(caller, |_| delete).await?;
+        Ok(DeleteTokenResponse { deleted: done, pending })
+    }
+}
+
+/// Tells a caller who it is.
+pub(in crate::api) fn describe(caller: &Caller) -> WhoAmIResponse {
+    let all = Rights::all();
+    let Rights { read, write, observe, admin } = caller.rights().unwrap_or(&all);
+    let prefixes = |keys: &Keys| keys.prefixes().to_vec();
+    WhoAmIResponse {
+        user: caller.name().unwrap_or_default().to_owned(),
+        credential: caller.credential(),
+        read: prefixes(read),
+        write: prefixes(write),
+        observe: *observe,
+        admin: *admin,
+        ends_ms: caller.ends().map_or(0, Timestamp::as_millis),
+    }
+}
+
+/// Lists all that is in the document.
+fn list(document: &Document) -> GetAccessResponse {
+    let told =
+        |changed: &Changed| Some(admin::Change { by: changed.by.clone(), at_ms: changed.at });
+    let roles = document.roles.iter().map(|(name, role)| admin::Role {
+        name: name.clone(),
+        read: role.read.clone(),
+        write: role.write.clone(),
+        observe: role.observe,
+        changed: told(&role.changed),
+    });
+    let users = document.users.iter().map(|(name, user)| admin::User {
+        name: name.clone(),
+        roles: user.roles.iter().cloned().collect(),
+        disabled: user.disabled,
+        certificates: user.certificates.iter().cloned().collect(),
+        rate: user.rate,
+        in_flight: user.in_flight,
+        changed: told(&user.changed),
+    });
+    let tokens = document.tokens.iter().map(|(hash, token)| admin::Token {
+        id: TokenHash::parse(hash).map(|hash| hash.id()).unwrap_or_default(),
+        user: token.user.clone(),
+        ends_ms: token.ends,
+        changed: told(&token.changed),
+    });
+    let mut tokens: Vec<_> = tokens.collect();
+    tokens.sort_by(|a, b| a.user.cmp(&b.user));
+    GetAccessResponse { roles: roles.collect(), users: users.collect(), tokens }
+}
+
+fn set_role(request: SetRoleRequest, changed: Changed) -> ChangeUsers {
+    let SetRoleRequest { name, read, write, observe } = request;
+    let role = Role { read, write, observe, changed };
+    Box::new(move |document| document.set_role(&name, role.clone()).map(|()| true))
+}
+
+fn set_user(request: SetUserRequest, changed: Changed) -> ChangeUsers {
+    let SetUserRequest {
+        name,
+        roles,
+        disabled,
+        certificates,
+        new_certificates,
+        rate,
+        in_flight,
+        force,
+    } = request;
+    let names = |names: Names| names.names.into_iter().collect();
+    let now = Timestamp::from_millis(changed.at);
+    let change = UserChange {
+        roles: roles.map(names),
+        disabled,
+        certificates: certificates.map(names),
+        certificates_made_after: new_certificates.then_some(now),
+        rate,
+        in_flight,
+    };
+    Box::new(move |document| {
+        document.set_user(&name, change.clone(), changed.clone(), force).map(|()| true)
+    })
+}
+
+/// Returns the hash of the token in a request.
+///
+/// # Errors
+///
+/// INVALID_REQUEST if it has another length.
+fn token_hash(request: &AddTokenRequest) -> Result<TokenHash> {
+    TokenHash::from_bytes(&request.hash).ok_or_else(|| {
+        let bytes = request.hash.len();
+        let message = format!("hash has {bytes} bytes; the SHA-256 of a token has 32");
+        Error::new(Reason::InvalidRequest, message).with("field", "hash")
+    })
+}
+
+fn add_token(hash: TokenHash, request: AddTokenRequest, changed: Changed) -> ChangeUsers {
+    let AddTokenRequest { user, ttl_seconds, .. } = request;
+    let now = Timestamp::from_millis(changed.at);
+    let ends = match ttl_seconds {
+        0 => 0,
+        seconds => now.saturating_add(Duration::from_secs(seconds)).as_millis(),
+    };
+    let token = Token { user, ends, changed };
+    Box::new(move |document| document.add_token(hash, token.clone()).map(|()| true))
+}

@@ -1,0 +1,155 @@
+//! `grpc.health.v1`: reports readiness ([`Health`]) for the whole server (`""`) and each of its
+//! services alike.
+//!
+//! | asked about | `Check` | `Watch` |
+//! |---|---|---|
+//! | `""` and the services of [`NAMES`] | `SERVING` or `NOT_SERVING` | the same, and each change |
+//! | anything else | `NOT_FOUND` | `SERVICE_UNKNOWN`; the stream stays open |
+//!
+//! Every stream ends when the server stops, so that none holds it up.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt as _, stream};
+use tokio_util::sync::CancellationToken;
+use tonic::server::NamedService;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_server::{self, HealthServer};
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+
+use crate::api::{AdminApi, Api};
+use crate::proto::admin::admin_service_server::AdminServiceServer;
+use crate::proto::v1::kv_service_server::KvServiceServer;
+use crate::telemetry::{self, Health};
+
+/// The services that may be asked about.
+const NAMES: [&str; 4] = [
+    "",
+    KvServiceServer::<Api>::NAME,
+    AdminServiceServer::<AdminApi>::NAME,
+    HealthServer::<Reported>::NAME,
+];
+
+/// See the [module](self).
+pub(in crate::api) struct Reported {
+    health: Arc<Health>,
+    stopping: CancellationToken,
+}
+
+impl Reported {
+    /// Tells of `health` until `stopping`.
+    pub(in crate::api) fn server(
+        health: Arc<Health>,
+        stopping: CancellationToken,
+    ) -> HealthServer<Self> {
+        HealthServer::new(Self { health, stopping })
+    }
+}
+
+fn answer(status: ServingStatus) -> HealthCheckResponse {
+    HealthCheckResponse { status: status.into() }
+}
+
+fn in_words_of_grpc(readiness: telemetry::Status) -> ServingStatus {
+    if readiness == telemetry::Status::Up {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
+    }
+}
+
+#[tonic::async_trait]
+impl health_server::Health for Reported {
+    async fn check(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<HealthCheckResponse>, Status> {
+        let service = request.into_inner().service;
+        if !NAMES.contains(&service.as_str()) {
+            let names = NAMES[1..].join(", ");
+            let message = format!("there is no such service; ask about {names}, or no name");
+            return Err(Status::not_found(message));
+        }
+        Ok(Response::new(answer(in_words_of_grpc(self.health.readiness()))))
+    }
+
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
+
+    async fn watch(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let known = NAMES.contains(&request.into_inner().service.as_str());
+        let stopping = self.stopping.clone();
+        let answers = if known {
+            let state = (self.health.changes(), true, stopping);
+            stream::unfold(state, |(mut changes, first, stopping)| async move {
+                if !first {
+                    tokio::select! {
+                        // Send the last change before the end.
+                        biased;
+                        changed = changes.changed() => changed.ok()?,
+                        () = stopping.cancelled() => return None,
+                    }
+                }
+                let now = *changes.borrow_and_update();
+                Some((in_words_of_grpc(now), (changes, false, stopping)))
+            })
+            .left_stream()
+        } else {
+            // A later version of the server may have the service.
+            let unknown = stream::iter([ServingStatus::ServiceUnknown]);
+            unknown.chain(stream::pending().take_until(stopping.cancelled_owned())).right_stream()
+        };
+        let answers = answers.map(|status| Ok(answer(status)));
+        Ok(Response::new(Box::pin(answers)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use tonic_health::pb::health_server::Health as _;
+
+    use super::*;
+
+    async fn checked(reported: &Reported, service: &str) -> ServingStatus {
+        let request = HealthCheckRequest { service: service.to_owned() };
+        let answer = reported.check(Request::new(request)).await.expect("it is known");
+        answer.into_inner().status()
+    }
+
+    async fn told(watch: &mut <Reported as health_server::Health>::WatchStream) -> ServingStatus {
+        watch.next().await.expect("it stays open").expect("a state").status()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_disk_or_shard_is_told_by_check_and_watch() {
+        let failed = Arc::new(AtomicBool::new(false));
+        let part = Arc::clone(&failed);
+        let health = Arc::new(Health::new());
+        health.works_unless(Box::new(move || {
+            part.load(Ordering::Acquire).then(|| "a sync failed".to_owned())
+        }));
+        health.set_accepting(true);
+        tokio::spawn(Health::watch(Arc::downgrade(&health)));
+        let reported = Reported { health, stopping: CancellationToken::new() };
+        let mut watches = Vec::new();
+        for service in NAMES {
+            assert_eq!(checked(&reported, service).await, ServingStatus::Serving, "{service:?}");
+            let request = HealthCheckRequest { service: service.to_owned() };
+            let watch = reported.watch(Request::new(request)).await.expect("it is known");
+            let mut watch = watch.into_inner();
+            assert_eq!(told(&mut watch).await, ServingStatus::Serving, "{service:?}");
+            watches.push(watch);
+        }
+        failed.store(true, Ordering::Release);
+        for (service, mut watch) in NAMES.into_iter().zip(watches) {
+            assert_eq!(told(&mut watch).await, ServingStatus::NotServing, "{service:?}");
+            assert_eq!(checked(&reported, service).await, ServingStatus::NotServing, "{service:?}");
+        }
+    }
+}

@@ -1,0 +1,388 @@
+//! A session: operations pipelined over one stream, answered as they finish.
+//!
+//! The stream pulls. When tonic asks for an answer, the session first gives out finished answers,
+//! then reads operations. It answers a Get that waits for nothing on the spot, without a task, a
+//! queue or a timer. It hands writes to their shards in the order in which it reads them.
+//!
+//! * At most [`RequestLimits::session_operations`](crate::types::RequestLimits) and `session_bytes`
+//!   are in flight. The session then reads nothing until answers are out, and HTTP/2 flow control
+//!   holds the client back.
+//! * Operations on one key keep their order. The shard's queue orders writes. A read of a key with
+//!   a write in flight waits, and everything after it with it. So does a write of a key with a
+//!   transaction in flight, which may have several shards. Operations on many keys wait for all
+//!   writes in flight.
+//! * When the client half-closes, the session answers the operations in flight and ends. When the
+//!   node stops, the session reads no more, answers the operations in flight, and ends with
+//!   UNAVAILABLE.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
+use tokio_util::sync::WaitForCancellationFutureOwned;
+use tonic::{Status, Streaming};
+
+use crate::access::{Caller, Running};
+use crate::api::call::Call;
+use crate::api::kv::GetNow;
+use crate::api::kv::txn;
+use crate::api::middleware::audit::Asked;
+use crate::api::{Api, status};
+use crate::error::{Error, Reason, Result};
+use crate::proto::v1::session_request::Operation;
+use crate::proto::v1::session_response;
+use crate::proto::v1::{GetRequest, SessionRequest, SessionResponse};
+use crate::telemetry::Counted;
+use crate::util::time::{Clock as _, SystemClock};
+
+/// Memory of an operation in flight beside its message: future, queue slot, answer.
+const OPERATION_OVERHEAD_BYTES: usize = 512;
+
+/// Answers given out before the task lets others run.
+const ANSWERS_IN_A_ROW: u32 = 256;
+
+type Answer = Result<session_response::Result>;
+
+/// The outcome of an operation, with its id, its size and its keys.
+struct Finished {
+    id: u64,
+    bytes: usize,
+    keys: Keys,
+    answer: Answer,
+}
+
+/// Hashes of the keys of an operation.
+#[derive(Default)]
+struct Keys {
+    written: Vec<u64>,
+    /// All keys of a transaction.
+    transacted: Vec<u64>,
+}
+
+/// Hashes of keys with operations in flight, with their number.
+#[derive(Default)]
+struct InFlight(HashMap<u64, u32>);
+
+/// The answers to one client's operations, as a stream.
+pub struct Session {
+    api: Api,
+    caller: Caller,
+    /// The call that has begun the session, for the audit log; `None` on an open node.
+    asked: Option<Asked>,
+    /// The operation that is starting, if the user has limits.
+    running: Option<Running>,
+    requests: Streaming<SessionRequest>,
+    /// An operation that was read, but waits for writes in flight.
+    held: Option<SessionRequest>,
+    in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = Finished> + Send>>>,
+    bytes_in_flight: usize,
+    /// Keys with writes in flight.
+    writing: InFlight,
+    /// Keys with transactions in flight.
+    transacting: InFlight,
+    stopping: Pin<Box<WaitForCancellationFutureOwned>>,
+    end: Option<End>,
+    in_a_row: u32,
+    _open: Counted,
+}
+
+/// The reason why no more operations are read.
+enum End {
+    HalfClosed,
+    Failed(Status),
+}
+
+impl Keys {
+    fn written<'k>(keys: impl IntoIterator<Item = &'k str>) -> Self {
+        Self { written: keys.into_iter().map(hash).collect(), transacted: Vec::new() }
+    }
+}
+
+impl InFlight {
+    fn has(&self, key: &str) -> bool {
+        !self.0.is_empty() && self.0.contains_key(&hash(key))
+    }
+
+    fn add(&mut self, keys: &[u64]) {
+        for key in keys {
+            *self.0.entry(*key).or_default() += 1;
+        }
+    }
+
+    fn remove(&mut self, keys: &[u64]) {
+        for key in keys {
+            if let Some(count) = self.0.get_mut(key) {
+                *count -= 1;
+                if *count == 0 {
+                    self.0.remove(key);
+                }
+            }
+        }
+    }
+}
+
+impl Session {
+    pub(in crate::api) fn new(
+        api: Api,
+        caller: Caller,
+        asked: Option<Asked>,
+        requests: Streaming<SessionRequest>,
+    ) -> Self {
+        let stopping = Box::pin(api.0.stopping.clone().cancelled_owned());
+        let open = api.0.metrics.held.stream("grpc");
+        Self {
+            api,
+            caller,
+            asked,
+            running: None,
+            requests,
+            held: None,
+            in_flight: FuturesUnordered::new(),
+            bytes_in_flight: 0,
+            writing: InFlight::default(),
+            transacting: InFlight::default(),
+            stopping,
+            end: None,
+            in_a_row: 0,
+            _open: open,
+        }
+    }
+
+    fn window_is_open(&self) -> bool {
+        let limits = self.api.limits();
+        self.in_flight.len() < limits.session_operations
+            && self.bytes_in_flight < limits.session_bytes
+    }
+
+    /// True when the session first sees that the node is stopping. Until then asks to be woken.
+    /// This takes a lock, so it is called only before the session waits or lets others run. The
+    /// session does so at least once in [`ANSWERS_IN_A_ROW`].
+    fn stops_now(&mut self, context: &mut Context<'_>) -> bool {
+        if self.end.is_some() || self.stopping.as_mut().poll(context).is_pending() {
+            return false;
+        }
+        let error = Error::new(
+            Reason::NotServing,
+            "the node is stopping; operations without an answer were not started",
+        );
+        self.end = Some(End::Failed(status::to_tonic(&error)));
+        true
+    }
+
+    /// Returns the next operation that may start. Pending while there is none, or the window is
+    /// full.
+    fn poll_operation(&mut self, context: &mut Context<'_>) -> Poll<Option<SessionRequest>> {
+        if self.end.is_some() {
+            return Poll::Ready(None);
+        }
+        if !self.window_is_open() {
+            return Poll::Pending;
+        }
+        let request = match self.held.take() {
+            Some(held) => held,
+            None => match ready!(self.requests.poll_next_unpin(context)) {
+                Some(Ok(request)) => request,
+                Some(Err(error)) => {
+                    let limit = self.api.limits().request_bytes;
+                    self.end = Some(End::Failed(status::of_transport(error, limit)));
+                    return Poll::Ready(None);
+                }
+                None => {
+                    self.end = Some(End::HalfClosed);
+                    return Poll::Ready(None);
+                }
+            },
+        };
+        if self.must_wait(&request) {
+            self.held = Some(request);
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(request))
+    }
+
+    /// True if `request` would overtake a write in flight.
+    fn must_wait(&self, request: &SessionRequest) -> bool {
+        match &request.operation {
+            Some(Operation::Get(get)) => self.writing.has(&get.key),
+            Some(Operation::BatchGet(_) | Operation::Range(_)) => !self.writing.0.is_empty(),
+            _ if self.transacting.0.is_empty() => false,
+            // The queue of each shard orders all other writes.
+            Some(Operation::Put(put)) => self.transacting.has(&put.key),
+            Some(Operation::Delete(delete)) => self.transacting.has(&delete.key),
+            Some(Operation::BatchPut(batch)) => {
+                batch.entries.keys().any(|key| self.transacting.has(key))
+            }
+            Some(Operation::Txn(txn)) => txn::touched(txn).any(|key| self.transacting.has(key)),
+            None => false,
+        }
+    }
+
+    /// Starts an operation. Returns its answer if that needs no waiting.
+    fn start(&mut self, request: SessionRequest) -> Option<SessionResponse> {
+        let SessionRequest { id, operation } = request;
+        // Rights may have changed since the last operation.
+        let renewed = self.api.renew(&mut self.caller);
+        match renewed.and_then(|()| self.caller.enter(|| SystemClock.steady())) {
+            Ok(running) => self.running = running,
+            Err(error) => return Some(self.respond(id, Err(error))),
+        }
+        let operation = match operation {
+            // Fast path: an answer at hand is not measured, counted or copied.
+            Some(Operation::Get(get)) => return self.start_get(id, get),
+            Some(operation) => operation,
+            None => {
+                self.running = None;
+                let error = Error::new(
+                    Reason::InvalidRequest,
+                    "the operation is missing; set one of get, put, delete, batch_put, batch_get, range, txn",
+                );
+                return Some(respond(id, Err(error)));
+            }
+        };
+        let bytes = operation.encoded_len() + OPERATION_OVERHEAD_BYTES;
+        let api = self.api.clone();
+        let call = Call::within(self.caller.clone(), None, api.limits());
+        match operation {
+            Operation::Get(get) => return self.start_get(id, get),
+            Operation::Put(put) => {
+                let written = Keys::written([&*put.key]);
+                let answer = api.put(put, call);
+                self.wait_for(id, bytes, written, answer.map_ok(session_response::Result::Put));
+            }
+            Operation::Delete(delete) => {
+                let written = Keys::written([&*delete.key]);
+                let answer = api.delete(delete, call);
+                self.wait_for(id, bytes, written, answer.map_ok(session_response::Result::Delete));
+            }
+            Operation::BatchPut(batch) => {
+                let mut keys = Keys::written(batch.entries.keys().map(String::as_str));
+                // It may become a transaction, or be proposed again after a split.
+                keys.transacted.clone_from(&keys.written);
+                let answer = api.batch_put(batch, call);
+                self.wait_for(id, bytes, keys, answer.map_ok(session_response::Result::BatchPut));
+            }
+            Operation::Txn(txn) => {
+                let transacted = txn::touched(&txn).map(hash).collect();
+                let keys = Keys { transacted, ..Keys::written(txn::written(&txn)) };
+                let answer = api.txn(txn, call);
+                self.wait_for(id, bytes, keys, answer.map_ok(session_response::Result::Txn));
+            }
+            Operation::BatchGet(batch) => self.wait_for(id, bytes, Keys::default(), async move {
+                api.batch_get(batch, call).await.map(session_response::Result::BatchGet)
+            }),
+            Operation::Range(range) => self.wait_for(id, bytes, Keys::default(), async move {
+                api.range(range, call).await.map(session_response::Result::Range)
+            }),
+        }
+        None
+    }
+
+    /// Reads one key. Returns its answer unless the read has to wait.
+    #[inline]
+    fn start_get(&mut self, id: u64, get: GetRequest) -> Option<SessionResponse> {
+        let answer = match self.api.get_now(get, &self.caller) {
+            Ok(GetNow::Done(response)) => Ok(session_response::Result::Get(response)),
+            Err(error) => Err(error),
+            Ok(GetNow::Wait(read)) => {
+                let api = self.api.clone();
+                let call = Call::within(self.caller.clone(), None, api.limits());
+                let bytes = read.key_bytes() + OPERATION_OVERHEAD_BYTES;
+                self.wait_for(id, bytes, Keys::default(), async move {
+                    api.get_fresh(read, call).await.map(session_response::Result::Get)
+                });
+                return None;
+            }
+        };
+        self.running = None;
+        Some(self.respond(id, answer))
+    }
+
+    fn wait_for(
+        &mut self,
+        id: u64,
+        bytes: usize,
+        keys: Keys,
+        answer: impl Future<Output = Answer> + Send + 'static,
+    ) {
+        self.bytes_in_flight += bytes;
+        self.writing.add(&keys.written);
+        self.transacting.add(&keys.transacted);
+        let running = self.running.take();
+        // An async block would hold the state of `answer` twice.
+        self.in_flight.push(Box::pin(answer.map(move |answer| {
+            drop(running);
+            Finished { id, bytes, keys, answer }
+        })));
+    }
+
+    fn finish(&mut self, finished: Finished) -> SessionResponse {
+        self.bytes_in_flight -= finished.bytes;
+        self.writing.remove(&finished.keys.written);
+        self.transacting.remove(&finished.keys.transacted);
+        self.respond(finished.id, finished.answer)
+    }
+
+    #[inline]
+    fn respond(&self, id: u64, answer: Answer) -> SessionResponse {
+        if let (Err(error), Some(asked)) = (&answer, &self.asked) {
+            self.api.0.audit.refused(Some(&self.caller), asked, error);
+        }
+        respond(id, answer)
+    }
+}
+
+impl Stream for Session {
+    type Item = Result<SessionResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let session = &mut *self;
+        session.in_a_row += 1;
+        if session.in_a_row > ANSWERS_IN_A_ROW {
+            session.stops_now(context);
+            session.in_a_row = 0;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        loop {
+            if !session.in_flight.is_empty()
+                && let Poll::Ready(Some(finished)) = session.in_flight.poll_next_unpin(context)
+            {
+                return Poll::Ready(Some(Ok(session.finish(finished))));
+            }
+            match session.poll_operation(context) {
+                Poll::Ready(Some(request)) => {
+                    if let Some(answer) = session.start(request) {
+                        return Poll::Ready(Some(Ok(answer)));
+                    }
+                }
+                Poll::Ready(None) if session.in_flight.is_empty() => {
+                    return Poll::Ready(match session.end.replace(End::HalfClosed) {
+                        Some(End::Failed(status)) => Some(Err(status)),
+                        Some(End::HalfClosed) | None => None,
+                    });
+                }
+                Poll::Ready(None) | Poll::Pending => {
+                    if session.stops_now(context) {
+                        continue;
+                    }
+                    session.in_a_row = 0;
+                    return Poll::Pending;
+                }
+            }
+        }
+    }
+}
+
+#[inline]
+fn respond(id: u64, answer: Answer) -> SessionResponse {
+    let result =
+        answer.unwrap_or_else(|error| session_response::Result::Status(status::to_rpc(&error)));
+    SessionResponse { id, result: Some(result) }
+}
+
+fn hash(key: &str) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(key.as_bytes())
+}

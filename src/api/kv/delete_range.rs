@@ -1,0 +1,38 @@
+//! Removes the keys of a range. The caller needs the right to write all of it.
+
+use crate::access::{Need, allow};
+use crate::api::{Api, call::Call};
+use crate::cluster::Feature;
+use crate::error::{Error, Reason, Result};
+use crate::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
+use crate::router::DeleteCommands;
+use crate::telemetry::{Op, Subject};
+
+impl Api {
+    /// Removes the keys of a range that are there now.
+    pub(in crate::api) async fn delete_range(
+        &self,
+        request: DeleteRangeRequest,
+        call: Call,
+    ) -> Result<DeleteRangeResponse> {
+        let DeleteRangeRequest { start_key, end_key, prefix, all } = request;
+        let prefix = prefix.unwrap_or_default();
+        let first = if prefix.is_empty() { &start_key } else { &prefix };
+        self.observed(Op::DeleteRange, Subject::of(first), async {
+            if !all && [&start_key, &end_key, &prefix].into_iter().all(String::is_empty) {
+                let message = "no bound is set, and that would remove every key; set prefix, start_key or end_key, or all if that is meant";
+                return Err(Error::new(Reason::InvalidRequest, message).with("field", "all"));
+            }
+            let query = self.query(&start_key, &end_key, Some(&prefix), false, true)?;
+            self.0.cluster.check_feature(Feature::DeleteRange)?;
+            let router = self.router(allow(&call.caller, Need::WriteRange(query.range()))?);
+            let commands = match self.0.cluster.check_feature(Feature::DeterministicDeletes) {
+                Ok(()) => DeleteCommands::ManyKeys,
+                Err(_) => DeleteCommands::OneKey,
+            };
+            let deleted = router.delete_range_with(query, commands, call.deadline).await?;
+            Ok(DeleteRangeResponse { deleted })
+        })
+        .await
+    }
+}

@@ -1,0 +1,541 @@
+//! Every unary operation, once: validate, route, answer.
+//!
+//! Writes are proposed before the first `await`, so that callers who start several in a row keep
+//! their order.
+
+pub(super) mod delete_range;
+pub(super) mod scan;
+pub(super) mod txn;
+pub(super) mod validate;
+pub(super) mod watch;
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::string::FromUtf8Error;
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
+
+use super::{Api, call::Call};
+use crate::access::{Caller, Need, allow};
+use crate::cluster::Feature;
+use crate::error::{Error, Kind, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+use crate::proto::v1::{
+    self, BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
+    DeleteResponse, GetRequest, GetResponse, GetRingResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, StatsResponse, get_response, item, put_request,
+};
+use crate::router::{Atomicity, Batch, Figures, Filter, Freshness, Item, Put, Query};
+use crate::shard::Document;
+use crate::storage::Direction;
+use crate::telemetry::slow::Finished;
+use crate::telemetry::{Op, Outcome, Stages, Subject, stages};
+use crate::types::{Key, Value, Version};
+
+/// Time for which a caller can ask again for the last page of a snapshot, if it lost the answer.
+const LAST_PAGE_KEPT: Duration = Duration::from_secs(10);
+
+/// A call that runs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Started {
+    op: Op,
+    subject: Subject,
+    at: std::time::Instant,
+}
+
+impl Started {
+    /// A call that begins now. `subject` names its keys.
+    #[inline]
+    pub(super) fn now(op: Op, subject: Subject) -> Self {
+        Self { op, subject, at: std::time::Instant::now() }
+    }
+}
+
+impl Api {
+    /// Runs `work` and records its outcome and time. `subject` names its keys.
+    pub(super) fn observed<'a, T: Send + 'a>(
+        &'a self,
+        op: Op,
+        subject: Subject,
+        work: impl Future<Output = Result<T>> + Send + 'a,
+    ) -> impl Future<Output = Result<T>> + 'a {
+        // Each future around `work` would hold another copy of its state.
+        let work: BoxFuture<'a, Result<T>> = match self.check_serving() {
+            Ok(()) => Box::pin(work),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+        };
+        self.observed_since(Started::now(op, subject), work)
+    }
+
+    /// As [`Self::observed`], for a write that was queued before. A node that has closed since
+    /// then must not refuse the write: it may be applied.
+    pub(super) async fn observed_since<T>(
+        &self,
+        started: Started,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let (result, stages) = stages::timed(std::pin::pin!(work)).await;
+        self.record(&started, stages, result.as_ref().err());
+        result
+    }
+
+    /// Records the end of a call. `stages` is the time of its write, if it had one.
+    pub(super) fn record(&self, started: &Started, stages: Option<Stages>, error: Option<&Error>) {
+        self.record_of(started.op, started.at, stages, error, || started.subject);
+    }
+
+    /// As [`Self::record`]. Only a call that is among the slowest needs its `subject`.
+    #[inline]
+    fn record_of(
+        &self,
+        op: Op,
+        started: std::time::Instant,
+        stages: Option<Stages>,
+        error: Option<&Error>,
+        subject: impl FnOnce() -> Subject,
+    ) {
+        let outcome = match error.map(Error::kind) {
+            // An expected "no" is an answer, not a failure of the service.
+            None | Some(Kind::NotFound | Kind::Mismatch) => Outcome::Ok,
+            Some(Kind::Invalid) => Outcome::Invalid,
+            Some(_) => Outcome::Error,
+        };
+        let took = started.elapsed();
+        self.0.metrics.operation(op).record(outcome, took);
+        if let Some(error) = error.filter(|_| outcome != Outcome::Ok) {
+            self.0.metrics.rejected(error.reason().as_str());
+        }
+        // Poll waits on purpose.
+        if op != Op::Poll {
+            let reason = error.map(|error| error.reason().as_str());
+            self.0.slow.note(&Finished { op, started, took, stages, reason }, subject);
+        }
+    }
+
+    /// Stores one value.
+    pub(super) fn put(
+        &self,
+        request: PutRequest,
+        call: Call,
+    ) -> impl Future<Output = Result<PutResponse>> + use<> {
+        let started = Started::now(Op::Put, Subject::of(&request.key));
+        let proposed = self.checked_put(request, &call).and_then(|put| {
+            self.router(allow(&call.caller, Need::Write(&put.key))?).put(put, call.deadline)
+        });
+        // Boxed, the write is not copied into each future around it.
+        let (api, proposed) = (self.clone(), proposed.map(Box::pin));
+        async move {
+            let stored = async { Ok(PutResponse { version: proposed?.await?.0 }) };
+            api.observed_since(started, stored).await
+        }
+    }
+
+    fn checked_put(&self, request: PutRequest, call: &Call) -> Result<Put> {
+        self.check_serving()?;
+        let limits = &self.0.limits;
+        let PutRequest { key, ttl, if_version, request_id, content } = request;
+        let key = validate::key(key, limits)?;
+        let value = match content {
+            Some(put_request::Content::Value(text)) => validate::json(text, limits)?,
+            Some(put_request::Content::Raw(bytes)) => validate::raw(bytes, limits)?,
+            None => {
+                let message = "no value was given; set value (JSON text in a string) or raw (bytes, base64 in REST)";
+                return Err(Error::new(Reason::InvalidValue, message));
+            }
+        };
+        Ok(Put {
+            key,
+            value,
+            ttl: validate::ttl(ttl)?,
+            if_version: if_version.map(Version),
+            request_id: call.request_id(request_id.as_deref())?,
+        })
+    }
+
+    /// Removes one key.
+    pub(super) fn delete(
+        &self,
+        request: DeleteRequest,
+        call: Call,
+    ) -> impl Future<Output = Result<DeleteResponse>> + use<> {
+        let started = Started::now(Op::Delete, Subject::of(&request.key));
+        let proposed = self.check_serving().and_then(|()| {
+            let DeleteRequest { key, if_version, request_id } = request;
+            let key = validate::key(key, &self.0.limits)?;
+            let request_id = call.request_id(request_id.as_deref())?;
+            let router = self.router(allow(&call.caller, Need::Write(&key))?);
+            router.delete(key, if_version.map(Version), request_id, call.deadline)
+        });
+        let api = self.clone();
+        async move {
+            let deleted = async { Ok(DeleteResponse { deleted: proposed?.await? }) };
+            api.observed_since(started, deleted).await
+        }
+    }
+
+    /// Stores many JSON values.
+    pub(super) fn batch_put(
+        &self,
+        request: BatchPutRequest,
+        call: Call,
+    ) -> impl Future<Output = Result<BatchPutResponse>> + use<> {
+        let BatchPutRequest { entries, ttl, request_id, per_shard } = request;
+        let subject = Subject::first_of(entries.keys().next().map(String::as_str), entries.len());
+        let started = Started::now(Op::BatchPut, subject);
+        let proposed = self.check_serving().and_then(|()| {
+            let entries = self.checked_entries(entries)?;
+            let ttl = validate::ttl(ttl)?;
+            let request_id = call.request_id(request_id.as_deref())?;
+            let router = self.router(allow(&call.caller, Need::WriteAll(&entries))?);
+            let atomicity = if per_shard { Atomicity::PerShard } else { self.batch_atomicity() };
+            router.put_batch(Batch { entries, ttl, request_id }, atomicity, call.deadline)
+        });
+        let api = self.clone();
+        async move {
+            let stored = async { Ok(BatchPutResponse { count: proposed?.await? }) };
+            api.observed_since(started, stored).await
+        }
+    }
+
+    /// Batches are atomic from cluster version 2 on. A node that has just started may not know the
+    /// version yet, or know an outdated one, so only a quorum can confirm that it is lower.
+    fn batch_atomicity(&self) -> Atomicity {
+        if self.0.cluster.check_feature(Feature::Transactions).is_ok() {
+            return Atomicity::Required;
+        }
+        if injected_bugs::is(Bug::VersionNotLoaded) {
+            return Atomicity::PerShard;
+        }
+        let cluster = Arc::clone(&self.0.cluster);
+        Atomicity::IfSupported(Box::new(move || {
+            let is_supported = cluster.confirm_feature(Feature::Transactions);
+            Box::pin(is_supported.inspect_ok(|is_supported| {
+                static WARNING: Once = Once::new();
+                if !is_supported {
+                    WARNING.call_once(|| tracing::warn!(
+                        "batches are atomic only within each shard at cluster version 1; run `kvstore cluster upgrade`"
+                    ));
+                }
+            }))
+        }))
+    }
+
+    fn checked_entries(&self, entries: HashMap<String, String>) -> Result<Vec<(Key, Value)>> {
+        let limits = &self.0.limits;
+        let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
+        validate::batch_size(entries.len(), bytes, limits)?;
+        // The order of a hash map is random, and a simulation must replay identically.
+        #[cfg(test)]
+        let entries = std::collections::BTreeMap::from_iter(entries);
+        let checked = entries.into_iter().map(|(key, value)| {
+            let value =
+                validate::json(value, limits).map_err(|error| validate::in_entry(error, &key))?;
+            let shown = key.clone();
+            let key =
+                validate::key(key, limits).map_err(|error| validate::in_entry(error, &shown))?;
+            Ok((key, value))
+        });
+        checked.collect()
+    }
+
+    /// Reads one key.
+    pub(super) async fn get(&self, request: GetRequest, call: Call) -> Result<GetResponse> {
+        match self.get_now(request, &call.caller)? {
+            GetNow::Done(response) => Ok(response),
+            GetNow::Wait(read) => Box::pin(self.get_fresh(read, call)).await,
+        }
+    }
+
+    /// Reads one key if that needs no waiting.
+    ///
+    /// Its steps down to the engine are `#[inline]`: each of them would copy the document.
+    #[inline]
+    pub(super) fn get_now(&self, request: GetRequest, caller: &Caller) -> Result<GetNow> {
+        let started = std::time::Instant::now();
+        let GetRequest { key, consistency } = request;
+        let key = self.check_serving().and_then(|()| validate::key(key, &self.0.limits));
+        let key = key.inspect_err(|error| {
+            self.record_of(Op::Get, started, None, Some(error), || Subject::of(""));
+        })?;
+        let read = || {
+            let freshness = validate::freshness(consistency, &self.0.limits)?;
+            let router = self.router(allow(caller, Need::Read(&key))?);
+            Ok(match router.get_now(key.as_bytes(), freshness)? {
+                Some(document) => Ok(found(document)?),
+                None => Err(freshness),
+            })
+        };
+        let response = match read() {
+            Ok(Err(freshness)) => return Ok(GetNow::Wait(WaitingGet { key, freshness, started })),
+            Ok(Ok(response)) => Ok(response),
+            Err(error) => Err(error),
+        };
+        self.end_get(key, started, response).map(GetNow::Done)
+    }
+
+    /// Reads one key, and waits as long as that needs.
+    pub(super) async fn get_fresh(&self, read: WaitingGet, call: Call) -> Result<GetResponse> {
+        let WaitingGet { key, freshness, started } = read;
+        let response = async {
+            let router = self.router(allow(&call.caller, Need::Read(&key))?);
+            found(router.get(key.as_bytes(), freshness, call.deadline).await?)
+        };
+        let response = response.await;
+        self.end_get(key, started, response)
+    }
+
+    /// Records a read, and gives its answer the key.
+    #[inline]
+    fn end_get(
+        &self,
+        key: Key,
+        started: std::time::Instant,
+        response: Result<GetResponse>,
+    ) -> Result<GetResponse> {
+        let error = response.as_ref().err();
+        self.record_of(Op::Get, started, None, error, || Subject::of(key.as_str()));
+        let mut response = response?;
+        response.key = key.into_string();
+        Ok(response)
+    }
+
+    /// Returns the version that a key has for a write under conditions; [`Version::ABSENT`] if it
+    /// does not exist. It needs the right to write, not the one to read.
+    pub(super) async fn version(&self, key: String, call: Call) -> Result<Version> {
+        self.observed(Op::Get, Subject::of(&key), async {
+            let key = validate::key(key, &self.0.limits)?;
+            let router = || allow(&call.caller, Need::Write(&key)).map(|it| self.router(it));
+            let fresh = Freshness::Linearizable;
+            let now = router()?.get_now(key.as_bytes(), fresh)?;
+            let document = if let Some(document) = now {
+                document
+            } else {
+                router()?.get(key.as_bytes(), fresh, call.deadline).await?
+            };
+            Ok(document.map_or(Version::ABSENT, |document| document.version))
+        })
+        .await
+    }
+
+    /// Reads many keys.
+    pub(super) async fn batch_get(
+        &self,
+        request: BatchGetRequest,
+        call: Call,
+    ) -> Result<BatchGetResponse> {
+        let first = request.keys.first().map(String::as_str);
+        let subject = Subject::first_of(first, request.keys.len());
+        self.observed(Op::BatchGet, subject, async {
+            let limits = &self.0.limits;
+            let bytes = request.keys.iter().map(String::len).sum();
+            validate::batch_size(request.keys.len(), bytes, limits)?;
+            let freshness = validate::freshness(request.consistency, &self.0.limits)?;
+            let keys = request.keys.into_iter().map(|key| validate::key(key, limits));
+            let keys = keys.collect::<Result<Vec<_>>>()?;
+            let router = self.router(allow(&call.caller, Need::ReadAll(&keys))?);
+            let items = if validate::is_snapshot(request.consistency) {
+                self.0.cluster.check_feature(Feature::Snapshots)?;
+                Box::pin(router.get_all(keys, limits.page_bytes, call.deadline)).await?
+            } else {
+                router.batch_get(keys, limits.page_bytes, freshness, call.deadline).await?
+            };
+            Ok(BatchGetResponse { items: items.into_iter().map(v1::Item::from).collect() })
+        })
+        .await
+    }
+
+    /// Reads one page of a range.
+    pub(super) async fn range(&self, request: RangeRequest, call: Call) -> Result<RangeResponse> {
+        let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
+        self.observed(Op::Range, Subject::of(subject), async {
+            let RangeRequest {
+                start_key,
+                end_key,
+                prefix,
+                limit,
+                reverse,
+                keys_only,
+                page_token,
+                consistency,
+            } = request;
+            let query = self.query(&start_key, &end_key, prefix.as_deref(), reverse, keys_only)?;
+            let limits = validate::page_limits(limit, &self.0.limits)?;
+            let freshness = validate::freshness(consistency, &self.0.limits)?;
+            let is_first = page_token.is_empty();
+            let mut begun = if is_first { query } else { query.resume(&page_token)? };
+            let wants_snapshot = validate::is_snapshot(consistency);
+            if wants_snapshot && !is_first && begun.snapshot().is_none() {
+                let message = "page_token belongs to a range without SNAPSHOT; begin again";
+                return Err(Error::new(Reason::InvalidPageToken, message));
+            }
+            let router = self.router(allow(&call.caller, Need::ReadRange(begun.range()))?);
+            let mut watch_token = None;
+            if is_first && wants_snapshot {
+                self.0.cluster.check_feature(Feature::Snapshots)?;
+                let snapshot = Box::pin(router.snapshot(call.deadline)).await?;
+                let prefix = prefix.unwrap_or_default();
+                let has_bounds = !start_key.is_empty() || !end_key.is_empty();
+                if !has_bounds || prefix.is_empty() {
+                    let prefixes = if prefix.is_empty() { Vec::new() } else { vec![prefix] };
+                    let filter = Filter::new(Vec::new(), &prefixes, &start_key, &end_key);
+                    // An empty range cannot be watched.
+                    watch_token = match filter {
+                        Ok(filter) => snapshot.watch_token(router, &filter)?,
+                        Err(_) => None,
+                    };
+                }
+                begun = begun.within(snapshot.id);
+            }
+            let next = begun.clone();
+            let page = router.page(begun, limits, freshness, call.deadline).await?;
+            let last = page.items.last().filter(|_| page.more);
+            if let (None, Some(id)) = (last, next.snapshot()) {
+                let later = if is_first { Duration::ZERO } else { LAST_PAGE_KEPT };
+                router.end_snapshot(id, later);
+            }
+            let next_page_token =
+                last.map(|item| next.token(item.key.as_bytes())).unwrap_or_default();
+            Ok(RangeResponse {
+                items: page.items.into_iter().map(v1::Item::from).collect(),
+                next_page_token,
+                watch_token,
+            })
+        })
+        .await
+    }
+
+    /// Builds the query of a range or a scan.
+    pub(super) fn query(
+        &self,
+        start: &str,
+        end: &str,
+        prefix: Option<&str>,
+        reverse: bool,
+        keys_only: bool,
+    ) -> Result<Query> {
+        let prefix = prefix.unwrap_or_default();
+        for (text, name) in [(start, "start_key"), (end, "end_key"), (prefix, "prefix")] {
+            validate::bound(text, name, &self.0.limits)?;
+        }
+        let direction = if reverse { Direction::Reverse } else { Direction::Forward };
+        Query::new(start, end, prefix, direction, keys_only)
+    }
+
+    /// Returns which node leads each shard, as far as this node knows.
+    pub(super) fn ring(&self, caller: &Caller) -> Result<GetRingResponse> {
+        self.check_serving()?;
+        allow(caller, Need::Known).map(drop)?;
+        Ok(GetRingResponse::clone(&self.0.cluster.ring()))
+    }
+
+    /// Counts what is stored and what was done.
+    pub(super) async fn stats(&self, caller: &Caller) -> Result<StatsResponse> {
+        let figures = self.router(allow(caller, Need::Observe)?).figures().await?;
+        let api = self.clone();
+        let collected = tokio::task::spawn_blocking(move || api.collect_stats(figures)).await;
+        collected.map_err(|error| Error::new(Reason::Internal, error.to_string()))
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    fn collect_stats(&self, figures: Vec<Figures>) -> StatsResponse {
+        let environment = self.0.node.environment.status();
+        let shards: Vec<_> = figures.into_iter().map(v1::ShardStats::from).collect();
+        let operations = self.0.metrics.operations();
+        StatsResponse {
+            keys: shards.iter().map(|shard| shard.keys).sum(),
+            bytes: shards.iter().map(|shard| shard.bytes).sum(),
+            disk_bytes: self.0.node.disk_bytes() as f64,
+            memory_bytes: environment.memory_bytes as f64,
+            operations: operations.map(|(op, count)| (op.to_owned(), count as f64)).collect(),
+            shards,
+            node: self.0.node.id.clone(),
+            uptime_seconds: self.uptime().as_secs_f64(),
+        }
+    }
+}
+
+/// A read that may have to wait.
+pub(super) enum GetNow {
+    /// The answer.
+    Done(GetResponse),
+    /// A quorum must confirm the read, or the read saw a write that is not durable yet.
+    Wait(WaitingGet),
+}
+
+/// A read that has to wait.
+pub(super) struct WaitingGet {
+    key: Key,
+    freshness: Freshness,
+    started: std::time::Instant,
+}
+
+impl WaitingGet {
+    /// The bytes of its key.
+    pub(super) fn key_bytes(&self) -> usize {
+        self.key.as_bytes().len()
+    }
+}
+
+/// Returns an answer that lacks the key.
+#[inline]
+fn found(document: Option<Document>) -> Result<GetResponse> {
+    let Some(Document { value, version, ttl_seconds }) = document else {
+        return Err(Error::new(Reason::KeyNotFound, "the key does not exist"));
+    };
+    let content = match value {
+        Value::Json(text) => get_response::Content::Value(json_text(text)?),
+        Value::Raw(bytes) => get_response::Content::Raw(bytes),
+    };
+    Ok(GetResponse {
+        key: String::new(),
+        version: version.0,
+        ttl: ttl_seconds,
+        content: Some(content),
+    })
+}
+
+/// Returns stored JSON text as a string. It was checked when it was stored, and every byte on disk
+/// is under a checksum.
+#[inline]
+pub(super) fn json_text(text: bytes::Bytes) -> Result<String> {
+    String::from_utf8(text.into())
+        .map_err(|_| Error::new(Reason::Corruption, "stored JSON text is not UTF-8"))
+}
+
+/// Returns stored JSON text as a string, with marks where it is damaged.
+fn whole_text(text: bytes::Bytes) -> String {
+    let damaged = |error: FromUtf8Error| String::from_utf8_lossy(error.as_bytes()).into_owned();
+    String::from_utf8(text.into()).unwrap_or_else(damaged)
+}
+
+impl From<Item> for v1::Item {
+    fn from(item: Item) -> Self {
+        let content = item.value.map(|value| match value {
+            Value::Json(text) => item::Content::Value(whole_text(text)),
+            Value::Raw(bytes) => item::Content::Raw(bytes),
+        });
+        Self {
+            key: item.key.into_string(),
+            version: item.version.0,
+            ttl: item.ttl_seconds,
+            content,
+        }
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+impl From<Figures> for v1::ShardStats {
+    fn from(figures: Figures) -> Self {
+        Self {
+            shard: figures.shard.0,
+            keys: figures.keys as f64,
+            bytes: figures.bytes as f64,
+            version: figures.last_version.0 as f64,
+            writes: figures.writes as f64,
+            reads: figures.reads as f64,
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Watch and Poll: check who may watch what, and turn messages of a watcher into answers.
+//!
+//! Watchers have no deadline unless they ask for one, and end when the node stops. Rights are
+//! looked up anew before each message, and while nothing changes.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, stream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
+
+use crate::access::{Caller, Granted, Need, allow};
+use crate::api::Api;
+use crate::api::call::Call;
+use crate::api::kv::Started;
+use crate::api::kv::validate;
+use crate::cluster::Feature;
+use crate::error::{Error, Reason, Result};
+use crate::proto::v1::{
+    self, Event, EventKind, PollRequest, PollResponse, WatchRequest, WatchResponse,
+};
+use crate::router::{Filter, Item, Message, Start, Watcher};
+use crate::state_machine::{Event as Change, EventKind as ChangeKind};
+use crate::telemetry::{Counted, Op, Subject};
+
+/// Bytes of keys and values after which a message ends.
+const MESSAGE_BYTES: usize = 1 << 20;
+
+/// Time to find out where a watcher begins. A new cluster begins its history within it.
+const BEGIN_WITHIN: Duration = Duration::from_secs(5);
+
+/// Time that Poll waits unless it is told another one.
+const POLL_WAIT: Duration = Duration::from_secs(30);
+
+/// Time between two looks at the rights of a caller for whom nothing changes.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
+/// Time after which a watcher may try again when there are too many.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// The keys of a request, as both calls name them.
+struct Wanted {
+    keys: Vec<String>,
+    prefixes: Vec<String>,
+    start_key: String,
+    end_key: String,
+}
+
+struct State {
+    api: Api,
+    caller: Caller,
+    filter: Arc<Filter>,
+    keys_only: bool,
+    watcher: Watcher,
+    until: Option<Instant>,
+    ready: VecDeque<WatchResponse>,
+    _place: Place,
+}
+
+/// A place among those who wait for changes.
+struct Place {
+    _permit: OwnedSemaphorePermit,
+    _counted: Counted,
+}
+
+impl Api {
+    /// Begins to watch keys. A faulty request fails before the first message.
+    pub(in crate::api) async fn watch(
+        &self,
+        request: WatchRequest,
+        call: Call,
+    ) -> Result<impl Stream<Item = Result<WatchResponse>> + Send + use<>> {
+        let names = request.keys.iter().chain(&request.prefixes).chain([&request.start_key]);
+        let first = names.clone().next().map(String::as_str);
+        let started = Started::now(Op::Watch, Subject::first_of(first, names.count() - 1));
+        let state = self.begin_watch(request, call).await;
+        self.record(&started, None, state.as_ref().err());
+        Ok(stream::unfold(Some(Box::new(state?)), |state| async {
+            let mut state = state?;
+            match state.next().await {
+                Ok(message) => Some((Ok(message), Some(state))),
+                Err(error) => Some((Err(error), None)),
+            }
+        }))
+    }
+
+    async fn begin_watch(&self, request: WatchRequest, call: Call) -> Result<State> {
+        self.check_serving()?;
+        let WatchRequest { keys, prefixes, start_key, end_key, token, state, keys_only } = request;
+        let start = match (token.as_str(), state) {
+            ("", false) => Start::Now,
+            ("", true) => Start::State,
+            (token, false) => Start::Token(token),
+            (_, true) => {
+                let message =
+                    "state and token exclude each other: a token goes on behind the state";
+                return Err(Error::new(Reason::InvalidRequest, message));
+            }
+        };
+        let filter = self.filter(Wanted { keys, prefixes, start_key, end_key })?;
+        let (place, watcher) = self.watcher(&filter, keys_only, start, &call.caller).await?;
+        Ok(State {
+            api: self.clone(),
+            until: call.asked.then_some(call.deadline),
+            caller: call.caller,
+            filter,
+            keys_only,
+            watcher,
+            ready: VecDeque::new(),
+            _place: place,
+        })
+    }
+
+    /// Waits for the next changes.
+    pub(in crate::api) async fn poll(
+        &self,
+        request: PollRequest,
+        call: Call,
+    ) -> Result<PollResponse> {
+        self.observed(Op::Poll, Subject::of(&request.start_key), async {
+            let PollRequest { keys, prefixes, start_key, end_key, token, keys_only, wait } = request;
+            let wait = wait.map_or(POLL_WAIT, |seconds| Duration::from_secs(seconds.into()));
+            let until = Instant::now() + wait.min(self.0.limits.deadline_max);
+            let until = if call.asked { until.min(call.deadline) } else { until };
+            let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
+            let filter = self.filter(Wanted { keys, prefixes, start_key, end_key })?;
+            let mut caller = call.caller;
+            let (_place, mut watcher) = self.watcher(&filter, keys_only, start, &caller).await?;
+            loop {
+                let message = self.next(&mut watcher, Some(until), &mut caller, &filter).await?;
+                if message.reset {
+                    let message = "the changes behind the token are not kept any more; read the keys again, behind a new token";
+                    return Err(Error::new(Reason::TokenExpired, message));
+                }
+                if let Some(token) = message.token {
+                    let events = message.events.into_iter().map(|it| changed(it, keys_only));
+                    return Ok(PollResponse { events: events.collect(), token });
+                }
+            }
+        })
+        .await
+    }
+
+    fn filter(&self, wanted: Wanted) -> Result<Arc<Filter>> {
+        let limits = &self.0.limits;
+        let Wanted { keys, prefixes, start_key, end_key } = wanted;
+        validate::batch_entries(keys.len() + prefixes.len(), limits.batch_entries)?;
+        for prefix in &prefixes {
+            validate::bound(prefix, "prefixes", limits)?;
+        }
+        for (text, name) in [(&start_key, "start_key"), (&end_key, "end_key")] {
+            validate::bound(text, name, limits)?;
+        }
+        let keys = keys.into_iter().map(|key| validate::key(key, limits)).collect::<Result<_>>()?;
+        Ok(Arc::new(Filter::new(keys, &prefixes, &start_key, &end_key)?))
+    }
+
+    /// Finds a place for a watcher, and where it begins.
+    async fn watcher(
+        &self,
+        filter: &Arc<Filter>,
+        keys_only: bool,
+        start: Start<'_>,
+        caller: &Caller,
+    ) -> Result<(Place, Watcher)> {
+        let router = self.router(allowed(caller, filter)?);
+        self.0.cluster.check_feature(Feature::Watch)?;
+        let permit = Arc::clone(&self.0.watchers).try_acquire_owned().map_err(|_| {
+            let max = self.0.limits.watchers;
+            let message =
+                format!("{max} callers wait for changes already (kvstore.limits.watchers)");
+            Error::overloaded(message, RETRY_AFTER).with("limit", "kvstore.limits.watchers")
+        })?;
+        let place = Place { _permit: permit, _counted: self.0.metrics.held.watcher() };
+        let deadline = Instant::now() + BEGIN_WITHIN;
+        Ok((place, router.watch(Arc::clone(filter), keys_only, start, deadline).await?))
+    }
+
+    /// Waits for the next message of a watcher, for as long as `caller` may have it.
+    async fn next(
+        &self,
+        watcher: &mut Watcher,
+        until: Option<Instant>,
+        caller: &mut Caller,
+        filter: &Filter,
+    ) -> Result<Message> {
+        let router = self.router(allowed(caller, filter)?);
+        let next = self.0.stopping.run_until_cancelled(watcher.next(router, until));
+        let mut next = pin!(next);
+        let told = loop {
+            if caller.name().is_none() {
+                // On an open node nobody loses a right, so a quiet watcher need not be woken.
+                break next.await;
+            }
+            let told = timeout(LOOK_AGAIN, next.as_mut()).await;
+            self.renew(caller)?;
+            allowed(caller, filter).map(drop)?;
+            if let Ok(told) = told {
+                break told;
+            }
+        };
+        let message = told.ok_or_else(stopping)??;
+        let held = &self.0.metrics.held;
+        held.watch_events.inc_by(message.events.len() as u64);
+        held.watch_resets.inc_by(message.reset.into());
+        Ok(message)
+    }
+}
+
+impl State {
+    async fn next(&mut self) -> Result<WatchResponse> {
+        loop {
+            if let Some(response) = self.ready.pop_front() {
+                return Ok(response);
+            }
+            if self.until.is_some_and(|until| Instant::now() >= until) {
+                let message = "the deadline of the watch has passed; go on behind the last token";
+                return Err(Error::new(Reason::DeadlineExceeded, message));
+            }
+            let Self { api, watcher, until, caller, filter, .. } = self;
+            let message = api.next(watcher, *until, caller, filter).await?;
+            self.ready = responses(message, self.keys_only);
+        }
+    }
+}
+
+/// Allows a caller to watch all that a filter wants.
+fn allowed(caller: &Caller, filter: &Filter) -> Result<Granted> {
+    for range in filter.ranges() {
+        allow(caller, Need::ReadRange(range)).map(drop)?;
+    }
+    allow(caller, Need::Known)
+}
+
+fn stopping() -> Error {
+    let message = "the node is stopping; go on at another one, behind the last token";
+    Error::new(Reason::NotServing, message)
+}
+
+/// Cuts a message into parts that fit into answers. The last one has the token.
+fn responses(message: Message, keys_only: bool) -> VecDeque<WatchResponse> {
+    let Message { reset, state, events, token } = message;
+    let mut responses = VecDeque::new();
+    let mut response = WatchResponse { reset, ..WatchResponse::default() };
+    let mut bytes = 0;
+    let state = state.into_iter().map(stored);
+    for event in state.chain(events.into_iter().map(|event| changed(event, keys_only))) {
+        let size = size_bytes(&event);
+        if bytes > 0 && bytes + size > MESSAGE_BYTES {
+            responses.push_back(std::mem::take(&mut response));
+            bytes = 0;
+        }
+        bytes += size;
+        response.events.push(event);
+    }
+    response.token = token.unwrap_or_default();
+    if response != WatchResponse::default() {
+        responses.push_back(response);
+    }
+    responses
+}
+
+fn size_bytes(event: &Event) -> usize {
+    let Some(item) = &event.item else { return 0 };
+    let value = match &item.content {
+        Some(v1::item::Content::Value(text)) => text.len(),
+        Some(v1::item::Content::Raw(bytes)) => bytes.len(),
+        None => 0,
+    };
+    item.key.len() + value
+}
+
+/// A key of the state.
+fn stored(item: Item) -> Event {
+    Event { kind: EventKind::Put.into(), item: Some(item.into()) }
+}
+
+/// A change.
+fn changed(change: Change, keys_only: bool) -> Event {
+    let Change { key, version, kind } = change;
+    let (kind, value, lives_ms) = match kind {
+        ChangeKind::Put { value, lives_ms } => (EventKind::Put, Some(value), lives_ms),
+        ChangeKind::Deleted => (EventKind::Deleted, None, None),
+        ChangeKind::Expired => (EventKind::Expired, None, None),
+    };
+    let seconds = |millis: u64| u32::try_from(millis.div_ceil(1_000)).unwrap_or(u32::MAX);
+    let value = value.filter(|_| !keys_only);
+    let item = Item { key, value, version, ttl_seconds: lives_ms.map(seconds) };
+    Event { kind: kind.into(), item: Some(item.into()) }
+}

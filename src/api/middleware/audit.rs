@@ -1,0 +1,239 @@
+//! The audit log: calls of admins, and refusals.
+//!
+//! Each is an event of the logger `audit`, which always logs them. `kvstore.audit.file` gives the
+//! log a file of its own, with one JSON object for each line. Reads and writes are not logged. No
+//! line holds a key, a value or a secret: a refused key is named by its hash.
+//!
+//! Refusals of one caller for one reason are one line a minute. The next line has the number of
+//! those that were left out.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use parking_lot::Mutex;
+use tonic_types::{ErrorDetails, StatusExt as _};
+
+use crate::access::{Caller, Connection, KEY_HASH};
+use crate::error::{Error, Kind};
+
+/// Time for which a refusal stands for its repeats.
+const QUIET: Duration = Duration::from_mins(1);
+
+/// Most characters of a text that the caller chooses.
+const TEXT_MAX: usize = 128;
+
+/// Most callers whose refusals are counted. Beyond that, the oldest are forgotten.
+const CALLERS_MAX: usize = 1_024;
+
+/// A refused caller, by its user or address, and the reason.
+type Refused = (String, &'static str);
+
+/// The calls of one node that are worth a line.
+pub(in crate::api) struct Audit {
+    node: String,
+    refusals: Mutex<HashMap<Refused, Repeats>>,
+}
+
+/// Refusals that were not logged since the last line.
+struct Repeats {
+    since: Instant,
+    more: u64,
+}
+
+/// A call: its connection, and what it asks for. Cheap to make, as most calls are not logged.
+#[derive(Clone)]
+pub(in crate::api) struct Asked {
+    connection: Arc<Connection>,
+    uri: Uri,
+    forwarded_for: Option<HeaderValue>,
+    /// The header `x-request-id`: the name of the request in the logs of a proxy.
+    x_request_id: Option<HeaderValue>,
+}
+
+impl Asked {
+    pub(in crate::api) fn new<B>(connection: &Arc<Connection>, request: &Request<B>) -> Self {
+        Self {
+            connection: Arc::clone(connection),
+            uri: request.uri().clone(),
+            forwarded_for: request.headers().get("x-forwarded-for").cloned(),
+            x_request_id: request.headers().get("x-request-id").cloned(),
+        }
+    }
+
+    fn address(&self) -> String {
+        self.connection.address.ip().to_string()
+    }
+
+    fn method(&self) -> String {
+        method(&self.uri)
+    }
+
+    /// The sender, as a proxy claims.
+    fn forwarded_for(&self) -> String {
+        shortened(self.forwarded_for.as_ref())
+    }
+
+    fn x_request_id(&self) -> String {
+        shortened(self.x_request_id.as_ref())
+    }
+}
+
+/// Returns the method of gRPC, or the beginning of a path. Paths of REST end in a key.
+pub(in crate::api) fn method(uri: &Uri) -> String {
+    let path = uri.path();
+    let parts = if path.starts_with("/api/") { 4 } else { usize::MAX };
+    let path = path.split('/').take(parts).collect::<Vec<_>>().join("/");
+    path.chars().take(TEXT_MAX).collect()
+}
+
+fn shortened(header: Option<&HeaderValue>) -> String {
+    let text = header.and_then(|value| value.to_str().ok()).unwrap_or_default();
+    text.chars().take(TEXT_MAX).collect()
+}
+
+impl Audit {
+    pub(in crate::api) fn new(node: String) -> Self {
+        Self { node, refusals: Mutex::default() }
+    }
+
+    /// Logs a call that only admins may send, with its result.
+    pub(in crate::api) fn admin(&self, caller: &Caller, asked: &Asked, result: &str) {
+        tracing::info!(
+            target: "audit",
+            node = self.node,
+            user = caller.name().unwrap_or_default(),
+            credential = caller.credential(),
+            address = asked.address(),
+            forwarded_for = asked.forwarded_for(),
+            x_request_id = asked.x_request_id(),
+            method = asked.method(),
+            result,
+            "admin"
+        );
+    }
+
+    /// Logs a refusal, unless `error` has another reason, or the same was logged just now.
+    pub(in crate::api) fn refused(&self, caller: Option<&Caller>, asked: &Asked, error: &Error) {
+        if matches!(error.kind(), Kind::Forbidden | Kind::Unauthenticated) {
+            let key = error.metadata().iter().find(|(name, _)| *name == KEY_HASH);
+            let key = key.map(|(_, hash)| hash.as_str()).unwrap_or_default();
+            let why = error.why().unwrap_or_default();
+            self.refused_for(caller, asked, (error.reason().as_str(), why), key);
+        }
+    }
+
+    /// As [`Self::refused`], for a reason that is known by its name, with the cause that the caller
+    /// did not learn, and the hash of the key.
+    pub(in crate::api) fn refused_for(
+        &self,
+        caller: Option<&Caller>,
+        asked: &Asked,
+        (reason, why): (&'static str, &'static str),
+        key_hash: &str,
+    ) {
+        let user = caller.and_then(Caller::name).unwrap_or_default();
+        let is_user = caller.is_some_and(Caller::is_user);
+        let who = if is_user { user.to_owned() } else { asked.address() };
+        let cause = if why.is_empty() { reason } else { why };
+        let Some(before) = self.count((who, cause), Instant::now()) else { return };
+        tracing::info!(
+            target: "audit",
+            node = self.node,
+            user,
+            credential = caller.map(Caller::credential).unwrap_or_default(),
+            address = asked.address(),
+            forwarded_for = asked.forwarded_for(),
+            x_request_id = asked.x_request_id(),
+            method = asked.method(),
+            key_hash,
+            result = reason,
+            why,
+            left_out = before,
+            "refused"
+        );
+    }
+
+    /// Counts a refusal. Returns the number that was left out, if this one is to be logged.
+    fn count(&self, refused: Refused, now: Instant) -> Option<u64> {
+        let mut refusals = self.refusals.lock();
+        if let Some(repeats) = refusals.get_mut(&refused) {
+            if now.saturating_duration_since(repeats.since) < QUIET {
+                repeats.more += 1;
+                return None;
+            }
+            let before = std::mem::take(&mut repeats.more);
+            repeats.since = now;
+            return Some(before);
+        }
+        if refusals.len() >= CALLERS_MAX {
+            let oldest = refusals.iter().min_by_key(|(_, repeats)| repeats.since);
+            if let Some(oldest) = oldest.map(|(refused, _)| refused.clone()) {
+                refusals.remove(&oldest);
+            }
+        }
+        refusals.insert(refused, Repeats { since: now, more: 0 });
+        Some(0)
+    }
+}
+
+/// The hash of the key that a refusal of REST names. It goes with the answer up to the gate.
+#[derive(Clone)]
+pub(in crate::api) struct RefusedKey(pub(in crate::api) String);
+
+/// The hash of the key that a refusal names; empty if it names none.
+pub(in crate::api) fn refused_key<B>(answer: &Response<B>) -> String {
+    if let Some(RefusedKey(hash)) = answer.extensions().get() {
+        return hash.clone();
+    }
+    let details = tonic::Status::from_header_map(answer.headers());
+    let details = details.map(|status| status.get_error_details());
+    let info = details.as_ref().and_then(ErrorDetails::error_info);
+    info.and_then(|info| info.metadata.get(KEY_HASH)).cloned().unwrap_or_default()
+}
+
+/// The result of a call as its answer begins. Errors of gRPC without a body stand there.
+pub(in crate::api) fn result_of<B>(response: &Response<B>) -> String {
+    match tonic::Status::from_header_map(response.headers()) {
+        Some(status) => format!("{:?}", status.code()),
+        None if response.status() == StatusCode::OK => "Ok".to_owned(),
+        None => response.status().as_u16().to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_refusals_are_one_line_a_minute_with_a_count() {
+        let audit = Audit::new("n1".to_owned());
+        let refused = || ("ada".to_owned(), "NOT_ALLOWED");
+        let now = Instant::now();
+        assert_eq!(audit.count(refused(), now), Some(0));
+        assert_eq!(audit.count(refused(), now), None);
+        assert_eq!(audit.count(refused(), now + QUIET / 2), None);
+        assert_eq!(audit.count(("ada".to_owned(), "BAD_CREDENTIAL"), now), Some(0));
+        assert_eq!(audit.count(refused(), now + QUIET), Some(2));
+        for number in 0..2 * CALLERS_MAX {
+            audit.count((number.to_string(), "NOT_ALLOWED"), now);
+        }
+        assert_eq!(audit.refusals.lock().len(), CALLERS_MAX);
+    }
+
+    #[test]
+    fn keys_in_paths_are_not_logged() {
+        let address = "10.0.0.1:5".parse().expect("an address");
+        let connection = Connection {
+            address,
+            is_guarded: true,
+            channel: None,
+            certificate: None,
+            last_token: crate::access::LastToken::default(),
+        };
+        let request = Request::get("/api/v1/kv/secret/key?ttl=1").body(()).expect("legal");
+        let asked = Asked::new(&Arc::new(connection), &request);
+        assert_eq!((asked.method(), asked.address()), ("/api/v1/kv".into(), "10.0.0.1".into()));
+    }
+}

@@ -1,0 +1,321 @@
+//! The gate in front of both ports: finds out who calls, and refuses what only some may do.
+//!
+//! | path | needs |
+//! |---|---|
+//! | `grpc.health.v1`, `/actuator/health` and its two words for orchestrators | nothing |
+//! | reflection, `/openapi.json`, the console, GetRing, Echo, WhoAmI | to be known |
+//! | operations on keys, over gRPC and REST | to be known; each operation asks for its keys |
+//! | Stats, Status and lists of the cluster; the rest of `/actuator` | `observe` |
+//! | everything else, and whatever is added tomorrow | `admin` |
+//!
+//! Paths are compared as they came, byte for byte. An unusual spelling of a path needs more, never
+//! less. The credential is taken out of the request, so that nothing behind the gate can show it.
+//!
+//! Requests of an open node carry no [`Connection`]. They pass with one look at their extensions.
+
+use std::borrow::Cow;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use pin_project_lite::pin_project;
+use tonic::body::Body;
+use tower::{Layer, Service};
+
+use crate::access::{Access, Caller, Connection, Need, Running, allow};
+use crate::api::middleware::admission::{SESSION, refused};
+use crate::api::middleware::audit::{Asked, Audit, refused_key, result_of};
+use crate::api::rest::console;
+use crate::api::rest::paths;
+use crate::error::{Error, Kind, Reason, Result};
+use crate::util::time::{Clock as _, SystemClock};
+
+/// Asks browsers for a name and a password, which is the token.
+const ASK_PERSON: HeaderValue =
+    HeaderValue::from_static("Basic realm=\"kvstore: any name, a token as password\"");
+
+/// The right that the gate asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Door {
+    /// None at all.
+    Open,
+    Known,
+    Observe,
+    Admin,
+    /// Other nodes, which prove themselves to the service.
+    Peers,
+}
+
+impl Door {
+    fn of(path: &str) -> Self {
+        if let Some(method) = path.strip_prefix("/kvstore.v1.KvService/") {
+            return match method {
+                "Get" | "Put" | "Delete" | "BatchGet" | "BatchPut" | "Txn" | "DeleteRange"
+                | "Range" | "Scan" | "Watch" | "Poll" | "Session" | "GetRing" => Self::Known,
+                "Stats" => Self::Observe,
+                _ => Self::Admin,
+            };
+        }
+        if let Some(method) = path.strip_prefix("/kvstore.admin.v1.AdminService/") {
+            return match method {
+                "Echo" | "EchoStream" | "WhoAmI" => Self::Known,
+                "Status" | "Observe" | "ListNodes" | "ListShards" | "GetClusterSettings"
+                | "GetCheck" => Self::Observe,
+                _ => Self::Admin,
+            };
+        }
+        match path {
+            "/grpc.health.v1.Health/Check"
+            | "/grpc.health.v1.Health/Watch"
+            | "/actuator/health"
+            | "/actuator/health/liveness"
+            | "/actuator/health/readiness" => Self::Open,
+            "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+            | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
+            | "/openapi.json" => Self::Known,
+            "/actuator" => Self::Observe,
+            _ if console::has(path) => Self::Known,
+            _ if paths::is_for_admins(path) => Self::Admin,
+            _ if path.starts_with("/api/v1/") => Self::Known,
+            _ if path.starts_with("/actuator/") => Self::Observe,
+            _ if path.starts_with("/kvstore.raft.v1.RaftService/") => Self::Peers,
+            _ => Self::Admin,
+        }
+    }
+}
+
+/// Puts the gate in front of a service.
+#[derive(Clone)]
+pub struct GateLayer {
+    access: Arc<Access>,
+    audit: Arc<Audit>,
+}
+
+impl GateLayer {
+    /// A gate for the users of `access`. `audit` notes refusals and calls of admins.
+    pub(in crate::api) const fn new(access: Arc<Access>, audit: Arc<Audit>) -> Self {
+        Self { access, audit }
+    }
+
+    /// Finds the caller of a request.
+    fn identify(&self, connection: &Connection, door: Door, headers: &HeaderMap) -> Result<Caller> {
+        let secret = secret(headers);
+        let found = self.access.identify(connection, secret.as_deref(), SystemClock.now());
+        match found {
+            // Probes get their answer also from a node that does not know its users yet.
+            Err(_) if door == Door::Open && secret.is_none() => Ok(Caller::nobody()),
+            found => found,
+        }
+    }
+}
+
+/// Checks that a caller may use a path, and has a call left.
+fn admit(caller: &Caller, door: Door, connection: &Connection) -> Result<Option<Running>> {
+    match door {
+        Door::Open => return Ok(None),
+        Door::Known => allow(caller, Need::Known).map(drop)?,
+        Door::Observe => allow(caller, Need::Observe).map(drop)?,
+        Door::Admin => allow(caller, Need::Admin).map(drop)?,
+        Door::Peers if !connection.is_guarded => return Ok(None),
+        Door::Peers => {
+            let message = "nodes talk to each other on connections of their own; no credential opens this service to others";
+            return Err(Error::new(Reason::NotAllowed, message));
+        }
+    }
+    caller.enter(|| SystemClock.steady())
+}
+
+/// Returns the token or proof that a request shows. It is empty if the header has another form.
+pub(in crate::api) fn secret(headers: &HeaderMap) -> Option<Cow<'_, str>> {
+    let mut shown = headers.get_all(header::AUTHORIZATION).iter();
+    let (first, more) = (shown.next()?, shown.next());
+    let text = first.to_str().ok().filter(|_| more.is_none()).unwrap_or_default();
+    let (scheme, rest) = text.split_once(' ').unwrap_or_default();
+    let rest = rest.trim();
+    Some(if scheme.eq_ignore_ascii_case("bearer") {
+        rest.into()
+    } else if scheme.eq_ignore_ascii_case("basic") {
+        let decoded = STANDARD.decode(rest).ok().and_then(|pair| String::from_utf8(pair).ok());
+        let password = decoded.as_deref().and_then(|pair| pair.split_once(':'));
+        password.map_or("", |(_, password)| password).to_owned().into()
+    } else {
+        "".into()
+    })
+}
+
+impl<S> Layer<S> for GateLayer {
+    type Service = Gate<S>;
+
+    fn layer(&self, inner: S) -> Gate<S> {
+        Gate { inner, layer: self.clone() }
+    }
+}
+
+/// See [`GateLayer`].
+#[derive(Clone)]
+pub struct Gate<S> {
+    inner: S,
+    layer: GateLayer,
+}
+
+impl<S, B> Service<Request<B>> for Gate<S>
+where
+    S: Service<Request<B>, Response = Response<Body>>,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Answer<S::Future>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        let Some(connection) = request.extensions().get::<Arc<Connection>>() else {
+            return Answer { inner: Some(self.inner.call(request)), refused: None, watched: None };
+        };
+        let (door, asked) = (Door::of(request.uri().path()), Asked::new(connection, &request));
+        let GateLayer { audit, .. } = &self.layer;
+        let refuse = |caller: Option<&Caller>, error: &Error| {
+            audit.refused(caller, &asked, error);
+            let refused = Some(refuse(error, request.headers()));
+            Answer { inner: None, refused, watched: None }
+        };
+        let caller = match self.layer.identify(connection, door, request.headers()) {
+            Ok(caller) => caller,
+            Err(error) => return refuse(None, &error),
+        };
+        let running = match admit(&caller, door, connection) {
+            Ok(running) => running,
+            Err(error) => return refuse(Some(&caller), &error),
+        };
+        let is_guarded = connection.is_guarded;
+        if request.uri().path() == SESSION {
+            request.extensions_mut().insert(asked.clone());
+        }
+        request.headers_mut().remove(header::AUTHORIZATION);
+        request.extensions_mut().insert(caller.clone());
+        // An open node asks nobody, so there is nobody to hold to account.
+        let is_admin = door == Door::Admin && (is_guarded || caller.is_user());
+        let audit = Arc::clone(audit);
+        let watched = Some(Watched { audit, caller, asked, is_admin, _running: running });
+        Answer { inner: Some(self.inner.call(request)), refused: None, watched }
+    }
+}
+
+/// A call behind the gate, until its answer begins.
+struct Watched {
+    audit: Arc<Audit>,
+    caller: Caller,
+    asked: Asked,
+    is_admin: bool,
+    _running: Option<Running>,
+}
+
+impl Watched {
+    fn end(self, answer: &Response<Body>) {
+        let code = tonic::Status::from_header_map(answer.headers()).map(|status| status.code());
+        let is_refused =
+            code == Some(tonic::Code::PermissionDenied) || answer.status() == StatusCode::FORBIDDEN;
+        if is_refused {
+            let reason = Reason::NotAllowed.as_str();
+            let reason = (reason, "");
+            self.audit.refused_for(Some(&self.caller), &self.asked, reason, &refused_key(answer));
+        } else if self.is_admin {
+            self.audit.admin(&self.caller, &self.asked, &result_of(answer));
+        }
+    }
+}
+
+pin_project! {
+    /// The answer to a request.
+    pub struct Answer<F> {
+        #[pin]
+        inner: Option<F>,
+        refused: Option<Response<Body>>,
+        watched: Option<Watched>,
+    }
+}
+
+impl<F, E> Future for Answer<F>
+where
+    F: Future<Output = Result<Response<Body>, E>>,
+{
+    type Output = Result<Response<Body>, E>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        let answer = match this.inner.as_pin_mut() {
+            Some(inner) => ready!(inner.poll(context)),
+            None => Ok(this.refused.take().expect("a future is not polled after its end")),
+        };
+        if let (Some(watched), Ok(answer)) = (this.watched.take(), &answer) {
+            watched.end(answer);
+        }
+        Poll::Ready(answer)
+    }
+}
+
+fn refuse(error: &Error, headers: &HeaderMap) -> Response<Body> {
+    let mut response = refused(error, headers);
+    let is_person = headers
+        .get(header::ACCEPT)
+        .and_then(|accept| accept.to_str().ok())
+        .is_some_and(|accept| accept.contains("text/html"));
+    if error.kind() == Kind::Unauthenticated && is_person {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, ASK_PERSON);
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unusual_spellings_never_need_less() {
+        for path in [
+            "",
+            "kvstore.v1.KvService/Get",
+            "//kvstore.v1.KvService/Get",
+            "/kvstore.v1.KvService/get",
+            "/kvstore.v1.KvService/Get/",
+            "/kvstore.admin.v1.AdminService/Tomorrow",
+            "/grpc.health.v1.Health/check",
+            "/api/v2/kv",
+            "/openapi.json/",
+            "/%61ctuator/health",
+        ] {
+            assert_eq!(Door::of(path), Door::Admin, "{path}");
+        }
+        for path in
+            ["/actuator/", "/actuator/%68ealth", "/actuator/health/", "/actuator/health/raft"]
+        {
+            assert_eq!(Door::of(path), Door::Observe, "{path}");
+        }
+    }
+
+    #[test]
+    fn secret_is_read_from_bearer_and_basic() {
+        let read = |values: &[&str]| {
+            let mut headers = HeaderMap::new();
+            for value in values {
+                headers.append(header::AUTHORIZATION, value.parse().expect("legal"));
+            }
+            secret(&headers).map(Cow::into_owned)
+        };
+        assert_eq!(read(&[]), None);
+        assert_eq!(read(&["Bearer kvt_x"]).as_deref(), Some("kvt_x"));
+        assert_eq!(read(&["bearer  kvt_x "]).as_deref(), Some("kvt_x"));
+        let basic = format!("Basic {}", STANDARD.encode("me:kvt_x:y"));
+        assert_eq!(read(&[&basic]).as_deref(), Some("kvt_x:y"));
+        for wrong in ["", "kvt_x", "Bearer", "Digest kvt_x", "Basic kvt_x", "Basic bWU="] {
+            assert_eq!(read(&[wrong]).as_deref(), Some(""), "{wrong:?}");
+        }
+        assert_eq!(read(&["Bearer kvt_x", "Bearer kvt_y"]).as_deref(), Some(""), "which one?");
+    }
+}

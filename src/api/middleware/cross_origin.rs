@@ -1,0 +1,206 @@
+//! Keeps other sites' pages away from a node that a browser can reach.
+//!
+//! A page may send simple requests anywhere without asking, and a node on loopback takes them from
+//! any user of the machine. The guard refuses a changing request if the browser says that another
+//! site's page sent it. The rule is that of Go's `CrossOriginProtection`.
+//!
+//! A site can also point its own name at 127.0.0.1. The browser then takes page and node for one
+//! site. On loopback a browser therefore has to use a name that no other site can have.
+//!
+//! Programs are not affected: only browsers send `Origin` and `Sec-Fetch-Site`, and call themselves
+//! Mozilla. A page may forge that last name in some browsers. It could then read by GET, but still
+//! change nothing.
+
+use std::convert::Infallible;
+use std::future::{Ready, ready};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::Either;
+use http::uri::Authority;
+use http::{HeaderName, Request, Response, header};
+use tonic::body::Body;
+use tower::Service;
+
+use crate::api::rest;
+use crate::config::Cors;
+use crate::error::{Error, Reason, Result};
+
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// The pages that may use a node, and the names by which they may reach it.
+#[derive(Debug)]
+pub(in crate::api) struct Guard {
+    /// `None` for all pages.
+    origins: Option<Vec<String>>,
+    hosts: Vec<String>,
+}
+
+impl Guard {
+    /// Admits the pages of `cors.origins`. On loopback browsers may use `host` and `cors.hosts`.
+    pub(in crate::api) fn new(cors: &Cors, host: &str) -> Self {
+        let all = cors.origins.iter().any(|origin| origin == "*");
+        let hosts = cors.hosts.iter().cloned().chain([host.to_owned()]).collect();
+        Self { origins: (!all).then(|| cors.origins.clone()), hosts }
+    }
+
+    fn check<B>(&self, request: &Request<B>, on_loopback: bool) -> Result<()> {
+        let Some(origins) = &self.origins else { return Ok(()) };
+        let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
+        let (origin, site) = (text(header::ORIGIN), text(FETCH_SITE));
+        if origin.is_some_and(|origin| origins.iter().any(|allowed| allowed == origin)) {
+            return Ok(());
+        }
+        let host = request.uri().authority().map(Authority::as_str).or_else(|| text(header::HOST));
+        let host = host.unwrap_or_default();
+        if on_loopback
+            && (origin.is_some()
+                || site.is_some()
+                || text(header::USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/")))
+            && !self.is_own(host)
+        {
+            let message = format!(
+                "a browser asks for {host:?}, which is not known as a name of this node; list the name in kvstore.cors.hosts"
+            );
+            return Err(Error::new(Reason::CrossOrigin, message).with("host", host));
+        }
+        if request.method().is_safe() {
+            return Ok(());
+        }
+        let from_here = match (site, origin) {
+            (Some(site), _) => matches!(site, "same-origin" | "none"),
+            (None, Some(origin)) => origin
+                .split_once("://")
+                .is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(host)),
+            (None, None) => true,
+        };
+        if from_here {
+            return Ok(());
+        }
+        let origin = origin.unwrap_or("another site");
+        let message = format!(
+            "a page of {origin} may not change anything here; it was not applied; list the page's origin in kvstore.cors.origins"
+        );
+        Err(Error::new(Reason::CrossOrigin, message).with("origin", origin))
+    }
+
+    /// True for a `Host` that no other site can have as its name.
+    fn is_own(&self, host: &str) -> bool {
+        let Ok(authority) = host.parse::<Authority>() else { return false };
+        let name = authority.host();
+        let address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
+        let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
+        address.unwrap_or(&name).parse::<IpAddr>().is_ok()
+            || !name.contains('.')
+            || name.ends_with(".localhost")
+            || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(&name))
+    }
+}
+
+/// A service behind a [`Guard`], for the requests of one connection.
+#[derive(Clone)]
+pub struct Guarded<S> {
+    pub(in crate::api) inner: S,
+    pub(in crate::api) guard: Arc<Guard>,
+    pub(in crate::api) on_loopback: bool,
+}
+
+impl<S, B> Service<Request<B>> for Guarded<S>
+where
+    S: Service<Request<B>, Response = Response<Body>, Error = Infallible>,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Either<S::Future, Ready<Result<Response<Body>, Infallible>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        match self.guard.check(&request, self.on_loopback) {
+            Ok(()) => Either::Left(self.inner.call(request)),
+            Err(error) => Either::Right(ready(Ok(rest::error_answer(&error).map(Body::new)))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Method;
+
+    use super::*;
+
+    fn guard(origins: &[&str]) -> Guard {
+        let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect();
+        let cors = Cors { origins: list(origins), hosts: list(&["kv.example"]) };
+        Guard::new(&cors, "node.example")
+    }
+
+    fn allows(guard: &Guard, method: Method, host: &str, headers: &[(&str, &str)]) -> bool {
+        let mut request =
+            Request::builder().method(method).uri("/api/v1/kv/a").header("host", host);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        guard.check(&request.body(()).expect("legal"), true).is_ok()
+    }
+
+    #[test]
+    fn pages_of_other_sites_change_nothing() {
+        let guard = guard(&["https://app.example"]);
+        let cases: [(&[(&str, &str)], bool); 10] = [
+            (&[], true),
+            (&[("sec-fetch-site", "same-origin"), ("origin", "http://localhost:8080")], true),
+            (&[("sec-fetch-site", "none")], true),
+            (&[("sec-fetch-site", "same-site"), ("origin", "http://localhost:3000")], false),
+            (&[("sec-fetch-site", "cross-site"), ("origin", "http://elsewhere")], false),
+            (&[("sec-fetch-site", "cross-site"), ("origin", "https://app.example")], true),
+            (&[("origin", "http://localhost:8080")], true),
+            (&[("origin", "http://localhost:3000")], false),
+            (&[("origin", "http://elsewhere")], false),
+            (&[("origin", "null")], false),
+        ];
+        for (headers, allowed) in cases {
+            for method in [Method::POST, Method::PUT, Method::DELETE] {
+                assert_eq!(
+                    allows(&guard, method, "localhost:8080", headers),
+                    allowed,
+                    "{headers:?}"
+                );
+            }
+            assert!(allows(&guard, Method::GET, "localhost:8080", headers), "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn browsers_reach_loopback_by_names_that_only_it_has() {
+        let guard = guard(&[]);
+        let browser = [("user-agent", "Mozilla/5.0")];
+        for host in [
+            "127.0.0.1:8080",
+            "[::1]:8080",
+            "localhost",
+            "LOCALHOST.:8080",
+            "kv.localhost",
+            "machine:80",
+            "kv.example:8080",
+            "node.example",
+        ] {
+            assert!(allows(&guard, Method::GET, host, &browser), "{host}");
+        }
+        for host in ["elsewhere.example:8080", "localhost.example", "127.0.0.1.example", "a b"] {
+            assert!(!allows(&guard, Method::GET, host, &browser), "{host}");
+            let same = [("origin", "http://elsewhere.example:8080")];
+            assert!(!allows(&guard, Method::POST, host, &same), "{host}");
+            assert!(allows(&guard, Method::POST, host, &[("user-agent", "curl/8")]), "{host}");
+        }
+    }
+
+    #[test]
+    fn every_page_may_come_where_all_are_allowed() {
+        let headers = [("sec-fetch-site", "cross-site"), ("origin", "http://elsewhere")];
+        assert!(allows(&guard(&["*"]), Method::POST, "elsewhere.example", &headers));
+    }
+}

@@ -1,0 +1,334 @@
+//! Gives each call its one id, and traces those that are sampled.
+//!
+//! The id is that of the caller's trace (`traceparent`), or an `x-request-id` of 32 hex digits, as
+//! proxies send it. Without both it is made where it is needed. Everything behind this layer finds
+//! it as the present call ([`current`](crate::telemetry::traces::current)).
+//!
+//! The span of a call ends with the head of its answer, and that of a stream with the stream. The
+//! work on a stream is not sampled, so a long one makes a single span.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use pin_project_lite::pin_project;
+use tonic::body::Body;
+use tonic::{Code, Status};
+use tower::{Layer, Service};
+
+use crate::api::middleware::audit;
+use crate::telemetry::Tracer;
+use crate::telemetry::traces::current::{Call, InCall};
+use crate::telemetry::traces::{Fact, Parent, Running, SpanId, TraceId, Traced, read_state};
+
+/// The caller's place in its trace.
+pub(in crate::api) const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
+
+/// The additions of systems on the way.
+pub(in crate::api) const TRACE_STATE: HeaderName = HeaderName::from_static("tracestate");
+
+/// The id that a proxy gives a request.
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+/// Last words of the paths whose answers are streams, over gRPC and REST.
+const STREAMS: [&str; 5] = ["Session", "Scan", "Watch", "scan", "watch"];
+
+/// Puts [`InTrace`] in front of a service.
+#[derive(Clone)]
+pub struct TraceLayer(pub Tracer);
+
+impl<S> Layer<S> for TraceLayer {
+    type Service = InTrace<S>;
+
+    fn layer(&self, inner: S) -> InTrace<S> {
+        InTrace { inner, tracer: self.0.clone() }
+    }
+}
+
+/// A service whose requests are calls with an id.
+#[derive(Clone)]
+pub struct InTrace<S> {
+    inner: S,
+    tracer: Tracer,
+}
+
+impl<S, B> Service<Request<B>> for InTrace<S>
+where
+    S: Service<Request<B>, Response = Response<Body>>,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Answer<S::Future>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let (headers, path) = (request.headers(), request.uri().path());
+        let parent = only(headers, TRACE_PARENT).and_then(|it| Parent::parse(it.as_bytes()));
+        let named = || TraceId::from_hex(only(headers, REQUEST_ID)?.as_bytes());
+        let id = parent.map(|parent| parent.trace).or_else(named);
+        let (call, running) = if is_of_api(path) && self.tracer.samples(parent.as_ref()) {
+            let (call, running) = begin(&self.tracer, &request, id, parent.as_ref());
+            (call, Some(running))
+        } else {
+            (Call::new(id, None), None)
+        };
+        let stream = is_stream(path).then(|| Call::new(Some(call.id()), None));
+        let call = stream.clone().unwrap_or(call);
+        let answer = call.run(|| self.inner.call(request));
+        let inner = call.scope(answer);
+        Answer { inner, stream, running }
+    }
+}
+
+/// Begins the span of a sampled call.
+fn begin<B>(
+    tracer: &Tracer,
+    request: &Request<B>,
+    id: Option<TraceId>,
+    parent: Option<&Parent>,
+) -> (Call, Running) {
+    let trace = id.unwrap_or_else(TraceId::random);
+    // Without a legible `traceparent` the state is that of no trace.
+    let state = parent.map(|_| {
+        let values = request.headers().get_all(TRACE_STATE);
+        read_state(values.iter().map(HeaderValue::as_bytes))
+    });
+    let place = Traced { trace, span: SpanId::random(), state: state.unwrap_or_default() };
+    let path = audit::method(request.uri());
+    let name = match path.strip_prefix("/kvstore.") {
+        Some(method) => format!("kvstore.{method}"),
+        None => format!("{} {path}", request.method()),
+    };
+    let running = tracer.begin(place.clone(), parent.map(|parent| parent.span), name);
+    (Call::new(Some(trace), Some(Arc::new(place))), running)
+}
+
+/// Returns the value of a header that stands there once.
+fn only(headers: &HeaderMap, name: HeaderName) -> Option<&HeaderValue> {
+    let mut values = headers.get_all(name).iter();
+    let first = values.next()?;
+    values.next().is_none().then_some(first)
+}
+
+/// True for calls that are worth a span: no probes, no console, no messages of nodes.
+fn is_of_api(path: &str) -> bool {
+    ["/kvstore.v1.", "/kvstore.admin.", "/api/"].iter().any(|prefix| path.starts_with(prefix))
+}
+
+fn is_stream(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(|word| STREAMS.contains(&word))
+}
+
+pin_project! {
+    /// The answer to a request.
+    pub struct Answer<F> {
+        #[pin]
+        inner: InCall<F>,
+        // Set if the answer is a stream.
+        stream: Option<Call>,
+        running: Option<Running>,
+    }
+}
+
+impl<F, E> Future for Answer<F>
+where
+    F: Future<Output = Result<Response<Body>, E>>,
+{
+    type Output = Result<Response<Body>, E>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        let answer = ready!(this.inner.poll(context));
+        let mut running = this.running.take();
+        let Ok(mut answer) = answer else { return Poll::Ready(answer) };
+        if let Some(running) = &mut running {
+            tell(running, &answer);
+        }
+        if let Some(call) = this.stream.take().filter(|_| !answer.body().is_end_stream()) {
+            answer = answer.map(|inner| Body::new(Streamed { inner, call, running }));
+        }
+        Poll::Ready(Ok(answer))
+    }
+}
+
+/// Adds the status of an answer to its span.
+fn tell(running: &mut Running, answer: &Response<Body>) {
+    let content_type = answer.headers().get(header::CONTENT_TYPE);
+    if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+        // Other answers have their status at the end.
+        tell_grpc(running, answer.headers());
+        return;
+    }
+    let status = answer.status();
+    running.tell("http.response.status_code", Fact::Number(status.as_u16().into()));
+    if status.is_server_error() {
+        running.fail();
+    }
+}
+
+/// Adds the status in the headers or trailers of gRPC.
+fn tell_grpc(running: &mut Running, headers: &HeaderMap) {
+    let Some(status) = Status::from_header_map(headers) else { return };
+    running.tell("rpc.grpc.status_code", Fact::Number(i32::from(status.code()).into()));
+    if matches!(
+        status.code(),
+        Code::Unknown
+            | Code::DeadlineExceeded
+            | Code::Unimplemented
+            | Code::Internal
+            | Code::Unavailable
+            | Code::DataLoss
+    ) {
+        running.fail();
+    }
+}
+
+/// The body of a stream, which is made while it is sent.
+struct Streamed {
+    inner: Body,
+    call: Call,
+    running: Option<Running>,
+}
+
+impl HttpBody for Streamed {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Self { inner, call, running } = &mut *self;
+        let frame = ready!(call.run(|| Pin::new(inner).poll_frame(context)));
+        if let Some(running) = running
+            && let Some(Ok(frame)) = &frame
+            && let Some(trailers) = frame.trailers_ref()
+        {
+            tell_grpc(running, trailers);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::time::Duration;
+
+    use http_body_util::{BodyExt as _, StreamBody};
+    use prometheus::IntCounter;
+    use tower::{ServiceExt as _, service_fn};
+
+    use super::*;
+    use crate::api::{rest, status};
+    use crate::error::Error;
+
+    const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+    const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+    fn full() -> Error {
+        Error::overloaded("full", Duration::ZERO)
+    }
+
+    fn request(path: &str, headers: &[(&str, &str)]) -> Request<()> {
+        let request = Request::builder().uri(path);
+        let add = |request: http::request::Builder, (name, value): &(&str, &str)| {
+            request.header(*name, *value)
+        };
+        headers.iter().fold(request, add).body(()).expect("legal")
+    }
+
+    /// Returns the id that the caller of a refused request gets.
+    async fn told(headers: &[(&str, &str)]) -> String {
+        let refuse = |_: Request<()>| async {
+            Ok::<_, Infallible>(rest::error_answer(&full()).map(Body::new))
+        };
+        let service = TraceLayer(Tracer::default()).layer(service_fn(refuse));
+        let Ok(answer) = service.oneshot(request("/api/v1/kv/a", headers)).await;
+        let body = answer.into_body().collect().await.expect("a body").to_bytes();
+        let body: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
+        let id = body["details"][2]["requestId"].as_str();
+        id.unwrap_or_else(|| panic!("{body}")).to_owned()
+    }
+
+    #[tokio::test]
+    async fn call_has_the_id_that_its_headers_give() {
+        let (other, upper) = ("f".repeat(32), TRACE.to_uppercase());
+        for headers in [
+            &[("traceparent", PARENT)][..],
+            &[("traceparent", PARENT), ("x-request-id", other.as_str())],
+            &[("x-request-id", TRACE)],
+            &[("x-request-id", upper.as_str())],
+            &[("traceparent", "wrong"), ("x-request-id", TRACE)],
+        ] {
+            assert_eq!(told(headers).await, TRACE, "{headers:?}");
+        }
+        let zeros = "0".repeat(32);
+        for headers in [
+            &[][..],
+            &[("traceparent", PARENT), ("traceparent", PARENT)],
+            &[("x-request-id", "4bf92f35-77b3-4da6-a3ce-929d0e0e4736")],
+            &[("x-request-id", zeros.as_str())],
+        ] {
+            let made = [told(headers).await, told(headers).await];
+            assert!(made.iter().all(|id| id.len() == 32 && id != TRACE), "{headers:?}");
+            assert_ne!(made[0], made[1]);
+        }
+    }
+
+    #[tokio::test]
+    async fn stream_is_one_span_and_its_errors_have_the_id() {
+        let dropped = IntCounter::new("dropped", "spans").expect("a name");
+        let (tracer, mut queue) = Tracer::new(0, dropped);
+        let fail = |_: Request<()>| async {
+            let frames = futures::stream::once(async {
+                Err::<Frame<Bytes>, Status>(status::to_tonic(&full()))
+            });
+            Ok::<_, Infallible>(Response::new(Body::new(StreamBody::new(frames))))
+        };
+        let service = TraceLayer(tracer).layer(service_fn(fail));
+        let request = request("/kvstore.v1.KvService/Scan", &[("traceparent", PARENT)]);
+        let Ok(answer) = service.oneshot(request).await;
+        assert!(queue.try_recv().is_err(), "the stream goes on");
+        let error = answer.into_body().collect().await.expect_err("it fails");
+        let details = tonic_types::StatusExt::get_error_details(&error);
+        assert_eq!(details.request_info().expect("it is there").request_id, TRACE);
+        let span = queue.try_recv().expect("the stream is over");
+        assert_eq!(span.name, "kvstore.v1.KvService/Scan");
+        assert_eq!(span.place.trace.to_string(), TRACE);
+    }
+
+    #[tokio::test]
+    async fn probes_and_nodes_make_no_spans() {
+        let dropped = IntCounter::new("dropped", "spans").expect("a name");
+        let (tracer, mut queue) = Tracer::new(u64::MAX, dropped);
+        let answer = |_: Request<()>| async { Ok::<_, Infallible>(Response::new(Body::empty())) };
+        let service = TraceLayer(tracer).layer(service_fn(answer));
+        for (path, name) in [
+            ("/actuator/health", None),
+            ("/kvstore.raft.v1.RaftService/Exchange", None),
+            ("/", None),
+            ("/api/v1/kv/secret/key", Some("GET /api/v1/kv")),
+            ("/kvstore.v1.KvService/Get", Some("kvstore.v1.KvService/Get")),
+        ] {
+            let Ok(_) = service.clone().oneshot(request(path, &[])).await;
+            let span = queue.try_recv().ok();
+            assert_eq!(span.as_ref().map(|span| &*span.name), name, "{path}");
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! The body of a REST request: collected and decompressed, and never held beyond the limit.
+
+use std::io::Read;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::{Bytes, BytesMut};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Response, Version, header};
+use http_body_util::BodyExt as _;
+
+use crate::api::middleware::admission;
+use crate::error::{Error, Reason, Result};
+
+/// Largest window of a zstd frame, as a power of two of bytes: 8 MiB. The format asks every decoder
+/// to support it, and all levels below the "ultra" ones stay within it.
+const ZSTD_WINDOW_LOG_MAX: u32 = 23;
+
+/// Most bytes of a refused body that are read and thrown away. `DRAINING_MAX` bounds the time.
+const DRAINED_BYTES_MAX: usize = 128 << 20;
+const DRAINING_MAX: Duration = Duration::from_secs(5);
+
+/// The body of a request on its way in.
+pub(in crate::api) struct Incoming {
+    body: Body,
+    /// True while the client waits for "100 Continue", which goes out when the body is asked for.
+    is_awaited: bool,
+}
+
+impl Incoming {
+    pub(in crate::api) fn new(head: &Parts, body: Body) -> Self {
+        Self { body, is_awaited: is_awaited(head.version, &head.headers) }
+    }
+
+    /// Reads all of the body, decoded as `Content-Encoding` says; at most `max` bytes before and
+    /// after.
+    ///
+    /// # Errors
+    ///
+    /// LIMIT_EXCEEDED above `max`; INVALID_REQUEST when the encoding is unknown, the bytes are not
+    /// in it or the caller went away.
+    pub(in crate::api) async fn collect(
+        &mut self,
+        headers: &HeaderMap,
+        max: usize,
+    ) -> Result<Bytes> {
+        let encoded = match self.receive(headers, max).await {
+            Err(error) if error.reason() == Reason::LimitExceeded => {
+                self.refuse().await;
+                return Err(error);
+            }
+            received => received?,
+        };
+        match coding(headers)?.as_str() {
+            "" => Ok(encoded),
+            // Two names for one coding (RFC 9110, section 8.4.1.3).
+            "gzip" | "x-gzip" => decode(flate2::read::MultiGzDecoder::new(&encoded[..]), max),
+            "zstd" => decode(zstd_decoder(&encoded).map_err(|error| undecodable(&error))?, max),
+            other => {
+                let message =
+                    format!("the content encoding {other:?} is not known; send gzip, zstd or none");
+                Err(Error::new(Reason::InvalidRequest, message))
+            }
+        }
+    }
+
+    /// Throws away the rest of a refused body, within bounds. Many clients write everything before
+    /// they read. If the connection closed with bytes unread, they would see a reset instead of the
+    /// reason.
+    pub(in crate::api) async fn refuse(&mut self) {
+        if self.is_awaited {
+            return;
+        }
+        let all = async {
+            let mut left = DRAINED_BYTES_MAX;
+            while let Some(Ok(frame)) = self.body.frame().await {
+                left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+                if left == 0 {
+                    return;
+                }
+            }
+        };
+        // On a timeout, too, the answer goes out and the connection ends.
+        let _ = tokio::time::timeout(DRAINING_MAX, all).await;
+    }
+
+    async fn receive(&mut self, headers: &HeaderMap, max: usize) -> Result<Bytes> {
+        let announced = headers
+            .get(header::CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        if let Some(length) = announced.filter(|&length| length > max as u64) {
+            return Err(too_large(max, length));
+        }
+        self.is_awaited = false;
+        let mut first = Bytes::new();
+        let mut rest: Option<BytesMut> = None;
+        while let Some(frame) = self.body.frame().await {
+            let frame = frame.map_err(|error| {
+                admission::refusal(&error).unwrap_or_else(|| incomplete(&error))
+            })?;
+            let Ok(data) = frame.into_data() else { continue };
+            let held = rest.as_ref().map_or(first.len(), BytesMut::len);
+            if held + data.len() > max {
+                return Err(too_large(max, format_args!("more than {max}")));
+            }
+            // Most bodies come in one piece, which is kept as it is.
+            match &mut rest {
+                Some(rest) => rest.extend_from_slice(&data),
+                None if first.is_empty() => first = data,
+                None => {
+                    let mut joined = BytesMut::from(&first[..]);
+                    joined.extend_from_slice(&data);
+                    rest = Some(joined);
+                }
+            }
+        }
+        Ok(rest.map_or(first, BytesMut::freeze))
+    }
+}
+
+/// True if the client of HTTP/1 sends its body only after "100 Continue". HTTP/2 ends such a
+/// request without its connection.
+pub(in crate::api) fn is_awaited(version: Version, headers: &HeaderMap) -> bool {
+    let expected = headers.get(header::EXPECT).map_or(&b""[..], HeaderValue::as_bytes);
+    version == Version::HTTP_11 && expected.eq_ignore_ascii_case(b"100-continue")
+}
+
+/// Says in the answer that the connection ends.
+pub(in crate::api) fn close(response: &mut Response<Body>) {
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+}
+
+/// The one coding that `Content-Encoding` names, in lower case; empty when there is none.
+fn coding(headers: &HeaderMap) -> Result<String> {
+    let lines = headers.get_all(header::CONTENT_ENCODING).iter();
+    let names = lines.map(|line| String::from_utf8_lossy(line.as_bytes()).to_ascii_lowercase());
+    let names = names.collect::<Vec<_>>().join(",");
+    let mut codings =
+        names.split(',').map(str::trim).filter(|&name| !matches!(name, "" | "identity"));
+    let coding = codings.next().unwrap_or_default().to_owned();
+    if codings.next().is_some() {
+        let message = format!("the body is encoded more than once ({names}); once is allowed");
+        return Err(Error::new(Reason::InvalidRequest, message));
+    }
+    Ok(coding)
+}
+
+/// Limits the window of a frame. A frame of a few bytes may otherwise ask for a window of 128 MiB.
+fn zstd_decoder(encoded: &[u8]) -> std::io::Result<zstd::Decoder<'_, &[u8]>> {
+    let mut decoder = zstd::Decoder::with_buffer(encoded)?;
+    decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+    Ok(decoder)
+}
+
+fn decode(decoder: impl Read, max: usize) -> Result<Bytes> {
+    let mut decoded = Vec::new();
+    decoder.take(max as u64 + 1).read_to_end(&mut decoded).map_err(|error| undecodable(&error))?;
+    if decoded.len() > max {
+        return Err(too_large(max, format_args!("more than {max}")));
+    }
+    Ok(decoded.into())
+}
+
+fn too_large(max: usize, got: impl std::fmt::Display) -> Error {
+    Error::limit("kvstore.limits.request-size", "the request", max, got, "bytes")
+}
+
+fn incomplete(error: &axum::Error) -> Error {
+    Error::new(Reason::InvalidRequest, format!("the body ended too early: {error}"))
+}
+
+fn undecodable(error: &std::io::Error) -> Error {
+    Error::new(Reason::InvalidRequest, format!("the body is not in its content encoding: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    async fn collected(encoding: &'static str, body: Vec<u8>, max: usize) -> Result<Bytes> {
+        let request = http::Request::builder().header(header::CONTENT_ENCODING, encoding);
+        let (head, body) = request.body(Body::from(body)).expect("legal").into_parts();
+        Incoming::new(&head, body).collect(&head.headers, max).await
+    }
+
+    fn gzip(data: &[u8]) -> Vec<u8> {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
+        encoder.write_all(data).expect("into memory");
+        encoder.finish().expect("into memory")
+    }
+
+    #[tokio::test]
+    async fn bodies_are_decoded() {
+        for name in ["gzip", "GZIP", "x-gzip", "identity, gzip"] {
+            assert_eq!(collected(name, gzip(b"{}"), 100).await.expect(name), "{}");
+        }
+        for name in ["", "Identity"] {
+            assert_eq!(collected(name, b"{}".to_vec(), 100).await.expect(name), "{}");
+        }
+        let zstd = zstd::encode_all(&b"{}"[..], 3).expect("into memory");
+        assert_eq!(collected("zstd", zstd, 100).await.expect("legal"), "{}");
+    }
+
+    #[tokio::test]
+    async fn the_limit_holds_for_what_comes_out_of_a_compressed_body() {
+        let bomb = vec![b' '; 1 << 20];
+        for (encoding, body) in
+            [("gzip", gzip(&bomb)), ("zstd", zstd::encode_all(&bomb[..], 3).expect("into memory"))]
+        {
+            let error = collected(encoding, body, 100_000).await.expect_err("too large");
+            assert_eq!(error.reason(), Reason::LimitExceeded, "{encoding}");
+        }
+    }
+
+    #[tokio::test]
+    async fn bytes_that_are_not_in_their_encoding_are_refused() {
+        for encoding in ["gzip", "zstd", "br", "gzip, gzip"] {
+            let error = collected(encoding, b"{}".to_vec(), 100).await.expect_err("not encoded so");
+            assert_eq!(error.reason(), Reason::InvalidRequest, "{encoding}");
+        }
+        let mut cut = gzip(&[b'x'; 1000]);
+        cut.truncate(cut.len() - 3);
+        assert!(collected("gzip", cut, 10_000).await.is_err());
+    }
+}

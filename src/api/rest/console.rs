@@ -1,0 +1,90 @@
+//! The web console: the files of `console/dist`, which are part of the program.
+//!
+//! Browsers get the files compressed, and ask again only whether they have changed. A page may load
+//! nothing from elsewhere, and no other page may frame it.
+
+use std::io::Write as _;
+use std::sync::LazyLock;
+
+use axum::Router;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+
+/// The sources from which a page of the console may load anything.
+const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; base-uri 'none'";
+
+/// Paths with their content type and content.
+const FILES: [(&str, &str, &[u8]); 5] = [
+    ("/", "text/html; charset=utf-8", include_bytes!("../../../console/dist/index.html")),
+    ("/app.js", "text/javascript; charset=utf-8", include_bytes!("../../../console/dist/app.js")),
+    ("/style.css", "text/css; charset=utf-8", include_bytes!("../../../console/dist/style.css")),
+    ("/icon.svg", "image/svg+xml", include_bytes!("../../../console/dist/icon.svg")),
+    (
+        "/licences.txt",
+        "text/plain; charset=utf-8",
+        include_bytes!("../../../console/dist/licences.txt"),
+    ),
+];
+
+/// A file in both forms.
+struct File {
+    content_type: HeaderValue,
+    tag: HeaderValue,
+    plain: &'static [u8],
+    compressed: Bytes,
+}
+
+static SERVED: LazyLock<Vec<File>> = LazyLock::new(|| {
+    let file = |(_, content_type, plain): (_, &'static str, &'static [u8])| {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+        let compressed = encoder.write_all(plain).and_then(|()| encoder.finish());
+        let tag = format!("W/\"{:016x}\"", xxhash_rust::xxh64::xxh64(plain, 0));
+        File {
+            content_type: HeaderValue::from_static(content_type),
+            tag: HeaderValue::from_str(&tag).expect("it has hexadecimal digits"),
+            plain,
+            compressed: compressed.expect("memory takes it").into(),
+        }
+    };
+    FILES.into_iter().map(file).collect()
+});
+
+/// True if the console has a file there.
+pub(in crate::api) fn has(path: &str) -> bool {
+    FILES.iter().any(|(file, ..)| *file == path)
+}
+
+/// The paths of the console.
+pub(in crate::api) fn routes() -> Router {
+    FILES.iter().enumerate().fold(Router::new(), |router, (number, (path, ..))| {
+        router.route(path, get(async move |headers: HeaderMap| serve(&SERVED[number], &headers)))
+    })
+}
+
+fn serve(file: &File, request: &HeaderMap) -> Response {
+    let names = |name: HeaderName, wanted: &str| {
+        let mut lines = request.get_all(name).iter().filter_map(|line| line.to_str().ok());
+        lines.any(|line| line.split(',').any(|word| word.trim().split(';').next() == Some(wanted)))
+    };
+    let headers = [
+        (header::ETAG, file.tag.clone()),
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
+        (header::VARY, HeaderValue::from_static("accept-encoding")),
+        (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
+        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+        (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+    ];
+    if names(header::IF_NONE_MATCH, file.tag.to_str().unwrap_or_default()) {
+        return (StatusCode::NOT_MODIFIED, headers).into_response();
+    }
+    let content_type = [(header::CONTENT_TYPE, file.content_type.clone())];
+    if names(header::ACCEPT_ENCODING, "gzip") {
+        let encoding = [(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"))];
+        return (headers, content_type, encoding, file.compressed.clone()).into_response();
+    }
+    (headers, content_type, file.plain).into_response()
+}

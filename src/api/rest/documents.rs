@@ -1,0 +1,191 @@
+//! Documents as they are: `/api/v1/json/{key}`, the paths for a person with curl and jq.
+//!
+//! PUT stores the body byte for byte, and GET answers it with its version as ETag. These paths are
+//! plain HTTP, because `google.api.http` has no body that is kept as it is. Below the surface they
+//! call the operations of `kv`.
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, Response, StatusCode, header};
+use serde::Serialize;
+
+use crate::access::Caller;
+use crate::api::Api;
+use crate::api::call::Call;
+use crate::api::kv::validate;
+use crate::api::rest::conditions::entity_tag;
+use crate::api::rest::fields;
+use crate::api::rest::paths;
+use crate::api::rest::{Body, json_answer};
+use crate::error::{Error, Reason, Result};
+use crate::proto::v1::{
+    Consistency, DeleteRequest, GetRequest, PutRequest, get_response, put_request,
+};
+
+impl Api {
+    /// Serves one request for the document under `key`; `None` when the method is none of GET, PUT
+    /// and DELETE.
+    pub(in crate::api) async fn document(
+        &self,
+        method: &Method,
+        key: String,
+        query: &str,
+        caller: Caller,
+        headers: &HeaderMap,
+        body: Bytes,
+    ) -> Option<Result<Response<Body>>> {
+        let call = Call::new(caller, headers, self.limits());
+        match *method {
+            Method::GET => Some(self.get_document(key, query, call).await),
+            Method::PUT => Some(self.put_document(key, query, body, call).await),
+            Method::DELETE => Some(self.delete_document(key, query, call).await),
+            _ => None,
+        }
+    }
+
+    async fn put_document(
+        &self,
+        key: String,
+        query: &str,
+        body: Bytes,
+        call: Call,
+    ) -> Result<Response<Body>> {
+        let parameters = Parameters::parse(query, &["ttl", "ifVersion", "requestId"])?;
+        let text = String::from_utf8(body.into())
+            .map_err(|_| Error::new(Reason::InvalidJson, "the document is not UTF-8"))?;
+        let request = PutRequest {
+            key,
+            ttl: parameters.number("ttl", Reason::InvalidTtl)?,
+            if_version: parameters.number("ifVersion", Reason::InvalidVersion)?,
+            request_id: parameters.text("requestId"),
+            content: Some(put_request::Content::Value(text)),
+        };
+        answer(&self.put(request, call).await.map_err(validate::of_document)?)
+    }
+
+    async fn get_document(&self, key: String, query: &str, call: Call) -> Result<Response<Body>> {
+        let parameters = Parameters::parse(query, &["consistency"])?;
+        let found =
+            self.get(GetRequest { key, consistency: parameters.consistency()? }, call).await?;
+        let Some(get_response::Content::Value(text)) = found.content else {
+            let message =
+                "the key holds raw bytes, which are no document; read it at /api/v1/kv/{key}";
+            return Err(Error::new(Reason::InvalidValue, message));
+        };
+        let mut response = json_answer(StatusCode::OK, text.into_bytes());
+        response.headers_mut().insert(header::ETAG, entity_tag(found.version));
+        Ok(response)
+    }
+
+    async fn delete_document(
+        &self,
+        key: String,
+        query: &str,
+        call: Call,
+    ) -> Result<Response<Body>> {
+        let parameters = Parameters::parse(query, &["ifVersion", "requestId"])?;
+        let request = DeleteRequest {
+            key,
+            if_version: parameters.number("ifVersion", Reason::InvalidVersion)?,
+            request_id: parameters.text("requestId"),
+        };
+        answer(&self.delete(request, call).await?)
+    }
+}
+
+fn answer(message: &impl Serialize) -> Result<Response<Body>> {
+    let body = serde_json::to_vec(message)
+        .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
+    Ok(json_answer(StatusCode::OK, body))
+}
+
+/// Parameters of a query, each at most once.
+struct Parameters(Vec<(&'static str, String)>);
+
+impl Parameters {
+    /// Reads `query`. Refuses names that are not in `allowed`, in lowerCamelCase or snake_case.
+    fn parse(query: &str, allowed: &[&'static str]) -> Result<Self> {
+        let mut found: Vec<(&'static str, String)> = Vec::new();
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let decoded = paths::decode(name).zip(paths::decode(value));
+            let Some((name, value)) = decoded else {
+                let message = format!("the parameter {pair:?} is not percent-encoded UTF-8");
+                return Err(Error::new(Reason::InvalidRequest, message));
+            };
+            let Some(&name) = allowed.iter().find(|known| fields::is_same_name(known, &name))
+            else {
+                let message = format!(
+                    "there is no parameter {name:?} here; allowed are {}",
+                    allowed.join(", ")
+                );
+                return Err(Error::new(Reason::UnknownField, message).with("field", name));
+            };
+            if found.iter().any(|(other, _)| *other == name) {
+                let message = format!("the parameter {name} is given more than once");
+                return Err(Error::new(Reason::InvalidRequest, message).with("field", name));
+            }
+            found.push((name, value.into_owned()));
+        }
+        Ok(Self(found))
+    }
+
+    fn text(&self, name: &str) -> Option<String> {
+        self.0.iter().find(|(other, _)| *other == name).map(|(_, value)| value.clone())
+    }
+
+    fn number<T: std::str::FromStr>(
+        &self,
+        name: &'static str,
+        reason: Reason,
+    ) -> Result<Option<T>> {
+        let Some(text) = self.text(name) else { return Ok(None) };
+        let digits = fields::whole(&text);
+        digits.as_ref().unwrap_or(&text).parse().map(Some).map_err(|_| {
+            let message =
+                format!("{name} is {text:?}; it must be a whole number that is not negative");
+            Error::new(reason, message).with("field", name)
+        })
+    }
+
+    fn consistency(&self) -> Result<i32> {
+        let Some(text) = self.text("consistency") else { return Ok(0) };
+        Consistency::from_str_name(&text)
+            .or_else(|| Consistency::from_str_name(&format!("CONSISTENCY_{text}")))
+            .map(i32::from)
+            .ok_or_else(|| {
+                let message = format!("consistency {text:?} does not exist; use CONSISTENCY_LINEARIZABLE, CONSISTENCY_SNAPSHOT or CONSISTENCY_STALE");
+                Error::new(Reason::InvalidConsistency, message)
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_strict() {
+        let allowed = ["ttl", "ifVersion"];
+        let parsed = Parameters::parse("ttl=60&if_version=%37", &allowed).expect("legal");
+        assert_eq!(parsed.number::<u32>("ttl", Reason::InvalidTtl).expect("a number"), Some(60));
+        assert_eq!(
+            parsed.number::<u64>("ifVersion", Reason::InvalidVersion).expect("a number"),
+            Some(7)
+        );
+        for (query, reason) in [
+            ("ttl=1&ttl=2", Reason::InvalidRequest),
+            ("expires=1", Reason::UnknownField),
+            ("ttl=%zz", Reason::InvalidRequest),
+        ] {
+            assert_eq!(
+                Parameters::parse(query, &allowed).err().map(|error| error.reason()),
+                Some(reason),
+                "{query}"
+            );
+        }
+        let fraction = Parameters::parse("ttl=1.5", &allowed).expect("a text");
+        assert!(fraction.number::<u32>("ttl", Reason::InvalidTtl).is_err());
+        let whole = Parameters::parse("ttl=6e1", &allowed).expect("a text");
+        assert_eq!(whole.number::<u32>("ttl", Reason::InvalidTtl).expect("a number"), Some(60));
+    }
+}

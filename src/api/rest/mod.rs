@@ -1,0 +1,303 @@
+//! REST: collects a request's body, routes its path, answers in JSON.
+//!
+//! `fields` reads or refuses fields wherever they stand. `conditions` turns conditions of HTTP into
+//! versions. `body` limits bodies before they are held and after they are decompressed. A wrong
+//! method is 405 with `Allow`. axum makes the answer to HEAD from the one to GET.
+
+pub(super) mod body;
+pub(super) mod charset;
+pub(super) mod conditions;
+pub(super) mod console;
+pub(super) mod diagnose;
+pub(super) mod documents;
+pub(super) mod fields;
+pub(super) mod paths;
+pub(super) mod sse;
+pub(super) mod transcode;
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+pub(super) use axum::body::Body;
+use axum::extract::Request;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+
+use self::body::Incoming;
+use self::conditions::{Conditions, NO_VERSION, version_of};
+use self::paths::Target;
+use self::transcode::Transcoded;
+use super::call::{self, Call};
+use super::middleware::audit::RefusedKey;
+use super::middleware::epoch::Announcement;
+use super::{Api, status};
+use crate::access::Caller;
+use crate::error::{Error, Kind, Reason, Result};
+
+/// Attempts at a conditional write while other writers change the key in between.
+const ATTEMPTS_MAX: usize = 16;
+
+/// Time after which the caller may try again when all attempts failed.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// The REST side of the API. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Rest {
+    api: Api,
+}
+
+/// A request whose body has arrived.
+struct Asked<'a> {
+    method: Method,
+    /// The path as it came.
+    path: &'a str,
+    target: Target<'a>,
+    query: Cow<'a, str>,
+    caller: Caller,
+    headers: &'a HeaderMap,
+    content: Bytes,
+}
+
+impl Asked<'_> {
+    /// Returns a field beside the path. Members of a document are not fields.
+    fn field(&self, name: &str) -> Option<String> {
+        let body = match self.target {
+            Target::Document(_) => &[][..],
+            Target::Transcoded(_) | Target::Unknown => &self.content,
+        };
+        fields::find(name, &self.query, body)
+    }
+}
+
+impl Rest {
+    pub(super) fn new(api: Api) -> Self {
+        Self { api }
+    }
+
+    /// Serves every path that no other route took.
+    pub(super) async fn serve(self, request: Request) -> Response<Body> {
+        let (head, body) = request.into_parts();
+        let announcement = Announcement::asked(&self.api, &head.headers);
+        let mut body = Incoming::new(&head, body);
+        let answer = self.answer(&head, &mut body).await;
+        let mut response = answer.unwrap_or_else(|error| error_answer(&error));
+        if let Some(announcement) = announcement {
+            announcement.tell(&mut response);
+        }
+        response
+    }
+
+    async fn answer(&self, head: &Parts, body: &mut Incoming) -> Result<Response<Body>> {
+        let path = head.uri.path();
+        let target = match Target::parse(path) {
+            Ok(Target::Unknown) => {
+                let message = format!("there is no path {path:?}; /openapi.json lists all");
+                Err(Error::new(Reason::UnknownPath, message))
+            }
+            parsed => parsed,
+        };
+        let target = match target {
+            Ok(target) => target,
+            Err(error) => {
+                body.refuse().await;
+                return Err(error);
+            }
+        };
+        let content = body.collect(&head.headers, self.api.limits().request_bytes).await?;
+        let mut asked = Asked {
+            method: if head.method == Method::HEAD { Method::GET } else { head.method.clone() },
+            path,
+            target,
+            query: head.uri.query().unwrap_or_default().into(),
+            caller: call::caller(&head.extensions),
+            headers: &head.headers,
+            content: charset::utf8(&head.headers, content)?,
+        };
+        if matches!(asked.method, Method::GET | Method::DELETE) {
+            let content = std::mem::take(&mut asked.content);
+            // Some clients send a body with every GET. Only an object can hold fields.
+            if asked.method == Method::DELETE || content.trim_ascii_start().starts_with(b"{") {
+                asked.query = fields::into_query(&asked.query, &content)?.into_owned().into();
+            }
+        }
+        let mut response = self.under_conditions(&asked).await?;
+        if let Some(place) = paths::place_of_key(&asked.method, path) {
+            response.headers_mut().insert(header::LINK, HeaderValue::from_static(place));
+        }
+        Ok(response)
+    }
+
+    /// Runs the request if the conditions of its headers hold.
+    async fn under_conditions(&self, asked: &Asked<'_>) -> Result<Response<Body>> {
+        let conditions = match Conditions::read(asked.headers) {
+            Ok(None) => return self.run(asked, &asked.query).await,
+            Ok(Some(conditions)) => conditions,
+            // A read does no harm: answer it in full when a cache sends foreign tags.
+            Err(_) if asked.method == Method::GET => return self.run(asked, &asked.query).await,
+            Err(error) => return Err(error),
+        };
+        match asked.method {
+            _ if !paths::is_of_keys(asked.path) => self.run(asked, &asked.query).await,
+            Method::GET => {
+                let response = self.run(asked, &asked.query).await?;
+                Ok(if response.status().is_success() {
+                    checked(&conditions, response)
+                } else {
+                    response
+                })
+            }
+            Method::PUT | Method::DELETE => self.write(asked, &conditions).await,
+            _ if !paths::takes_post(asked.path) => self.run(asked, &asked.query).await,
+            _ => {
+                let message =
+                    "If-Match and If-None-Match are conditions on one key; this path has none";
+                Err(Error::new(Reason::InvalidRequest, message))
+            }
+        }
+    }
+
+    /// Writes one key. The key's shard checks the condition, as the version that the write
+    /// requires.
+    async fn write(&self, asked: &Asked<'_>, conditions: &Conditions) -> Result<Response<Body>> {
+        if let Some(own) = asked.field("ifVersion") {
+            // The reader of the field refuses a version that is no number.
+            let own = fields::whole(&own).and_then(|digits| digits.parse().ok());
+            return Ok(match own.filter(|&version| !conditions.hold(version)) {
+                Some(_) => {
+                    let message =
+                        "If-Match or If-None-Match does not allow the version in ifVersion";
+                    precondition_failed(&Error::new(Reason::VersionMismatch, message))
+                }
+                None => self.require(asked, &asked.query).await,
+            });
+        }
+        if let Some(version) = conditions.only_version() {
+            return Ok(self.require(asked, &fields::with_version(&asked.query, version)).await);
+        }
+        if asked.field("requestId").is_some() {
+            let message = "with a requestId the condition names one version, so that a repeat is the same write: \
+                           one tag in If-Match, If-None-Match: *, or ifVersion";
+            return Err(Error::new(Reason::InvalidRequest, message).with("field", "requestId"));
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            let version = self.version(asked).await?;
+            let holds = conditions.hold(version);
+            // A faulty request is refused for its fault, and not for the version.
+            let required = if holds { version } else { NO_VERSION };
+            let response = self.require(asked, &fields::with_version(&asked.query, required)).await;
+            if response.status() != StatusCode::PRECONDITION_FAILED {
+                return Ok(response);
+            }
+            if !holds {
+                return Ok(precondition_failed(&conditions.refusal(version)));
+            }
+        }
+        let message = "others change the key faster than its condition can be checked; the write was not applied";
+        Err(Error::overloaded(message, RETRY_AFTER))
+    }
+
+    /// Runs the request with a `query` or body that requires a version. Another version is 412,
+    /// because headers asked for it.
+    async fn require(&self, asked: &Asked<'_>, query: &str) -> Response<Body> {
+        let answer = self.run(asked, query).await;
+        let mut response = answer.unwrap_or_else(|error| error_answer(&error));
+        if response.status() == StatusCode::CONFLICT {
+            *response.status_mut() = StatusCode::PRECONDITION_FAILED;
+        }
+        response
+    }
+
+    /// The version that the key has.
+    async fn version(&self, asked: &Asked<'_>) -> Result<u64> {
+        let key = asked.target.key().unwrap_or_default();
+        let call = Call::new(asked.caller.clone(), asked.headers, self.api.limits());
+        Ok(self.api.version(key, call).await?.0)
+    }
+
+    /// Runs the request with `query` in place of its own.
+    async fn run(&self, asked: &Asked<'_>, query: &str) -> Result<Response<Body>> {
+        let Asked { method, path, target, caller, headers, content, .. } = asked;
+        let caller = caller.clone();
+        let served = match target {
+            Target::Document(key) => self
+                .api
+                .document(method, key.clone(), query, caller, headers, content.clone())
+                .await
+                .transpose()?,
+            Target::Transcoded(path) => {
+                Transcoded::new(self.api.clone(), caller)
+                    .serve(method, path, query, headers, content)
+                    .await?
+            }
+            Target::Unknown => None,
+        };
+        Ok(served.unwrap_or_else(|| not_allowed(path)))
+    }
+}
+
+/// The answer of a read under conditions: 412 if If-Match does not hold, 304 if If-None-Match does
+/// not.
+fn checked(conditions: &Conditions, response: Response<Body>) -> Response<Body> {
+    let tag = response.headers().get(header::ETAG);
+    // An answer without a tag exists, but no condition names it.
+    let version = tag.and_then(version_of).unwrap_or(NO_VERSION);
+    if !conditions.matches(version) {
+        return precondition_failed(&conditions.refusal(version));
+    }
+    if conditions.is_new(version) {
+        return response;
+    }
+    let mut unchanged = Response::new(Body::empty());
+    *unchanged.status_mut() = StatusCode::NOT_MODIFIED;
+    if let Some(tag) = tag {
+        unchanged.headers_mut().insert(header::ETAG, tag.clone());
+    }
+    unchanged
+}
+
+/// The answer when a condition of the headers does not hold.
+fn precondition_failed(error: &Error) -> Response<Body> {
+    let mut response = error_answer(error);
+    *response.status_mut() = StatusCode::PRECONDITION_FAILED;
+    response
+}
+
+/// An answer in JSON.
+pub(super) fn json_answer(status: StatusCode, body: Vec<u8>) -> Response<Body> {
+    let refused = if status == StatusCode::FORBIDDEN { status::key_hash(&body) } else { None };
+    let mut response = Response::new(Body::from(body));
+    *response.status_mut() = status;
+    if let Some(key) = refused {
+        response.extensions_mut().insert(RefusedKey(key));
+    }
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// An error as the body of an answer.
+pub(super) fn error_answer(error: &Error) -> Response<Body> {
+    let (_, status) = status::codes(error.kind());
+    let mut response = json_answer(status, status::to_json(error).into_bytes());
+    let retry =
+        error.retry_after().map(|delay| delay.as_secs() + u64::from(delay.subsec_nanos() > 0));
+    if let Some(seconds) = retry.or((error.kind() == Kind::Unavailable).then_some(1)) {
+        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+    }
+    response
+}
+
+fn not_allowed(path: &str) -> Response<Body> {
+    let allowed = paths::allowed_methods(path);
+    let error = Error::new(
+        Reason::MethodNotAllowed,
+        format!("this path does not take this method; it takes {allowed}"),
+    );
+    let mut response = error_answer(&error);
+    if let Ok(allowed) = HeaderValue::from_str(&allowed) {
+        response.headers_mut().insert(header::ALLOW, allowed);
+    }
+    response
+}

@@ -1,0 +1,297 @@
+//! Takes REST paths apart. No other module does.
+//!
+//! A key stands behind its prefix as it is or percent-encoded, slashes included: `a/b` and `a%2Fb`
+//! are the same key. It is decoded once. Every path that reaches the generated router has its key
+//! in one segment.
+
+use std::borrow::Cow;
+
+use http::Method;
+use percent_encoding::percent_decode_str;
+
+use crate::error::{Error, Reason, Result};
+use crate::proto::v1::Consistency;
+
+/// Prefixes of paths that the generated router serves. The rest of the path is a key.
+const TRANSCODED: [&str; 2] = ["/api/v1/kv", "/api/v1/keys"];
+
+/// The prefix of documents, which are not transcoded. The rest of the path is a key.
+const DOCUMENTS: &str = "/api/v1/json";
+
+/// Paths that take POST beside the methods of a key.
+const POSTED: [&str; 5] = ["/api/v1/kv/batch", "/api/v1/kv/batch-get", TXN, DELETE_RANGE, POLL];
+
+/// The path that tells which node leads each shard. It lies outside the prefixes below which
+/// everything is a key.
+const RING: &str = "/api/v1/ring";
+
+/// The path that tells callers who they are.
+const WHO_AM_I: &str = "/api/v1/whoami";
+
+/// Paths about users, roles and tokens are this one, or below it.
+const ACCESS: &str = "/api/v1/access";
+
+/// The path of transactions, which also lies outside of them.
+const TXN: &str = "/api/v1/txn";
+
+/// The path that removes the keys of a range.
+pub(in crate::api) const DELETE_RANGE: &str = "/api/v1/delete-range";
+
+/// The path that streams changes.
+pub(in crate::api) const WATCH: &str = "/api/v1/watch";
+
+/// The path that waits for the next changes.
+pub(in crate::api) const POLL: &str = "/api/v1/poll";
+
+/// The path of the node's counts.
+pub(in crate::api) const STATS: &str = "/api/v1/kv/stats";
+
+/// Paths that some methods do not take as a key. Each has a link to the path where the key of that
+/// name takes all methods.
+const FIXED_WORDS: [(&str, &str); 5] = [
+    ("/api/v1/kv/range", "</api/v1/keys/range>; rel=\"canonical\""),
+    ("/api/v1/kv/scan", "</api/v1/keys/scan>; rel=\"canonical\""),
+    (STATS, "</api/v1/keys/stats>; rel=\"canonical\""),
+    ("/api/v1/kv/batch", "</api/v1/keys/batch>; rel=\"canonical\""),
+    ("/api/v1/kv/batch-get", "</api/v1/keys/batch-get>; rel=\"canonical\""),
+];
+
+/// Prefix of the names of [`Consistency`] in proto3 JSON.
+const CONSISTENCY_PREFIX: &str = "CONSISTENCY_";
+
+/// Methods of a read-only path.
+const READ_METHODS: &str = "GET, HEAD";
+
+/// Methods of a path that names a key.
+const KEY_METHODS: &str = "GET, HEAD, PUT, DELETE";
+
+/// The target that a path names.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::api) enum Target<'a> {
+    /// A path for the generated router, with the slashes of its key encoded.
+    Transcoded(Cow<'a, str>),
+    /// The document under this key.
+    Document(String),
+    /// No served path.
+    Unknown,
+}
+
+impl<'a> Target<'a> {
+    /// Reads `path` as it came over the wire.
+    ///
+    /// # Errors
+    ///
+    /// INVALID_KEY when the key is empty, malformed percent-encoding or not UTF-8.
+    pub(in crate::api) fn parse(path: &'a str) -> Result<Self> {
+        if [RING, TXN, DELETE_RANGE, WATCH, POLL].contains(&path)
+            || methods_of_users(path).is_some()
+        {
+            return Ok(Self::Transcoded(path.into()));
+        }
+        for prefix in TRANSCODED {
+            if let Some(encoded) = below(path, prefix) {
+                decode_key(encoded)?;
+                if !encoded.contains('/') {
+                    return Ok(Self::Transcoded(path.into()));
+                }
+                return Ok(Self::Transcoded(
+                    format!("{prefix}/{}", encoded.replace('/', "%2F")).into(),
+                ));
+            }
+        }
+        match below(path, DOCUMENTS) {
+            Some(encoded) => decode_key(encoded).map(|key| Self::Document(key.into_owned())),
+            None => Ok(Self::Unknown),
+        }
+    }
+
+    /// Returns the key at the end of the path.
+    pub(in crate::api) fn key(&self) -> Option<String> {
+        match self {
+            Self::Transcoded(path) => path.rsplit('/').next().and_then(decode).map(Cow::into_owned),
+            Self::Document(key) => Some(key.clone()),
+            Self::Unknown => None,
+        }
+    }
+}
+
+/// Returns the methods of a path about users. `None` for all other paths.
+fn methods_of_users(path: &str) -> Option<&'static str> {
+    if path == WHO_AM_I {
+        return Some(READ_METHODS);
+    }
+    let parts: Vec<&str> = path.strip_prefix(ACCESS)?.split('/').collect();
+    match parts[..] {
+        [""] => Some(READ_METHODS),
+        ["", "roles", _] => Some("PUT, DELETE"),
+        ["", "users", _] => Some("PATCH, DELETE"),
+        ["", "users", _, "tokens"] => Some("POST"),
+        ["", "tokens", _] => Some("DELETE"),
+        _ => None,
+    }
+}
+
+/// True if only admins may use a path, whatever it is: all that is about users, but for the
+/// question who one is.
+pub(in crate::api) fn is_for_admins(path: &str) -> bool {
+    below(path, ACCESS).is_some()
+}
+
+/// True if the path names a key, or several.
+pub(in crate::api) fn is_of_keys(path: &str) -> bool {
+    ![RING, WATCH, POLL].contains(&path) && methods_of_users(path).is_none()
+}
+
+/// Returns the methods of a served path, for `Allow`.
+pub(in crate::api) fn allowed_methods(path: &str) -> String {
+    if let Some(methods) = methods_of_users(path) {
+        return methods.to_owned();
+    }
+    match path {
+        RING | WATCH => READ_METHODS.to_owned(),
+        POLL => format!("{READ_METHODS}, POST"),
+        TXN | DELETE_RANGE => "POST".to_owned(),
+        path if takes_post(path) => format!("{KEY_METHODS}, POST"),
+        _ => KEY_METHODS.to_owned(),
+    }
+}
+
+/// Returns the `Link` for a key that is named like a fixed path, if `method` means something else
+/// there.
+pub(in crate::api) fn place_of_key(method: &Method, path: &str) -> Option<&'static str> {
+    let is_key = match *method {
+        Method::PUT | Method::DELETE => true,
+        Method::GET => takes_post(path),
+        _ => false,
+    };
+    let (_, link) = FIXED_WORDS.into_iter().find(|(word, _)| is_key && *word == path)?;
+    Some(link)
+}
+
+/// True if the path takes POST. Paths of a key do not.
+pub(in crate::api) fn takes_post(path: &str) -> bool {
+    POSTED.contains(&path)
+}
+
+/// Returns the part after `prefix` and its slash. Empty if `path` is `prefix`; `None` if it is not
+/// below it.
+fn below<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+    let rest = path.strip_prefix(prefix)?;
+    if rest.is_empty() { Some(rest) } else { rest.strip_prefix('/') }
+}
+
+fn decode_key(encoded: &str) -> Result<Cow<'_, str>> {
+    if encoded.is_empty() {
+        return Err(Error::new(
+            Reason::InvalidKey,
+            "the path ends where the key should stand; a key has at least 1 byte",
+        ));
+    }
+    decode(encoded).ok_or_else(|| {
+        let message = "the key in the path is not percent-encoded UTF-8; each % must be followed by two hexadecimal digits";
+        Error::new(Reason::InvalidKey, message)
+    })
+}
+
+/// Percent-decodes `text`; `None` when that is malformed or not UTF-8.
+pub(in crate::api) fn decode(text: &str) -> Option<Cow<'_, str>> {
+    let malformed = text.split('%').skip(1).any(|escape| {
+        let digits = escape.as_bytes().get(..2);
+        !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+    });
+    if malformed {
+        return None;
+    }
+    percent_decode_str(text).decode_utf8().ok()
+}
+
+/// The query with `consistency=STALE` and its like written out as proto3 JSON names them:
+/// `CONSISTENCY_STALE`.
+pub(in crate::api) fn full_consistency(query: &str) -> Cow<'_, str> {
+    const NAME: &str = "consistency=";
+    let is_short = |pair: &str| {
+        pair.strip_prefix(NAME).is_some_and(|word| {
+            Consistency::from_str_name(&format!("{CONSISTENCY_PREFIX}{word}")).is_some()
+        })
+    };
+    if !query.split('&').any(is_short) {
+        return query.into();
+    }
+    let pairs = query.split('&').map(|pair| match pair.strip_prefix(NAME) {
+        Some(word) if is_short(pair) => format!("{NAME}{CONSISTENCY_PREFIX}{word}"),
+        _ => pair.to_owned(),
+    });
+    pairs.collect::<Vec<_>>().join("&").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn transcoded(path: &str) -> Option<String> {
+        match Target::parse(path) {
+            Ok(Target::Transcoded(path)) => Some(path.into_owned()),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn slashes_of_a_key_become_one_segment() {
+        assert_eq!(transcoded("/api/v1/ring").as_deref(), Some("/api/v1/ring"));
+        assert_eq!(transcoded("/api/v1/kv/a").as_deref(), Some("/api/v1/kv/a"));
+        assert_eq!(transcoded("/api/v1/kv/a/b%2Fc").as_deref(), Some("/api/v1/kv/a%2Fb%2Fc"));
+        assert_eq!(transcoded("/api/v1/keys//a/").as_deref(), Some("/api/v1/keys/%2Fa%2F"));
+    }
+
+    #[test]
+    fn documents_are_decoded_once() {
+        let target = Target::parse("/api/v1/json/a%252Fb/c+d").expect("legal");
+        assert_eq!(target, Target::Document("a%2Fb/c+d".to_owned()));
+    }
+
+    #[test]
+    fn a_key_that_is_empty_or_malformed_is_refused() {
+        for path in [
+            "/api/v1/kv",
+            "/api/v1/kv/",
+            "/api/v1/keys/",
+            "/api/v1/json",
+            "/api/v1/json/",
+            "/api/v1/kv/%",
+            "/api/v1/kv/%z0",
+            "/api/v1/kv/a%f",
+            "/api/v1/kv/%ff",
+            "/api/v1/json/%c3",
+        ] {
+            let error = Target::parse(path).expect_err(path);
+            assert_eq!(error.reason(), Reason::InvalidKey, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_consistency_may_be_written_short() {
+        assert_eq!(
+            full_consistency("limit=1&consistency=STALE"),
+            "limit=1&consistency=CONSISTENCY_STALE"
+        );
+        for as_it_is in ["", "consistency=CONSISTENCY_STALE", "consistency=stale", "a=STALE"] {
+            assert_eq!(full_consistency(as_it_is), as_it_is);
+        }
+    }
+
+    #[test]
+    fn other_paths_are_nobodys() {
+        for path in [
+            "/",
+            "/api/v1/ring/",
+            "/api/v1/kvs",
+            "/api/v1/keysx/a",
+            "/api/v2/kv/a",
+            "/api/v1/access/",
+            "/api/v1/accessories",
+            "/api/v1/access/users/a/b",
+        ] {
+            assert_eq!(Target::parse(path).expect("legal"), Target::Unknown, "{path}");
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Serves the paths of the annotations in `proto/` with the router that is generated from them, and
+//! adds what that router leaves open.
+
+use std::borrow::Cow;
+use std::pin::Pin;
+
+use axum::body::Body;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use http::{HeaderMap, Method, Response, header};
+use rest_over_grpc::handling::{Context, ResponseStream, Status};
+use rest_over_grpc::transcoding::{HttpResponse, Transcode as _, TranscodeResponse};
+
+use crate::access::Caller;
+use crate::api::admin::users;
+use crate::api::call::Call;
+use crate::api::rest::conditions::entity_tag;
+use crate::api::rest::diagnose;
+use crate::api::rest::fields;
+use crate::api::rest::json_answer;
+use crate::api::rest::paths;
+use crate::api::rest::sse;
+use crate::api::{Api, status};
+use crate::error::{Error, Kind, Result};
+use crate::proto::admin::{
+    AddTokenRequest, AddTokenResponse, AdminService, DeleteRoleRequest, DeleteRoleResponse,
+    DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest, DeleteUserResponse,
+    GetAccessRequest, GetAccessResponse, SetRoleRequest, SetRoleResponse, SetUserRequest,
+    SetUserResponse, WhoAmIRequest, WhoAmIResponse,
+};
+use crate::proto::rest::Transcoder;
+use crate::proto::v1::{
+    BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRangeRequest,
+    DeleteRangeResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse, GetRingRequest,
+    GetRingResponse, KvService, PollRequest, PollResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, ScanRequest, ScanResponse, StatsRequest, StatsResponse, TxnRequest, TxnResponse,
+    WatchRequest, WatchResponse,
+};
+
+/// Serves the annotated paths to one caller. The generated router hands over no more of a request
+/// than its headers, which a caller may forge.
+pub(in crate::api) struct Transcoded {
+    api: Api,
+    router: Transcoder<Handlers, Handlers>,
+}
+
+impl Transcoded {
+    pub(in crate::api) fn new(api: Api, caller: Caller) -> Self {
+        let handlers = Handlers(api.clone(), caller);
+        let router = Transcoder::new(handlers.clone(), handlers);
+        Self { api, router }
+    }
+
+    /// Serves a path of the annotations; `None` when it does not take the method.
+    pub(in crate::api) async fn serve(
+        &self,
+        method: &Method,
+        path: &str,
+        query: &str,
+        headers: &HeaderMap,
+        content: &[u8],
+    ) -> Result<Option<Response<Body>>> {
+        diagnose::before(method, path, query, content, self.api.limits())?;
+        let (mut query, mut content) = (paths::full_consistency(query), Cow::Borrowed(content));
+        let mut headers = headers.clone();
+        let form = (path == paths::WATCH).then(|| sse::Form::take(&mut headers));
+        if let Some(resumed) = form.and_then(|_| sse::resumed(&query, &headers)) {
+            query = resumed.into();
+        }
+        let mut is_plain = false;
+        loop {
+            let target = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
+            let answer =
+                self.router.try_transcode(method.as_str(), &target, headers.clone(), &content);
+            let unary = match answer.await {
+                None => return Ok(None),
+                Some(TranscodeResponse::Unary(unary)) => unary,
+                Some(TranscodeResponse::Streaming(streaming)) => {
+                    let (content_type, _, frames) = streaming.into_parts();
+                    // A failure in the middle cuts the connection, so that a broken answer never
+                    // looks complete.
+                    let frames =
+                        frames.map_err(|status| std::io::Error::other(status.message().to_owned()));
+                    let frames = frames.map_ok(move |frame| match form {
+                        Some(form) => form.wrap(frame),
+                        None => frame,
+                    });
+                    let opening = form.and_then(|form| form.opening(&query));
+                    let frames = futures::stream::iter(opening.map(Ok)).chain(frames);
+                    let mut response = Response::new(Body::from_stream(frames));
+                    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+                    if let Some(form) = form {
+                        form.mark(&mut response);
+                    }
+                    return Ok(Some(response));
+                }
+            };
+            if unary.status().is_success() {
+                return Ok(Some(answered(path, unary)));
+            }
+            let Some(error) = diagnose::after(unary.body(), path, &query, &content) else {
+                return Ok(Some(answered(path, unary)));
+            };
+            // The generated reader refused before any work was done. It may have failed on a form
+            // that proto3 JSON allows.
+            let plain_query = fields::plain_query(&query);
+            let plain_body = fields::plain_body(&content).filter(|_| !diagnose::is_map(path));
+            if is_plain
+                || error.kind() != Kind::Invalid
+                || (&plain_query, &plain_body) == (&None, &None)
+            {
+                return Err(error);
+            }
+            is_plain = true;
+            query = plain_query.map_or(query, Cow::Owned);
+            content = plain_body.map_or(content, Cow::Owned);
+        }
+    }
+}
+
+/// Adapts the answer of the generated router to this API.
+fn answered(path: &str, mut unary: HttpResponse) -> Response<Body> {
+    let (status, headers) = (unary.status(), std::mem::take(unary.headers_mut()));
+    let body = unary.into_body();
+    let body = if path == paths::STATS { fields::counts(&body) } else { body };
+    let mut response = json_answer(status, body);
+    response.headers_mut().extend(headers);
+    response
+}
+
+/// The operations as the generated router calls them, for one caller.
+#[derive(Clone)]
+struct Handlers(Api, Caller);
+
+impl Handlers {
+    fn call(&self, context: &mut Context) -> Call {
+        Call::new(self.1.clone(), &context.take_request_headers(), self.0.limits())
+    }
+}
+
+fn refuse(error: Error) -> Status {
+    status::to_rest(&error)
+}
+
+impl KvService for Handlers {
+    async fn put(&self, request: PutRequest, context: &mut Context) -> Result<PutResponse, Status> {
+        let call = self.call(context);
+        self.0.put(request, call).await.map_err(refuse)
+    }
+
+    async fn get(&self, request: GetRequest, context: &mut Context) -> Result<GetResponse, Status> {
+        let call = self.call(context);
+        let found = self.0.get(request, call).await.map_err(refuse)?;
+        // The answer for a key that expires contains the seconds that are left, so it changes every
+        // second and gets no tag.
+        if found.ttl.is_none() {
+            context.insert_response_header(header::ETAG, entity_tag(found.version));
+        }
+        Ok(found)
+    }
+
+    async fn delete(
+        &self,
+        request: DeleteRequest,
+        context: &mut Context,
+    ) -> Result<DeleteResponse, Status> {
+        let call = self.call(context);
+        self.0.delete(request, call).await.map_err(refuse)
+    }
+
+    async fn batch_put(
+        &self,
+        request: BatchPutRequest,
+        context: &mut Context,
+    ) -> Result<BatchPutResponse, Status> {
+        let call = self.call(context);
+        self.0.batch_put(request, call).await.map_err(refuse)
+    }
+
+    async fn batch_get(
+        &self,
+        request: BatchGetRequest,
+        context: &mut Context,
+    ) -> Result<BatchGetResponse, Status> {
+        let call = self.call(context);
+        self.0.batch_get(request, call).await.map_err(refuse)
+    }
+
+    async fn txn(&self, request: TxnRequest, context: &mut Context) -> Result<TxnResponse, Status> {
+        let call = self.call(context);
+        self.0.txn(request, call).await.map_err(refuse)
+    }
+
+    async fn delete_range(
+        &self,
+        request: DeleteRangeRequest,
+        context: &mut Context,
+    ) -> Result<DeleteRangeResponse, Status> {
+        let call = self.call(context);
+        self.0.delete_range(request, call).await.map_err(refuse)
+    }
+
+    async fn range(
+        &self,
+        request: RangeRequest,
+        context: &mut Context,
+    ) -> Result<RangeResponse, Status> {
+        let call = self.call(context);
+        self.0.range(request, call).await.map_err(refuse)
+    }
+
+    async fn scan(
+        &self,
+        request: ScanRequest,
+        context: &mut Context,
+    ) -> Result<ResponseStream<ScanResponse>, Status> {
+        let call = self.call(context);
+        let items = self.0.scan(request, call).map_err(refuse)?;
+        let items = self.0.counted("rest", items);
+        let items: Pin<Box<dyn Stream<Item = Result<ScanResponse, Status>> + Send>> =
+            Box::pin(items.map(|item| item.map_err(refuse)));
+        Ok(items)
+    }
+
+    async fn watch(
+        &self,
+        request: WatchRequest,
+        context: &mut Context,
+    ) -> Result<ResponseStream<WatchResponse>, Status> {
+        let call = self.call(context);
+        let messages = self.0.watch(request, call).await.map_err(refuse)?;
+        let messages = self.0.counted("rest", messages);
+        let messages: Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>> =
+            Box::pin(messages.map(|message| message.map_err(refuse)));
+        Ok(messages)
+    }
+
+    async fn poll(
+        &self,
+        request: PollRequest,
+        context: &mut Context,
+    ) -> Result<PollResponse, Status> {
+        let call = self.call(context);
+        self.0.poll(request, call).await.map_err(refuse)
+    }
+
+    async fn stats(&self, _: StatsRequest, _: &mut Context) -> Result<StatsResponse, Status> {
+        self.0.stats(&self.1).await.map_err(refuse)
+    }
+
+    async fn get_ring(
+        &self,
+        _: GetRingRequest,
+        _: &mut Context,
+    ) -> Result<GetRingResponse, Status> {
+        self.0.ring(&self.1).map_err(refuse)
+    }
+}
+
+impl AdminService for Handlers {
+    async fn who_am_i(&self, _: WhoAmIRequest, _: &mut Context) -> Result<WhoAmIResponse, Status> {
+        Ok(users::describe(&self.1))
+    }
+
+    async fn get_access(
+        &self,
+        _: GetAccessRequest,
+        _: &mut Context,
+    ) -> Result<GetAccessResponse, Status> {
+        self.0.users(&self.1).map_err(refuse)
+    }
+
+    async fn set_role(
+        &self,
+        request: SetRoleRequest,
+        _: &mut Context,
+    ) -> Result<SetRoleResponse, Status> {
+        self.0.set_role(request, &self.1).await.map_err(refuse)
+    }
+
+    async fn delete_role(
+        &self,
+        request: DeleteRoleRequest,
+        _: &mut Context,
+    ) -> Result<DeleteRoleResponse, Status> {
+        self.0.delete_role(request, &self.1).await.map_err(refuse)
+    }
+
+    async fn set_user(
+        &self,
+        request: SetUserRequest,
+        _: &mut Context,
+    ) -> Result<SetUserResponse, Status> {
+        self.0.set_user(request, &self.1).await.map_err(refuse)
+    }
+
+    async fn delete_user(
+        &self,
+        request: DeleteUserRequest,
+        _: &mut Context,
+    ) -> Result<DeleteUserResponse, Status> {
+        self.0.delete_user(request, &self.1).await.map_err(refuse)
+    }
+
+    async fn add_token(
+        &self,
+        request: AddTokenRequest,
+        _: &mut Context,
+    ) -> Result<AddTokenResponse, Status> {
+        self.0.add_token(request, &self.1).await.map_err(refuse)
+    }
+
+    async fn delete_token(
+        &self,
+        request: DeleteTokenRequest,
+        _: &mut Context,
+    ) -> Result<DeleteTokenResponse, Status> {
+        self.0.delete_token(request, &self.1).await.map_err(refuse)
+    }
+}
