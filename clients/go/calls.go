@@ -6,104 +6,105 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Put stores value, which is anything that encoding/json can write, and gives the key's new version.
+// Put stores value, which can be anything that encoding/json can marshal, and returns the key's new version.
 // Options: [WithTTL], [WithIfVersion], [WithRequestID].
 func (c *Client) Put(ctx context.Context, key string, value any, options ...Option) (uint64, error) {
 	request, err := putJSON(key, value, options)
 	return putMethod.call(ctx, c, request, err)
 }
 
-// PutText stores text that is JSON already, byte for byte. Else as Put.
+// PutText is like Put, but stores already encoded JSON text byte for byte.
 func (c *Client) PutText(ctx context.Context, key, text string, options ...Option) (uint64, error) {
 	request, err := putText(key, text, options)
 	return putMethod.call(ctx, c, request, err)
 }
 
-// PutRaw stores any bytes. Else as Put.
+// PutRaw is like Put, but stores arbitrary bytes.
 func (c *Client) PutRaw(ctx context.Context, key string, raw []byte, options ...Option) (uint64, error) {
 	request, err := putRaw(key, raw, options)
 	return putMethod.call(ctx, c, request, err)
 }
 
-// Get reads one key. A missing key is nil without an error. Options: [WithConsistency].
+// Get reads one key. It returns nil and no error if the key does not exist. Options: [WithConsistency].
 func (c *Client) Get(ctx context.Context, key string, options ...Option) (*Entry, error) {
 	request, err := get(key, options)
 	return getMethod.call(ctx, c, request, err)
 }
 
-// Delete removes one key and tells whether it was there. Options: [WithIfVersion], [WithRequestID].
+// Delete deletes one key and reports whether it existed. Options: [WithIfVersion], [WithRequestID].
 func (c *Client) Delete(ctx context.Context, key string, options ...Option) (bool, error) {
 	request, err := remove(key, options)
 	return deleteMethod.call(ctx, c, request, err)
 }
 
-// BatchPut stores many values, each anything that encoding/json can write, at one moment, and tells how many. If it fails, none is stored.
-// Options: [WithTTL], [WithRequestID], [WithPerShard].
+// BatchPut encodes multiple values as JSON, stores them atomically and returns the number stored. Options:
+// [WithTTL], [WithRequestID], [WithPerShard].
 func (c *Client) BatchPut(ctx context.Context, entries map[string]any, options ...Option) (int, error) {
 	request, err := batchPutJSON(entries, options)
 	return batchPutMethod.call(ctx, c, request, err)
 }
 
-// BatchPutText stores many texts that are JSON already, byte for byte. Else as BatchPut.
+// BatchPutText is like BatchPut, but stores already encoded JSON texts byte for byte.
 func (c *Client) BatchPutText(ctx context.Context, entries map[string]string, options ...Option) (int, error) {
 	request, err := batchPutText(entries, options)
 	return batchPutMethod.call(ctx, c, request, err)
 }
 
-// BatchGet reads many keys, in their order; missing ones are left out. Options: [WithConsistency].
+// BatchGet reads multiple keys. Entries are in request order, and missing keys are omitted. Options:
+// [WithConsistency].
 func (c *Client) BatchGet(ctx context.Context, keys []string, options ...Option) ([]*Entry, error) {
 	request, err := batchGet(keys, options)
 	return batchGetMethod.call(ctx, c, request, err)
 }
 
-// Stats counts what one node stores and has done.
+// Stats returns the storage and operation statistics of the responding node.
 func (c *Client) Stats(ctx context.Context) (*pb.StatsResponse, error) {
 	return invoke(ctx, c, read, &pb.StatsRequest{}, pb.KvServiceClient.Stats)
 }
 
-// Put starts what [Client.Put] does.
+// Put is the pipelined form of [Client.Put].
 func (s *Session) Put(ctx context.Context, key string, value any, options ...Option) *Pending[uint64] {
 	request, err := putJSON(key, value, options)
 	return putMethod.start(ctx, s, request, err)
 }
 
-// PutText starts what [Client.PutText] does.
+// PutText is the pipelined form of [Client.PutText].
 func (s *Session) PutText(ctx context.Context, key, text string, options ...Option) *Pending[uint64] {
 	request, err := putText(key, text, options)
 	return putMethod.start(ctx, s, request, err)
 }
 
-// PutRaw starts what [Client.PutRaw] does. The bytes may be changed once it has returned.
+// PutRaw is the pipelined form of [Client.PutRaw]. The caller may modify raw once PutRaw has returned.
 func (s *Session) PutRaw(ctx context.Context, key string, raw []byte, options ...Option) *Pending[uint64] {
 	request, err := putRaw(key, raw, options)
 	return putMethod.start(ctx, s, request, err)
 }
 
-// Get starts what [Client.Get] does.
+// Get is the pipelined form of [Client.Get].
 func (s *Session) Get(ctx context.Context, key string, options ...Option) *Pending[*Entry] {
 	request, err := get(key, options)
 	return getMethod.start(ctx, s, request, err)
 }
 
-// Delete starts what [Client.Delete] does.
+// Delete is the pipelined form of [Client.Delete].
 func (s *Session) Delete(ctx context.Context, key string, options ...Option) *Pending[bool] {
 	request, err := remove(key, options)
 	return deleteMethod.start(ctx, s, request, err)
 }
 
-// BatchPut starts what [Client.BatchPut] does.
+// BatchPut is the pipelined form of [Client.BatchPut].
 func (s *Session) BatchPut(ctx context.Context, entries map[string]any, options ...Option) *Pending[int] {
 	request, err := batchPutJSON(entries, options)
 	return batchPutMethod.start(ctx, s, request, err)
 }
 
-// BatchPutText starts what [Client.BatchPutText] does.
+// BatchPutText is the pipelined form of [Client.BatchPutText].
 func (s *Session) BatchPutText(ctx context.Context, entries map[string]string, options ...Option) *Pending[int] {
 	request, err := batchPutText(entries, options)
 	return batchPutMethod.start(ctx, s, request, err)
 }
 
-// BatchGet starts what [Client.BatchGet] does.
+// BatchGet is the pipelined form of [Client.BatchGet].
 func (s *Session) BatchGet(ctx context.Context, keys []string, options ...Option) *Pending[[]*Entry] {
 	request, err := batchGet(keys, options)
 	return batchGetMethod.start(ctx, s, request, err)

@@ -10,29 +10,31 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Entry is one key as it is stored.
+// Entry is a stored key with its value and metadata.
 type Entry struct {
 	Key string
-	// Version is that of the write that stored it.
+	// Version is the version of the write that stored the value.
 	Version uint64
-	// TTL is what is left until the key expires, in whole seconds rounded up. 0: it does not expire.
+	// TTL is the time left until the key expires, rounded up to whole seconds. It is 0 if the key does not
+	// expire.
 	TTL time.Duration
-	// Text is the JSON text, byte for byte as it was stored. Empty for raw bytes and where only keys were asked for; JSON text never
-	// is.
+	// Text is the JSON text, byte for byte as it was stored. It is empty for raw values and with [WithKeysOnly];
+	// valid JSON is never empty.
 	Text string
-	// Raw are the bytes that [Client.PutRaw] stored; not nil even if there are none. Nil for JSON and where only keys were asked for.
+	// Raw holds the bytes stored by [Client.PutRaw], and is non-nil even for an empty value. It is nil for JSON
+	// values and with [WithKeysOnly].
 	Raw []byte
 }
 
-// JSON decodes the stored JSON into what target points to, as json.Unmarshal does.
+// JSON decodes the stored JSON into target, like json.Unmarshal.
 func (e *Entry) JSON(target any) error {
 	if e.Text == "" {
-		return fmt.Errorf("kvstore: %q holds no JSON text: it was stored as raw bytes, or only keys were asked for", e.Key)
+		return fmt.Errorf("kvstore: %q has no JSON text: it was stored as raw bytes or read with WithKeysOnly", e.Key)
 	}
 	return json.Unmarshal([]byte(e.Text), target)
 }
 
-// stored is what GetResponse, Item and ScanResponse have in common.
+// stored is the interface shared by GetResponse, Item and ScanResponse.
 type stored interface {
 	GetKey() string
 	GetVersion() uint64
@@ -44,7 +46,7 @@ type stored interface {
 func entryOf(message stored) *Entry {
 	return &Entry{
 		Key: message.GetKey(), Version: message.GetVersion(), TTL: time.Duration(message.GetTtl()) * time.Second,
-		// Bytes that were received are never nil, even when there are none.
+		// Received bytes are never nil, even if they are empty.
 		Text: message.GetValue(), Raw: message.GetRaw(),
 	}
 }
@@ -57,7 +59,7 @@ func entriesOf(items []*pb.Item) []*Entry {
 	return entries
 }
 
-// encode gives the JSON text of value. Unlike json.Marshal it leaves <, > and & as they are: this is no HTML.
+// encode returns the JSON text of value. Unlike json.Marshal, it does not escape <, > and & for HTML.
 func encode(value any) (string, error) {
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
@@ -68,7 +70,8 @@ func encode(value any) (string, error) {
 	return string(bytes.TrimSuffix(text.Bytes(), []byte("\n"))), nil
 }
 
-// checkText refuses what protobuf cannot carry, before grpc fails on it in a way that looks like a broken connection.
+// checkText rejects invalid UTF-8 up front, because grpc would fail with an error that looks like a broken
+// connection.
 func checkText(reason, what string, texts ...string) error {
 	for _, text := range texts {
 		if !utf8.ValidString(text) {

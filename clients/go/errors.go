@@ -13,26 +13,25 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The consequences of a failure: compare with errors.Is. A failure matches at most one of these.
+// Error categories, for use with errors.Is. An error matches at most one of them.
 var (
-	// ErrInvalidArgument means that the request is wrong: repeating it cannot help.
+	// ErrInvalidArgument means that the request is invalid. Retrying it cannot succeed.
 	ErrInvalidArgument = errors.New("kvstore: invalid argument")
-	// ErrVersionMismatch means that the condition of [WithIfVersion] did not hold, or that others were faster than [Client.Transact]
-	// until its deadline; nothing was written.
+	// ErrVersionMismatch means that the [WithIfVersion] condition failed, or that [Client.Transact] kept
+	// conflicting with other writers until its deadline. Nothing was written.
 	ErrVersionMismatch = errors.New("kvstore: version mismatch")
-	// ErrOverloaded means that a limit of the server is reached; nothing was written.
+	// ErrOverloaded means that a server limit was reached. Nothing was written.
 	ErrOverloaded = errors.New("kvstore: overloaded")
-	// ErrUnavailable means that nobody can serve the request now; nothing was written.
+	// ErrUnavailable means that no node can currently serve the request. Nothing was written.
 	ErrUnavailable = errors.New("kvstore: unavailable")
-	// ErrOutcomeUnknown means that a write may or may not have been applied. Repeating it with the same [WithRequestID]
-	// within 10 minutes applies it once.
+	// ErrOutcomeUnknown means that a write may or may not have been applied. Retrying it with the same
+	// [WithRequestID] within 10 minutes ensures that it is applied only once.
 	ErrOutcomeUnknown = errors.New("kvstore: outcome unknown")
-	// ErrUnauthenticated means that the server wants to know who calls, or refuses the token or
-	// certificate that was shown.
+	// ErrUnauthenticated means that the server requires a credential, or rejected the token or certificate.
 	ErrUnauthenticated = errors.New("kvstore: unauthenticated")
-	// ErrPermissionDenied means that the caller is known, and may not do this.
+	// ErrPermissionDenied means that the authenticated user lacks permission for the operation.
 	ErrPermissionDenied = errors.New("kvstore: permission denied")
-	// ErrCorruption means that stored data is damaged.
+	// ErrCorruption means that stored data is corrupt.
 	ErrCorruption = errors.New("kvstore: corruption")
 	// ErrClosed means that the client or the session was closed.
 	ErrClosed = errors.New("kvstore: closed")
@@ -53,26 +52,27 @@ const (
 	reasonVersionMismatch  = "VERSION_MISMATCH"
 )
 
-// Error is every failure of a call. Reach it with errors.As; compare with the sentinels of this package with errors.Is. Where a deadline
-// passed or the caller cancelled, context.DeadlineExceeded or context.Canceled matches as well.
+// Error is the type of every error that a call returns. Use errors.As to access its fields, and errors.Is to
+// compare it with this package's sentinel errors. After a deadline or cancellation, it also matches
+// context.DeadlineExceeded or context.Canceled.
 type Error struct {
-	// Code is the gRPC code; Unavailable for every failure of the transport but a deadline or a limit.
+	// Code is the gRPC status code. Transport errors are Unavailable, except for deadlines and resource limits.
 	Code codes.Code
-	// Reason is the server's stable name of the failure, such as "INVALID_KEY". Empty when the failure is not the store's answer: the
-	// transport or a proxy failed, or the deadline passed.
+	// Reason is the server's stable error identifier, such as "INVALID_KEY". It is empty if the error did not
+	// come from the server: the transport or a proxy failed, or the deadline passed.
 	Reason string
-	// Message is for people.
+	// Message is a human-readable description.
 	Message string
-	// Metadata are facts about the failure, such as the limit that was exceeded.
+	// Metadata holds machine-readable details, such as the limit that was exceeded.
 	Metadata map[string]string
 
 	unknown    bool          // the write may have been applied
-	unsent     bool          // there was no connection to send anything over
-	retryAfter time.Duration // the server asks for at least this wait
-	cause      error         // why this side gave up: the context's error or ErrClosed
+	unsent     bool          // there was no connection, so nothing was sent
+	retryAfter time.Duration // the minimum retry delay that the server requested
+	cause      error         // why the client gave up: the context's error or ErrClosed
 }
 
-// Error tells code, reason and message.
+// Error formats the code, reason and message.
 func (e *Error) Error() string {
 	text := "kvstore: "
 	if e.unknown && e.Reason != reasonOutcomeUnknown {
@@ -89,7 +89,8 @@ func (e *Error) text() string {
 	return text + ": " + e.Message
 }
 
-// Is matches the sentinels of this package, and context.DeadlineExceeded for the server's deadline, too.
+// Is matches this package's sentinel errors. It also matches context.DeadlineExceeded if the deadline expired
+// on the server.
 func (e *Error) Is(target error) bool {
 	switch target {
 	case ErrOutcomeUnknown:
@@ -114,19 +115,19 @@ func (e *Error) Is(target error) bool {
 	return false
 }
 
-// Unwrap gives the context's error, or [ErrClosed], where that ended the call.
+// Unwrap returns the context's error or [ErrClosed], if one of them ended the call.
 func (e *Error) Unwrap() error { return e.cause }
 
-// GRPCStatus is for status.FromError and status.Code.
+// GRPCStatus supports status.FromError and status.Code.
 func (e *Error) GRPCStatus() *status.Status { return status.New(e.Code, e.Message) }
 
-// retryable says whether another attempt may help.
+// retryable reports whether another attempt may succeed.
 func (e *Error) retryable() bool {
 	return e.cause == nil && (e.unknown || e.Code == codes.Unavailable || e.Code == codes.ResourceExhausted)
 }
 
-// settles says whether this answer holds for earlier attempts of the same write, too: the store has looked at the request itself, and would
-// have known its id.
+// settles reports whether this error also decides the outcome of earlier attempts of the same write. That is
+// the case if the server evaluated the request itself, because it would have recognized the request id.
 func (e *Error) settles() bool {
 	switch e.Code {
 	case codes.InvalidArgument, codes.FailedPrecondition:
@@ -135,7 +136,7 @@ func (e *Error) settles() bool {
 	return e.Reason == reasonVersionMismatch
 }
 
-// endedBy says that this side gave up, and why.
+// endedBy records that the client gave up, and why.
 func (e *Error) endedBy(cause error) {
 	e.cause, e.Code = cause, status.FromContextError(cause).Code()
 	if cause == ErrClosed {
@@ -151,12 +152,14 @@ func closed(what string) *Error {
 	return &Error{Code: codes.Canceled, Message: what + " is closed", cause: ErrClosed}
 }
 
-// notSent is told apart from an end during an attempt, which leaves a write's outcome open.
+// notSent is the error for a call that ended before an attempt began, so that a write is known not to be
+// applied.
 func notSent(ended error) *Error {
 	return &Error{Code: status.FromContextError(ended).Code(), Message: "not sent: " + ended.Error(), cause: ended}
 }
 
-// failureOf turns what grpc reports into an Error. Where the store has not answered, the end of ctx or of the client may be the reason.
+// failureOf converts a grpc error to an Error. If the server did not respond, the cause may be that ctx ended
+// or the client was closed.
 func (c *Client) failureOf(ctx context.Context, err error, kind kind) *Error {
 	failure := fromStatus(status.Convert(err), kind)
 	if failure.Reason != "" {
@@ -170,7 +173,7 @@ func (c *Client) failureOf(ctx context.Context, err error, kind kind) *Error {
 	return failure
 }
 
-// failureAt is failureOf for an attempt. Where that sent nothing, a write cannot have been applied.
+// failureAt is failureOf for one attempt. If the attempt sent nothing, a write cannot have been applied.
 func (c *Client) failureAt(ctx context.Context, err error, kind kind, sent *sent) *Error {
 	if !sent.nothing() {
 		return c.failureOf(ctx, err, kind)
@@ -180,15 +183,16 @@ func (c *Client) failureAt(ctx context.Context, err error, kind kind, sent *sent
 		failure.unsent = true
 		failure.Message = "no connection to a node, nothing was sent: " + failure.Message
 		if strings.Contains(failure.Message, "reading server preface") {
-			failure.Message += "; the node may want https://, or a certificate of this cluster in tls.crt"
+			failure.Message += "; the node may require https://, or a certificate of this cluster in tls.crt"
 		}
 	}
 	return failure
 }
 
-// endOf tells whether ctx is over, and why: its deadline (or one that this package set as the cause), or its cancellation.
+// endOf returns why ctx has ended: its deadline (or one that this package set as the cause) or its
+// cancellation. It returns nil if ctx is still live.
 func endOf(ctx context.Context) error {
-	// The server ends a call at the same moment, and its word may come before the context's own timer.
+	// The server enforces the same deadline, and its error may arrive before the context's timer fires.
 	deadline, given := ctx.Deadline()
 	if given && !time.Now().Before(deadline) || context.Cause(ctx) == context.DeadlineExceeded {
 		return context.DeadlineExceeded
@@ -196,7 +200,7 @@ func endOf(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// fromStatus reads a status and its details.
+// fromStatus converts a status and its details to an Error.
 func fromStatus(answer *status.Status, kind kind) *Error {
 	failure := &Error{Code: answer.Code(), Message: answer.Message()}
 	for _, detail := range answer.Details() {
@@ -219,8 +223,8 @@ func fromStatus(answer *status.Status, kind kind) *Error {
 	return failure
 }
 
-// mayBeTransport lists the codes that grpc, proxies and resets make by themselves at any moment of a call, whatever they call it. The others
-// are answers that somebody gave instead of passing the call on.
+// mayBeTransport reports whether grpc, a proxy or a connection reset can produce this code at any point in a
+// call. Other codes mean that an intermediary rejected the call without forwarding it.
 func mayBeTransport(code codes.Code) bool {
 	switch code {
 	case codes.Unavailable, codes.Canceled, codes.DeadlineExceeded, codes.Internal, codes.Unknown, codes.Aborted, codes.ResourceExhausted:

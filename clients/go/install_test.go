@@ -42,7 +42,7 @@ func TestTheFirstExampleRunsInAnEmptyProject(t *testing.T) {
 			run := func(name string, arguments ...string) string {
 				command := exec.Command(name, arguments...)
 				command.Dir = project
-				// Proxies of the environment are not for loopback. The commands of Go need them as they are.
+				// Proxy variables must not apply to loopback. The go command needs them unchanged.
 				if name != "go" {
 					url := proxy.URL
 					command.Env = append(os.Environ(), "http_proxy="+url, "HTTP_PROXY="+url, "https_proxy="+url, "HTTPS_PROXY="+url)

@@ -1,13 +1,13 @@
-// Package kvstore is the client of kvstore, a distributed JSON key/value store.
+// Package kvstore is the Go client for kvstore, a distributed JSON key/value store.
 //
 //	client, err := kvstore.New(kvstore.Config{Endpoints: []string{"http://127.0.0.1:9090"}})
 //	defer client.Close()
 //	version, err := client.Put(ctx, "user/1", user, kvstore.WithTTL(time.Hour))
-//	entry, err := client.Get(ctx, "user/1") // nil: there is no such key
+//	entry, err := client.Get(ctx, "user/1") // nil if the key does not exist
 //	for entry, err := range client.Range(ctx, kvstore.WithPrefix("user/")) { ... }
 //
-// Every call has a deadline: the one of its context, else [Config.Timeout]. It covers all retries. A write carries a request id
-// that is kept over its retries, so that it is applied once. Every failure is an [*Error]; see there.
+// Every call has a deadline that covers all its retries: the context's deadline, or else [Config.Timeout]. A
+// write keeps the same request id across retries, so it is applied only once. Errors are of type [*Error].
 package kvstore
 
 import (
@@ -32,37 +32,40 @@ import (
 
 const (
 	plainScheme, secureScheme = "http://", "https://"
-	// Behind the scheme.
+	// The default endpoint, without its scheme.
 	defaultEndpoint = "127.0.0.1:9090"
 	defaultTimeout  = 5 * time.Second
 	keepAlive       = 20 * time.Second
-	// Below the default deadline, so that an endpoint that swallows packets leaves time for the next one.
+	// Shorter than the default deadline, so that an endpoint that drops packets leaves time to try the next one.
 	connectTimeout = 2 * time.Second
-	// A server that comes back is found within about this time. Below unreachableMax, so that no call takes it for gone.
+	// A restarted server is reconnected within about this time. It is below unreachableMax, so that calls do not
+	// give up first.
 	reconnectDelayMax = 400 * time.Millisecond
-	// Far above the pages and batches that a server gives out by default (4 MiB), as operators may raise them.
+	// Far above the server's default limit for pages and batches (4 MiB), because operators may raise that
+	// limit.
 	answerBytesMax = 64 << 20
 )
 
-// Config says where the store is. The zero value is a good one.
+// Config configures a Client. The zero value is valid.
 type Config struct {
-	// Endpoints are tried in turn: "http://host:port" or "host:port", or "https://host:port" for TLS.
-	// None given: those of the environment variable KVSTORE_ENDPOINTS (comma separated), else
-	// http://127.0.0.1:9090, and https://127.0.0.1:9090 with a security directory.
+	// Endpoints are tried in turn. Each is "http://host:port", "host:port", or "https://host:port" for TLS. The
+	// default is the comma-separated environment variable KVSTORE_ENDPOINTS, or else http://127.0.0.1:9090
+	// (https://127.0.0.1:9090 with a security directory).
 	Endpoints []string
-	// Security is the directory with "ca.crt", and with the caller's "token", or "tls.crt" and
-	// "tls.key". Empty: that of the environment variable KVSTORE_SECURITY_DIR, else none.
+	// Security is the directory that contains "ca.crt" and the client's credential: either "token", or "tls.crt"
+	// and "tls.key". The default is the environment variable KVSTORE_SECURITY_DIR, if set.
 	Security string
-	// Timeout is the deadline of calls whose context has none. 0 means 5 s.
+	// Timeout applies to calls whose context has no deadline. 0 means 5 s.
 	Timeout time.Duration
-	// DialOptions go to every connection after the client's own: interceptors (they see every attempt of a call), credentials, ...
+	// DialOptions are applied to every connection after the client's own options, for example to add credentials
+	// or interceptors. Interceptors see every attempt of a call.
 	DialOptions []grpc.DialOption
-	// WithoutRouting sends every call to an endpoint. Otherwise operations on one key go straight to the node that leads its shard, at the
-	// address that the cluster names, where that can be reached. TLS is used as for the endpoints.
+	// WithoutRouting sends every call to an endpoint. By default, single-key operations go directly to the
+	// shard's leader if its advertised address is reachable, with the same TLS settings as the endpoints.
 	WithoutRouting bool
 }
 
-// Client reads and writes one store. Safe for use by many goroutines; make one and share it.
+// Client is a client for one store. It is safe for concurrent use; create one and share it.
 type Client struct {
 	endpoints []endpoint
 	timeout   time.Duration
@@ -77,7 +80,7 @@ type Client struct {
 	// Replaced by tests.
 	random func(bound time.Duration) time.Duration // uniform in [0, bound]
 	sleep  func(context.Context, time.Duration)
-	// Silence after which a watch is opened again.
+	// A watch reconnects after receiving nothing for this long.
 	silence time.Duration
 }
 
@@ -86,10 +89,10 @@ type endpoint struct {
 	service    pb.KvServiceClient
 }
 
-// New makes a client. It connects at the first call, so that it fails only for a wrong configuration.
+// New creates a client. It does not connect until the first call, so it fails only if config is invalid.
 func New(config Config) (*Client, error) {
 	if config.Timeout < 0 {
-		return nil, invalid(reasonInvalidOption, "the timeout is %v; it must be above 0, and 0 for %v", config.Timeout, defaultTimeout)
+		return nil, invalid(reasonInvalidOption, "the timeout is %v; it must be positive, or 0 for the default of %v", config.Timeout, defaultTimeout)
 	}
 	client := &Client{timeout: config.Timeout, random: random, sleep: sleep, silence: watchSilence}
 	client.life, client.end = context.WithCancel(context.Background())
@@ -106,7 +109,7 @@ func New(config Config) (*Client, error) {
 			_ = client.Close()
 			host := strings.TrimPrefix(address, plainScheme)
 			return nil, invalid(reasonInvalidEndpoint,
-				"the token in %s is not sent to http://%s, because others could read it on its way; write https://%s",
+				"the token in %s is not sent to http://%s, because the connection is not encrypted; use https://%s",
 				client.security.directory, host, host)
 		}
 		connection, err := dial(address, client.security, config.DialOptions)
@@ -120,7 +123,7 @@ func New(config Config) (*Client, error) {
 	return client, nil
 }
 
-// Close closes all connections. Calls and streams that are open end with [ErrClosed].
+// Close closes all connections. Open calls and streams fail with [ErrClosed].
 func (c *Client) Close() error {
 	c.closed.Store(true)
 	c.end()
@@ -166,7 +169,8 @@ func dial(address string, security *security, extra []grpc.DialOption) (*grpc.Cl
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(transport),
 		grpc.WithUserAgent("kvstore-go"),
-		// Retries are this package's business: a policy would multiply them, and hide whether anything was sent.
+		// This package does its own retries. A gRPC retry policy would multiply them and hide whether anything was
+		// sent.
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableRetry(),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepAlive, Timeout: keepAlive, PermitWithoutStream: true}),
@@ -186,7 +190,7 @@ func dial(address string, security *security, extra []grpc.DialOption) (*grpc.Cl
 	return connection, nil
 }
 
-// targetOf is what a host:port is called in gRPC.
+// targetOf returns the gRPC target for a host:port.
 func targetOf(address string) string {
 	return "dns:///" + address
 }

@@ -9,7 +9,8 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// method is how one kind of operation travels, in a call of its own and in a session: request Q, answer A, result R.
+// method describes how one kind of operation is sent, as a unary call or in a session. Q is the request type,
+// A the response type and R the result type.
 type method[Q, A, R any] struct {
 	kind   kind
 	unary  func(pb.KvServiceClient, context.Context, Q, ...grpc.CallOption) (A, error)
@@ -18,7 +19,7 @@ type method[Q, A, R any] struct {
 	result func(A, error) (R, error)
 }
 
-// call makes a unary call; err is why the request could not be made.
+// call makes a unary call. A non-nil err, from building the request, is returned instead.
 func (m *method[Q, A, R]) call(ctx context.Context, c *Client, request Q, err error) (R, error) {
 	var answer A
 	if err == nil {
@@ -27,7 +28,8 @@ func (m *method[Q, A, R]) call(ctx context.Context, c *Client, request Q, err er
 	return m.result(answer, err)
 }
 
-// start sends an operation of a session; err is why the request could not be made.
+// start sends an operation in a session. A non-nil err, from building the request, fails the operation
+// instead.
 func (m *method[Q, A, R]) start(ctx context.Context, s *Session, request Q, err error) *Pending[R] {
 	return &Pending[R]{s.start(ctx, m.kind, m.wrap(request), err), s.timeout, func(answer *pb.SessionResponse, err error) (R, error) {
 		return m.result(m.unwrap(answer), err)

@@ -7,7 +7,8 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Option changes one call. Each says which calls take it; any other call refuses it, so that nothing is silently ignored.
+// Option configures one call. Each option documents the methods that accept it. Other methods return an
+// error, so that no option is silently ignored.
 type Option struct {
 	name  string
 	calls calls
@@ -69,8 +70,8 @@ type options struct {
 	progress    bool
 }
 
-// WithTTL lets what is written expire after ttl: whole seconds, at least one. For Put, PutText, PutRaw, BatchPut, BatchPutText, and for
-// OpPut, OpPutText, OpPutRaw.
+// WithTTL makes the written keys expire after ttl, which must be a whole number of seconds and at least one.
+// For Put, PutText, PutRaw, BatchPut, BatchPutText, OpPut, OpPutText and OpPutRaw.
 func WithTTL(ttl time.Duration) Option {
 	return Option{"WithTTL", callPut | callBatchPut | callOpPut, func(o *options) error {
 		if ttl < time.Second || ttl%time.Second != 0 || ttl/time.Second > math.MaxUint32 {
@@ -82,80 +83,84 @@ func WithTTL(ttl time.Duration) Option {
 	}}
 }
 
-// WithIfVersion writes only if the key's version is this one; 0: only if the key is absent. Else the call fails with
-// [ErrVersionMismatch]. For Put, PutText, PutRaw, Delete.
+// WithIfVersion writes only if the key has this version; 0 means only if the key does not exist. Otherwise
+// the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw and Delete.
 func WithIfVersion(version uint64) Option {
 	return option("WithIfVersion", callPut|callDelete, func(o *options) { o.ifVersion = &version })
 }
 
-// WithRequestID names the write, 1 to 64 bytes, so that it can be repeated within 10 minutes and is applied once. Without it each call makes its
-// own id. For all writes.
+// WithRequestID sets the write's idempotency key, 1 to 64 bytes. Retries with the same id within 10 minutes
+// are applied only once. By default, each call generates its own id. For all writes except DeleteRange and
+// Transact.
 func WithRequestID(id string) Option {
 	return option("WithRequestID", writes, func(o *options) { o.requestID = &id })
 }
 
-// WithPerShard lets each shard store its part of a batch by itself, which is faster for loading data. A failure may leave some parts stored.
-// For BatchPut and BatchPutText.
+// WithPerShard makes a batch atomic per shard only, which is faster for bulk loading. After a failure, some
+// shards may have stored their keys. For BatchPut and BatchPutText.
 func WithPerShard() Option {
 	return option("WithPerShard", callBatchPut, func(o *options) { o.perShard = true })
 }
 
-// Consistency is how fresh a read must be.
+// Consistency is the consistency level of a read.
 type Consistency = pb.Consistency
 
 const (
 	// Linearizable sees every write that was acknowledged before the read began. The default.
 	Linearizable = pb.Consistency_CONSISTENCY_LINEARIZABLE
-	// Snapshot is as fresh, and all that is read is of one moment: every key of a BatchGet, every page of a Range or Scan.
+	// Snapshot is linearizable and reads one point in time, across all keys of a BatchGet and all pages of a
+	// Range or Scan.
 	Snapshot = pb.Consistency_CONSISTENCY_SNAPSHOT
-	// Stale answers from the copy at hand, which may lag behind.
+	// Stale reads from any replica, so the result may be out of date.
 	Stale = pb.Consistency_CONSISTENCY_STALE
-	// Lease answers from the leader's lease; refused unless the operator has switched leases on.
+	// Lease reads from the leader under its lease. It is rejected unless the operator has enabled lease reads.
 	Lease = pb.Consistency_CONSISTENCY_LEASE
 )
 
-// WithConsistency says how fresh the answer must be. For all reads.
+// WithConsistency sets the consistency level. For all reads.
 func WithConsistency(consistency Consistency) Option {
 	return option("WithConsistency", reads, func(o *options) { o.consistency = consistency })
 }
 
-// WithPrefix takes only keys that begin with prefix. Combines with the bounds. For Range, Scan and DeleteRange. For Watch, which takes several: these keys
-// as well.
+// WithPrefix restricts Range, Scan and DeleteRange to keys with this prefix, in addition to any bounds. For
+// Watch, it adds a prefix to the watched keys and may be repeated.
 func WithPrefix(prefix string) Option {
 	return option("WithPrefix", bounds, func(o *options) { o.prefix, o.prefixes = &prefix, append(o.prefixes, prefix) })
 }
 
-// WithStart takes only keys from this one on. For Range, Scan, Watch and DeleteRange.
+// WithStart sets the inclusive start of the range. For Range, Scan, Watch and DeleteRange.
 func WithStart(key string) Option {
 	return option("WithStart", bounds, func(o *options) { o.start, o.starts = key, append(o.starts, key) })
 }
 
-// WithEnd takes only keys below this one; empty: no bound. For Range, Scan, Watch and DeleteRange.
+// WithEnd sets the exclusive end of the range; empty means no upper bound. For Range, Scan, Watch and
+// DeleteRange.
 func WithEnd(key string) Option {
 	return option("WithEnd", bounds, func(o *options) { o.end, o.ends = key, append(o.ends, key) })
 }
 
-// WithLimit ends after this many entries, at least 1. For Range and Scan.
+// WithLimit sets the maximum number of entries, at least 1. For Range and Scan.
 func WithLimit(entries uint64) Option {
 	return option("WithLimit", ranges, func(o *options) { o.limit = &entries })
 }
 
-// WithPageSize is the number of entries fetched at a time, 1 to 10,000 by default; without it the server's (1,000). For Range.
+// WithPageSize sets the number of entries per page, from 1 to the server's maximum (10,000 by default).
+// Without it, the server's default applies (1,000). For Range.
 func WithPageSize(entries uint32) Option {
 	return option("WithPageSize", callRange, func(o *options) { o.pageSize = &entries })
 }
 
-// WithReverse goes from the last key to the first. For Range and Scan.
+// WithReverse returns keys in descending order. For Range and Scan.
 func WithReverse() Option {
 	return option("WithReverse", ranges, func(o *options) { o.reverse = true })
 }
 
-// WithKeysOnly leaves the values out. For Range, Scan and Watch.
+// WithKeysOnly omits the values. For Range, Scan and Watch.
 func WithKeysOnly() Option {
 	return option("WithKeysOnly", ranges|callWatch, func(o *options) { o.keysOnly = true })
 }
 
-// WithAll says that every key is meant, where no bound is set. For DeleteRange.
+// WithAll confirms that every key should be deleted when no bound is set. For DeleteRange.
 func WithAll() Option {
 	return option("WithAll", callDeleteRange, func(o *options) { o.all = true })
 }
@@ -165,22 +170,24 @@ func WithKeys(keys ...string) Option {
 	return option("WithKeys", callWatch, func(o *options) { o.keys = append(o.keys, keys...) })
 }
 
-// WithToken goes on behind a [Change] of an earlier watch of the same keys. An empty one: from now on. For Watch.
+// WithToken resumes after a [Change] from an earlier watch of the same keys. An empty token starts from now.
+// For Watch.
 func WithToken(token string) Option {
 	return option("WithToken", callWatch, func(o *options) { o.token = token })
 }
 
-// WithState first gives all that is there, as puts. Not together with a token. For Watch.
+// WithState first sends the current state of the keys as puts. It cannot be combined with a token. For Watch.
 func WithState() Option {
 	return option("WithState", callWatch, func(o *options) { o.state = true })
 }
 
-// WithProgress also tells when the state is complete, and each new token, as [ChangeProgress]. For Watch.
+// WithProgress also yields a [ChangeProgress] when the initial state is complete and for each new token. For
+// Watch.
 func WithProgress() Option {
 	return option("WithProgress", callWatch, func(o *options) { o.progress = true })
 }
 
-// WithWindow bounds how many operations wait for their answer at a time; 512 by default. For Session.
+// WithWindow limits the number of operations in flight. The default is 512. For Session.
 func WithWindow(operations int) Option {
 	return Option{"WithWindow", callSession, func(o *options) error {
 		if operations < 1 {
@@ -195,7 +202,7 @@ func option(name string, calls calls, set func(*options)) Option {
 	return Option{name, calls, func(o *options) error { set(o); return nil }}
 }
 
-// collect applies what the caller of call gave.
+// collect applies the given options and rejects those that call does not accept.
 func collect(call calls, given []Option) (options, error) {
 	o := options{window: defaultWindow}
 	for _, option := range given {

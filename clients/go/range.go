@@ -8,12 +8,13 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// The size of a page without a limit, unless the operator of the server set another one.
+// The server's default page size, unless its operator has changed it.
 const pageSizeUsual = 1000
 
-// Range gives the entries of a range in order, fetching page after page as the loop goes. Each page is a call with its own deadline and
-// retries. After an error the loop ends. Ranging over the result again starts anew.
-// Options: [WithPrefix], [WithStart], [WithEnd], [WithLimit], [WithReverse], [WithKeysOnly], [WithPageSize], [WithConsistency].
+// Range iterates over a key range in order, fetching pages on demand. Each page is a separate call with its
+// own deadline and retries. The loop ends after an error. Iterating again restarts from the beginning.
+// Options: [WithPrefix], [WithStart], [WithEnd], [WithLimit], [WithReverse], [WithKeysOnly], [WithPageSize],
+// [WithConsistency].
 func (c *Client) Range(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
 		o, err := rangeOptions(callRange, given)
@@ -52,11 +53,12 @@ func (c *Client) Range(ctx context.Context, given ...Option) iter.Seq2[*Entry, e
 	}
 }
 
-// DeleteRange removes the keys of a range that are there when the call begins, and tells how many. Keys that are written meanwhile stay. Without a
-// bound it needs [WithAll].
+// DeleteRange deletes the keys in a range that exist when the call starts, and returns how many it deleted.
+// Keys written during the call are kept. Without a bound, it requires [WithAll].
 //
-// It is not one step: others may see a part of the keys gone. When a part is removed and time is over, it fails with [ErrOutcomeUnknown]; a repeat
-// goes on with the rest. Keys that an attempt has removed before it failed are not counted. Options: [WithPrefix], [WithStart], [WithEnd], [WithAll].
+// It is not atomic: readers may see a partly deleted range. If the deadline expires partway, it fails with
+// [ErrOutcomeUnknown], and a retry deletes the rest. Keys deleted by a failed attempt are not counted.
+// Options: [WithPrefix], [WithStart], [WithEnd], [WithAll].
 func (c *Client) DeleteRange(ctx context.Context, given ...Option) (int, error) {
 	o, err := rangeOptions(callDeleteRange, given)
 	if err != nil {
@@ -67,8 +69,8 @@ func (c *Client) DeleteRange(ctx context.Context, given ...Option) (int, error) 
 	return int(answer.GetDeleted()), err
 }
 
-// pageLimit is what a page may hold: no more than is left to give, and than the caller wants at a time. Nil: the server's default, which its
-// operator may have set above or below the usual one.
+// pageLimit returns the limit for the next page: the smaller of the remaining limit and the page size. Nil
+// selects the server's default, which the operator may have changed.
 func pageLimit(left *uint64, pageSize *uint32) *uint32 {
 	size := uint32(pageSizeUsual)
 	if pageSize != nil {
@@ -89,7 +91,7 @@ func leftAfter(left *uint64, taken int) *uint64 {
 	return &rest
 }
 
-// rangeOptions checks what Range, Scan and DeleteRange have in common.
+// rangeOptions validates the options shared by Range, Scan and DeleteRange.
 func rangeOptions(call calls, given []Option) (options, error) {
 	o, err := collect(call, given)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// The requests of single operations, the same for calls and sessions.
+// Builds the requests for single operations, shared by unary calls and sessions.
 
 func putJSON(key string, value any, given []Option) (*pb.PutRequest, error) {
 	text, err := encode(value)
@@ -86,7 +86,7 @@ func batchGet(keys []string, given []Option) (*pb.BatchGetRequest, error) {
 	return &pb.BatchGetRequest{Keys: keys, Consistency: o.consistency}, err
 }
 
-// single checks the key and the options of an operation on one key.
+// single validates the key and options of a single-key operation.
 func single(call calls, key string, given []Option) (options, error) {
 	if err := checkText(reasonInvalidKey, "the key", key); err != nil {
 		return options{}, err
@@ -94,7 +94,7 @@ func single(call calls, key string, given []Option) (options, error) {
 	return checked(call, given)
 }
 
-// checked gives the options of an operation; a write has a request id then.
+// checked validates an operation's options and ensures that a write has a request id.
 func checked(call calls, given []Option) (options, error) {
 	o, err := collect(call, given)
 	if err != nil || call&writes == 0 {

@@ -15,11 +15,12 @@ const (
 	retriesMax = 10
 	waitFirst  = 50 * time.Millisecond
 	waitMax    = 2 * time.Second
-	// How long a call goes on that finds nobody at any endpoint, so that its caller knows within a second. A quick restart fits in.
+	// How long a call keeps retrying when no endpoint accepts a connection. It fails within a second, but
+	// survives a quick restart.
 	unreachableMax = 900 * time.Millisecond
 )
 
-// kind tells what a failure without an answer means.
+// kind distinguishes reads from writes, because a write without a response has an unknown outcome.
 type kind bool
 
 const (
@@ -49,7 +50,7 @@ func invoke[Q, A any](
 	return answer, nil
 }
 
-// deadline gives a call its timeout where its context has no deadline.
+// deadline applies the timeout if ctx has no deadline.
 func deadline(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	if _, given := ctx.Deadline(); given {
 		return context.WithCancel(ctx)
@@ -57,21 +58,21 @@ func deadline(ctx context.Context, timeout time.Duration) (context.Context, cont
 	return context.WithTimeout(ctx, timeout)
 }
 
-// place is where a call goes: to a shard's leader, or without one to an endpoint, by its index.
+// place is the target of an attempt: a shard's leader, or else an endpoint identified by its index.
 type place struct {
 	leader   *leader
 	endpoint uint32
 	service  pb.KvServiceClient
 }
 
-// endpoint gives the one whose turn it is.
+// endpoint returns the currently preferred endpoint.
 func (c *Client) endpoint() place {
 	index := c.preferred.Load()
 	return place{endpoint: index, service: c.endpoints[index].service}
 }
 
-// retry makes attempts until one succeeds, fails for good, or there is no more time: the first at a leader if there is one, the others at
-// the endpoints. The error is an *Error.
+// retry makes attempts until one succeeds, the error is not retryable, or time runs out. The first attempt
+// goes to the leader, if there is one, and later attempts go to the endpoints. The error is an *Error.
 func (c *Client) retry(
 	ctx context.Context, until time.Time, kind kind, leader *leader, attempt func(pb.KvServiceClient, *sent) error,
 ) error {
@@ -94,7 +95,7 @@ func (c *Client) retry(
 	}
 }
 
-// mayBegin tells why nothing is to be sent, if so.
+// mayBegin returns an error if ctx has ended or the client is closed.
 func (c *Client) mayBegin(ctx context.Context) error {
 	if c.closed.Load() {
 		return closed("the client")
@@ -105,23 +106,24 @@ func (c *Client) mayBegin(ctx context.Context) error {
 	return nil
 }
 
-// attempts are those of one call, or of one step of a scan.
+// attempts tracks the retries of one call, or of one step of a scan.
 type attempts struct {
 	client  *Client
 	begun   time.Time
-	until   time.Time // the deadline of all of them
+	until   time.Time // the deadline for all attempts
 	retries int
-	unknown *Error // the last failure that left the outcome open
+	unknown *Error // the last failure that left the outcome unknown
 
-	sent        bool            // something was, so that its node may be about to come back
-	unreachable map[uint32]bool // the endpoints that took no connection
+	sent        bool            // a request was sent, so its node may only be restarting
+	unreachable map[uint32]bool // the endpoints that accepted no connection
 }
 
 func (c *Client) attempts(until time.Time) *attempts {
 	return &attempts{client: c, begun: time.Now(), until: until}
 }
 
-// failedAt takes in how a call failed somewhere: a place that did not answer in time is no better for the next call than one that failed.
+// failedAt records that a call failed at a target. A timeout counts like a failure, so that the next call
+// tries another target.
 func (c *Client) failedAt(at place, failure *Error) {
 	if !failure.retryable() && failure.Code != codes.DeadlineExceeded {
 		return
@@ -132,11 +134,11 @@ func (c *Client) failedAt(at place, failure *Error) {
 	c.router.failed(at.leader, failure)
 }
 
-// failed takes in how an attempt somewhere failed, and waits until the next one is to be made. An error is what the call has come to
-// instead.
+// failed records a failed attempt and waits until the next one is due. If there will be no further attempt,
+// it returns the call's final error.
 //
-// Once an attempt may have applied a write, only an answer about the request itself tells more. Any other failure tells about its own
-// attempt: the outcome stays unknown.
+// Once an attempt may have applied a write, only a response about the request itself resolves the outcome.
+// Any other error concerns only its own attempt, so the outcome stays unknown.
 func (a *attempts) failed(ctx context.Context, at place, failure *Error) error {
 	a.client.failedAt(at, failure)
 	if failure.unknown {
@@ -163,7 +165,8 @@ func (a *attempts) failed(ctx context.Context, at place, failure *Error) error {
 	return a.unknown
 }
 
-// wait sleeps before the next attempt: full jitter, or longer where the server asks for it. False: the deadline comes first, or nobody is there.
+// wait sleeps before the next attempt, using exponential backoff with full jitter, or longer if the server
+// requests it. It returns false if the deadline would pass first or no endpoint is reachable.
 func (a *attempts) wait(ctx context.Context, failure *Error) bool {
 	wait := max(a.client.random(min(waitMax, waitFirst<<a.retries)), failure.retryAfter)
 	if !a.sent && len(a.unreachable) == len(a.client.endpoints) {
@@ -171,7 +174,7 @@ func (a *attempts) wait(ctx context.Context, failure *Error) bool {
 		if left <= 0 {
 			return false
 		}
-		// The last attempt is made at the end of that time.
+		// Make the last attempt just as unreachableMax runs out.
 		wait = min(wait, left)
 	}
 	if time.Until(a.until) <= wait {
@@ -183,7 +186,7 @@ func (a *attempts) wait(ctx context.Context, failure *Error) bool {
 	return failure.cause == nil
 }
 
-// pause sleeps until wait is over, or ctx, or the client is closed.
+// pause sleeps for wait, or until ctx ends or the client is closed.
 func (c *Client) pause(ctx context.Context, wait time.Duration) {
 	sleeping, wake := context.WithCancel(ctx)
 	defer wake()

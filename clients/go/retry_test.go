@@ -319,10 +319,10 @@ func TestAnUnknownOutcomeIsSettledOnlyByAnAnswerAboutTheRequest(t *testing.T) {
 		{[]error{outcomeUnknown, refusal(codes.Internal, "INTERNAL")}, ErrOutcomeUnknown, 2},
 		{[]error{outcomeUnknown, refusal(codes.DataLoss, "CORRUPTION")}, ErrOutcomeUnknown, 2},
 		{[]error{outcomeUnknown, refusal(codes.DeadlineExceeded, "DEADLINE_EXCEEDED")}, ErrOutcomeUnknown, 2},
-		// The store has not said these.
+		// These errors did not come from the server.
 		{[]error{bareUnavailable, status.Error(codes.InvalidArgument, "a proxy's")}, ErrOutcomeUnknown, 2},
 		{[]error{bareUnavailable, status.Error(codes.FailedPrecondition, "a proxy's")}, ErrOutcomeUnknown, 2},
-		// The store has looked at the request: it answers for the first attempt, too.
+		// The server evaluated the request, so its response also resolves the first attempt.
 		{[]error{bareUnavailable, mismatch}, ErrVersionMismatch, 2},
 		{[]error{outcomeUnknown, refusal(codes.InvalidArgument, "LIMIT_EXCEEDED")}, ErrInvalidArgument, 2},
 		{[]error{outcomeUnknown, refusal(codes.FailedPrecondition, "READ_ONLY")}, nil, 2},
@@ -398,7 +398,7 @@ func TestAnOutcomeThatStaysUnknownIsReportedAndTheCallersRequestIDRepeatsTheWrit
 		if _, err := client.Put(ctx, "a", 1, given...); err != nil {
 			t.Fatal(err)
 		}
-		// Without one of the caller's the second is another write, which the server does not take for the first.
+		// Without a caller-supplied id, the second call is a separate write with its own id.
 		if repeated := (*ids)[11] == (*ids)[0]; repeated != (given != nil) {
 			t.Fatalf("request ids %q", *ids)
 		}

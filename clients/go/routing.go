@@ -20,30 +20,32 @@ import (
 )
 
 const (
-	// In calls the epoch of the client's ring, in answers that of the server's when it is another one.
+	// The header that carries the client's ring epoch in requests, and the server's epoch in responses if it
+	// differs.
 	epochKey = "kvstore-epoch"
-	// Nodes that are connected beside the endpoints; further leaders are reached over others.
+	// The maximum number of leader connections besides the endpoints. Further leaders are reached through
+	// forwarding.
 	leadersMax = 64
-	// Between two questions for the ring; doubled, up to the second, while that brings nothing new.
+	// The minimum interval between ring refreshes. It doubles, up to the maximum, while the ring is unchanged.
 	ringPauseFirst = time.Second
 	ringPauseMax   = 15 * time.Second
 	ringTimeout    = 5 * time.Second
-	// When a ring is old.
+	// The age at which the ring is refreshed.
 	ringKept = 15 * time.Second
-	// How long a connection to a node that leads nothing any more is kept: calls may be under way.
+	// How long to keep a connection to a node that no longer leads a shard, because calls may be in flight.
 	leaderKept = time.Minute
 )
 
-// router sends operations on one key straight to the node that leads its shard; any other node would have to pass them on.
+// router sends single-key operations directly to the shard's leader, which saves a forwarding hop.
 //
-// It asks for the ring (which node leads each shard) in the background: at first use, when an answer tells of another epoch, when a node
-// could not serve a call, and when the ring is old, because leaders also move without another epoch; at most once a second, and less often
-// while the answer stays the same. Only leaders that are connected and serve
-// are used; that too is seen to in the background. So no call waits for any of this: without a ring, a leader or a way to it, the endpoints
-// are asked as they would be otherwise. A leader that fails a call is not used before the ring was asked for again; the call's
-// retries go to the endpoints.
+// It fetches the ring (the leader of each shard) in the background: on first use, when a response carries a
+// different epoch, when a node fails to serve a call, and periodically, because leaders can change without a
+// new epoch. It refreshes at most once a second, and less often while the ring is unchanged. A leader is used
+// only after a background health check has succeeded. Calls never wait for any of this: without a usable
+// leader, they go to the endpoints. A leader that fails a call is not used again until the ring has been
+// refreshed, and the call's retries go to the endpoints.
 //
-// A nil router routes nothing.
+// A nil router disables routing.
 type router struct {
 	client  *Client
 	scheme  string // of all endpoints, and so of the leaders
@@ -52,7 +54,7 @@ type router struct {
 	stop    context.CancelFunc
 
 	ring   atomic.Pointer[ring]
-	wanted atomic.Bool // the ring is to be asked for, as soon as it may be
+	wanted atomic.Bool // refresh the ring as soon as allowed
 
 	mutex     sync.Mutex // guards what follows
 	leaders   map[string]*leader
@@ -66,10 +68,10 @@ type router struct {
 	pauseFirst time.Duration
 }
 
-// ring tells who leads.
+// ring maps each shard to its leader.
 type ring struct {
 	epoch   string
-	leaders []*leader // of each shard; nil where none is known, or connected
+	leaders []*leader // by shard; nil if the leader is unknown or not connected
 	names   []string  // their addresses
 	learned time.Time
 }
@@ -78,13 +80,13 @@ type ring struct {
 type leader struct {
 	connection *grpc.ClientConn
 	service    pb.KvServiceClient
-	shared     bool        // with an endpoint
-	ready      atomic.Bool // it is connected, and served when it was last asked
-	unused     time.Time   // since when it leads nothing; zero: it does
+	shared     bool        // the connection is shared with an endpoint
+	ready      atomic.Bool // connected, and the last health check passed
+	unused     time.Time   // when it stopped leading; zero while it leads a shard
 }
 
-// newRouter makes the router of a client that has its endpoints. The ring names plain addresses:
-// nodes are reached with TLS if all endpoints are. It is nil if only some are.
+// newRouter creates the router for a client whose endpoints are set up. The ring's addresses have no scheme,
+// so leaders use TLS if all endpoints do. It returns nil if only some endpoints use TLS.
 func newRouter(c *Client, config Config, endpoints []string) *router {
 	wantsTLS := func(address string) bool { return strings.HasPrefix(address, secureScheme) }
 	scheme := plainScheme
@@ -104,13 +106,13 @@ func newRouter(c *Client, config Config, endpoints []string) *router {
 	return r
 }
 
-// shardOf tells which of equal slices of the hash space a key falls into.
+// shardOf returns the key's shard. Shards are equal slices of the hash space.
 func shardOf(key string, shards int) int {
 	shard, _ := bits.Mul64(xxhash.Sum64String(key), uint64(shards))
 	return int(shard)
 }
 
-// route gives the leader that a request should go to; nil: any node will do. A copy at hand is any node's.
+// route returns the leader for a request, or nil if any node will do, as for a stale read.
 func (r *router) route(request any) *leader {
 	if r == nil {
 		return nil
@@ -132,7 +134,7 @@ func (r *router) route(request any) *leader {
 	return nil
 }
 
-// outgoing adds the epoch that is known to what goes with a call.
+// outgoing adds the known ring epoch to the call's metadata.
 func (r *router) outgoing(ctx context.Context) context.Context {
 	if r == nil {
 		return ctx
@@ -143,7 +145,7 @@ func (r *router) outgoing(ctx context.Context) context.Context {
 	return ctx
 }
 
-// heard looks into what came with an answer.
+// heard checks response metadata for a different ring epoch.
 func (r *router) heard(parts ...metadata.MD) {
 	if r == nil {
 		return
@@ -157,7 +159,7 @@ func (r *router) heard(parts ...metadata.MD) {
 	}
 }
 
-// failed takes in that a node failed a call in a way that another one may not; leader is nil for an endpoint.
+// failed records an error that another node might not return. leader is nil for an endpoint.
 func (r *router) failed(leader *leader, failure *Error) {
 	if r == nil || r.ring.Load() == nil || failure.Code == codes.ResourceExhausted {
 		return
@@ -168,7 +170,8 @@ func (r *router) failed(leader *leader, failure *Error) {
 	r.wanted.Store(true)
 }
 
-// mayLearn tells whether to ask for the ring now: not while that is going on, nor when it was a moment ago.
+// mayLearn reports whether to refresh the ring now: no refresh is running, and the last one was not too
+// recent.
 func (r *router) mayLearn() bool {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
@@ -194,7 +197,7 @@ func (r *router) learn() {
 	r.learning = false
 }
 
-// ask gives what the endpoint whose turn it is knows; nil: it failed.
+// ask fetches the ring from the preferred endpoint. It returns nil on failure.
 func (r *router) ask() *pb.GetRingResponse {
 	ctx, cancel := context.WithTimeout(r.ctx, ringTimeout)
 	defer cancel()
@@ -207,7 +210,7 @@ func (r *router) ask() *pb.GetRingResponse {
 	return answer
 }
 
-// check finds out whether a leader serves.
+// check runs a health check against a leader.
 func (r *router) check(leader *leader) {
 	ctx, cancel := context.WithTimeout(r.ctx, connectTimeout)
 	defer cancel()
@@ -219,7 +222,7 @@ func (r *router) check(leader *leader) {
 	}
 }
 
-// learned takes in a ring, and gives the leaders that are to be checked before they are used.
+// learned installs a ring and returns the leaders that need a health check before use.
 func (r *router) learned(answer *pb.GetRingResponse) []*leader {
 	names := addressesOf(answer)
 	r.mutex.Lock()
@@ -255,8 +258,8 @@ func (r *router) learned(answer *pb.GetRingResponse) []*leader {
 	return unready
 }
 
-// open gives the node at an address, over an endpoint's connection where it is one. It is nil where
-// the address is none, or where others could read the token on its way there.
+// open returns the node at an address, sharing an endpoint's connection if possible. It returns nil if the
+// address is invalid or the token would be sent unencrypted.
 func (r *router) open(address string) *leader {
 	if known := r.leaders[address]; known != nil {
 		known.unused = time.Time{}
@@ -283,7 +286,7 @@ func (r *router) open(address string) *leader {
 	return opened
 }
 
-// closeUnused closes the connections to nodes that have not led anything for a while.
+// closeUnused closes the connections to nodes that have not led a shard for a while.
 func (r *router) closeUnused(leading map[string]*leader) {
 	for address, leader := range r.leaders {
 		switch {
@@ -297,7 +300,7 @@ func (r *router) closeUnused(leading map[string]*leader) {
 	}
 }
 
-// close ends what is going on, and all connections that are not the endpoints'.
+// close stops background work and closes all connections except those of the endpoints.
 func (r *router) close() {
 	if r == nil {
 		return
@@ -317,7 +320,8 @@ func (l *leader) close() {
 	}
 }
 
-// addressesOf gives the address of each shard's leader, empty where none is known; nil where the answer is no ring.
+// addressesOf returns each shard's leader address, which is empty if unknown. It returns nil if the response
+// is not a valid ring.
 func addressesOf(answer *pb.GetRingResponse) []string {
 	nodes, placements := answer.GetNodes(), answer.GetPlacements()
 	if len(placements) == 0 || uint64(len(placements)) != uint64(answer.GetShards()) {

@@ -34,7 +34,7 @@ type node struct {
 	epochs []string // that came with Puts
 }
 
-// cluster has two nodes that tell one ring, in which each leads every other shard.
+// cluster has two nodes that report the same ring, in which each leads every other shard.
 type cluster struct {
 	first, second *node
 	ring          atomic.Pointer[pb.GetRingResponse]

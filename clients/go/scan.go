@@ -12,11 +12,11 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Scan gives the entries of a range in order, over one stream of the server; leaving the loop closes it. A stream that breaks is taken up
-// behind its last key, where failures may be retried; any other failure ends the loop. Where the context has no deadline, [Config.Timeout]
-// bounds the wait for each entry. Ranging over the result again starts anew.
-// With [Snapshot] it reads pages instead, whose moment outlives a connection.
-// Options: as Range without [WithPageSize].
+// Scan iterates over a key range in order, using one server stream, which is closed when the loop exits.
+// After a retryable error, it resumes after the last key received; any other error ends the loop. If ctx has
+// no deadline, [Config.Timeout] limits the wait for each entry. Iterating again restarts from the beginning.
+// With [Snapshot], it reads pages instead, because a paged snapshot survives a broken connection. Options:
+// those of Range, except [WithPageSize].
 func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
 		o, err := rangeOptions(callScan, given)
@@ -49,20 +49,20 @@ func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, er
 	}
 }
 
-// scan is a walk over a range: over one stream, and over another one for what is left when that breaks.
+// scan is the state of a Scan. If its stream breaks, it opens another for the rest of the range.
 type scan struct {
 	client   *Client
 	watchdog *watchdog
 	request  *pb.ScanRequest
-	last     string  // the last key that came; empty: none yet
-	left     *uint64 // how many entries are to come; nil: no limit
+	last     string  // the last key received; empty at the start
+	left     *uint64 // the remaining limit; nil if there is none
 
 	stream grpc.ServerStreamingClient[pb.ScanResponse] // nil: to be opened
-	at     place                                       // where it comes from
+	at     place                                       // the stream's target
 	sent   *sent
 }
 
-// next waits for the next message; io.EOF: nothing is left.
+// next waits for the next message. It returns io.EOF at the end of the range.
 func (s *scan) next(ctx context.Context) (*pb.ScanResponse, error) {
 	if s.last != "" && s.left != nil && *s.left == 0 {
 		return nil, io.EOF
@@ -70,14 +70,14 @@ func (s *scan) next(ctx context.Context) (*pb.ScanResponse, error) {
 	attempts := s.client.attempts(s.watchdog.start())
 	defer s.watchdog.stop()
 	for {
-		// Many entries may have come already: what ends the scan ends it at the next of them.
+		// Check for cancellation before each entry, because many entries may already be buffered.
 		if err := s.client.mayBegin(ctx); err != nil {
 			return nil, err
 		}
 		message, err := s.receive(ctx)
 		switch {
 		case err == nil && message.GetKey() == s.last:
-			// Came before the break.
+			// Already received before the stream broke.
 		case err == nil:
 			s.last = message.GetKey()
 			s.left = leftAfter(s.left, 1)
@@ -93,7 +93,7 @@ func (s *scan) next(ctx context.Context) (*pb.ScanResponse, error) {
 	}
 }
 
-// receive takes a message from the stream, which it opens if need be.
+// receive reads one message, opening the stream if necessary.
 func (s *scan) receive(ctx context.Context) (*pb.ScanResponse, error) {
 	if s.stream == nil {
 		s.at, s.sent = s.client.endpoint(), &sent{}
@@ -106,7 +106,8 @@ func (s *scan) receive(ctx context.Context) (*pb.ScanResponse, error) {
 	return s.stream.Recv()
 }
 
-// rest asks for what has not come yet. Upwards the last key comes once more: one just above it may be too long for a bound.
+// rest returns the request for the remaining keys. An ascending scan restarts at the last key, because that
+// key's successor may exceed the maximum key length.
 func (s *scan) rest() *pb.ScanRequest {
 	if s.last == "" {
 		return s.request
@@ -123,15 +124,15 @@ func (s *scan) rest() *pb.ScanRequest {
 	return s.request
 }
 
-// watchdog ends a stream that keeps its reader waiting. A deadline would end a long stream that is well.
+// watchdog cancels a stream that stalls. A deadline would also cancel a long but healthy stream.
 type watchdog struct {
-	deadline time.Time   // the caller's own, which rules where it is given
-	timer    *time.Timer // nil: there is such a deadline
+	deadline time.Time   // the caller's deadline, which takes precedence if set
+	timer    *time.Timer // nil if the caller set a deadline
 	timeout  time.Duration
 	end      context.CancelCauseFunc
 }
 
-// watch gives ctx a watchdog, or, where it has a deadline, leaves that to end the stream.
+// watch attaches a watchdog to ctx, unless ctx has a deadline, which then ends the stream instead.
 func (c *Client) watch(ctx context.Context) (context.Context, *watchdog) {
 	watchdog := &watchdog{timeout: c.timeout}
 	deadline, given := ctx.Deadline()
@@ -144,7 +145,7 @@ func (c *Client) watch(ctx context.Context) (context.Context, *watchdog) {
 	return ctx, watchdog
 }
 
-// start begins a wait and tells when it ends.
+// start begins a wait and returns its deadline.
 func (w *watchdog) start() time.Time {
 	if w.timer == nil {
 		return w.deadline

@@ -22,15 +22,14 @@ const (
 	// The files of a security directory.
 	caFile, certificateFile, keyFile, tokenFile = "ca.crt", "tls.crt", "tls.key", "token"
 	securityFileMax                             = 1 << 20
-	// A token is used for this time without another look at its file.
+	// How long a token is cached before its file is read again.
 	tokenKept = time.Second
 )
 
-// security is the security directory of a caller. No message repeats anything from a key or a
-// token.
+// security is a client's security directory. Error messages never include the contents of a key or token.
 //
-// The directory is read again for each connection, and the token about once a second. An unusable
-// new file leaves the last good one in use, because files are copied one after the other.
+// The certificates are reloaded for each connection, and the token about once a second. If a new file is
+// invalid, the last valid one stays in use, because the files may be in the middle of being replaced.
 type security struct {
 	directory string
 
@@ -40,8 +39,8 @@ type security struct {
 	config *tls.Config
 }
 
-// securityOf reads the directory of a configuration, or else that of the environment. It returns nil
-// if there is none.
+// securityOf loads the directory from config, or else from the environment. It returns nil if neither sets
+// one.
 func securityOf(config Config) (*security, error) {
 	directory := config.Security
 	if directory == "" {
@@ -51,7 +50,7 @@ func securityOf(config Config) (*security, error) {
 		return nil, nil
 	}
 	if found, err := os.Stat(directory); err != nil || !found.IsDir() {
-		return nil, invalid(reasonInvalidSecurity, "%s is no directory; kvstore cert create makes it", directory)
+		return nil, invalid(reasonInvalidSecurity, "%s is not a directory; create it with kvstore cert create", directory)
 	}
 	s := &security{directory: directory, readAt: time.Now()}
 	var err error
@@ -64,7 +63,7 @@ func securityOf(config Config) (*security, error) {
 	return s, nil
 }
 
-// currentToken returns the token; empty: there is none.
+// currentToken returns the token, or "" if there is none.
 func (s *security) currentToken() string {
 	if s == nil {
 		return ""
@@ -80,7 +79,7 @@ func (s *security) currentToken() string {
 	return s.token
 }
 
-// currentConfig returns the configuration of a new connection.
+// currentConfig returns the TLS configuration for a new connection.
 func (s *security) currentConfig() *tls.Config {
 	if s == nil {
 		return &tls.Config{MinVersion: tls.VersionTLS12}
@@ -93,7 +92,7 @@ func (s *security) currentConfig() *tls.Config {
 	return s.config
 }
 
-// readConfig reads the CAs and the certificate. A caller with a token shows no certificate.
+// readConfig reads the CAs and the client certificate. A client with a token presents no certificate.
 func (s *security) readConfig() (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	authorities, err := s.read(caFile)
@@ -103,7 +102,7 @@ func (s *security) readConfig() (*tls.Config, error) {
 	if authorities != nil {
 		config.RootCAs = x509.NewCertPool()
 		if !config.RootCAs.AppendCertsFromPEM(authorities) {
-			return nil, s.unfit(caFile, "holds no certificate in PEM")
+			return nil, s.unfit(caFile, "contains no PEM certificate")
 		}
 	}
 	if s.token != "" {
@@ -115,8 +114,8 @@ func (s *security) readConfig() (*tls.Config, error) {
 	}
 	config.GetClientCertificate = func(asked *tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		if err := asked.SupportsCertificate(certificate); err != nil {
-			// Not an *Error: grpc would take its code for that of the connection.
-			why := "is of no CA from which this node takes callers; take one of this cluster"
+			// Not an *Error, because grpc would use its code as the connection's status.
+			why := "was not issued by a CA that this node trusts; use a certificate of this cluster"
 			return nil, errors.New(s.unfit(certificateFile, why).Message)
 		}
 		return certificate, nil
@@ -124,7 +123,7 @@ func (s *security) readConfig() (*tls.Config, error) {
 	return config, nil
 }
 
-// readCertificate returns the caller's certificate with its key; nil: there is none.
+// readCertificate returns the client certificate and its key, or nil if there is none.
 func (s *security) readCertificate() (*tls.Certificate, error) {
 	chain, err := s.read(certificateFile)
 	if err != nil {
@@ -135,20 +134,20 @@ func (s *security) readCertificate() (*tls.Certificate, error) {
 	case err != nil || chain == nil && key == nil:
 		return nil, err
 	case key == nil:
-		return nil, s.unfit(keyFile, "is missing beside tls.crt")
+		return nil, s.unfit(keyFile, "is missing, but tls.crt exists")
 	case chain == nil:
-		return nil, s.unfit(certificateFile, "is missing beside tls.key")
+		return nil, s.unfit(certificateFile, "is missing, but tls.key exists")
 	}
 	pair, err := tls.X509KeyPair(chain, key)
 	if err != nil {
-		return nil, s.unfit(keyFile, "does not fit tls.crt: "+strings.TrimPrefix(err.Error(), "tls: "))
+		return nil, s.unfit(keyFile, "does not match tls.crt: "+strings.TrimPrefix(err.Error(), "tls: "))
 	}
 	if pair.Leaf, err = x509.ParseCertificate(pair.Certificate[0]); err != nil {
-		return nil, s.unfit(certificateFile, "holds a damaged certificate")
+		return nil, s.unfit(certificateFile, "contains a malformed certificate")
 	}
 	if end := pair.Leaf.NotAfter; time.Now().After(end) {
-		why := "has expired on " + end.Format(time.DateOnly)
-		return nil, s.unfit(certificateFile, why+"; kvstore cert create --renew makes a new one")
+		why := "expired on " + end.Format(time.DateOnly)
+		return nil, s.unfit(certificateFile, why+"; renew it with kvstore cert create --renew")
 	}
 	return &pair, nil
 }
@@ -160,12 +159,12 @@ func (s *security) readToken() (string, error) {
 	}
 	token := strings.TrimSpace(string(content))
 	if strings.ContainsFunc(token, func(r rune) bool { return r < '!' || r > '~' }) {
-		return "", s.unfit(tokenFile, "holds more than one word, or no token")
+		return "", s.unfit(tokenFile, "must contain exactly one token")
 	}
 	return token, nil
 }
 
-// read returns the content of a file; nil: it is absent.
+// read returns a file's contents, or nil if the file does not exist.
 func (s *security) read(name string) ([]byte, error) {
 	file, err := os.Open(filepath.Join(s.directory, name))
 	if errors.Is(err, os.ErrNotExist) {
@@ -193,8 +192,7 @@ func (s *security) unfit(name, why string) *Error {
 	return invalid(reasonInvalidSecurity, "%s %s", filepath.Join(s.directory, name), why)
 }
 
-// isPrivate is true if nobody else can read what is sent to an endpoint: over TLS, or on this
-// machine.
+// isPrivate reports whether traffic to an endpoint is safe from eavesdropping: it uses TLS or loopback.
 func isPrivate(endpoint string) bool {
 	if strings.HasPrefix(endpoint, secureScheme) {
 		return true
@@ -209,8 +207,7 @@ type login struct {
 	private  bool
 }
 
-// GetRequestMetadata returns the header with the token. A header that the caller has given the call
-// counts instead.
+// GetRequestMetadata returns the authorization header. A header set by the caller takes precedence.
 func (l login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
 	token := l.security.currentToken()
 	given, _ := metadata.FromOutgoingContext(ctx)
@@ -220,11 +217,11 @@ func (l login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]
 	return map[string]string{"authorization": "Bearer " + token}, nil
 }
 
-// RequireTransportSecurity is false for loopback. `private` keeps the token from all other
-// connections without TLS.
+// RequireTransportSecurity is false to allow loopback connections. `private` keeps the token off all other
+// unencrypted connections.
 func (l login) RequireTransportSecurity() bool { return false }
 
-// handshaker makes each connection with the files that the directory has at that time.
+// handshaker performs each TLS handshake with the current files in the security directory.
 type handshaker struct {
 	credentials.TransportCredentials
 	security *security
@@ -249,7 +246,7 @@ func (h handshaker) ClientHandshake(
 	return connection, info, nil
 }
 
-// adviceFor tells what to do about a handshake that failed.
+// adviceFor returns advice for a failed TLS handshake.
 func adviceFor(err error) string {
 	var unknown x509.UnknownAuthorityError
 	var host x509.HostnameError
@@ -257,13 +254,13 @@ func adviceFor(err error) string {
 	var plain tls.RecordHeaderError
 	switch {
 	case errors.As(err, &unknown):
-		return "; take the ca.crt of this cluster"
+		return "; use the ca.crt of this cluster"
 	case errors.As(err, &host):
 		return "; use an endpoint that the certificate names"
 	case errors.As(err, &ended) && ended.Reason == x509.Expired:
-		return "; the node's operator renews it (kvstore cert create --renew)"
+		return "; the node's operator must renew it (kvstore cert create --renew)"
 	case errors.As(err, &plain):
-		return "; the node speaks no TLS at this port, write http://"
+		return "; the node does not use TLS on this port; use http://"
 	}
 	return ""
 }

@@ -155,7 +155,7 @@ func TestCertificateIsShownWithoutAToken(t *testing.T) {
 	foreign := validPair(t)
 	fill(t, directory, map[string]string{"tls.crt": foreign.certificate, "tls.key": foreign.key})
 	_, err := client.Get(context.Background(), "a")
-	if mustBe(t, err, ErrUnavailable); !strings.Contains(err.Error(), "tls.crt is of no CA from which this node takes callers") {
+	if mustBe(t, err, ErrUnavailable); !strings.Contains(err.Error(), "tls.crt was not issued by a CA that this node trusts") {
 		t.Error(err)
 	}
 }
@@ -219,7 +219,7 @@ func TestForeignNodeIsRefusedWithWhatToDo(t *testing.T) {
 	foreign, _ := secured(t, validPair(t), false)
 	old, _ := secured(t, ended, false)
 	for server, advice := range map[*fake]string{
-		plain: "speaks no TLS at this port", foreign: "take the ca.crt of this cluster", old: "cert create --renew",
+		plain: "does not use TLS on this port", foreign: "use the ca.crt of this cluster", old: "cert create --renew",
 	} {
 		err := getOnce(t, Config{Endpoints: []string{"https://" + server.address}, Security: directory})
 		if mustBe(t, err, ErrUnavailable); !strings.Contains(err.Error(), advice) || !strings.Contains(err.Error(), server.address) {
@@ -231,15 +231,15 @@ func TestForeignNodeIsRefusedWithWhatToDo(t *testing.T) {
 func TestUnfitFileIsNamedWithoutItsContent(t *testing.T) {
 	mine, other, ended := validPair(t), validPair(t), makePair(t, time.Date(2021, 1, 1, 0, 0, 0, 0, time.UTC))
 	for want, files := range map[string]map[string]string{
-		"ca.crt holds no certificate in PEM":      {"ca.crt": "marked"},
-		"tls.key is missing beside tls.crt":       {"tls.crt": mine.certificate},
-		"tls.crt is missing beside tls.key":       {"tls.key": mine.key},
-		"tls.key does not fit tls.crt":            {"tls.crt": mine.certificate, "tls.key": other.key},
-		"tls.key does not fit tls.crt: failed":    {"tls.crt": mine.certificate, "tls.key": "marked"},
-		"tls.crt has expired on 2021-01-01":       {"tls.crt": ended.certificate, "tls.key": ended.key},
-		"token holds more than one word":          {"token": "marked secret"},
+		"ca.crt contains no PEM certificate":      {"ca.crt": "marked"},
+		"tls.key is missing, but tls.crt exists":  {"tls.crt": mine.certificate},
+		"tls.crt is missing, but tls.key exists":  {"tls.key": mine.key},
+		"tls.key does not match tls.crt":          {"tls.crt": mine.certificate, "tls.key": other.key},
+		"tls.key does not match tls.crt: failed":  {"tls.crt": mine.certificate, "tls.key": "marked"},
+		"tls.crt expired on 2021-01-01":           {"tls.crt": ended.certificate, "tls.key": ended.key},
+		"token must contain exactly one token":    {"token": "marked secret"},
 		"token has more than 1048576 bytes":       {"token": strings.Repeat("marked", 1<<20)},
-		"missing is no directory; kvstore cert c": nil,
+		"missing is not a directory; create it w": nil,
 	} {
 		directory := fill(t, t.TempDir(), files)
 		named := filepath.Join(directory, want)

@@ -7,29 +7,30 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// sent tells whether an attempt may have sent anything. grpc names the node once it has opened a stream to it.
+// sent detects whether an attempt may have sent anything. grpc reports the peer only after it has opened a
+// stream.
 type sent struct {
 	node  peer.Peer
 	asked bool // grpc was asked for the node
 }
 
-// option asks for the node of a stream.
+// option returns a call option that records the stream's peer.
 func (s *sent) option() grpc.CallOption {
 	s.asked = true
 	return grpc.Peer(&s.node)
 }
 
-// nothing is true if grpc was asked for a node and had none.
+// nothing reports whether the peer was requested but never set, which means that nothing was sent.
 func (s *sent) nothing() bool { return s.asked && s.node.Addr == nil }
 
 type sentKey struct{}
 
-// note has the node of a unary call noted.
+// note returns a context that makes a unary call record its peer.
 func (s *sent) note(ctx context.Context) context.Context {
 	return context.WithValue(ctx, sentKey{}, s)
 }
 
-// innermost comes behind the interceptors of the caller. Those may drop the options of a call, or answer it themselves.
+// innermost runs after the caller's interceptors, because those may drop call options or respond themselves.
 var innermost = grpc.WithChainUnaryInterceptor(func(
 	ctx context.Context, method string, request, answer any, connection *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption,
 ) error {

@@ -14,17 +14,18 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Where more operations in flight brought no more speed.
+// In measurements, a larger window did not increase throughput.
 const defaultWindow = 512
 
-// Session pipelines operations over one stream: each is sent at once and answered later, many in flight at a time. An operation costs a
-// small part of a call of its own. Operations on one key take effect in the order in which they were started.
+// Session pipelines operations over one stream, which costs much less per operation than unary calls. Each
+// operation is sent immediately, and responses may arrive in any order. Operations on the same key take
+// effect in the order they were started.
 //
-// A failed operation fails alone. Nothing is retried, as that would break the order. When the stream breaks, everything
-// without an answer fails: reads as unavailable, writes with [ErrOutcomeUnknown] unless the server said that they were not
-// started. Then open a new session.
+// A failed operation does not affect the others. Nothing is retried, because retries would break the
+// ordering. If the stream breaks, all pending operations fail: reads as unavailable, and writes with
+// [ErrOutcomeUnknown] unless the server reported that they were not started. Open a new session to continue.
 //
-// Safe for use by many goroutines.
+// A Session is safe for concurrent use.
 type Session struct {
 	stream  sessionStream
 	cancel  context.CancelFunc
@@ -32,7 +33,7 @@ type Session struct {
 	window  chan struct{} // one token for each operation in flight
 
 	sending sync.Mutex // order of ids on the stream; guards halfClosed
-	// No operation may be sent any more.
+	// Set once no more operations may be sent.
 	halfClosed bool
 
 	mutex    sync.Mutex // guards what follows; taken inside of sending, never the other way round
@@ -45,7 +46,7 @@ type Session struct {
 
 type sessionStream = grpc.BidiStreamingClient[pb.SessionRequest, pb.SessionResponse]
 
-// operation is one that was started.
+// operation is an operation that has been started.
 type operation struct {
 	kind   kind
 	done   chan struct{} // closed when answer and err are set
@@ -53,8 +54,8 @@ type operation struct {
 	err    error
 }
 
-// Session opens a stream for pipelined operations. ctx bounds its whole life; opening is retried like a call. Close it.
-// Options: [WithWindow].
+// Session opens a stream for pipelined operations. ctx bounds the session's lifetime, and opening is retried
+// like any call. The caller must close the session. Options: [WithWindow].
 func (c *Client) Session(ctx context.Context, given ...Option) (*Session, error) {
 	o, err := collect(callSession, given)
 	if err != nil {
@@ -68,12 +69,12 @@ func (c *Client) Session(ctx context.Context, given ...Option) (*Session, error)
 		if stream, err = service.Session(ctx, sent.option()); err != nil {
 			return err
 		}
-		// Only the answer's head tells that the server has taken the stream.
+		// Only the response headers confirm that the server has accepted the stream.
 		if head, err := stream.Header(); err != nil || head != nil {
 			return err
 		}
 		if _, err = stream.Recv(); errors.Is(err, io.EOF) {
-			return status.Error(codes.Unavailable, "the server has closed the session at once")
+			return status.Error(codes.Unavailable, "the server closed the session immediately")
 		}
 		return err
 	})
@@ -89,8 +90,8 @@ func (c *Client) Session(ctx context.Context, given ...Option) (*Session, error)
 	return session, nil
 }
 
-// Close sends no more operations, waits until all that were started are answered, at most as long as a call may take, and closes the stream.
-// The error is why the stream did not end well.
+// Close stops accepting operations, waits up to the call timeout for pending responses, and closes the
+// stream. It returns an error if the stream did not end cleanly.
 func (s *Session) Close() error {
 	s.sending.Lock()
 	if !s.halfClosed {
@@ -135,12 +136,12 @@ func (s *Session) start(ctx context.Context, kind kind, request *pb.SessionReque
 		<-s.window
 		return started.finish(nil, err)
 	}
-	// A failure here has ended the stream; receive learns why and fails this operation with all others.
+	// If Send fails, the stream has ended; receive gets the cause and fails all pending operations.
 	_ = s.stream.Send(request)
 	return started
 }
 
-// register gives an operation the id by which its answer is known.
+// register assigns the id that matches an operation to its response.
 func (s *Session) register(request *pb.SessionRequest, started *operation) error {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -153,7 +154,8 @@ func (s *Session) register(request *pb.SessionRequest, started *operation) error
 	return nil
 }
 
-// receive hands out answers until the stream ends. It never waits for whoever wants them, so that the server never waits for this side.
+// receive dispatches responses until the stream ends. It never blocks on a waiter, so the server is never
+// held up by this client.
 func (s *Session) receive(ctx context.Context, c *Client) {
 	for {
 		answer, err := s.stream.Recv()
@@ -167,14 +169,14 @@ func (s *Session) receive(ctx context.Context, c *Client) {
 	}
 }
 
-// hand gives an answer to its operation.
+// hand delivers a response to its operation.
 func (s *Session) hand(answer *pb.SessionResponse) error {
 	s.mutex.Lock()
 	started := s.inFlight[answer.GetId()]
 	delete(s.inFlight, answer.GetId())
 	s.mutex.Unlock()
 	if started == nil {
-		return status.Errorf(codes.Internal, "the server answered the operation %d, which is not in flight", answer.GetId())
+		return status.Errorf(codes.Internal, "the server responded to operation %d, which is not in flight", answer.GetId())
 	}
 	if refused := answer.GetStatus(); refused != nil {
 		started.finish(nil, fromStatus(status.FromProto(refused), started.kind))
@@ -185,11 +187,11 @@ func (s *Session) hand(answer *pb.SessionResponse) error {
 	return nil
 }
 
-// end fails everything that has no answer.
+// end fails all pending operations.
 func (s *Session) end(ctx context.Context, c *Client, err error) {
 	orderly := errors.Is(err, io.EOF)
 	if orderly {
-		err = status.Error(codes.Unavailable, "the stream ended before the answer")
+		err = status.Error(codes.Unavailable, "the stream ended before the response arrived")
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -211,18 +213,18 @@ func (o *operation) finish(answer *pb.SessionResponse, err error) *operation {
 	return o
 }
 
-// Pending is the answer that an operation of a session will have.
+// Pending is the future result of a session operation.
 type Pending[R any] struct {
 	operation *operation
 	timeout   time.Duration
 	result    func(*pb.SessionResponse, error) (R, error)
 }
 
-// Done is closed when the answer is there.
+// Done returns a channel that is closed when the result is available.
 func (p *Pending[R]) Done() <-chan struct{} { return p.operation.done }
 
-// Wait gives the answer once it is there. Where ctx has no deadline it waits at most [Config.Timeout]; giving up leaves a write's outcome
-// unknown and the session as it is. May be called again.
+// Wait blocks until the result is available. If ctx has no deadline, it waits at most [Config.Timeout].
+// Giving up leaves a write's outcome unknown, but does not affect the session. Wait may be called again.
 func (p *Pending[R]) Wait(ctx context.Context) (R, error) {
 	select {
 	case <-p.operation.done:
@@ -235,7 +237,7 @@ func (p *Pending[R]) Wait(ctx context.Context) (R, error) {
 	case <-p.operation.done:
 		return p.result(p.operation.answer, p.operation.err)
 	case <-ctx.Done():
-		failure := fromStatus(status.New(codes.Canceled, "no answer yet"), p.operation.kind)
+		failure := fromStatus(status.New(codes.Canceled, "no response yet"), p.operation.kind)
 		failure.endedBy(endOf(ctx))
 		return p.result(nil, failure)
 	}

@@ -20,7 +20,7 @@ import (
 
 type sessionServer = grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]
 
-// serveSession answers each operation by itself, with the head of the answer sent at once as the store does.
+// serveSession answers each operation by itself, and sends the response headers immediately, as the server does.
 func serveSession(answer func(*pb.SessionRequest) *pb.SessionResponse) func(sessionServer) error {
 	return func(stream sessionServer) error {
 		_ = stream.SendHeader(nil)
@@ -264,7 +264,7 @@ func TestABrokenStreamFailsWhatHasNoAnswer(t *testing.T) {
 	}{
 		{bareUnavailable, ErrUnavailable, ErrOutcomeUnknown},
 		{nil, ErrUnavailable, ErrOutcomeUnknown},
-		// The server's own word that what it has not answered was not started.
+		// The server reports that the pending operations were not started.
 		{refusal(codes.Unavailable, "NOT_SERVING"), ErrUnavailable, ErrUnavailable},
 	} {
 		session := openSession(t, &fake{onSession: breakAfter(2, c.end)})

@@ -9,13 +9,15 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Upper bounds of the random wait before a function runs again. The first doubles up to the second.
+// Bounds for the random backoff between runs of the function. The bound doubles from the first value up to
+// the second.
 const (
 	runWaitFirst = 5 * time.Millisecond
 	runWaitMax   = 500 * time.Millisecond
 )
 
-// Transaction reads and writes keys in one step. [Client.Transact] makes it, for one run of a function and one goroutine.
+// Transaction is an optimistic read-write transaction. [Client.Transact] creates one for each run of its
+// function. It is not safe for concurrent use.
 type Transaction struct {
 	ctx    context.Context
 	client *Client
@@ -24,12 +26,13 @@ type Transaction struct {
 	failed error // the first read or write that could not be done
 }
 
-// Transact runs function with a transaction, whose reads and writes count as one step.
+// Transact runs function in an optimistic transaction, so that its reads and writes are atomic.
 //
-// The function may run several times: again whenever others have changed a key that it read. So it must do nothing else that
-// counts. It sees its own writes. They are stored when it returns nil. Any error ends the transaction, and nothing is written.
+// The function may run several times: it is rerun whenever another client has changed a key that it read. It
+// must therefore have no other side effects. It sees its own writes, which are committed when it returns nil.
+// If it returns an error, nothing is written.
 //
-// The deadline is for all runs together. If others are faster until then, the error is [ErrVersionMismatch].
+// The deadline covers all runs. If conflicts persist until then, the error is [ErrVersionMismatch].
 func (c *Client) Transact(ctx context.Context, function func(*Transaction) error) error {
 	ctx, cancel := deadline(ctx, c.timeout)
 	defer cancel()
@@ -39,7 +42,7 @@ func (c *Client) Transact(ctx context.Context, function func(*Transaction) error
 		outcome := function(t)
 		if t.failed != nil {
 			if outcome == nil {
-				// The function has gone on with a key that it did not read.
+				// The function ignored a failed read or write, so its result is not valid.
 				outcome = t.failed
 			}
 			return outcome
@@ -55,14 +58,15 @@ func (c *Client) Transact(ctx context.Context, function func(*Transaction) error
 		if time.Until(until) <= wait {
 			return &Error{
 				Code: codes.Aborted, Reason: reasonVersionMismatch,
-				Message: "others changed the keys of the transaction until its deadline; nothing was written",
+				Message: "the transaction kept conflicting with other writers until its deadline; nothing was written",
 			}
 		}
 		c.sleep(ctx, wait)
 	}
 }
 
-// Get reads one key. A missing key is nil without an error. A value that this transaction has put has version 0.
+// Get reads one key. It returns nil and no error if the key does not exist. A value written by this
+// transaction has version 0.
 func (t *Transaction) Get(key string) (*Entry, error) {
 	if written, ok := t.writes[key]; ok {
 		return written.entry(), written.err
@@ -79,23 +83,23 @@ func (t *Transaction) Get(key string) (*Entry, error) {
 	return found, nil
 }
 
-// Put stores value, which is anything that encoding/json can write, when the transaction ends. A value that cannot be written ends it with
+// Put encodes value as JSON and stores it on commit. If value cannot be encoded, the transaction fails with
 // [ErrInvalidArgument]. Options: [WithTTL].
 func (t *Transaction) Put(key string, value any, options ...Option) {
 	t.write(key, OpPut(key, value, options...))
 }
 
-// PutText stores text that is JSON already, byte for byte. Else as Put.
+// PutText is like Put, but stores already encoded JSON text byte for byte.
 func (t *Transaction) PutText(key, text string, options ...Option) {
 	t.write(key, OpPutText(key, text, options...))
 }
 
-// PutRaw stores any bytes. Else as Put.
+// PutRaw is like Put, but stores arbitrary bytes.
 func (t *Transaction) PutRaw(key string, raw []byte, options ...Option) {
 	t.write(key, OpPutRaw(key, raw, options...))
 }
 
-// Delete removes one key when the transaction ends.
+// Delete deletes one key on commit.
 func (t *Transaction) Delete(key string) {
 	t.write(key, OpDelete(key))
 }
@@ -111,7 +115,8 @@ func (t *Transaction) fail(err error) {
 	}
 }
 
-// end tells whether the run counts: its reads were true at one moment. If the function ended well, it writes.
+// end validates that the run's reads are still current and reports the result. If the function succeeded
+// (well), it also commits the writes.
 func (t *Transaction) end(well bool) (bool, error) {
 	var conditions []Condition
 	for key, found := range t.found {
@@ -127,7 +132,7 @@ func (t *Transaction) end(well bool) (bool, error) {
 			operations = append(operations, operation)
 		}
 	}
-	// A single read is true by itself.
+	// A single read is consistent without validation.
 	if len(operations) == 0 && len(conditions) < 2 {
 		return true, nil
 	}
@@ -135,7 +140,7 @@ func (t *Transaction) end(well bool) (bool, error) {
 	return err == nil && result.Succeeded, err
 }
 
-// entry is what a write will have stored; nil if it deletes.
+// entry returns the entry that a write will store, or nil for a delete.
 func (o Operation) entry() *Entry {
 	put := o.message.GetPut()
 	if put == nil {

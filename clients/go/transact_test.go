@@ -181,7 +181,7 @@ func TestKeyThatAlwaysChangesEndsAtTheDeadline(t *testing.T) {
 		t.Put("a", 1)
 		return err
 	})
-	if failure := mustBe(t, err, ErrVersionMismatch); !strings.Contains(failure.Message, "others changed the keys") {
+	if failure := mustBe(t, err, ErrVersionMismatch); !strings.Contains(failure.Message, "kept conflicting") {
 		t.Fatal(err)
 	}
 	if len(script.requests) != 8 {

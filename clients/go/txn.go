@@ -6,13 +6,15 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Condition is one that a transaction checks: [Absent], [Exists], [HasVersion], [HasValue], [HasText], [HasRaw].
+// Condition is a transaction condition. See [Absent], [Exists], [HasVersion], [HasValue], [HasText] and
+// [HasRaw].
 type Condition struct {
 	message *pb.Condition
 	err     error // why it cannot be sent
 }
 
-// Operation is one that a transaction does: [OpPut], [OpPutText], [OpPutRaw], [OpGet], [OpDelete], [OpAdd].
+// Operation is a transaction operation. See [OpPut], [OpPutText], [OpPutRaw], [OpGet], [OpDelete] and
+// [OpAdd].
 type Operation struct {
 	message *pb.Operation
 	err     error // why it cannot be sent
@@ -20,23 +22,23 @@ type Operation struct {
 
 // TxnResult is the outcome of a transaction.
 type TxnResult struct {
-	// Succeeded tells whether all conditions held: the operations of [Do] were done, else those of [Otherwise].
+	// Succeeded is true if all conditions held and [Do] ran, and false if [Otherwise] ran.
 	Succeeded bool
-	// FailedConditions are the positions of the conditions that did not hold.
+	// FailedConditions holds the indexes of the conditions that failed.
 	FailedConditions []int
-	// Results are those of the operations that were done, in their order.
+	// Results holds one result for each executed operation, in order.
 	Results []OperationResult
 }
 
 // OperationResult is the result of one operation. Only the fields of its kind are set.
 type OperationResult struct {
-	// Version is the key's new one, of OpPut and OpAdd.
+	// Version is the key's new version, for OpPut and OpAdd.
 	Version uint64
-	// Deleted tells whether the key was there, of OpDelete.
+	// Deleted reports whether the key existed, for OpDelete.
 	Deleted bool
-	// Entry is the key as it was before the transaction, of OpGet. Nil: it was missing.
+	// Entry is the key's entry before the transaction, for OpGet. It is nil if the key did not exist.
 	Entry *Entry
-	// Sum is the new number, of OpAdd.
+	// Sum is the new value, for OpAdd.
 	Sum int64
 }
 
@@ -45,17 +47,18 @@ func Absent(key string) Condition {
 	return condition(key, &pb.Condition{Test: &pb.Condition_Exists{Exists: false}}, nil)
 }
 
-// Exists holds if the key is there.
+// Exists holds if the key exists.
 func Exists(key string) Condition {
 	return condition(key, &pb.Condition{Test: &pb.Condition_Exists{Exists: true}}, nil)
 }
 
-// HasVersion holds if the key has this version; 0: if it is missing.
+// HasVersion holds if the key has this version; 0 means that the key does not exist.
 func HasVersion(key string, version uint64) Condition {
 	return condition(key, &pb.Condition{Test: &pb.Condition_Version{Version: version}}, nil)
 }
 
-// HasValue holds if Put of this client has stored value. Other JSON text for the same value is another value.
+// HasValue holds if the stored text equals this client's JSON encoding of value. The comparison is bytewise,
+// so differently formatted JSON does not match.
 func HasValue(key string, value any) Condition {
 	text, err := encode(value)
 	return condition(key, &pb.Condition{Test: &pb.Condition_Value{Value: text}}, err)
@@ -79,19 +82,19 @@ func condition(key string, message *pb.Condition, err error) Condition {
 	return Condition{message, err}
 }
 
-// OpPut stores what [Client.Put] stores. Options: [WithTTL].
+// OpPut stores a value, like [Client.Put]. Options: [WithTTL].
 func OpPut(key string, value any, options ...Option) Operation {
 	text, err := encode(value)
 	return opPut(key, &pb.PutOperation{Content: &pb.PutOperation_Value{Value: text}}, err, options)
 }
 
-// OpPutText stores text that is JSON already, byte for byte. Else as OpPut.
+// OpPutText is like OpPut, but stores already encoded JSON text byte for byte.
 func OpPutText(key, text string, options ...Option) Operation {
 	err := checkText(reasonInvalidJSON, "the value", text)
 	return opPut(key, &pb.PutOperation{Content: &pb.PutOperation_Value{Value: text}}, err, options)
 }
 
-// OpPutRaw stores any bytes. Else as OpPut.
+// OpPutRaw is like OpPut, but stores arbitrary bytes.
 func OpPutRaw(key string, raw []byte, options ...Option) Operation {
 	return opPut(key, &pb.PutOperation{Content: &pb.PutOperation_Raw{Raw: copied(raw)}}, nil, options)
 }
@@ -112,21 +115,21 @@ func OpGet(key string) Operation {
 	}
 }
 
-// OpDelete removes a key, if it is there.
+// OpDelete deletes a key if it exists.
 func OpDelete(key string) Operation {
 	return Operation{
 		&pb.Operation{Kind: &pb.Operation_Delete{Delete: &pb.DeleteOperation{Key: key}}}, checkText(reasonInvalidKey, "the key", key),
 	}
 }
 
-// OpAdd adds to a whole number of 64 bits. A missing key counts as 0. An expiry stays.
+// OpAdd adds to a 64-bit integer. A missing key counts as 0, and an existing key keeps its TTL.
 func OpAdd(key string, by int64) Operation {
 	return Operation{
 		&pb.Operation{Kind: &pb.Operation_Add{Add: &pb.AddOperation{Key: key, By: by}}}, checkText(reasonInvalidKey, "the key", key),
 	}
 }
 
-// When says what must hold. Without it all holds. For Txn.
+// When sets the conditions. Without conditions, the operations in [Do] always run. For Txn.
 func When(conditions ...Condition) Option {
 	return Option{"When", callTxn, func(o *options) error {
 		for _, condition := range conditions {
@@ -139,12 +142,12 @@ func When(conditions ...Condition) Option {
 	}}
 }
 
-// Do says what is done if all conditions hold. For Txn.
+// Do sets the operations to run if all conditions hold. For Txn.
 func Do(operations ...Operation) Option {
 	return Option{"Do", callTxn, func(o *options) error { return appendTo(&o.operations, operations) }}
 }
 
-// Otherwise says what is done if a condition does not hold. For Txn.
+// Otherwise sets the operations to run if any condition fails. For Txn.
 func Otherwise(operations ...Operation) Option {
 	return Option{"Otherwise", callTxn, func(o *options) error { return appendTo(&o.otherwise, operations) }}
 }
@@ -159,11 +162,11 @@ func appendTo(list *[]*pb.Operation, operations []Operation) error {
 	return nil
 }
 
-// Txn checks conditions on any keys and changes several, in one step:
+// Txn atomically checks conditions and runs operations on any keys:
 //
 //	client.Txn(ctx, kvstore.When(kvstore.Absent("lock")), kvstore.Do(kvstore.OpPut("lock", me)), kvstore.Otherwise(kvstore.OpGet("lock")))
 //
-// A condition that does not hold is no error; see [TxnResult]. Options: [When], [Do], [Otherwise], [WithRequestID].
+// A failed condition is not an error; see [TxnResult]. Options: [When], [Do], [Otherwise], [WithRequestID].
 func (c *Client) Txn(ctx context.Context, options ...Option) (*TxnResult, error) {
 	o, err := checked(callTxn, options)
 	if err != nil {
@@ -199,7 +202,8 @@ func operationResultOf(message *pb.OperationResult) OperationResult {
 	return OperationResult{}
 }
 
-// routingKey gives the key by whose shard a request can be routed; false: any node will do. That is one of the shards of a transaction.
+// routingKey returns the key by which a request is routed, or false if any node will do. A transaction is
+// routed by one of its keys.
 func routingKey(request any) (string, bool) {
 	switch request := request.(type) {
 	case *pb.TxnRequest:
@@ -232,7 +236,7 @@ func keyOfOperation(operation *pb.Operation) string {
 	return operation.GetGet().GetKey()
 }
 
-// copied gives bytes that the caller cannot change. They are never nil.
+// copied returns a non-nil copy of raw.
 func copied(raw []byte) []byte {
 	return append([]byte{}, raw...)
 }

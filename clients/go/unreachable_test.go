@@ -46,7 +46,7 @@ func TestNobodyAtAnyEndpointIsToldWithinASecond(t *testing.T) {
 	}
 }
 
-// grpc waits ever longer before it connects again; that must not outlast the patience of a call.
+// grpc's growing reconnect backoff must not exceed the time for which a call retries.
 func TestANodeThatWasGoneForLongIsFoundByTheNextCall(t *testing.T) {
 	t.Parallel()
 	server := (&fake{onPut: (&putScript{errors: []error{nil}}).next}).start(t)

@@ -12,27 +12,28 @@ import (
 )
 
 const (
-	// Silence after which a stream counts as broken. Nodes send a token every 30 seconds.
+	// A stream that sends nothing for this long is considered broken. Nodes send a token every 30 seconds.
 	watchSilence = 90 * time.Second
-	// More than the retries of a call take. They bound the time until a node answers, and no deadline: it may be slow to read the state.
+	// Longer than all retries of a call, so that the retry count limits the start of a watch. A real deadline
+	// could expire while a node reads a large initial state.
 	watchBegin = 1000 * time.Second
-	// Doublings of the wait after which it grows no more.
+	// The number of doublings after which the backoff stops growing.
 	doublingsMax = 10
 )
 
-// ChangeKind is what happened.
+// ChangeKind is the kind of a Change.
 type ChangeKind string
 
 const (
-	// ChangePut means that a value was stored, or is part of the state.
+	// ChangePut means that a value was stored, or is being sent as part of the current state.
 	ChangePut ChangeKind = "put"
-	// ChangeDeleted means that the key was removed.
+	// ChangeDeleted means that the key was deleted.
 	ChangeDeleted ChangeKind = "deleted"
-	// ChangeExpired means that the time of the key was over.
+	// ChangeExpired means that the key's TTL expired.
 	ChangeExpired ChangeKind = "expired"
-	// ChangeReset tells to forget all keys: the state follows.
+	// ChangeReset means that the caller must discard all cached keys. The current state follows.
 	ChangeReset ChangeKind = "reset"
-	// ChangeProgress means that nothing before it is missing. It comes only with [WithProgress].
+	// ChangeProgress means that all earlier changes have been delivered. It requires [WithProgress].
 	ChangeProgress ChangeKind = "progress"
 )
 
@@ -42,21 +43,21 @@ var changeKinds = map[pb.EventKind]ChangeKind{
 	pb.EventKind_EVENT_KIND_EXPIRED: ChangeExpired,
 }
 
-// Change is something that a watch tells.
+// Change is an event from a watch.
 type Change struct {
 	Kind ChangeKind
 	// Key is empty for ChangeReset and ChangeProgress.
 	Key string
-	// Version is that of the write or delete, or of the value that has expired.
+	// Version is the version of the write, the delete or the expired value.
 	Version uint64
-	// Entry is the key as it is stored now; nil unless it was put.
+	// Entry is the new entry for ChangePut, and nil otherwise.
 	Entry *Entry
-	// Token is for [WithToken]: a later watch of the same keys goes on here. It may repeat a few changes, and misses none. Empty until
-	// the state is complete.
+	// Token resumes a watch of the same keys with [WithToken]. The resumed watch may repeat a few changes, but
+	// misses none. Token is empty until the initial state is complete.
 	Token string
 }
 
-// ApplyTo makes the same change to mirror, which has the entries of the watched keys.
+// ApplyTo applies the change to mirror, a local copy of the watched keys.
 func (c *Change) ApplyTo(mirror map[string]*Entry) {
 	switch {
 	case c.Kind == ChangeReset:
@@ -68,12 +69,13 @@ func (c *Change) ApplyTo(mirror map[string]*Entry) {
 	}
 }
 
-// Watch tells changes of keys as they happen, without end: puts, deletes and expiries. A stream that breaks is taken up where it broke, at
-// another endpoint if need be. Leaving the loop closes it, and so does the end of ctx. An error that no retry helps ends the loop.
+// Watch streams changes to keys: puts, deletes and expirations. It resumes a broken stream automatically, on
+// another endpoint if necessary. It runs until the loop exits, ctx ends or a non-retryable error occurs.
 // [Config.Timeout] does not apply.
 //
-// Options: [WithKeys], [WithPrefix] (also several times), and the range of [WithStart] and [WithEnd] are watched together. Without any of
-// them it is all keys. [WithState], [WithToken], [WithKeysOnly], [WithProgress].
+// It watches the union of [WithKeys], [WithPrefix] (which may be repeated) and the range from [WithStart] to
+// [WithEnd], or all keys if none of them is given. Other options: [WithState], [WithToken], [WithKeysOnly],
+// [WithProgress].
 func (c *Client) Watch(ctx context.Context, given ...Option) iter.Seq2[*Change, error] {
 	return func(yield func(*Change, error) bool) {
 		watching, err := c.watching(given)
@@ -89,7 +91,7 @@ func (c *Client) Watch(ctx context.Context, given ...Option) iter.Seq2[*Change, 
 				return
 			}
 			for _, change := range watching.received(message) {
-				// Many changes may have come at once.
+				// Check for cancellation before each change, because one message may carry many.
 				if err := c.mayBegin(ctx); err != nil {
 					yield(nil, err)
 					return
@@ -102,22 +104,22 @@ func (c *Client) Watch(ctx context.Context, given ...Option) iter.Seq2[*Change, 
 	}
 }
 
-// watching is one watch: over one stream, and over another one behind its last token when that breaks.
+// watching is the state of a watch. If its stream breaks, it opens another from the last token.
 type watching struct {
 	client   *Client
-	request  *pb.WatchRequest // has the last token, and asks for the state until that is complete
+	request  *pb.WatchRequest // holds the last token; requests the state until it is complete
 	progress bool
-	partial  bool            // a part of the state was told
+	partial  bool            // part of the state has been delivered
 	told     map[string]told // the newest change of each key since the last token
 
-	begin   *attempts // those to begin; nil once that has worked
+	begin   *attempts // the initial attempts; nil once the watch is established
 	retries int
 
 	stream grpc.ServerStreamingClient[pb.WatchResponse] // nil: to be opened
-	end    context.CancelFunc                           // ends it
-	timer  *time.Timer                                  // ends it after a silence
-	fresh  bool                                         // it has sent nothing yet
-	at     place                                        // where it comes from
+	end    context.CancelFunc                           // cancels the stream
+	timer  *time.Timer                                  // cancels an idle stream
+	fresh  bool                                         // the stream has sent nothing yet
+	at     place                                        // the stream's target
 	sent   *sent
 }
 
@@ -146,7 +148,7 @@ func (c *Client) watching(given []Option) (*watching, error) {
 	}, nil
 }
 
-// next waits for the next message, over as many streams as it takes.
+// next waits for the next message, reconnecting as often as necessary.
 func (w *watching) next(ctx context.Context) (*pb.WatchResponse, error) {
 	for {
 		if err := w.client.mayBegin(ctx); err != nil {
@@ -156,7 +158,7 @@ func (w *watching) next(ctx context.Context) (*pb.WatchResponse, error) {
 		if err == nil {
 			return message, nil
 		}
-		// A stream that ended well ended all the same.
+		// A watch never finishes, so a clean end of the stream also requires a reconnect.
 		failure := w.client.failureAt(ctx, err, read, w.sent)
 		w.end()
 		w.stream = nil
@@ -166,7 +168,7 @@ func (w *watching) next(ctx context.Context) (*pb.WatchResponse, error) {
 	}
 }
 
-// receive takes a message from the stream, which it opens if need be.
+// receive reads one message, opening the stream if necessary.
 func (w *watching) receive(ctx context.Context) (*pb.WatchResponse, error) {
 	if w.stream == nil {
 		ctx, w.end = context.WithCancel(ctx)
@@ -184,14 +186,14 @@ func (w *watching) receive(ctx context.Context) (*pb.WatchResponse, error) {
 	return w.stream.Recv()
 }
 
-// received gives what is new in a message.
+// received returns the changes in a message that have not been delivered yet.
 func (w *watching) received(message *pb.WatchResponse) (changes []*Change) {
 	if !w.fresh {
-		// The first message comes at once, even if the stream then breaks each time.
+		// Only a second message resets the backoff, because even a stream that keeps breaking sends its first.
 		w.retries = 0
 	}
 	if message.GetReset_() || w.fresh && w.partial {
-		// Another node may still know the old token. It would not send the state.
+		// Drop the old token: another node might still accept it and would then not send the state.
 		w.request.Token, w.request.State = "", true
 		clear(w.told)
 		changes = append(changes, &Change{Kind: ChangeReset})
@@ -223,20 +225,22 @@ func (w *watching) received(message *pb.WatchResponse) (changes []*Change) {
 	return changes
 }
 
-// after is true if a key was like this later than it was like before.
+// after reports whether t is a later change to the key than before.
 func (t told) after(before told) bool {
 	return t.version > before.version || t.version == before.version && t.expired && !before.expired
 }
 
-// failed takes in how a stream failed, and waits until the next one is to be opened. An error is what the watch has come to instead.
+// failed records a stream error and waits until the next attempt is due. If there will be no further attempt,
+// it returns the final error.
 //
-// A watch begins as any call does, so that a wrong endpoint is noticed. From then on it waits for as long as nobody serves it.
+// A watch starts with the limited retries of a normal call, so that a wrong endpoint is noticed. Once
+// established, it retries indefinitely.
 func (w *watching) failed(ctx context.Context, failure *Error) error {
 	if w.begin != nil {
 		return w.begin.failed(ctx, w.at, failure)
 	}
 	w.client.failedAt(w.at, failure)
-	// Where ctx is not over, the deadline is a proxy's.
+	// If ctx is still live, the deadline came from a proxy, so retry.
 	if !failure.retryable() && (failure.cause != nil || failure.Code != codes.DeadlineExceeded) {
 		return failure
 	}

@@ -81,7 +81,7 @@ func TestWatchOnANodeSurvivesACut(t *testing.T) {
 		}
 	}
 	var token string
-	// expect takes as many changes as it wants, in any order: keys in different shards have none in common.
+	// expect takes as many changes as it wants, in any order: changes in different shards are not ordered.
 	expect := func(next func() (*kvstore.Change, error, bool), want ...string) {
 		t.Helper()
 		var all []string

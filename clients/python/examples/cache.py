@@ -1,4 +1,4 @@
-"""A cache that follows a prefix: reading it costs no call. Needs a server, by default at 127.0.0.1:9090."""
+"""A cache that mirrors a prefix, so reads need no network call. Needs a server, by default at 127.0.0.1:9090."""
 
 import threading
 import time

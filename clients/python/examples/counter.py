@@ -1,4 +1,4 @@
-"""A counter that loses nothing when many raise it at once. Needs a server, by default at 127.0.0.1:9090."""
+"""A counter that loses no updates under concurrent increments. Needs a server, by default at 127.0.0.1:9090."""
 
 from concurrent.futures import ThreadPoolExecutor
 

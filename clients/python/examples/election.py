@@ -1,4 +1,4 @@
-"""An election: one of several processes leads, and another one when it stops.
+"""Leader election among several processes, with failover when the leader stops.
 
 Needs a server, by default at 127.0.0.1:9090. `election.py NAME [TTL_SECONDS]` runs one candidate.
 Start several, and kill the leader.
@@ -13,7 +13,7 @@ LEADER, TTL_SECONDS = "examples/leader", 15
 
 
 def campaign(kv: Client, me: str, ttl: int = TTL_SECONDS) -> str:
-    """Tells who leads: `me` if nobody else does. Every process calls it every third of the ttl."""
+    """Returns the leader, which is `me` if there was none. Every process calls it every third of the ttl."""
     if kv.txn(when=[has_value(LEADER, me)], do=[put(LEADER, me, ttl=ttl)]):
         return me
     vote = kv.txn(when=[absent(LEADER)], do=[put(LEADER, me, ttl=ttl)], otherwise=[get(LEADER)])
@@ -22,14 +22,14 @@ def campaign(kv: Client, me: str, ttl: int = TTL_SECONDS) -> str:
 
 
 def resign(kv: Client, me: str) -> None:
-    """Lets another one lead at once. A leader that is killed is replaced after the ttl."""
+    """Lets another process take over immediately. A killed leader is replaced after the ttl."""
     kv.txn(when=[has_value(LEADER, me)], do=[delete(LEADER)])
 
 
 def stand(kv: Client, me: str, ttl: int) -> None:
     """Campaigns until the process ends."""
     while True:
-        # Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+        # Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
         until = time.time() + 0.9 * ttl
         leader = campaign(kv, me, ttl)
         if leader == me:

@@ -1,4 +1,4 @@
-"""A lock that a killed holder loses.
+"""A distributed lock that expires if its holder is killed.
 
 Needs a server, by default at 127.0.0.1:9090. `lock.py NAME` waits for the lock and keeps it.
 Start several, and kill the holder.
@@ -30,7 +30,7 @@ def give_back(kv: Client, me: str) -> None:
 def hold(kv: Client, me: str) -> None:
     """Waits for the lock, and keeps it until the process ends."""
     while True:
-        # Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+        # Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
         until = time.time() + 0.9 * TTL_SECONDS
         if keep(kv, me) or take(kv, me):
             print(f"{me} holds the lock from {time.time():.3f} until {until:.3f}", flush=True)
@@ -46,7 +46,7 @@ def main() -> None:
             return
         print("n1 takes the lock:", take(kv, "n1"))
         print("n2 takes the lock:", take(kv, "n2"))
-        # Here n1 is killed: it neither keeps the lock nor gives it back.
+        # Here n1 is killed: it neither renews nor releases the lock.
         while not take(kv, "n2"):
             time.sleep(0.05)
         print("n2 takes the lock after n1 was killed: True")

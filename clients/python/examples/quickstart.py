@@ -1,4 +1,4 @@
-"""Documents, missing keys, expiry, and a change that loses no other. Needs a server, by default at 127.0.0.1:9090."""
+"""Documents, missing keys, expiry and compare-and-swap. Needs a server, by default at 127.0.0.1:9090."""
 
 from kvstore import Client, VersionMismatch
 
@@ -31,7 +31,7 @@ def main() -> None:
 
 
 def count_visit(kv: Client, key: str) -> None:
-    """Read, change, write if nobody wrote in between; else again."""
+    """Read, modify and write conditionally; retry on a conflict."""
     while True:
         found = kv.get(key)
         user = found.json() if found else {"visits": 0}

@@ -13,7 +13,7 @@ def main() -> None:
         newest = kv.range(prefix="examples/day/", reverse=True, limit=3)
         print("newest:", [entry.json()["day"] for entry in newest])
 
-        # Pages are fetched as the loop goes; leaving it fetches no more.
+        # Pages are fetched on demand; leaving it fetches no more.
         for entry in kv.range(prefix="examples/day/", page_size=10):
             if entry.json()["day"] == 15:
                 print("found:", entry.key)

@@ -1,4 +1,4 @@
-"""Many operations in flight on one stream: none waits for the way to the server and back. Needs a server, as the others."""
+"""Pipelines many operations on one stream. Needs a server, by default at 127.0.0.1:9090."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ def with_threads() -> None:
         stored = [session.put(f"examples/session/{number:04}", number) for number in range(1_000)]
         print("stored:", sum(1 for future in stored if future.result() > 0))
 
-        # Every failure comes through the future of its operation; the others go on.
+        # An operation's error is reported through its future and does not affect the others.
         refused = session.put("examples/session/0000", "new", if_version=0)
         print("refused:", isinstance(refused.exception(), VersionMismatch))
 

@@ -1,4 +1,4 @@
-"""Money moves between two accounts, and none is lost or made. Needs a server, by default at 127.0.0.1:9090."""
+"""An atomic transfer of money between two accounts. Needs a server, by default at 127.0.0.1:9090."""
 
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,4 +1,4 @@
-"""The same client, awaited: many calls side by side. Needs a server, by default at 127.0.0.1:9090."""
+"""Concurrent calls with the asyncio client. Needs a server, by default at 127.0.0.1:9090."""
 
 import asyncio
 

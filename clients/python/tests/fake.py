@@ -1,4 +1,4 @@
-"""A server that does what a test tells it, and both clients behind one face."""
+"""A server that does what a test tells it, and a common interface for both clients."""
 
 import asyncio
 import socket
@@ -131,7 +131,7 @@ class Fake(kv_pb2_grpc.KvServiceServicer):
 
 
 class Blocking:
-    """`AsyncClient` with the face of `Client`, so that one test tells the story of both."""
+    """`AsyncClient` with the interface of `Client`, so that one test covers both."""
 
     def __init__(self, endpoints: list[str], **options: Any) -> None:
         self._client = AsyncClient(endpoints, **options)

@@ -41,7 +41,7 @@ def test_a_certificate_that_nobody_vouches_for_is_refused(open_client: Open, sec
 
 
 def test_certificates_are_in_pem(open_client: Open) -> None:
-    with pytest.raises(ValueError, match="root_certificates holds no certificate in PEM"):
+    with pytest.raises(ValueError, match="root_certificates contains no PEM certificate"):
         open_client("https://127.0.0.1:1", root_certificates=b"\x30\x82")
     with pytest.raises(ValueError, match="root_certificates is for https endpoints"):
         open_client("http://127.0.0.1:1", root_certificates=PEM)
@@ -60,7 +60,7 @@ def test_headers_go_with_everything(open_client: Open, serve: Serve) -> None:
     assert [entry.key for entry in client.scan()] == ["a"]
     deadline = time.monotonic() + 5
     while len(node.authorizations) < 4:
-        # The question for the ring, and for the health of the leader.
+        # The GetRing call and the leader's health check.
         assert time.monotonic() < deadline
         client.put("a", 1)
     assert set(node.authorizations) == {"Bearer secret"}

@@ -228,4 +228,4 @@ def test_a_session_of_the_parent_refuses_the_child(run) -> None:  # type: ignore
             print(client.get(key).json(), forked(lambda: use(client)))
     """)
     assert printed == ["256", "3 0"], errors
-    assert "the session is of the process that forked this one" in errors
+    assert "the session belongs to the parent of this forked process" in errors

@@ -267,7 +267,7 @@ def test_a_write_that_was_cut_off_stays_unknown_when_nobody_is_there(open_client
         ("INTERNAL", "INTERNAL", 2),
         ("DATA_LOSS", "CORRUPTION", 2),
         ("DEADLINE_EXCEEDED", "DEADLINE_EXCEEDED", 2),
-        # The store has not said these.
+        # These errors did not come from the server.
         ("INVALID_ARGUMENT", "", 2),
         ("FAILED_PRECONDITION", "", 2),
     ],

@@ -42,7 +42,7 @@ def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Cluster:
-    """Nodes that tell one ring, in which each leads every other shard."""
+    """Nodes that report the same ring, in which each leads every other shard."""
 
     def __init__(self, *nodes: Fake, epoch: int = 1) -> None:
         self.nodes = nodes

@@ -87,7 +87,7 @@ def test_token_goes_to_loopback_without_tls(open_client: Open, serve: Serve, dir
 
 @pytest.mark.parametrize("kind", CLIENTS)
 def test_token_is_not_sent_where_others_can_read_it(kind: str, directory: Path) -> None:
-    with pytest.raises(ValueError, match=r"others could read it on its way; write https://kv\.invalid:1$") as refused:
+    with pytest.raises(ValueError, match=r"the connection is not encrypted; use https://kv\.invalid:1$") as refused:
         CLIENTS[kind](["kv.invalid:1"], security=directory)
     assert TOKEN not in str(refused.value)
 
@@ -115,14 +115,14 @@ def test_private_addresses_are_those_of_this_machine(address: str, private: bool
 @pytest.mark.parametrize(
     ("files", "message"),
     [
-        ({"ca.crt": b"marked"}, "ca.crt holds no certificate in PEM"),
-        ({"ca.crt": PEM[:-90] + PEM[-27:]}, "ca.crt holds a damaged certificate"),
-        ({"tls.crt": PEM}, "tls.key is missing beside tls.crt"),
-        ({"tls.key": PEM}, "tls.crt is missing beside tls.key"),
-        ({"tls.crt": PEM, "tls.key": b"marked"}, "tls.key holds no private key in PEM"),
+        ({"ca.crt": b"marked"}, "ca.crt contains no PEM certificate"),
+        ({"ca.crt": PEM[:-90] + PEM[-27:]}, "ca.crt contains a malformed certificate"),
+        ({"tls.crt": PEM}, "tls.key is missing, but tls.crt exists"),
+        ({"tls.key": PEM}, "tls.crt is missing, but tls.key exists"),
+        ({"tls.crt": PEM, "tls.key": b"marked"}, "tls.key contains no PEM private key"),
         ({"tls.crt": PEM, "tls.key": ENDED}, "tls.key does not belong to the certificate in tls.crt"),
-        ({"tls.crt": ENDED, "tls.key": ENDED}, "tls.crt has expired on 2021-01-01; kvstore cert create --renew"),
-        ({"token": b"marked secret"}, "token holds more than one word, or no token"),
+        ({"tls.crt": ENDED, "tls.key": ENDED}, "tls.crt expired on 2021-01-01; renew it with kvstore cert create --renew"),
+        ({"token": b"marked secret"}, "token must contain exactly one token"),
     ],
 )
 def test_unfit_file_is_named_without_its_content(tmp_path: Path, files: dict[str, bytes], message: str) -> None:
@@ -135,7 +135,7 @@ def test_unreadable_file_and_directory_are_named(tmp_path: Path) -> None:
     (tmp_path / "ca.crt").mkdir()
     with pytest.raises(ValueError, match=r"ca\.crt cannot be read: Is a directory"):
         Security(tmp_path)
-    with pytest.raises(ValueError, match=r"missing is no directory; kvstore cert create makes it"):
+    with pytest.raises(ValueError, match=r"missing is not a directory; create it with kvstore cert create"):
         Security(tmp_path / "missing")
 
 
@@ -148,6 +148,6 @@ def test_token_is_in_no_text_about_the_client(directory: Path) -> None:
 
 def test_foreign_node_is_refused_with_what_to_do(open_client: Open, serve: Serve, tmp_path: Path) -> None:
     node = secured(serve)
-    with pytest.raises(Unavailable, match=r"take the ca\.crt of this cluster.*127\.0\.0\.1:\d+"):
+    with pytest.raises(Unavailable, match=r"use the ca\.crt of this cluster.*127\.0\.0\.1:\d+"):
         open_client(node, security=fill(tmp_path, {"ca.crt": ENDED})).put("a", 1)
     assert not node.requests

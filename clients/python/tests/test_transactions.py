@@ -287,7 +287,7 @@ def test_key_that_always_changes_ends_at_the_deadline() -> None:
     assert runs.time_left() == pytest.approx(0.1)
     assert runs.wait() == 0.0
     now += 0.1
-    with pytest.raises(VersionMismatch, match="others changed the keys") as caught:
+    with pytest.raises(VersionMismatch, match="kept conflicting") as caught:
         runs.wait()
     assert caught.value.reason == "VERSION_MISMATCH"
     with pytest.raises(DeadlineExceeded, match="nothing was written"):

@@ -1,4 +1,4 @@
-// A cache that follows a prefix, so reading it costs no call: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/cache.mjs
+// A cache that mirrors a prefix, so reads need no network call: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/cache.mjs
 import { realpathSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
@@ -22,7 +22,7 @@ export class Cache {
     this.followed = this.#follow(changes);
   }
 
-  /** `followed` rejects if the watch is refused: the cache is old then. */
+  /** `followed` rejects if the watch fails, which leaves the cache stale. */
   async #follow(changes) {
     try {
       for await (const change of changes) {

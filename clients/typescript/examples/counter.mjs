@@ -1,4 +1,4 @@
-// A counter that loses nothing when many raise it at once: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/counter.mjs
+// A counter that loses no updates under concurrent increments: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/counter.mjs
 import { Client } from "@kvstore/client";
 
 const kv = new Client();

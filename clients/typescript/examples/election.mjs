@@ -1,4 +1,4 @@
-// One of several processes leads, and another one when it stops: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/election.mjs
+// Leader election among several processes, with failover: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/election.mjs
 //
 // `election.mjs NAME [TTL_SECONDS]` runs one candidate. Start several, and kill the leader.
 import { setTimeout } from "node:timers/promises";
@@ -10,7 +10,7 @@ const key = "example/leader";
 const [name, seconds = "15"] = process.argv.slice(2);
 const ttl = Number(seconds);
 
-/** Tells who leads: `me` if nobody else does. Every process calls it every third of the ttl. */
+/** Returns the leader, which is `me` if there was none. Every process calls it every third of the ttl. */
 async function campaign(me) {
   const lead = [{ put: key, value: me, ttl }];
   if ((await kv.txn({ when: [{ key, value: me }], do: lead })).succeeded) return me;
@@ -18,7 +18,7 @@ async function campaign(me) {
   return vote.succeeded ? me : vote.results[0].entry.json();
 }
 
-/** Lets another one lead at once. A leader that is killed is replaced after the ttl. */
+/** Lets another process take over immediately. A killed leader is replaced after the ttl. */
 async function resign(me) {
   await kv.txn({ when: [{ key, value: me }], do: [{ delete: key }] });
 }
@@ -26,7 +26,7 @@ async function resign(me) {
 /** Campaigns until the process ends. */
 async function stand(me) {
   for (;;) {
-    // Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+    // Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
     const until = Date.now() + 900 * ttl;
     const leader = await campaign(me);
     if (leader === me) console.log(`${me} leads from ${Date.now()} until ${until}`);

@@ -1,4 +1,4 @@
-// A lock that a killed holder loses: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/lock.mjs
+// A distributed lock that expires if its holder is killed: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/lock.mjs
 //
 // `lock.mjs NAME` waits for the lock and keeps it. Start several, and kill the holder.
 import { setTimeout } from "node:timers/promises";
@@ -27,7 +27,7 @@ async function giveBack(me) {
 /** Waits for the lock, and keeps it until the process ends. */
 async function hold(me) {
   for (;;) {
-    // Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+    // Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
     const until = Date.now() + 900 * ttl;
     const held = (await keep(me)) || (await take(me));
     console.log(held ? `${me} holds the lock from ${Date.now()} until ${until}` : `${me} waits`);
@@ -39,7 +39,7 @@ if (process.argv[2] !== undefined) await hold(process.argv[2]);
 
 console.log("n1 takes the lock:", await take("n1"));
 console.log("n2 takes the lock:", await take("n2"));
-// Here n1 is killed: it neither keeps the lock nor gives it back.
+// Here n1 is killed: it neither renews nor releases the lock.
 while (!(await take("n2"))) {
   await setTimeout(50);
 }

@@ -1,4 +1,4 @@
-// Money moves between two accounts, and none is lost or made: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/transfer.mjs
+// An atomic transfer of money between two accounts: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/transfer.mjs
 import { Client } from "@kvstore/client";
 
 const kv = new Client({ timeoutMs: 30_000 });

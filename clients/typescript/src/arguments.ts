@@ -1,11 +1,14 @@
-// Checks arguments that protobuf could not carry, and refuses them in the words of the server.
+// Rejects arguments that protobuf cannot encode, with the same error reasons as the server.
 
 import { invalid } from "./errors.js";
 
 const U32_MAX = 0xffff_ffff;
 const U64_MAX = 0xffff_ffff_ffff_ffffn;
 
-/** A string that UTF-8 can carry: `TextEncoder` would replace half a surrogate pair, and make two keys one. */
+/**
+ * Validates a string for UTF-8. `TextEncoder` would replace a lone surrogate, which could make two different keys
+ * equal.
+ */
 export function text(value: unknown, what: string, reason: string): string {
   if (typeof value !== "string" || /\p{Surrogate}/u.test(value)) {
     throw invalid(reason, `${what} must be a string without lone surrogates`);
@@ -21,7 +24,7 @@ export function valueText(value: unknown): string {
   return text(value, "a value", "INVALID_JSON");
 }
 
-/** A copy, so that a retry stores what the first attempt would have. */
+/** Copies the bytes, so that a retry stores the same value as the first attempt. */
 export function rawBytes(value: unknown): Uint8Array {
   if (!(value instanceof Uint8Array)) {
     throw invalid("INVALID_VALUE", "the raw value must be a Uint8Array");
@@ -47,12 +50,14 @@ export function expiry({ ttl }: { ttl?: number | undefined }): { ttl?: number } 
   return ttl === undefined ? {} : { ttl: uint("ttl", ttl, "INVALID_TTL") };
 }
 
-/** The id of one write: the caller's, or else a random one. Made once for each call, so that its retries are one write. */
+/**
+ * Returns the caller's request id, or else a random one. It is generated once per call, so that all retries share it.
+ */
 export function idOf(requestId: string | undefined): string {
   return requestId === undefined ? randomId() : text(requestId, "requestId", "INVALID_REQUEST_ID");
 }
 
-/** 128 random bits. `crypto.randomUUID` has fewer and is missing on pages that came over plain HTTP. */
+/** Returns 128 random bits. `crypto.randomUUID` has fewer, and is unavailable on pages served over plain HTTP. */
 function randomId(): string {
   return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }

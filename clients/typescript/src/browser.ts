@@ -1,4 +1,4 @@
-// The entry point of browsers: gRPC-Web over fetch.
+// The browser entry point: gRPC-Web over fetch.
 
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
@@ -10,18 +10,20 @@ import { checkClientOptions } from "./options.js";
 
 export * from "./index.js";
 
-/** A client of kvstore. The server must allow the page's origin (`kvstore.cors.origins`) unless it serves the page itself. */
+/**
+ * A kvstore client. The server must allow the page's origin (`kvstore.cors.origins`) unless it serves the page itself.
+ */
 export class Client extends BaseClient {
   constructor(options: ClientOptions = {}) {
     checkClientOptions(options);
     if (options.transport === "grpc") {
-      throw invalid("INVALID_OPTION", "browsers cannot speak grpc; leave transport out, or give grpc-web");
+      throw invalid("INVALID_OPTION", "browsers do not support grpc; omit transport, or set it to grpc-web");
     }
     if (options.security) {
-      throw invalid("INVALID_OPTION", "browsers read no files; give token in place of security");
+      throw invalid("INVALID_OPTION", "browsers cannot read files; use token instead of security");
     }
     if (options.connect !== undefined && options.token !== undefined) {
-      throw invalid("INVALID_OPTION", "connect opens its own connections, which do not send the token; leave out token");
+      throw invalid("INVALID_OPTION", "connect opens its own connections, which do not send the token; omit token");
     }
     const token = tokenOf(options.token);
     const connect = (endpoint: string): Channel => ({

@@ -1,8 +1,7 @@
-// Carries calls to the endpoints: failover, one deadline over all attempts, retries with full
+// Runs calls against the endpoints, with failover, one deadline for all attempts, and exponential backoff with full
 // jitter.
 //
-// Calls stay with the endpoint that answers. After a retryable failure or a deadline, the next one
-// is used.
+// Calls stay with the last endpoint that responded. After a retryable error or a timeout, they move to the next one.
 
 import { ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
 
@@ -12,18 +11,20 @@ import type { Router } from "./routing.js";
 
 /** Options of every call. */
 export interface CallOptions {
-  /** Milliseconds for the call with all its retries. Default: the client's, 5000. */
+  /**
+   * The time limit in milliseconds for the call, including its retries. Defaults to the client's `timeoutMs` (5000).
+   */
   timeoutMs?: number | undefined;
   /** Cancels the call. */
   signal?: AbortSignal | undefined;
-  /** Headers of the call, such as `traceparent`. Each attempt has them. */
+  /** Headers to send with every attempt, such as `traceparent`. */
   headers?: Readonly<Record<string, string>> | undefined;
 }
 
 /** A connection to one endpoint. */
 export interface Channel {
   readonly transport: Transport;
-  /** Connects, and tells if the node serves. Without it no operation is routed there. */
+  /** Connects and runs a health check. Without this method, no operation is routed to the node. */
   serves?(): Promise<boolean>;
   /** Closes its connections. */
   close?(): void;
@@ -32,42 +33,41 @@ export interface Channel {
 /** The generated client of one endpoint. */
 export type Stub = Client<typeof KvService>;
 
-/** The target of an attempt: an endpoint by its number, or a shard's leader by its url. */
+/** The target of an attempt: an endpoint, by index, or a shard's leader, by URL. */
 export interface Place {
   readonly endpoint: number | string;
   readonly stub: Stub;
 }
 
-/** Time and chance for retries. Tests bring their own. */
+/** The source of time and randomness for retries. Tests replace it. */
 export interface Clock {
   now(): number;
   random(): number;
   sleep(ms: number, signal: AbortSignal | undefined): Promise<void>;
 }
 
-/** Most retries of one call. */
+/** The maximum number of retries per call. */
 const RETRIES_MAX = 10;
 /** Upper bound of the wait before the first retry. It doubles with every further retry. */
 const BACKOFF_FIRST_MS = 50;
-/** Upper bound of every wait that the server does not ask for. */
+/** The maximum backoff, unless the server requests a longer delay. */
 const BACKOFF_MAX_MS = 2_000;
 /**
- * Time for which a call without any reachable endpoint goes on. Its caller then knows within a
- * second, and a quick restart fits in.
+ * How long a call keeps retrying when no endpoint is reachable. It fails within a second, but survives a quick restart.
  */
 const UNREACHABLE_MS = 900;
 /** The header `grpc-timeout` has eight digits: 27 hours. */
 const TIMEOUT_MAX_MS = 99_999_999;
 
 /**
- * Returns the wait before retry `n`, from 1: anything in [0, min(2 s, 50 ms * 2^(n-1))]. Clients
- * that failed together then do not return together.
+ * Returns the delay before retry `n` (from 1): a random value in [0, min(2 s, 50 ms * 2^(n-1))]. The jitter keeps
+ * clients that failed together from retrying together.
  */
 export function backoffMs(n: number, random: number): number {
   return random * Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** (n - 1));
 }
 
-/** Waits, or rejects with the signal's reason when it fires before. */
+/** Sleeps, or rejects with the signal's reason if the signal is aborted first. */
 function sleep(ms: number, signal: AbortSignal | undefined): Promise<void> {
   return new Promise((resolve, reject) => {
     const abort = (): void => {
@@ -88,7 +88,7 @@ export const SYSTEM_CLOCK: Clock = { now: () => performance.now(), random: Math.
 export class Calls {
   readonly #endpoints: readonly string[];
   readonly #open: (endpoint: string) => Channel;
-  /** The deadline of calls without their own. */
+  /** The default timeout for calls. */
   readonly timeoutMs: number;
   readonly clock: Clock;
   /** Opened at first use. */
@@ -96,9 +96,9 @@ export class Calls {
   /** Index of the endpoint that the next attempt goes to. */
   #current = 0;
   #closed = false;
-  /** The ends of waits and streams, called when the client is closed. */
+  /** Callbacks that cancel waits and streams when the client is closed. */
   readonly #endings = new Set<() => void>();
-  /** Knows the leaders of keys. `undefined`: every call goes to an endpoint. */
+  /** Routes keys to their leaders. If `undefined`, every call goes to an endpoint. */
   router: Router | undefined;
 
   constructor(endpoints: readonly string[], open: (endpoint: string) => Channel, timeoutMs: number, clock: Clock) {
@@ -112,7 +112,7 @@ export class Calls {
     return this.#closed;
   }
 
-  /** The scheme of the first endpoint, as `https:`. There is no routing unless all have it. */
+  /** The first endpoint's scheme, such as `https:`. Routing requires that all endpoints use the same scheme. */
   get scheme(): string {
     return new URL(this.#endpoints[0] as string).protocol;
   }
@@ -165,9 +165,9 @@ export class Calls {
   }
 
   /**
-   * Runs `attempt` until it has an answer, must not be retried, or time is up. `write` says whether
-   * an attempt changes anything; it must then carry the same request id each time. The first
-   * attempt goes to the leader of `key`, the others to the endpoints.
+   * Runs `attempt` until it succeeds, the error is not retryable, or time runs out. If `write` is true, every attempt
+   * must carry the same request id. The first attempt goes to the leader of `key`, and later attempts go to the
+   * endpoints.
    */
   async run<T>(
     write: boolean,
@@ -185,7 +185,7 @@ export class Calls {
       try {
         return await attempt(stub, { ...routed, headers, ...(signal && { signal }), timeoutMs: attempts.leftMs() });
       } catch (thrown) {
-        router?.heard(ConnectError.from(thrown).metadata); // What came with an error is in it, and goes to no callback.
+        router?.heard(ConnectError.from(thrown).metadata); // An error's metadata is not passed to the header callbacks.
         await attempts.failed(endpoint, thrown);
       }
     }
@@ -198,8 +198,7 @@ export class Calls {
   }
 
   /**
-   * Returns the connection to a node, opened at first use. Never opens one after `close`, which
-   * could not close it.
+   * Returns the connection to a node, opening it on first use. Never opens one after `close`, because it would leak.
    */
   open(url: string): { channel: Channel; stub: Stub } {
     let open = this.#channels.get(url);
@@ -225,10 +224,7 @@ export class Calls {
     this.#channels.delete(url);
   }
 
-  /**
-   * Moves on from an endpoint whose failure another one may not have, unless another call has done
-   * so.
-   */
+  /** Fails over to the next endpoint if that may help, unless another call has already done so. */
   failed(endpoint: number | string, error: KvError): void {
     if (!retryable(error) && error.code !== "DEADLINE_EXCEEDED") {
       return;
@@ -244,12 +240,9 @@ export class Calls {
 export class Attempts {
   #retries = 0;
   readonly #begun: number;
-  /**
-   * The endpoints without a connection. `undefined` once something was sent: its node may soon
-   * return.
-   */
+  /** The unreachable endpoints. `undefined` once a request was sent, because its node may only be restarting. */
   #unreachable: Set<number> | undefined = new Set();
-  /** The last failure that left the outcome open. */
+  /** The last error that left the outcome unknown. */
   #unknown: KvError | undefined;
 
   constructor(
@@ -262,8 +255,7 @@ export class Attempts {
   }
 
   /**
-   * Returns the rest of the time in whole milliseconds, as the header has them. Never 0, which
-   * Connect takes for "no timeout".
+   * Returns the time left in whole milliseconds, for the timeout header. Never 0, which Connect treats as "no timeout".
    */
   leftMs(): number {
     return Math.ceil(Math.min(Math.max(this.deadline - this.calls.clock.now(), 1), TIMEOUT_MAX_MS));
@@ -306,8 +298,8 @@ export class Attempts {
   }
 
   /**
-   * Returns how long to go on: without end, unless no endpoint can be reached. The last attempt is
-   * then made at the end of that time.
+   * Returns the time left before the call gives up because no endpoint is reachable, or infinity if one may be. The
+   * last attempt is made when this time runs out.
    */
   #patienceMs(endpoint: number | string, unsent: boolean, now: number): number {
     if (!unsent) {
@@ -319,9 +311,8 @@ export class Attempts {
   }
 
   /**
-   * Returns the outcome of a call whose last attempt has failed. Once an attempt may have applied a
-   * write, only an answer about the request itself tells more. Any other failure concerns its own
-   * attempt only.
+   * Returns the final error of a call whose last attempt has failed. Once an attempt may have applied a write, only a
+   * response about the request itself resolves the outcome. Any other error concerns only its own attempt.
    */
   #end(last: KvError): KvError {
     const unknown = this.#unknown;

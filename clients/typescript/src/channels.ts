@@ -1,4 +1,4 @@
-// The ways to an endpoint that Node has: gRPC over HTTP/2, and gRPC-Web over HTTP/1.1.
+// The Node transports: gRPC over HTTP/2, and gRPC-Web over HTTP/1.1.
 
 import http from "node:http";
 import https from "node:https";
@@ -14,16 +14,16 @@ import type { Certificates } from "./security.js";
 
 const KEEP_ALIVE_MS = 20_000;
 
-/** Leaves time for another endpoint when a host is gone: the system would wait for minutes, and spend the deadline. */
+/** Leaves time to try another endpoint when a host is down. The operating system would wait for minutes. */
 const CONNECT_TIMEOUT_MS = 2_000;
 
 const HEALTH_HEADERS = { "content-type": "application/grpc", te: "trailers" };
-/** Before each message of gRPC: not compressed, length. */
+/** The size of the gRPC frame header: a compression flag and the length. */
 const FRAME_HEAD_BYTES = 5;
-/** The message that says so: `status: SERVING`. */
+/** The encoded health check response `status: SERVING`. */
 const SERVING = Buffer.of(0x08, 0x01);
 
-/** Tells who calls. Both are asked anew each time, as they may change. */
+/** The client's credentials. Both are read each time they are needed, because they may change. */
 export interface Access {
   readonly token: Token | undefined;
   certificates(): Certificates;
@@ -37,20 +37,20 @@ export function grpc(endpoint: string, access = OPEN): Channel {
   const interceptors = login(endpoint, access.token);
   return {
     transport: createGrpcTransport({ baseUrl: endpoint, sessionManager: connection, interceptors }),
-    // A leader to which the token must not go is of no use.
+    // A leader is unusable if the token cannot be sent to it safely.
     serves: async () => mayGo(access.token, endpoint) && serves(connection),
     close: () => connection.abort(),
   };
 }
 
-/** Asks a node over its connection whether it serves (grpc.health.v1), by hand: it is one call of one byte. */
+/** Runs a grpc.health.v1 check. It is encoded by hand, because the messages are only a few bytes. */
 async function serves(connection: Connection): Promise<boolean> {
   const stream = await connection.request("POST", "/grpc.health.v1.Health/Check", HEALTH_HEADERS, {});
   const timer = setTimeout(() => stream.close(), CONNECT_TIMEOUT_MS);
   const received: Buffer[] = [];
-  stream.on("error", () => undefined); // The loop tells of it; one that comes after it must not end the process.
+  stream.on("error", () => undefined); // The loop reports errors; a later one must not crash the process.
   try {
-    stream.end(new Uint8Array(FRAME_HEAD_BYTES)); // An empty message: of all services.
+    stream.end(new Uint8Array(FRAME_HEAD_BYTES)); // An empty request checks all services.
     for await (const data of stream) {
       received.push(data as Buffer);
       connection.notifyResponseByteRead(stream);
@@ -61,10 +61,10 @@ async function serves(connection: Connection): Promise<boolean> {
   return Buffer.concat(received).subarray(FRAME_HEAD_BYTES).equals(SERVING);
 }
 
-/** HTTP/1.1, as browsers and their proxies speak it. */
+/** gRPC-Web over HTTP/1.1, as browsers and their proxies use it. */
 export function grpcWeb(endpoint: string, access = OPEN): Channel {
   const secure = endpoint.startsWith("https:");
-  // A session that is taken up again would keep an old certificate.
+  // A resumed TLS session would keep using an old certificate.
   const options = { keepAlive: true, keepAliveMsecs: KEEP_ALIVE_MS, ...(secure && { maxCachedSessions: 0 }) };
   const agent = new (secure ? https : http).Agent(options);
   const connect = agent.createConnection;
@@ -89,27 +89,27 @@ function createConnection({ protocol, host: node, hostname, port }: URL, access:
   return bounded(tls.connect({ ...options, ...access.certificates() }), CONNECT_TIMEOUT_MS, node);
 }
 
-const FOREIGN = "the node's certificate is of no CA that the client trusts: take the ca.crt of this cluster";
-/** What to do about handshakes that fail, by the code of the error. */
+const FOREIGN = "the node's certificate was not issued by a trusted CA: use the ca.crt of this cluster";
+/** Advice for failed TLS handshakes, by error code. */
 const ADVICE: Readonly<Record<string, string>> = {
-  CERT_HAS_EXPIRED: "the node's operator renews it (kvstore cert create --renew)",
+  CERT_HAS_EXPIRED: "the node's operator must renew it (kvstore cert create --renew)",
   DEPTH_ZERO_SELF_SIGNED_CERT: FOREIGN,
   SELF_SIGNED_CERT_IN_CHAIN: FOREIGN,
   UNABLE_TO_GET_ISSUER_CERT_LOCALLY: FOREIGN,
   UNABLE_TO_VERIFY_LEAF_SIGNATURE: FOREIGN,
   ERR_TLS_CERT_ALTNAME_INVALID: "use an endpoint that the certificate names",
-  ERR_SSL_WRONG_VERSION_NUMBER: "the node speaks no TLS at this port: write http://",
+  ERR_SSL_WRONG_VERSION_NUMBER: "the node does not use TLS on this port: use http://",
 };
 
 /**
- * The node's word on the caller's certificate. With TLS 1.3 it comes when this side is connected
- * already. The node has then taken nothing.
+ * Matches the alerts with which a node rejects the client certificate. With TLS 1.3, the alert arrives after the client
+ * considers itself connected, but the node has not accepted any request.
  */
 const CERTIFICATE_REFUSED = /^ERR_SSL_.*_ALERT_.*(CERTIFICATE|UNKNOWN_CA)/;
 
 /**
- * Gives a socket up that does not get connected. Marks every error until then as a failure to
- * connect, for `errors.ts`. `node` names the other side in messages.
+ * Destroys a socket that does not connect in time. Marks every error before the connection is established as a connect
+ * failure, for `errors.ts`. `node` identifies the peer in messages.
  */
 export function bounded(socket: net.Socket, timeoutMs = CONNECT_TIMEOUT_MS, node = ""): net.Socket {
   const late = (): void => {
@@ -124,7 +124,7 @@ export function bounded(socket: net.Socket, timeoutMs = CONNECT_TIMEOUT_MS, node
       return;
     }
     error.syscall ??= "connect";
-    const advice = isRefused ? "the node wants a certificate of this cluster in tls.crt" : ADVICE[code];
+    const advice = isRefused ? "the node requires a certificate of this cluster in tls.crt" : ADVICE[code];
     if (advice !== undefined) {
       error.message = `${node}: ${error.message.trim()}; ${advice}`;
     }

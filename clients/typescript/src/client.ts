@@ -1,7 +1,7 @@
-// The client, the same in Node and in browsers; `node.ts` and `browser.ts` add the transport and the default endpoints.
+// The client logic shared by Node and browsers. `node.ts` and `browser.ts` add the transport and the default endpoints.
 //
-// Arguments that protobuf could not carry (a key with half a surrogate pair, a ttl of 1.5) are refused here, in the words of the
-// server. Everything else is for the server to judge.
+// Arguments that protobuf cannot encode (a key with a lone surrogate, a ttl of 1.5) are rejected here, with the
+// server's error reasons. The server validates everything else.
 
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 
@@ -32,62 +32,71 @@ import { Watch, type Change, type WatchOptions } from "./watch.js";
 
 export interface ClientOptions {
   /**
-   * `http://host:port`, `https://host:port` or `host:port`; the port of a url may be left out. Default: `KVSTORE_ENDPOINTS` (comma separated), else
-   * `http://127.0.0.1:9090`, and `https://127.0.0.1:9090` with a security directory; in browsers the page's origin.
+   * `http://host:port`, `https://host:port` or `host:port`; a URL may omit the port. Defaults to `KVSTORE_ENDPOINTS`
+   * (comma-separated), or else `http://127.0.0.1:9090` (`https://127.0.0.1:9090` with a security directory). In
+   * browsers, defaults to the page's origin.
    */
   endpoints?: string | readonly string[] | undefined;
   /**
-   * Node: the directory with `ca.crt`, and with the caller's `token`, or `tls.crt` and `tls.key`.
-   * Default: `KVSTORE_SECURITY_DIR`, else none.
+   * Node only: the directory that contains `ca.crt` and the client's credential, either `token`, or `tls.crt` and
+   * `tls.key`. Defaults to `KVSTORE_SECURITY_DIR`, if set.
    */
   security?: string | undefined;
-  /** The caller's token, as for pages. It counts before that of `security`. */
+  /** An access token, mainly for browsers. It takes precedence over the token in `security`. */
   token?: string | undefined;
-  /** Node: `grpc` (default, the gRPC port) or `grpc-web` (the HTTP port). Browsers always speak `grpc-web`. */
+  /**
+   * Node only: `grpc` (the default, for the gRPC port) or `grpc-web` (for the HTTP port). Browsers always use
+   * `grpc-web`.
+   */
   transport?: "grpc" | "grpc-web" | undefined;
-  /** Milliseconds for a call with all its retries. Default 5000. */
+  /** The time limit in milliseconds for a call, including its retries. Defaults to 5000. */
   timeoutMs?: number | undefined;
   /**
-   * Node with `grpc`: true sends operations on one key straight to the node that leads its shard,
-   * if the address in the cluster's ring can be reached. Default true. Never used with an own
-   * `connect`, nor if only some endpoints are `https`.
+   * Node with `grpc` only: send single-key operations directly to the shard's leader, if its advertised address is
+   * reachable. Defaults to true. Routing is disabled with a custom `connect`, or if only some endpoints use `https`.
    */
   routing?: boolean | undefined;
   /**
-   * Opens the connection to an endpoint in place of `transport`: own certificates, interceptors,
+   * Opens the connection to an endpoint, replacing `transport`. Use it for custom certificates, interceptors or
    * proxies.
    */
   connect?: ((endpoint: string) => Channel) | undefined;
 }
 
 export interface WriteOptions extends CallOptions {
-  /** The caller's own id of this write, 1 to 64 bytes. Default: a random one for each call, kept over its retries. */
+  /** An idempotency key, 1 to 64 bytes. By default, each call generates a random id and keeps it across its retries. */
   requestId?: string | undefined;
 }
 
 export interface DeleteOptions extends WriteOptions {
-  /** Only if the key's version is this one; `0n`: only if the key is absent. Otherwise `version-mismatch`. */
+  /**
+   * Write only if the key has this version; `0n` means only if the key does not exist. Otherwise throws
+   * `version-mismatch`.
+   */
   ifVersion?: bigint | undefined;
 }
 
 export interface PutOptions extends DeleteOptions {
-  /** Seconds until the key expires, at least 1. Absent: it does not expire. */
+  /** Seconds until the key expires, at least 1. If absent, the key does not expire. */
   ttl?: number | undefined;
 }
 
 export interface BatchPutOptions extends WriteOptions {
-  /** Seconds until every one of the keys expires, at least 1. Absent: they do not expire. */
+  /** Seconds until the keys expire, at least 1. If absent, the keys do not expire. */
   ttl?: number | undefined;
-  /** Let each shard store its part by itself, which is faster for loading data. A failure may leave some parts stored. */
+  /**
+   * Make the batch atomic per shard only, which is faster for bulk loading. After a failure, some shards may have
+   * stored their keys.
+   */
   perShard?: boolean | undefined;
 }
 
-/** Many keys with their values. An object's own members, or a map. */
+/** Keys with their values: an object's own properties, or a Map. */
 export type Entries<T> = ReadonlyMap<string, T> | Readonly<Record<string, T>>;
 
 /**
- * How fresh a read must be. Default `linearizable`. With `snapshot` all that is read is of one moment as well, over
- * all keys and pages. `lease` works only where the operator has switched leases on.
+ * The consistency level of a read. Defaults to `linearizable`. `snapshot` also reads all keys and pages at one point in
+ * time. `stale` reads from any replica. `lease` requires that the operator has enabled lease reads.
  */
 export type Consistency = "linearizable" | "snapshot" | "stale" | "lease";
 
@@ -96,37 +105,37 @@ export interface ReadOptions extends CallOptions {
 }
 
 export interface ScanOptions extends ReadOptions {
-  /** Only keys that begin with this text. */
+  /** Restricts the range to keys with this prefix. */
   prefix?: string | undefined;
-  /** First key. */
+  /** The start of the range, inclusive. */
   start?: string | undefined;
-  /** First key beyond the range. */
+  /** The end of the range, exclusive. */
   end?: string | undefined;
-  /** Most entries in all, at least 1. */
+  /** The maximum total number of entries, at least 1. */
   limit?: number | undefined;
-  /** From the last key to the first. */
+  /** Return keys in descending order. */
   reverse?: boolean | undefined;
-  /** Leave the values out. */
+  /** Omit the values. */
   keysOnly?: boolean | undefined;
 }
 
 export interface RangeOptions extends ScanOptions {
-  /** Entries fetched at once, 1 to 10,000. Default: the server's, 1000. */
+  /** The number of entries per page, from 1 to 10,000. Defaults to the server's page size (1000). */
   pageSize?: number | undefined;
 }
 
 export interface DeleteRangeOptions extends CallOptions {
-  /** Only keys that begin with this text. */
+  /** Restricts the range to keys with this prefix. */
   prefix?: string | undefined;
-  /** First key. */
+  /** The start of the range, inclusive. */
   start?: string | undefined;
-  /** First key beyond the range. Empty or `undefined` means no upper bound, so validate a computed value first. */
+  /** The end of the range, exclusive. Empty or `undefined` means no upper bound, so validate a computed value first. */
   end?: string | undefined;
-  /** Has to be true if no bound is set: every key goes then. */
+  /** Must be true to delete every key, when no bound is set. */
   all?: boolean | undefined;
 }
 
-/** Counts of the node that answered, in all and for each shard. */
+/** The responding node's statistics, in total and per shard. */
 export type Stats = Omit<StatsResponse, "$typeName" | "$unknown">;
 
 const TIMEOUT_MS = 5_000;
@@ -166,22 +175,19 @@ export abstract class BaseClient {
     }
   }
 
-  /**
-   * Stores `value` as JSON, and replaces the old value with its expiry. Returns the key's new
-   * version.
-   */
+  /** Stores `value` as JSON, replacing any existing value and its TTL. Returns the key's new version. */
   async put(key: string, value: unknown, options: PutOptions = {}): Promise<bigint> {
     checkOptions("put", options, SCHEMAS.put);
     return this.#put(key, { case: "value", value: jsonText(value) }, options);
   }
 
-  /** Stores text that is JSON already, byte for byte. */
+  /** Stores already encoded JSON text byte for byte. */
   async putText(key: string, value: string, options: PutOptions = {}): Promise<bigint> {
     checkOptions("putText", options, SCHEMAS.put);
     return this.#put(key, { case: "value", value: valueText(value) }, options);
   }
 
-  /** Stores any bytes. The array may be changed once this has returned its promise. */
+  /** Stores arbitrary bytes. The array is copied, so the caller may modify it as soon as this method returns. */
   async putRaw(key: string, value: Uint8Array, options: PutOptions = {}): Promise<bigint> {
     checkOptions("putRaw", options, SCHEMAS.put);
     return this.#put(key, { case: "raw", value: rawBytes(value) }, options);
@@ -201,7 +207,7 @@ export abstract class BaseClient {
   async get(key: string, options: ReadOptions = {}): Promise<Entry | undefined> {
     checkOptions("get", options, SCHEMAS.read);
     const request = create(GetRequestSchema, { key: keyText(key), ...freshness(options) });
-    // Any node's copy is good enough.
+    // Any replica can serve a stale read.
     const routed = options.consistency === "stale" ? undefined : key;
     try {
       return new Entry(await this.#calls.run(false, options, (stub, call) => stub.get(request, call), routed));
@@ -213,7 +219,7 @@ export abstract class BaseClient {
     }
   }
 
-  /** Removes one key. Returns whether it was there. */
+  /** Deletes one key. Returns whether it existed. */
   async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
     checkOptions("delete", options, SCHEMAS.delete);
     const request = create(DeleteRequestSchema, { key: keyText(key), ...conditions(options) });
@@ -222,10 +228,11 @@ export abstract class BaseClient {
   }
 
   /**
-   * Removes the keys of a range that are there when the call begins. Returns how many. Keys that are written meanwhile stay.
+   * Deletes the keys in a range that exist when the call starts, and returns how many it deleted. Keys written during
+   * the call are kept.
    *
-   * It is not one step: others may see a part of the keys gone. When time is over before the end it is an `outcome-unknown`, and a
-   * repeat goes on with the rest. Keys that an attempt has removed before it failed are not counted.
+   * It is not atomic: readers may see a partly deleted range. If the deadline expires partway, it throws
+   * `outcome-unknown`, and a retry deletes the rest. Keys deleted by a failed attempt are not counted.
    */
   async deleteRange(options: DeleteRangeOptions): Promise<number> {
     checkOptions("deleteRange", options, SCHEMAS.deleteRange);
@@ -235,15 +242,13 @@ export abstract class BaseClient {
     return Number(answer.deleted);
   }
 
-  /**
-   * Stores many values as JSON at one moment, or none of them. Returns how many were stored.
-   */
+  /** Stores multiple values as JSON, atomically. Returns the number stored. */
   async batchPut(entries: Entries<unknown>, options: BatchPutOptions = {}): Promise<number> {
     checkOptions("batchPut", options, SCHEMAS.batchPut);
     return this.#batchPut(entries, jsonText, options);
   }
 
-  /** As `batchPut`, of texts that are JSON already. */
+  /** Like `batchPut`, but stores already encoded JSON texts. */
   async batchPutText(entries: Entries<string>, options: BatchPutOptions = {}): Promise<number> {
     checkOptions("batchPutText", options, SCHEMAS.batchPut);
     return this.#batchPut(entries, valueText, options);
@@ -256,13 +261,13 @@ export abstract class BaseClient {
     const pairs = entries instanceof Map ? [...entries] : Object.entries(entries);
     const perShard = options.perShard ?? false;
     const request = create(BatchPutRequestSchema, { ...conditions(options), ...expiry(options), perShard });
-    // `fromEntries` and not assignment, which would take the key `__proto__` for something else.
+    // Use `fromEntries`, because an assignment would treat the key `__proto__` specially.
     request.entries = Object.fromEntries(pairs.map(([key, value]) => [keyText(key), encode(value, `entries[${JSON.stringify(key)}]`)]));
     const answer = await this.#calls.run(true, options, (stub, call) => stub.batchPut(request, call));
     return answer.count;
   }
 
-  /** Reads many keys, in the order of `keys`; missing ones are left out. */
+  /** Reads multiple keys. Entries are in the order of `keys`, and missing keys are omitted. */
   async batchGet(keys: Iterable<string>, options: ReadOptions = {}): Promise<Entry[]> {
     checkOptions("batchGet", options, SCHEMAS.read);
     if (!isList(keys)) {
@@ -273,10 +278,7 @@ export abstract class BaseClient {
     return answer.items.map((item) => new Entry(item));
   }
 
-  /**
-   * Does everything in `do` if all conditions in `when` hold, else everything in `otherwise`, in one
-   * step.
-   */
+  /** Atomically runs `do` if all conditions in `when` hold, and `otherwise` if not. */
   async txn(options: TxnOptions): Promise<TxnResult> {
     checkOptions("txn", options, SCHEMAS.txn);
     return this.#txn(txnRequest(options), options);
@@ -287,14 +289,13 @@ export abstract class BaseClient {
   }
 
   /**
-   * Runs `run` with a transaction, whose reads and writes count as one step. Returns what it returns.
+   * Calls `run` in an optimistic transaction and returns its result. Its reads and writes are atomic.
    *
-   * **The function may run several times**: again whenever others have changed a key that it read. So
-   * it must do nothing else that counts. It sees its own writes. They are stored when it returns, and
-   * not if it throws.
+   * **The function may run several times**: it is rerun whenever another client has changed a key that it read, so it
+   * must have no other side effects. It sees its own writes. They are committed when it returns, and discarded if it
+   * throws.
    *
-   * `timeoutMs` is for all runs together. If others are faster until then, it is a
-   * `version-mismatch`.
+   * `timeoutMs` covers all runs. If conflicts persist until then, the call throws `version-mismatch`.
    */
   async transact<T>(run: (transaction: Transaction) => T | Promise<T>, options: CallOptions = {}): Promise<T> {
     checkOptions("transact", options, SCHEMAS.call);
@@ -307,7 +308,7 @@ export abstract class BaseClient {
       try {
         result = await run(transaction);
       } catch (error) {
-        // The function may have seen one key before a change by others, and another key after it.
+        // The exception may result from inconsistent reads, so rethrow it only if the reads validate.
         if (transaction.failed || (await counts(transaction.ended(false)))) {
           throw error;
         }
@@ -320,8 +321,8 @@ export abstract class BaseClient {
   }
 
   /**
-   * Iterates over the keys of a range, in order, and fetches pages as the loop goes. Each page is a
-   * call with its own deadline and retries.
+   * Iterates over a key range in order, fetching pages on demand. Each page is a call with its own deadline and
+   * retries.
    */
   async *range(options: RangeOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("range", options, SCHEMAS.range);
@@ -330,7 +331,7 @@ export abstract class BaseClient {
     const pageMax = pageSize === undefined ? PAGE_SIZE : uint("pageSize", pageSize, "INVALID_LIMIT");
     let left = limitOf(options) ?? Infinity;
     do {
-      // Without a limit a page is as large as the operator of the server has decided.
+      // Without a limit, the server's configured page size applies.
       if (pageSize !== undefined || left < PAGE_SIZE) {
         request.limit = Math.min(left, pageMax);
       }
@@ -346,10 +347,9 @@ export abstract class BaseClient {
   }
 
   /**
-   * Iterates over the keys of a range, in order, over one stream. Leaving the loop closes the
-   * stream. A broken stream is resumed after its last key. `timeoutMs` is for the whole scan.
-   * Without it the client's timeout bounds the wait for each entry. With consistency `snapshot` it
-   * reads pages instead, whose moment outlives a connection.
+   * Iterates over a key range in order, using one stream, which is closed when the loop exits. A broken stream is
+   * resumed after its last key. `timeoutMs` covers the whole scan; without it, the client's timeout applies to each
+   * entry. With consistency `snapshot`, it reads pages instead, because a paged snapshot survives a broken connection.
    */
   async *scan(options: ScanOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("scan", options, SCHEMAS.scan);
@@ -369,9 +369,8 @@ export abstract class BaseClient {
   }
 
   /**
-   * Tells changes of keys as they happen, without end: puts, deletes and expiries. A broken stream is
-   * taken up where it broke, at another endpoint if need be. Leaving the loop closes it, and `signal`
-   * ends it. An error that no retry helps ends the loop.
+   * Streams changes to keys: puts, deletes and expirations. A broken stream is resumed, on another endpoint if
+   * necessary. The watch runs until the loop exits, `signal` is aborted or a non-retryable error occurs.
    */
   async *watch(options: WatchOptions = {}): AsyncGenerator<Change, void, undefined> {
     checkOptions("watch", options, SCHEMAS.watch);
@@ -379,7 +378,7 @@ export abstract class BaseClient {
     try {
       for (;;) {
         for (const change of await watch.next()) {
-          watch.check(); // Many changes may have come at once.
+          watch.check(); // One message may carry many changes.
           yield change;
         }
       }
@@ -388,16 +387,13 @@ export abstract class BaseClient {
     }
   }
 
-  /** Counts what is stored and what was done on the node that answers. */
+  /** Returns the storage and operation statistics of the responding node. */
   async stats(options: CallOptions = {}): Promise<Stats> {
     checkOptions("stats", options, SCHEMAS.call);
     return this.#calls.run(false, options, (stub, call) => stub.stats({}, call));
   }
 
-  /**
-   * Closes all connections and ends all waits. Running calls and loops fail, and later ones as
-   * well.
-   */
+  /** Closes all connections. Running calls and loops fail, and so do later calls. */
   close(): void {
     this.#calls.close();
   }
@@ -407,13 +403,12 @@ function endpointUrl(endpoint: string): string {
   const text = endpoint.trim();
   try {
     const { protocol, host, origin, href } = new URL(text.includes("://") ? text : `http://${text}`);
-    // Other parts of a url, such as a path or a user, have no meaning here. A url keeps its port
-    // only if it is not the scheme's default.
+    // An endpoint may not have a path or user name. Note that `URL` drops the port if it is the scheme's default.
     if (/^https?:$/.test(protocol) && href === `${origin}/` && (text.includes("://") || /:\d+\/?$/.test(text))) {
       return `${protocol}//${host}`;
     }
   } catch {
-    // Falls through to the refusal of other texts.
+    // Fall through to the error below.
   }
   throw invalid("INVALID_ENDPOINT", `endpoint ${JSON.stringify(endpoint)} is not http://host:port, https://host:port or host:port`);
 }
@@ -422,10 +417,7 @@ function limitOf({ limit }: ScanOptions): number | undefined {
   return limit === undefined ? undefined : uint("limit", limit, "INVALID_LIMIT", Number.MAX_SAFE_INTEGER);
 }
 
-/**
- * Returns the fields that every write has. They are made once for each call, so that its retries
- * are one write.
- */
+/** Returns the fields common to all writes. They are built once per call, so that all retries share the request id. */
 function conditions({ ifVersion, requestId }: DeleteOptions): { ifVersion?: bigint; requestId: string } {
   return { ...(ifVersion !== undefined && { ifVersion: version("ifVersion", ifVersion) }), requestId: idOf(requestId) };
 }
@@ -436,7 +428,7 @@ function freshness({ consistency }: ReadOptions): { consistency?: ConsistencyEnu
   }
   const known = CONSISTENCY[consistency];
   if (known === undefined) {
-    throw invalid("INVALID_CONSISTENCY", `consistency is ${consistency}; known are ${Object.keys(CONSISTENCY).join(", ")}`);
+    throw invalid("INVALID_CONSISTENCY", `consistency is ${consistency}; allowed values are ${Object.keys(CONSISTENCY).join(", ")}`);
   }
   return { consistency: known };
 }

@@ -1,7 +1,8 @@
-// One HTTP/2 connection to a node, kept alive by pings.
+// One HTTP/2 connection to a node, with keepalive pings.
 //
-// The pings and timers of `Http2SessionManager` are off. It sets them again when a stream ends, even after the connection. A late `ping` throws, and
-// that would end the process. Here the pings end with the connection.
+// The pings and timers of `Http2SessionManager` are disabled, because it restarts them when a stream ends, even after
+// the connection has closed. A late `ping` then throws and crashes the process. The pings here stop with the
+// connection.
 
 import http2, { type ClientHttp2Session, type ClientHttp2Stream } from "node:http2";
 import type net from "node:net";
@@ -10,7 +11,9 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { Http2SessionManager } from "@connectrpc/connect-node";
 
 const KEEP_ALIVE_MS = 20_000;
-/** A connection that leaves a ping unanswered for so long is given up. Not above the default deadline, so that a call notices. */
+/**
+ * The connection is closed if a ping takes this long. It does not exceed the default deadline, so that a call notices.
+ */
 const PING_TIMEOUT_MS = 5_000;
 
 export class Connection extends Http2SessionManager {
@@ -36,12 +39,12 @@ export class Connection extends Http2SessionManager {
     return stream;
   }
 
-  /** Pings until the connection ends. A ping that is not answered ends it. */
+  /** Sends pings until the connection ends. A ping timeout closes the connection. */
   #keepAlive(session: ClientHttp2Session): void {
     this.#alive.add(session);
     let timer: NodeJS.Timeout;
     const late = (): void => {
-      session.destroy(new ConnectError("the node has not answered a ping in time", Code.Unavailable), http2.constants.NGHTTP2_CANCEL);
+      session.destroy(new ConnectError("the keepalive ping timed out", Code.Unavailable), http2.constants.NGHTTP2_CANCEL);
     };
     const ping = (): void => {
       if (session.destroyed) {
@@ -59,10 +62,10 @@ export class Connection extends Http2SessionManager {
       timer = setTimeout(ping, this.#pauseMs).unref();
     };
     session.once("close", () => clearTimeout(timer));
-    // The manager hears of errors until it is aborted. A later one must not end the process.
+    // The manager handles errors only until it is aborted. A later error must not crash the process.
     session.on("error", () => undefined);
     session.once("goaway", (_code: number, _last: number, why?: Buffer) => {
-      // A proxy that allows fewer pings says so, and expects that.
+      // A proxy that limits pings sends this reason, and expects the client to ping less often.
       if (why?.toString() === "too_many_pings") {
         this.#pauseMs *= 2;
       }

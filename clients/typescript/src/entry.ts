@@ -1,15 +1,17 @@
-// One key as it is stored.
+// A stored key with its value and metadata.
 
 import { base64Encode } from "@bufbuild/protobuf/wire";
 
 import type { GetResponse, Item, ScanResponse } from "../gen/kvstore/v1/kv_pb.js";
 
-/** One key with its value. A value is JSON (`text` is set) or raw bytes (`raw` is set); neither, when only keys were asked for. */
+/**
+ * A key with its value. The value is JSON (`text` is set) or raw bytes (`raw` is set). With `keysOnly`, neither is set.
+ */
 export class Entry {
   readonly key: string;
   /** The version of the write that stored it. */
   readonly version: bigint;
-  /** Seconds left until the key expires, rounded up. `undefined`: it does not expire. */
+  /** Seconds left until the key expires, rounded up, or `undefined` if it does not expire. */
   readonly ttl: number | undefined;
   /** The JSON text, byte for byte as it was stored. */
   readonly text: string | undefined;
@@ -25,7 +27,7 @@ export class Entry {
     this.raw = content.case === "raw" ? content.value : undefined;
   }
 
-  /** The value as `JSON.parse` reads it: numbers beyond 2^53 lose digits, `text` has them all. */
+  /** Decodes the value with `JSON.parse`. Numbers above 2^53 lose precision; use `text` for their exact digits. */
   json<T = unknown>(): T {
     if (this.text === undefined) {
       const what = this.raw === undefined ? "was read without its value (keysOnly)" : "holds raw bytes, not JSON";
@@ -34,8 +36,8 @@ export class Entry {
     return JSON.parse(this.text) as T;
   }
   /**
-   * Gives `JSON.stringify` the members as they are, but `version` as a decimal text and `raw` as base64. It is one way: `ifVersion` takes
-   * `BigInt(version)`.
+   * Serializes the entry for `JSON.stringify`, with `version` as a decimal string and `raw` as base64. There is no
+   * inverse; pass `BigInt(version)` to `ifVersion`.
    */
   toJSON(): { key: string; version: string; ttl?: number; text?: string; raw?: string } {
     const { key, version, ttl, text, raw } = this;

@@ -1,5 +1,4 @@
-// The error of a failed call: one `KvError` for every cause. Only this module distinguishes a
-// failure of the transport from an answer of the server.
+// `KvError`, the error type of all failed calls. Only this module distinguishes transport errors from server responses.
 
 import { Code, ConnectError } from "@connectrpc/connect";
 
@@ -33,19 +32,17 @@ const CODES = {
 export type KvErrorCode = (typeof CODES)[Code];
 
 /**
- * The consequence of a failure for the caller.
+ * The category of an error, which determines how to handle it.
  *
- * - `invalid-argument`: fix the request; repeating it cannot help.
- * - `version-mismatch`: `ifVersion` did not hold, or others were faster than `transact`; read again,
- *   then decide.
- * - `overloaded`: certainly not applied, a limit is reached. Slow down.
- * - `unavailable`: certainly not applied, no node could serve it. Try again.
- * - `outcome-unknown`: the write may or may not have been applied. Read, or repeat it with the same
- *   `requestId`.
- * - `deadline-exceeded`: a read did not end in time.
- * - `unauthenticated`: the server wants to know who calls, or refuses the token or certificate.
- * - `permission-denied`: the caller is known, and may not do this.
- * - `corruption`: data on the node that answered is damaged.
+ * - `invalid-argument`: fix the request; retrying it cannot succeed.
+ * - `version-mismatch`: `ifVersion` did not match, or `transact` kept conflicting. Read the key again.
+ * - `overloaded`: not applied, because a server limit was reached. Reduce the request rate.
+ * - `unavailable`: not applied, because no node could serve the request. Retry later.
+ * - `outcome-unknown`: the write may or may not have been applied. Read the key, or retry with the same `requestId`.
+ * - `deadline-exceeded`: a read timed out.
+ * - `unauthenticated`: the server requires a credential, or rejected the token or certificate.
+ * - `permission-denied`: the authenticated user lacks permission for the operation.
+ * - `corruption`: data on the responding node is corrupt.
  * - `other`: see `code` and `reason`.
  */
 export type KvErrorKind =
@@ -60,22 +57,19 @@ export type KvErrorKind =
   | "corruption"
   | "other";
 
-/**
- * The error of a failed call. `message` is the server's sentence for people, `cause` the
- * transport's error, if there was one.
- */
+/** The error of a failed call. `message` is human-readable, and `cause` is the underlying error, if any. */
 export class KvError extends Error {
   override readonly name = "KvError";
 
   constructor(
-    /** The consequence for the caller. */
+    /** The error's category. */
     readonly kind: KvErrorKind,
     /** The gRPC code. */
     readonly code: KvErrorCode,
     /** The stable reason from the server's ErrorInfo, such as `INVALID_JSON`. Empty when no server answered. */
     readonly reason: string,
     message: string,
-    /** Facts for programs, such as `limit`, `max` and `got` of LIMIT_EXCEEDED. */
+    /** Machine-readable details, such as `limit`, `max` and `got` for LIMIT_EXCEEDED. */
     readonly metadata: Readonly<Record<string, string>> = {},
     options?: ErrorOptions,
   ) {
@@ -83,20 +77,20 @@ export class KvError extends Error {
   }
 }
 
-/** A request that is refused before it is sent, in the words in which the server would refuse it. */
+/** Returns the error for a request that is rejected before it is sent, with the reason that the server would use. */
 export function invalid(reason: string, message: string): KvError {
   return new KvError("invalid-argument", "INVALID_ARGUMENT", reason, message);
 }
 
-/** The caller's signal fired. A write that was on its way may have been applied. */
+/** Returns the error for an aborted signal. A write that was in flight may have been applied. */
 export function cancelled(signal: AbortSignal, outcomeUnknown: boolean): KvError {
   const kind = outcomeUnknown ? "outcome-unknown" : "other";
   return new KvError(kind, "CANCELLED", "", "the call was cancelled", {}, { cause: signal.reason });
 }
 
 /**
- * True if this answer also settles earlier attempts of the same write. The server has looked at the
- * request itself, and would have known its id.
+ * True if this error also decides the outcome of earlier attempts of the same write. That is the case if the server
+ * evaluated the request itself, because it would have recognized the request id.
  */
 export function settles({ kind, code, reason }: KvError): boolean {
   return kind === "version-mismatch" || (reason !== "" && (code === "INVALID_ARGUMENT" || code === "FAILED_PRECONDITION"));
@@ -105,16 +99,16 @@ export function settles({ kind, code, reason }: KvError): boolean {
 /** A failed attempt. */
 export interface Failure {
   readonly error: KvError;
-  /** The server asks for at least this wait before the next one. */
+  /** The minimum retry delay that the server requested. */
   readonly retryAfterMs: number;
   /** Nothing was sent, because there was no connection. */
   readonly unsent: boolean;
 }
 
 /**
- * Converts the error of an attempt. `write`: the attempt could have changed something. `late`: the
- * deadline has passed. The server and proxies give up at the same moment as this side, and their
- * errors may come first.
+ * Converts the error of an attempt. `write` is true if the attempt could have changed data. `late` is true if the
+ * deadline has passed; the server and proxies enforce the same deadline, so their errors may arrive before the client's
+ * own.
  */
 export function failureOf(thrown: unknown, write: boolean, late = false): Failure {
   const cause = ConnectError.from(thrown);
@@ -155,9 +149,8 @@ function kindOf(code: Code, reason: string): KvErrorKind {
 }
 
 /**
- * Returns the error for a failure that no kvstore server has answered. It says nothing about a
- * write, which may have arrived. Refusals (a proxy that wants a login, a port that serves something
- * else) are not such failures.
+ * Returns the error for a transport failure, which does not reveal whether a write arrived. Explicit rejections, such
+ * as from a proxy that requires a login or a port that serves something else, are not transport failures.
  */
 function bare(cause: ConnectError, code: Code, write: boolean): KvError {
   const fail = (kind: KvErrorKind, code: KvErrorCode): KvError =>
@@ -167,8 +160,8 @@ function bare(cause: ConnectError, code: Code, write: boolean): KvError {
       return fail(write ? "outcome-unknown" : "deadline-exceeded", "DEADLINE_EXCEEDED");
     case Code.ResourceExhausted:
       return fail(write ? "outcome-unknown" : "overloaded", "RESOURCE_EXHAUSTED");
-    // Connect says ABORTED for a reset connection, UNKNOWN for a fetch that failed, INTERNAL for an answer that was cut off and
-    // CANCELLED for a stream that the other side gave up: all of them mean that the connection did not carry the call.
+    // Connect reports ABORTED for a connection reset, UNKNOWN for a failed fetch, INTERNAL for a truncated response and
+    // CANCELLED for a stream that the peer cancelled. All of them are transport failures.
     case Code.Unavailable:
     case Code.Aborted:
     case Code.Unknown:
@@ -180,12 +173,12 @@ function bare(cause: ConnectError, code: Code, write: boolean): KvError {
   }
 }
 
-/** Bounds how many causes of causes are looked into. */
+/** The maximum depth to which nested causes are inspected. */
 const CAUSES_MAX = 8;
 
 /**
- * Returns the reason why there was no connection, if that is the failure. Node names the system
- * call. A host with several addresses has a failure for each. Browsers do not tell.
+ * Returns the reason if the error is a failure to connect. Node reports the failed system call, with one error for each
+ * address of the host. Browsers do not expose this information.
  */
 function unconnected(thrown: unknown, causesMax = CAUSES_MAX): string | undefined {
   if (!(thrown instanceof Error) || causesMax === 0) {

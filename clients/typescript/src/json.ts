@@ -1,20 +1,23 @@
-// The JSON text of a value, or the place in it that JSON cannot express. `JSON.stringify` writes `null` or nothing there. Nobody would notice before
-// the value is read.
+// Encodes a value as JSON, or reports the part that JSON cannot represent. `JSON.stringify` would silently write `null`
+// or omit that part.
 
 import { invalid } from "./errors.js";
 
 /** A part of a value that JSON cannot express. */
 interface Fault {
-  /** Leads from the value to it. */
+  /** The path from the root value to this part. */
   readonly path: string;
   readonly what: string;
-  /** `JSON.stringify` throws a TypeError for it, and so does this. */
+  /** True if `JSON.stringify` throws a TypeError for this part, in which case `jsonText` does too. */
   readonly thrown?: boolean;
 }
 
 const UNDEFINED: Fault = { path: "", what: "undefined" };
 
-/** Writes a value as `JSON.stringify` does, but refuses what that would lose. Errors call the value `name`. */
+/**
+ * Encodes a value like `JSON.stringify`, but rejects anything that would be lost. Error messages refer to the value as
+ * `name`.
+ */
 export function jsonText(value: unknown, name = "value"): string {
   let text: string | undefined;
   let refused: unknown;
@@ -29,12 +32,14 @@ export function jsonText(value: unknown, name = "value"): string {
     throw fault.thrown ? new TypeError(message, { cause: refused }) : invalid("INVALID_JSON", message);
   }
   if (text === undefined) {
-    throw refused; // By a toJSON of the caller.
+    throw refused; // Thrown by a caller's toJSON method.
   }
   return text;
 }
 
-/** Finds the first fault in a value. `key` is its own; `around` are the objects that it is in. */
+/**
+ * Finds the first unencodable part of a value. `key` is the value's property name, and `around` holds its ancestors.
+ */
 function faultOf(given: unknown, key: string | number, around: object[]): Fault | undefined {
   const value = written(given, String(key));
   switch (typeof value) {
@@ -77,7 +82,7 @@ function faultInArray(items: readonly unknown[], around: object[]): Fault | unde
   return undefined;
 }
 
-/** A member that is undefined is absent, as everywhere in JavaScript. */
+/** An undefined property counts as absent, as usual in JavaScript. */
 function faultInObject(members: Readonly<Record<string, unknown>>, around: object[]): Fault | undefined {
   for (const key of Object.keys(members)) {
     const fault = faultOf(members[key], key, around);
@@ -89,7 +94,7 @@ function faultInObject(members: Readonly<Record<string, unknown>>, around: objec
   return undefined;
 }
 
-/** Gives the value that `JSON.stringify` writes in place of another: a date, for example, becomes text. */
+/** Returns the value that `JSON.stringify` would encode instead. For example, a Date becomes a string. */
 function written(value: unknown, key: string): unknown {
   if ((typeof value === "object" && value !== null) || typeof value === "bigint") {
     const { toJSON } = value as { toJSON?: unknown };

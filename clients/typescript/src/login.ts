@@ -1,34 +1,34 @@
-// The token of a caller, and where it may go. For Node and browsers.
+// Sends the access token, and keeps it off unencrypted connections. Used in Node and browsers.
 
 import type { Interceptor } from "@connectrpc/connect";
 
 import { invalid } from "./errors.js";
 
-/** Returns the token of the moment; `undefined`: there is none. */
+/** Returns the current token, or `undefined` if there is none. */
 export type Token = () => string | undefined;
 
-/** True if nobody else can read what is sent to a url: over TLS, or on this machine. */
+/** True if traffic to a URL is safe from eavesdropping: it uses TLS or loopback. */
 export function isPrivate(url: string): boolean {
   const { protocol, hostname } = new URL(url);
   return protocol === "https:" || hostname === "localhost" || hostname === "[::1]" || /^127(\.\d+){3}$/.test(hostname);
 }
 
-/** True if nobody else can read a token on its way to a url, or if there is no token. */
+/** True if there is no token, or if the token can be sent to the URL safely. */
 export function mayGo(token: Token | undefined, url: string): boolean {
   return isPrivate(url) || token?.() === undefined;
 }
 
-/** Refuses endpoints at which others could read the token on its way. */
+/** Rejects endpoints to which the token would be sent unencrypted. */
 export function checkPrivate(token: Token, urls: readonly string[]): void {
   const open = urls.find((url) => !mayGo(token, url));
   if (open !== undefined) {
-    const why = "because others could read it on its way";
+    const why = "because the connection is not encrypted";
     const instead = open.replace("http:", "https:");
-    throw invalid("INVALID_ENDPOINT", `the token is not sent to ${open}, ${why}; write ${instead}`);
+    throw invalid("INVALID_ENDPOINT", `the token is not sent to ${open}, ${why}; use ${instead}`);
   }
 }
 
-/** Sends the token with every call to `url`, if nobody else can read it there. */
+/** Adds the token to every call to `url`, if the connection is private. */
 export function login(url: string, token: Token | undefined): Interceptor[] {
   if (token === undefined || !isPrivate(url)) {
     return [];
@@ -44,7 +44,7 @@ export function login(url: string, token: Token | undefined): Interceptor[] {
   ];
 }
 
-/** Checks a token that the caller has given. The message does not repeat it. */
+/** Validates a token passed by the caller. The error message does not include the token. */
 export function tokenOf(given: string | undefined): Token | undefined {
   if (given === undefined) {
     return undefined;

@@ -11,7 +11,7 @@ import { Security } from "./security.js";
 
 export * from "./index.js";
 
-/** Without and with a security directory. */
+/** The default endpoints, without and with a security directory. */
 const ENDPOINT = "http://127.0.0.1:9090";
 const SECURED_ENDPOINT = "https://127.0.0.1:9090";
 
@@ -36,11 +36,11 @@ export class Client extends BaseClient {
   }
 }
 
-/** Opens the directory of the options, or else that of the environment. An own `connect` needs none. */
+/** Loads the security directory from the options, or else from the environment. A custom `connect` uses none. */
 function securityOf({ security, token, connect }: ClientOptions): Security | undefined {
   if (connect !== undefined) {
     if (security || token !== undefined) {
-      throw invalid("INVALID_OPTION", "connect opens connections of its own; leave out security and token");
+      throw invalid("INVALID_OPTION", "connect opens its own connections; omit security and token");
     }
     return undefined;
   }

@@ -1,17 +1,17 @@
-// Sends operations on one key straight to the node that leads its shard. Any other node would have
-// to forward them. Node only: the ring has gRPC ports, which browsers cannot use.
+// Sends single-key operations directly to the shard's leader, which saves a forwarding hop. Node only, because the ring
+// lists gRPC ports, which browsers cannot use.
 //
-// The ring has the leader of each shard. The router asks for it in the background:
+// The ring lists the leader of each shard. The router fetches it in the background:
 //
-// - at first use;
-// - when an answer has another epoch;
-// - when a node could not serve a call;
-// - when the ring is old, because leaders also move without another epoch.
+// - on first use;
+// - when a response carries a different epoch;
+// - when a node fails to serve a call;
+// - periodically, because leaders can change without a new epoch.
 //
-// It asks at most once a second, and less often while the answer stays the same. It uses only
-// leaders that are connected and serve, and checks that in the background too. So no call waits for
-// any of this. Without a ring, a leader or a connection to it, calls go to the endpoints. A leader
-// that fails a call is not used before the next answer; the call's retries go to the endpoints.
+// It refreshes at most once a second, and less often while the ring is unchanged. A leader is used only after a
+// background health check has succeeded. Calls never wait for any of this: without a usable leader, they go to the
+// endpoints. A leader that fails a call is not used again until the ring has been refreshed, and the call's retries go
+// to the endpoints.
 
 import xxhash from "xxhash-wasm";
 
@@ -19,24 +19,18 @@ import type { GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
 import type { Calls, Place } from "./calls.js";
 import { failureOf, type KvError } from "./errors.js";
 
-/** The header with an epoch. Calls carry the client's, and answers the server's if it differs. */
+/** The header that carries the client's ring epoch in requests, and the server's epoch in responses if it differs. */
 const EPOCH_HEADER = "kvstore-epoch";
-/** Most connected nodes besides the endpoints. Further leaders are reached through other nodes. */
+/** The maximum number of leader connections besides the endpoints. Further leaders are reached through forwarding. */
 export const LEADERS_MAX = 64;
-/**
- * Time between two questions for the ring. Doubled, up to `PAUSE_MAX_MS`, while the answer stays
- * the same.
- */
+/** The minimum interval between ring refreshes. It doubles, up to `PAUSE_MAX_MS`, while the ring is unchanged. */
 const PAUSE_FIRST_MS = 1_000;
 const PAUSE_MAX_MS = 15_000;
-/** Age at which a ring is old. */
+/** The age at which the ring is refreshed. */
 export const RING_KEPT_MS = 15_000;
-/** Time limit of the question for the ring. */
+/** The timeout for fetching the ring. */
 const RING_TIMEOUT_MS = 5_000;
-/**
- * Time for which the connection to a node without leadership is kept, because calls may be in
- * flight.
- */
+/** How long to keep a connection to a node that no longer leads a shard, because calls may be in flight. */
 export const UNUSED_KEPT_MS = 60_000;
 
 /** The part of xxhash that is used. */
@@ -56,7 +50,7 @@ interface Ring {
   readonly leaders: readonly string[];
 }
 
-/** Reads an answer; `undefined` if it is not a valid ring. */
+/** Parses a GetRing response. Returns `undefined` if it is not a valid ring. */
 function ringOf({ epoch, shards, nodes, placements }: GetRingResponse, scheme: string): Ring | undefined {
   if (shards === 0 || shards !== placements.length) {
     return undefined;
@@ -75,16 +69,16 @@ function ringOf({ epoch, shards, nodes, placements }: GetRingResponse, scheme: s
 export class Router {
   #hashes: Hashes | undefined;
   #ring: Ring | undefined;
-  /** Leaders that are connected and served when they were last asked. */
+  /** The leaders that are connected and passed their last health check. */
   readonly #ready = new Set<string>();
-  /** The times since which nodes lead no shard. */
+  /** For each connected node that leads no shard, the time when it stopped leading. */
   #unused = new Map<string, number>();
-  /** True if the ring should be asked for as soon as possible. */
+  /** True if the ring should be refreshed as soon as possible. */
   #wanted = true;
   #learning = false;
   #pauseMs: number;
   #notBefore = -Infinity;
-  /** The time at which the ring will be old. */
+  /** The time of the next periodic refresh. */
   #old = Infinity;
 
   constructor(
@@ -113,16 +107,13 @@ export class Router {
     return this.#ring === undefined ? {} : { [EPOCH_HEADER]: this.#ring.epoch };
   }
 
-  /** Checks the headers of an answer for another epoch. */
+  /** Checks response headers for a different ring epoch. */
   readonly heard = (headers: Headers): void => {
     const epoch = headers.get(EPOCH_HEADER);
     this.#wanted ||= epoch !== null && this.#ring !== undefined && epoch !== this.#ring.epoch;
   };
 
-  /**
-   * Notes that a node failed a call, if another node may not. `endpoint`: the url of a leader, or
-   * the number of an endpoint.
-   */
+  /** Records an error that another node might not return. `endpoint` is a leader's URL or an endpoint's index. */
   failed(endpoint: string | number, { kind }: KvError): void {
     if (this.#ring === undefined || kind === "overloaded") {
       return;
@@ -131,10 +122,7 @@ export class Router {
     this.#wanted = true;
   }
 
-  /**
-   * True if the ring may be asked for: no question is in progress, and the last one was not a
-   * moment ago.
-   */
+  /** True if the ring may be refreshed now: no refresh is running, and the last one was not too recent. */
   #mayLearn(): boolean {
     const now = this.calls.clock.now();
     return (this.#wanted || now >= this.#old) && now >= this.#notBefore && !this.#learning && !this.calls.closed;
@@ -145,7 +133,7 @@ export class Router {
       this.#hashes ??= await xxhash();
       await Promise.all(this.#learned(await this.#ask()).map((url) => this.#check(url)));
     } catch {
-      this.#learned(undefined); // There are no hashes, or the client was closed under this.
+      this.#learned(undefined); // xxhash failed to load, or the client was closed meanwhile.
     } finally {
       this.#learning = false;
     }
@@ -161,7 +149,7 @@ export class Router {
     }
   }
 
-  /** Uses a leader once it serves. */
+  /** Marks a leader as usable once it passes a health check. */
   async #check(url: string): Promise<void> {
     let serves = false;
     try {
@@ -176,7 +164,7 @@ export class Router {
     }
   }
 
-  /** Takes an answer. Returns the leaders to connect. */
+  /** Installs a fetched ring. Returns the leaders to connect to. */
   #learned(answer: GetRingResponse | undefined): string[] {
     const ring = answer && ringOf(answer, this.calls.scheme);
     const now = this.calls.clock.now();

@@ -25,7 +25,7 @@ export class Scan {
   /** The last key received. */
   #last: string | undefined;
   #stream: Stream<ScanResponse> | undefined;
-  /** Undoes the registration that ends the stream when the client is closed. */
+  /** Unregisters the callback that ends the stream when the client is closed. */
   #forget = (): void => undefined;
   /** The source of the stream. */
   #endpoint: number | string = 0;
@@ -43,13 +43,13 @@ export class Scan {
     if (this.#last !== undefined && this.#rest.limit === 0n) {
       return undefined;
     }
-    this.#calls.check(this.#signal); // Many entries may have come already.
+    this.#calls.check(this.#signal); // Many entries may already be buffered.
     const attempts = new Attempts(this.#calls, false, this.#signal, this.#deadline ?? this.#calls.deadline({}));
     for (;;) {
       const stream = (this.#stream ??= this.#open(attempts));
       try {
         if (this.#deadline !== undefined && this.#calls.clock.now() >= this.#deadline) {
-          throw new ConnectError("the scan has not ended in time", Code.DeadlineExceeded);
+          throw new ConnectError("the scan timed out", Code.DeadlineExceeded);
         }
         const { done, value } = await stream.next(attempts.leftMs());
         if (done) {
@@ -70,7 +70,8 @@ export class Scan {
     const { endpoint, stub } = attempts.next();
     this.#endpoint = endpoint;
     const request = this.#request();
-    // A deadline would end a long healthy scan, so the server gets only that of the whole scan.
+    // Send the server only the deadline of the whole scan, because a per-entry timeout would end a long but healthy
+    // scan.
     const whole = this.#deadline === undefined ? {} : { timeoutMs: attempts.leftMs() };
     const stream = new Stream(this.#signal, (signal) => stub.scan(request, { signal, headers: this.#headers, ...whole }));
     this.#forget = this.#calls.onClose(() => void stream.close());
@@ -78,8 +79,8 @@ export class Scan {
   }
 
   /**
-   * Returns the request. Upwards the last key comes once more and is skipped: the next possible key
-   * may be too long for a bound.
+   * Returns the request for the remaining keys. An ascending scan restarts at the last key and skips it, because that
+   * key's successor may exceed the maximum key length.
    */
   #request(): ScanRequest {
     const { limit, reverse } = this.#rest;
@@ -96,7 +97,7 @@ export class Scan {
     }
   }
 
-  /** Ends the stream, wherever it is. */
+  /** Cancels the stream, in any state. */
   async close(): Promise<void> {
     this.#forget();
     await this.#stream?.close();

@@ -1,13 +1,12 @@
-// A security directory: the CAs of the nodes, and the token or certificate of the caller.
-// For Node only.
+// Reads a security directory, which holds the trusted CAs and the client's token or certificate. Node only.
 //
-// | file | holds |
+// | file | contents |
 // |---|---|
-// | `ca.crt` | the CAs that nodes are checked with; absent: those of Node |
-// | `token` | the token of the caller |
-// | `tls.crt`, `tls.key` | the certificate of the caller, shown if there is no token |
+// | `ca.crt` | the CAs that verify nodes; defaults to Node's CAs |
+// | `token` | the client's access token |
+// | `tls.crt`, `tls.key` | the client certificate, presented if there is no token |
 //
-// `kvstore cert create` makes such directories. No message repeats anything from a key or a token.
+// `kvstore cert create` creates such directories. Error messages never include the contents of a key or token.
 
 import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
@@ -16,7 +15,7 @@ import { join } from "node:path";
 import { invalid, type KvError } from "./errors.js";
 
 const FILE_BYTES_MAX = 1 << 20;
-/** Time for which a token is used without another look at its file. */
+/** How long a token is cached before its file is read again. */
 const TOKEN_KEPT_MS = 1_000;
 
 /** The part of the options of `tls.connect` that comes from a directory. */
@@ -27,8 +26,8 @@ export interface Certificates {
 }
 
 /**
- * The directory is read again for each connection, and the token about once a second. An unusable
- * new file leaves the last good one in use, because files are copied one after the other.
+ * The certificates are reloaded for each connection, and the token about once a second. If a new file is invalid, the
+ * last valid one stays in use, because the files may be in the middle of being replaced.
  */
 export class Security {
   readonly #directory: string;
@@ -42,7 +41,7 @@ export class Security {
   ) {
     this.#directory = directory;
     if (!statSync(directory, { throwIfNoEntry: false })?.isDirectory()) {
-      throw invalid("INVALID_SECURITY", `${directory} is no directory; kvstore cert create makes it`);
+      throw invalid("INVALID_SECURITY", `${directory} is not a directory; create it with kvstore cert create`);
     }
     this.#token = this.#readToken();
     this.#certificates = this.#readCertificates();
@@ -61,7 +60,7 @@ export class Security {
     return this.#certificates;
   }
 
-  /** A caller with a token shows no certificate. */
+  /** A client with a token presents no certificate. */
   #readCertificates(): Certificates {
     const ca = this.#read("ca.crt");
     if (ca !== undefined) {
@@ -76,10 +75,10 @@ export class Security {
       return authorities;
     }
     if (key === undefined) {
-      throw this.#unfit("tls.key", "is missing beside tls.crt");
+      throw this.#unfit("tls.key", "is missing, but tls.crt exists");
     }
     if (cert === undefined) {
-      throw this.#unfit("tls.crt", "is missing beside tls.key");
+      throw this.#unfit("tls.crt", "is missing, but tls.key exists");
     }
     const own = this.#certificate("tls.crt", cert);
     if (!own.checkPrivateKey(this.#key(key))) {
@@ -88,7 +87,7 @@ export class Security {
     const end = new Date(own.validTo);
     if (end.getTime() < Date.now()) {
       const day = end.toISOString().slice(0, 10);
-      throw this.#unfit("tls.crt", `has expired on ${day}; kvstore cert create --renew makes a new one`);
+      throw this.#unfit("tls.crt", `expired on ${day}; renew it with kvstore cert create --renew`);
     }
     return { ...authorities, cert, key };
   }
@@ -97,7 +96,7 @@ export class Security {
     try {
       return new X509Certificate(pem);
     } catch {
-      throw this.#unfit(name, "holds no certificate in PEM");
+      throw this.#unfit(name, "contains no PEM certificate");
     }
   }
 
@@ -105,14 +104,14 @@ export class Security {
     try {
       return createPrivateKey(pem);
     } catch {
-      throw this.#unfit("tls.key", "holds no private key in PEM without a password");
+      throw this.#unfit("tls.key", "contains no unencrypted PEM private key");
     }
   }
 
   #readToken(): string | undefined {
     const token = this.#read("token")?.toString("latin1").trim() ?? "";
     if (!/^[!-~]*$/.test(token)) {
-      throw this.#unfit("token", "holds more than one word, or no token");
+      throw this.#unfit("token", "must contain exactly one token");
     }
     return token === "" ? undefined : token;
   }

@@ -1,4 +1,4 @@
-// A server stream that can be left, and whose reader does not wait for ever.
+// A cancellable server stream with a timeout for each read.
 
 import { Code, ConnectError } from "@connectrpc/connect";
 
@@ -7,7 +7,7 @@ export class Stream<T> {
   readonly #signal: AbortSignal | undefined;
   readonly #items: AsyncIterator<T>;
 
-  /** `open` gets the signal that ends the stream. `signal` is the caller's. */
+  /** `open` receives the signal that cancels the stream. `signal` is the caller's own signal. */
   constructor(signal: AbortSignal | undefined, open: (signal: AbortSignal) => AsyncIterable<T>) {
     this.#signal = signal;
     this.#items = open(this.#stop.signal)[Symbol.asyncIterator]();
@@ -17,9 +17,9 @@ export class Stream<T> {
     }
   }
 
-  /** The next item, if it comes within `waitMs`. */
+  /** Returns the next item, or throws if none arrives within `waitMs`. */
   async next(waitMs: number): Promise<IteratorResult<T>> {
-    const late = (): void => this.#stop.abort(new ConnectError("the server has sent nothing in time", Code.DeadlineExceeded));
+    const late = (): void => this.#stop.abort(new ConnectError("timed out waiting for the server", Code.DeadlineExceeded));
     const timer = setTimeout(late, waitMs);
     try {
       return await this.#items.next();
@@ -28,11 +28,11 @@ export class Stream<T> {
     }
   }
 
-  /** Ends the stream, wherever it is. */
+  /** Cancels the stream, in any state. */
   async close(): Promise<void> {
     this.#signal?.removeEventListener("abort", this.#abort);
     this.#stop.abort();
-    // Connect notices the end only when it is asked for more, and keeps the deadline's timer until then.
+    // Connect notices the cancellation only on the next read, and keeps its deadline timer running until then.
     await this.#items.next().catch(() => undefined);
   }
 

@@ -1,8 +1,7 @@
-// Transactions that read before they write: what `transact` gives to the caller's function.
+// Optimistic read-write transactions, which `transact` passes to the caller's function.
 //
-// A run of the function notes the version of each key that it reads, and keeps its writes back. Then
-// one transaction of the server checks the versions and writes. If another writer was faster,
-// nothing is written, and the function runs again.
+// Each run of the function records the version of every key it reads and buffers its writes. One Txn call then
+// validates the versions and commits the writes. On a conflict, nothing is written and the function runs again.
 
 import { create } from "@bufbuild/protobuf";
 
@@ -13,22 +12,24 @@ import { KvError } from "./errors.js";
 import { checkOptions, isPlainObject, SCHEMAS } from "./options.js";
 import { operationMessage, txnRequest, type Operation } from "./txn.js";
 
-/** Upper bounds of the random wait before the function runs again. The first doubles up to the second. */
+/**
+ * Bounds for the random backoff between runs of the function. The bound doubles from the first value up to the second.
+ */
 const WAIT_FIRST_MS = 5;
 const WAIT_MAX_MS = 500;
 
 /** Options of a put in a transaction. */
 export interface ExpiryOptions {
-  /** Seconds until the key expires, at least 1. Absent: it does not expire. */
+  /** Seconds until the key expires, at least 1. If absent, the key does not expire. */
   ttl?: number | undefined;
 }
 
-/** Reads and writes keys in one step. `transact` makes it, for one run of a function. */
+/** An optimistic read-write transaction. `transact` creates one for each run of its function. */
 export class Transaction {
   readonly #read: (key: string) => Promise<Entry | undefined>;
   readonly #found = new Map<string, Entry | undefined>();
   readonly #writes = new Map<string, OperationMessage>();
-  /** The first read that failed. The function may have caught it, and taken the key for missing. */
+  /** The first read that failed. The function may have caught the error and treated the key as missing. */
   #failure: { readonly error: unknown } | undefined;
 
   /** @internal */
@@ -36,7 +37,9 @@ export class Transaction {
     this.#read = read;
   }
 
-  /** Reads one key; `undefined` when it is missing. A value that this transaction has put has version `0n`. */
+  /**
+   * Reads one key, or returns `undefined` if it does not exist. A value written by this transaction has version `0n`.
+   */
   async get(key: string): Promise<Entry | undefined> {
     rejectOptions("Transaction.get", arguments[1]);
     const written = this.#writes.get(key)?.kind;
@@ -48,7 +51,7 @@ export class Transaction {
         this.#failure ??= { error };
         throw error;
       });
-      // Two reads of one key may run side by side. The function sees the first, whose version is checked.
+      // Two reads of one key may run concurrently. The function sees the first result, whose version is validated.
       if (!this.#found.has(key)) {
         this.#found.set(key, found);
       }
@@ -56,25 +59,25 @@ export class Transaction {
     return this.#found.get(key);
   }
 
-  /** Stores `value` as JSON when the transaction ends. */
+  /** Stores `value` as JSON on commit. */
   put(key: string, value: unknown, options: ExpiryOptions = {}): void {
     checkOptions("Transaction.put", options, SCHEMAS.expiry);
     this.#write(key, { put: key, value, ttl: options.ttl });
   }
 
-  /** Stores text that is JSON already, byte for byte, when the transaction ends. */
+  /** Stores already encoded JSON text, byte for byte, on commit. */
   putText(key: string, text: string, options: ExpiryOptions = {}): void {
     checkOptions("Transaction.putText", options, SCHEMAS.expiry);
     this.#write(key, { put: key, text, ttl: options.ttl });
   }
 
-  /** Stores any bytes when the transaction ends. */
+  /** Stores arbitrary bytes on commit. */
   putRaw(key: string, raw: Uint8Array, options: ExpiryOptions = {}): void {
     checkOptions("Transaction.putRaw", options, SCHEMAS.expiry);
     this.#write(key, { put: key, raw, ttl: options.ttl });
   }
 
-  /** Removes one key when the transaction ends. */
+  /** Deletes one key on commit. */
   delete(key: string): void {
     rejectOptions("Transaction.delete", arguments[1]);
     this.#write(key, { delete: key });
@@ -90,8 +93,8 @@ export class Transaction {
   }
 
   /**
-   * Returns the request that shows if the run counts: its reads were true at one moment. It writes
-   * if the function ended `well`. `undefined`: there is nothing to show.
+   * Returns the Txn request that validates the run's reads and, if the function succeeded (`well`), commits its writes.
+   * Returns `undefined` if there is nothing to validate or write.
    *
    * @internal
    */
@@ -102,7 +105,7 @@ export class Transaction {
     const when = Array.from(this.#found, ([key, found]) => ({ key, version: found?.version ?? 0n }));
     const request = txnRequest({ when });
     request.operations = well ? [...this.#writes.values()] : [];
-    // A single read is true by itself.
+    // A single read is consistent without validation.
     return request.operations.length > 0 || when.length > 1 ? request : undefined;
   }
 }
@@ -114,7 +117,7 @@ function rejectOptions(method: string, extra: unknown): void {
   }
 }
 
-/** A put as it will be read. It has no version yet. */
+/** Returns the entry that a read sees for a buffered put. It has no version yet. */
 function entryOf({ key, content, ttl }: PutOperation): Entry {
   return new Entry(create(ItemSchema, { key, content, ...(ttl !== undefined && { ttl }) }));
 }
@@ -134,11 +137,11 @@ export class Runs {
     this.#deadline = calls.deadline(options);
   }
 
-  /** Returns the options of the next call, which has the rest of the time. */
+  /** Returns the options for the next call, with the remaining time as its timeout. */
   left(): CallOptions {
     const timeoutMs = this.#deadline - this.#calls.clock.now();
     if (timeoutMs <= 0) {
-      throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", "the transaction did not end in time; nothing was written");
+      throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", "the transaction timed out; nothing was written");
     }
     return { timeoutMs, signal: this.#signal, headers: this.#headers };
   }
@@ -149,7 +152,7 @@ export class Runs {
     const waitMs = clock.random() * this.#windowMs;
     this.#windowMs = Math.min(2 * this.#windowMs, WAIT_MAX_MS);
     if (clock.now() + waitMs >= this.#deadline) {
-      const message = "others changed the keys of the transaction until its deadline; nothing was written";
+      const message = "the transaction kept conflicting with other writers until its deadline; nothing was written";
       throw new KvError("version-mismatch", "ABORTED", "VERSION_MISMATCH", message);
     }
     await this.#calls.sleep(waitMs, this.#signal);

@@ -1,4 +1,4 @@
-// Transactions as the server knows them: conditions, operations, and what came of them.
+// The conditions, operations and results of the server's Txn call.
 
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 
@@ -18,18 +18,18 @@ import { invalid } from "./errors.js";
 import { jsonText } from "./json.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 
-/** A value in one of its forms: anything that JSON can express, text that is JSON already, or bytes. */
+/** A value in one of three forms: a JSON-serializable value, already encoded JSON text, or bytes. */
 export type Content = { readonly value: unknown } | { readonly text: string } | { readonly raw: Uint8Array };
 
 /**
- * Says what must hold for a key: that it is there or not, that it has a version (`0n`: it is missing), or
- * that it has a value. Values are compared byte for byte, `value` as `put` of this client stores it.
+ * A condition on a key: whether it exists, its version (`0n` if it does not exist), or its value. Values are compared
+ * byte for byte; `value` is first encoded as `put` would encode it.
  */
 export type Condition = { readonly key: string } & ({ readonly exists: boolean } | { readonly version: bigint } | Content);
 
 /**
- * Says what to do with a key. `get` finds it as it was before the transaction. `add` adds to a whole
- * number of 64 bits, by default 1; a missing key counts as 0, and an expiry stays.
+ * An operation on a key. `get` reads the key as it was before the transaction. `add` adds `by` (default 1) to a 64-bit
+ * integer; a missing key counts as 0, and an existing key keeps its TTL.
  */
 export type Operation =
   | ({ readonly put: string; readonly ttl?: number | undefined } & Content)
@@ -38,33 +38,33 @@ export type Operation =
   | { readonly add: string; readonly by?: number | bigint | undefined };
 
 export interface TxnOptions extends WriteOptions {
-  /** Absent: all holds. */
+  /** The conditions. If absent, `do` always runs. */
   when?: Iterable<Condition> | undefined;
-  /** Done if all conditions hold. May write a key once. */
+  /** Runs if all conditions hold. Each list may write a key at most once. */
   do?: Iterable<Operation> | undefined;
-  /** Done if a condition does not hold. */
+  /** Runs if any condition fails. */
   otherwise?: Iterable<Operation> | undefined;
 }
 
 /** The result of one operation. Only the members of its kind are set. */
 export interface OperationResult {
-  /** The key's new version, of `put` and `add`. */
+  /** The key's new version, for `put` and `add`. */
   readonly version?: bigint;
-  /** Whether the key was there, of `delete`. */
+  /** Whether the key existed, for `delete`. */
   readonly deleted?: boolean;
-  /** The key as it was before, of `get`. Absent: it was missing. */
+  /** The key's entry before the transaction, for `get`. Absent if the key did not exist. */
   readonly entry?: Entry;
-  /** The new number, of `add`. */
+  /** The new value, for `add`. */
   readonly sum?: bigint;
 }
 
 /** The outcome of a transaction. */
 export interface TxnResult {
-  /** Whether all conditions held: `do` was done, else `otherwise`. */
+  /** True if all conditions held and `do` ran; false if `otherwise` ran. */
   readonly succeeded: boolean;
-  /** The positions of the conditions that did not hold. */
+  /** The indexes of the conditions that failed. */
   readonly failedConditions: readonly number[];
-  /** The results of the operations that were done, in their order. */
+  /** One result for each executed operation, in order. */
   readonly results: readonly OperationResult[];
 }
 
@@ -132,7 +132,7 @@ export function operationMessage(operation: Operation, where: string): Operation
 
 type Members = Readonly<Record<string, unknown>>;
 
-/** The one of `names` that is given. */
+/** Returns the only one of `names` that is set, or throws. */
 function only<N extends string>(given: Members, names: readonly N[], what: string): N {
   const [name, ...more] = names.filter((name) => given[name] !== undefined);
   if (name === undefined || more.length > 0) {

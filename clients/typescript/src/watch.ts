@@ -1,7 +1,7 @@
-// Tells changes of keys, over as many streams as it takes.
+// Watches keys across reconnects.
 //
-// A stream ends when its node stops, or when its connection breaks. The next one goes on behind the
-// last token, so changes since that token come again.
+// A stream ends when its node stops or its connection breaks. The next stream resumes after the last token, so changes
+// since that token are sent again and must be deduplicated.
 
 import { create } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
@@ -13,40 +13,40 @@ import { Entry } from "./entry.js";
 import { cancelled, failureOf } from "./errors.js";
 import { Stream } from "./stream.js";
 
-/** `keys`, `prefix`, `prefixes` and the range are watched together. Without any of them it is all keys. */
+/** A watch covers the union of `keys`, `prefix`, `prefixes` and the range, or all keys if none of them is given. */
 export interface WatchOptions {
-  /** These keys. */
+  /** Individual keys to watch. */
   keys?: readonly string[] | undefined;
-  /** The keys that begin with this text. */
+  /** A key prefix to watch. */
   prefix?: string | undefined;
-  /** The keys that begin with one of these texts. */
+  /** Key prefixes to watch. */
   prefixes?: readonly string[] | undefined;
-  /** First key of a range. */
+  /** The inclusive start of a range to watch. */
   start?: string | undefined;
-  /** First key beyond that range. */
+  /** The exclusive end of that range. */
   end?: string | undefined;
-  /** Goes on behind a change of an earlier watch of the same keys. Empty: from now on. */
+  /** Resume after a change from an earlier watch of the same keys. If empty, the watch starts now. */
   token?: string | undefined;
-  /** First gives all that is there, as puts. Not together with a token. */
+  /** First send the current state of the keys as puts. Cannot be combined with a token. */
   state?: boolean | undefined;
-  /** Leave the values out. */
+  /** Omit the values. */
   keysOnly?: boolean | undefined;
-  /** Also tells when the state is complete, and each new token, as changes of the kind `progress`. */
+  /** Also yield a `progress` change when the initial state is complete and for each new token. */
   progress?: boolean | undefined;
   /** Ends the watch. */
   signal?: AbortSignal | undefined;
 }
 
-/** What every change has. */
+/** The fields common to all changes. */
 interface Told {
   /**
-   * A later watch of the same keys goes on here. It may repeat a few changes, and misses none. Empty
-   * until the state is complete.
+   * Resumes a watch of the same keys. The resumed watch may repeat a few changes, but misses none. Empty until the
+   * initial state is complete.
    */
   readonly token: string;
 }
 
-/** A value was stored, or is part of the state. */
+/** A value was stored, or is being sent as part of the current state. */
 export interface PutChange extends Told {
   readonly kind: "put";
   readonly key: string;
@@ -54,7 +54,7 @@ export interface PutChange extends Told {
   readonly entry: Entry;
 }
 
-/** A key was removed, or its time was over. */
+/** A key was deleted or has expired. */
 export interface GoneChange extends Told {
   readonly kind: "deleted" | "expired";
   readonly key: string;
@@ -62,23 +62,23 @@ export interface GoneChange extends Told {
   readonly version: bigint;
 }
 
-/** `reset`: forget all keys, the state follows. `progress`: nothing before it is missing. */
+/** `reset`: discard all cached keys; the current state follows. `progress`: all earlier changes have been delivered. */
 export interface Notice extends Told {
   readonly kind: "reset" | "progress";
 }
 
-/** Something that a watch tells. */
+/** An event from a watch. */
 export type Change = PutChange | GoneChange | Notice;
 
-/** Silence after which a stream counts as broken. Nodes send a token every 30 seconds. */
+/** A stream that sends nothing for this long is considered broken. Nodes send a token every 30 seconds. */
 const SILENCE_MS = 90_000;
 /**
- * More than the retries of a call take. They bound the time until a node answers, and no deadline: it
- * may be slow to read the state.
+ * Longer than all retries of a call, so that the retry count limits the start of a watch. A real deadline could expire
+ * while a node reads a large initial state.
  */
 const BEGIN_MS = 1_000_000;
 
-/** Makes the same change to `mirror`, which has the entries of the watched keys. */
+/** Applies the change to `mirror`, a local copy of the watched keys. */
 export function applyChange(mirror: Map<string, Entry>, change: Change): void {
   switch (change.kind) {
     case "put":
@@ -97,13 +97,13 @@ export class Watch {
   readonly #calls: Calls;
   readonly #signal: AbortSignal | undefined;
   readonly #progress: boolean;
-  /** Has the last token, and asks for the state until that is complete. */
+  /** Holds the last token, and requests the state until the state is complete. */
   readonly #request: WatchRequest;
-  /** True if a part of the state was told. */
+  /** True if part of the state has been delivered. */
   #partial = false;
   /** The newest change of each key since the last token. */
   readonly #told = new Map<string, { version: bigint; expired: boolean }>();
-  /** The attempts to begin. `undefined` once that has worked. */
+  /** The initial attempts. `undefined` once the watch is established. */
   #begin: Attempts | undefined;
   #retries = 0;
   #stream: Stream<WatchResponse> | undefined;
@@ -111,7 +111,7 @@ export class Watch {
   #fresh = true;
   /** The source of the stream. */
   #endpoint: number | string = 0;
-  /** Undoes the registration that ends the stream when the client is closed. */
+  /** Unregisters the callback that ends the stream when the client is closed. */
   #forget = (): void => undefined;
 
   constructor(calls: Calls, options: WatchOptions) {
@@ -132,7 +132,7 @@ export class Watch {
     this.#begin = new Attempts(calls, false, signal, calls.clock.now() + BEGIN_MS);
   }
 
-  /** Returns what is new in the next message. Waits for as long as nothing changes. */
+  /** Waits for the next message and returns the changes that have not been delivered yet. */
   async next(): Promise<Change[]> {
     for (;;) {
       this.check();
@@ -167,11 +167,11 @@ export class Watch {
     const request = this.#request;
     const changes: Change[] = [];
     if (!this.#fresh) {
-      // The first message comes at once, even if the stream then breaks each time.
+      // Only a second message resets the backoff, because even a stream that keeps breaking sends its first.
       this.#retries = 0;
     }
     if (reset || (this.#fresh && this.#partial)) {
-      // Another node may still know the old token. It would not send the state.
+      // Drop the old token: another node might still accept it and would then not send the state.
       request.token = "";
       request.state = true;
       this.#told.clear();
@@ -203,7 +203,7 @@ export class Watch {
     return changes;
   }
 
-  /** Notes a change. Returns false if it, or a later one of the key, was told before. */
+  /** Records a change. Returns false if it, or a later change to the key, was already delivered. */
   #isNew(key: string, version: bigint, expired: boolean): boolean {
     const last = this.#told.get(key);
     if (last !== undefined && (version < last.version || (version === last.version && (last.expired || !expired)))) {
@@ -214,10 +214,10 @@ export class Watch {
   }
 
   /**
-   * Handles the error of a stream. Waits until the next one, or throws the outcome of the watch.
+   * Handles a stream error: waits until the next attempt is due, or throws the final error.
    *
-   * A watch begins as any call does, so that a wrong endpoint is noticed. From then on it waits for as
-   * long as nobody serves it.
+   * A watch starts with the limited retries of a normal call, so that a wrong endpoint is noticed. Once established, it
+   * retries indefinitely.
    */
   async #failed(thrown: unknown): Promise<void> {
     const calls = this.#calls;
@@ -229,7 +229,7 @@ export class Watch {
     }
     const { error, retryAfterMs } = failureOf(thrown, false);
     calls.failed(this.#endpoint, error);
-    // The watch has no deadline, so it was a proxy's, or silence.
+    // A watch has no deadline, so this error came from a proxy or from the idle timeout.
     if (!retryable(error) && error.kind !== "deadline-exceeded") {
       throw error;
     }
@@ -237,7 +237,7 @@ export class Watch {
     await calls.sleep(Math.max(backoffMs(this.#retries, calls.clock.random()), retryAfterMs), this.#signal);
   }
 
-  /** Ends the stream, wherever it is. */
+  /** Cancels the stream, in any state. */
   async close(): Promise<void> {
     this.#forget();
     await this.#stream?.close();

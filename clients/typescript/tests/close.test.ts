@@ -144,6 +144,6 @@ test("a connection that leaves a ping unanswered is given up", { timeout: 30_000
   await connected(net.createServer(), async (connection) => {
     const stream = await connection.request("POST", "/", {}, {});
     const [error] = (await once(stream, "error")) as [Error];
-    assert.match(error.message, /has not answered a ping in time/);
+    assert.match(error.message, /keepalive ping timed out/);
   });
 });

@@ -32,7 +32,7 @@ let project: string;
 
 /** Runs a program in the project, and gives what it prints. */
 async function run(program: string, ...given: string[]): Promise<string> {
-  // Proxies of the environment are not for loopback.
+  // Proxy variables must not apply to loopback.
   await using proxy = await fake({}, "grpc-web");
   const { url } = proxy;
   const proxies = program === process.execPath ? { http_proxy: url, HTTP_PROXY: url, https_proxy: url, HTTPS_PROXY: url } : {};

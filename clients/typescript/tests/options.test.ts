@@ -139,7 +139,7 @@ test("the constructors reject values that they would ignore", async () => {
   await assertRejected(() => new Client(untyped({ endpoint: "a:1" })), /did you mean "endpoints"/);
   await assertRejected(() => new Client(untyped({ transport: "grpcweb" })), /transport.*grpc, grpc-web/);
   await assertRejected(() => new Client(untyped({ routing: "false" })), /routing must be true or false/);
-  await assertRejected(() => new BrowserClient({ token: "secret", endpoints: "localhost:1", connect: untyped(() => ({})) }), /leave out token/);
+  await assertRejected(() => new BrowserClient({ token: "secret", endpoints: "localhost:1", connect: untyped(() => ({})) }), /omit token/);
 });
 
 test("batches reject arguments that would be read as something else", async () => {

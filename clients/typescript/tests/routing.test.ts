@@ -76,7 +76,7 @@ class Node {
   }
 }
 
-/** Two nodes that tell one ring, in which each leads every other shard. */
+/** Two nodes that report the same ring, in which each leads every other shard. */
 class Cluster implements AsyncDisposable {
   readonly first = new Node(this);
   readonly second = new Node(this);

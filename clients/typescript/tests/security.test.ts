@@ -111,7 +111,7 @@ test("token is not sent where others can read it", (t) => {
     () => new BrowserClient({ endpoints: "kv.invalid:1", token: TOKEN }),
   ]) {
     assert.throws(open, ({ kind, message }: KvError) => {
-      assert.match(message, /others could read it on its way; write https:\/\/kv\.invalid:1$/);
+      assert.match(message, /the connection is not encrypted; use https:\/\/kv\.invalid:1$/);
       return kind === "invalid-argument" && !message.includes(TOKEN);
     });
   }
@@ -137,14 +137,14 @@ test("browser client sends its token, and reads no directory", async () => {
   await client.get("a");
   client.close();
   assert.deepEqual(seen, [`Bearer ${TOKEN}`]);
-  assert.throws(() => new BrowserClient({ endpoints: server.url, security: "security" }), /give token in place of security/);
+  assert.throws(() => new BrowserClient({ endpoints: server.url, security: "security" }), /use token instead of security/);
 });
 
 test("node that cannot be trusted is named with what to do", async (t) => {
   const security = directory(t, { "ca.crt": `${VALID}\n${ENDED}` });
   const cases: [boolean, string, string, RegExp][] = [
-    [true, VALID, ENDED, /take the ca\.crt of this cluster/],
-    [false, VALID, VALID, /speaks no TLS at this port/],
+    [true, VALID, ENDED, /use the ca\.crt of this cluster/],
+    [false, VALID, VALID, /does not use TLS on this port/],
   ];
   for (const [tls, shown, ca, advice] of cases) {
     const [server, seen] = await node(tls, "grpc", false, shown);
@@ -166,18 +166,18 @@ test("certificate that the node refuses is named, and nothing was sent", () => {
   socket.emit("error", refused);
   const { error, unsent } = failureOf(new ConnectError("cut", Code.Internal, undefined, undefined, refused), true);
   assert.deepEqual([error.kind, unsent], ["unavailable", true]);
-  assert.match(error.message, /n1:1: unknown ca; the node wants a certificate of this cluster in tls\.crt/);
+  assert.match(error.message, /n1:1: unknown ca; the node requires a certificate of this cluster in tls\.crt/);
 });
 
 test("unfit file is named without its content", (t) => {
   const cases: [string, Record<string, string>][] = [
-    ["ca.crt holds no certificate in PEM", { "ca.crt": "marked" }],
-    ["tls.key is missing beside tls.crt", { "tls.crt": VALID }],
-    ["tls.crt is missing beside tls.key", { "tls.key": VALID }],
-    ["tls.key holds no private key in PEM", { "tls.crt": VALID, "tls.key": "marked" }],
+    ["ca.crt contains no PEM certificate", { "ca.crt": "marked" }],
+    ["tls.key is missing, but tls.crt exists", { "tls.crt": VALID }],
+    ["tls.crt is missing, but tls.key exists", { "tls.key": VALID }],
+    ["tls.key contains no unencrypted PEM private key", { "tls.crt": VALID, "tls.key": "marked" }],
     ["tls.key does not belong to the certificate in tls.crt", { "tls.crt": VALID, "tls.key": ENDED }],
-    ["tls.crt has expired on 2021-01-01", { "tls.crt": ENDED, "tls.key": ENDED }],
-    ["token holds more than one word", { token: "marked secret" }],
+    ["tls.crt expired on 2021-01-01", { "tls.crt": ENDED, "tls.key": ENDED }],
+    ["token must contain exactly one token", { token: "marked secret" }],
     ["token has more than 1048576 bytes", { token: "marked".repeat(1 << 18) }],
   ];
   for (const [why, files] of cases) {
@@ -190,6 +190,6 @@ test("unfit file is named without its content", (t) => {
   const unreadable = directory(t);
   mkdirSync(join(unreadable, "token"));
   assert.throws(() => new Client({ security: unreadable }), /token cannot be read: EISDIR/);
-  assert.throws(() => new Client({ security: join(unreadable, "missing") }), /missing is no directory; kvstore cert create makes it/);
+  assert.throws(() => new Client({ security: join(unreadable, "missing") }), /missing is not a directory; create it with kvstore cert create/);
   assert.throws(() => new Client({ token: "marked secret" }), ({ message }: KvError) => !message.includes("marked"));
 });

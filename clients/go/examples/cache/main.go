@@ -1,4 +1,4 @@
-// Cache follows a prefix: reading it costs no call.
+// Cache mirrors a key prefix with a watch, so that reads need no network call.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Counter is raised by many at once and loses nothing.
+// Counter increments a key concurrently without losing updates.
 package main
 
 import (

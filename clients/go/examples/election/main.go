@@ -1,4 +1,4 @@
-// Election lets one of several processes lead, and another one when it stops.
+// Election elects a leader among several processes, and fails over when the leader stops.
 //
 // `election NAME [TTL_SECONDS]` runs one candidate. Start several, and kill the leader.
 package main
@@ -19,7 +19,7 @@ const (
 	usualTTL = 15 * time.Second
 )
 
-// campaign tells who leads: `me` if nobody else does. Every process calls it every third of the ttl.
+// campaign returns the leader, which is `me` if there was none. Every process calls it every third of the ttl.
 func campaign(
 	ctx context.Context, client *kvstore.Client, me string, ttl time.Duration,
 ) (string, error) {
@@ -37,7 +37,7 @@ func campaign(
 	return other, err
 }
 
-// resign lets another one lead at once. A leader that is killed is replaced after the ttl.
+// resign lets another process take over immediately. A killed leader is replaced after the ttl.
 func resign(ctx context.Context, client *kvstore.Client, me string) error {
 	_, err := client.Txn(ctx, kvstore.When(kvstore.HasValue(leader, me)), kvstore.Do(kvstore.OpDelete(leader)))
 	return err
@@ -46,7 +46,7 @@ func resign(ctx context.Context, client *kvstore.Client, me string) error {
 // stand campaigns until the process ends or a call fails.
 func stand(ctx context.Context, client *kvstore.Client, me string, ttl time.Duration) error {
 	for ; ; time.Sleep(ttl / 3) {
-		// Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+		// Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
 		until := time.Now().Add(ttl - ttl/10)
 		leads, err := campaign(ctx, client, me, ttl)
 		if err != nil {

@@ -1,4 +1,4 @@
-// Lock is taken by one holder at a time. A killed holder loses it after its ttl.
+// Lock implements a distributed lock. If its holder is killed, the lock expires after its ttl.
 //
 // `lock NAME` waits for the lock and keeps it. Start several, and kill the holder.
 package main
@@ -40,7 +40,7 @@ func done(result *kvstore.TxnResult, err error) (bool, error) {
 // hold waits for the lock, and keeps it until the process ends or a call fails.
 func hold(ctx context.Context, client *kvstore.Client, me string) error {
 	for ; ; time.Sleep(ttl / 3) {
-		// Count from before the call: its answer may be late. Leave a tenth for clocks that differ.
+		// Measure from before the call, because the response may be delayed. Allow 10% for clock drift.
 		until := time.Now().Add(ttl - ttl/10).UnixMilli()
 		held, err := keep(ctx, client, me)
 		if err == nil && !held {
@@ -79,7 +79,7 @@ func run(ctx context.Context, client *kvstore.Client) error {
 		}
 		fmt.Printf("%s takes the lock: %v\n", me, taken)
 	}
-	// Here n1 is killed: it neither keeps the lock nor gives it back.
+	// Here n1 is killed: it neither renews nor releases the lock.
 	for taken := false; !taken; time.Sleep(ttl / 20) {
 		var err error
 		if taken, err = take(ctx, client, "n2"); err != nil {

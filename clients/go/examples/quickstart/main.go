@@ -17,7 +17,7 @@ type user struct {
 }
 
 func main() {
-	// Where: KVSTORE_ENDPOINTS, else http://127.0.0.1:9090.
+	// Connects to KVSTORE_ENDPOINTS, or else to http://127.0.0.1:9090.
 	client, err := kvstore.New(kvstore.Config{})
 	if err != nil {
 		log.Fatal(err)

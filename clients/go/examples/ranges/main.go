@@ -28,7 +28,7 @@ func run(ctx context.Context, client *kvstore.Client) error {
 		return err
 	}
 
-	// Pages are fetched as the loop goes: two requests for four entries here.
+	// Pages are fetched on demand: two requests for four entries here.
 	for entry, err := range client.Range(ctx, kvstore.WithPrefix("planet/"), kvstore.WithPageSize(2), kvstore.WithLimit(4)) {
 		if err != nil {
 			return err

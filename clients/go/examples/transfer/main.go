@@ -1,4 +1,4 @@
-// Transfer moves money between two accounts, and none is lost or made.
+// Transfer moves money between two accounts atomically.
 package main
 
 import (

@@ -44,7 +44,7 @@ from kvstore.errors import (
     VersionMismatch,
 )
 
-__version__ = "0.1.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "AsyncClient",

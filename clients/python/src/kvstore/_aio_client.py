@@ -35,12 +35,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: Most time for which a range holds the event loop with the entries of a page.
+#: The longest time that a range may block the event loop while it yields the entries of a page.
 TURN_SECONDS = 0.001
 
 
 class AsyncClient:
-    """`Client` for asyncio: the same methods, awaited. For one event loop. Close it, or use `async with`."""
+    """The asyncio version of `Client`, for use on one event loop. Call `close`, or use `async with`."""
 
     def __init__(
         self,
@@ -53,17 +53,17 @@ class AsyncClient:
         headers: Mapping[str, str | bytes] | None = None,
         interceptors: Sequence[grpc.aio.ClientInterceptor] | None = None,
     ) -> None:
-        """Takes the nodes to ask; connects to none yet.
+        """Creates a client. It does not connect until the first call.
 
-        endpoints: `host:port`, `http://host:port` or `https://host:port`, one or several. By default KVSTORE_ENDPOINTS, else
-            http://127.0.0.1:9090, and https://127.0.0.1:9090 with a security directory.
-        timeout: seconds for each call with all its retries.
-        route: whether operations on one key go straight to the node that leads it.
-        security: the directory with `ca.crt`, and with the caller's `token`, or `tls.crt` and `tls.key`. By default
-            KVSTORE_SECURITY_DIR, else none.
-        root_certificates: the authorities that `https` endpoints are checked with, in PEM; by default those of `security`,
-            else the system's.
-        headers: sent with every call, as {"authorization": "Bearer ..."}.
+        endpoints: one or more of `host:port`, `http://host:port` or `https://host:port`. Defaults to
+        KVSTORE_ENDPOINTS, or else http://127.0.0.1:9090 (https://127.0.0.1:9090 with a security directory).
+        timeout: the time limit in seconds for each call, including its retries.
+        route: whether to send single-key operations directly to the shard's leader.
+        security: the directory that contains `ca.crt` and the client's credential: either `token`, or `tls.crt` and
+        `tls.key`. Defaults to KVSTORE_SECURITY_DIR, if set.
+        root_certificates: the CA certificates, in PEM, that verify `https` endpoints. Defaults to those in
+        `security`, or else the system's.
+        headers: headers to send with every call, such as {"authorization": "Bearer ..."}.
         interceptors: client interceptors of `grpc.aio`. They see every attempt of every call.
         """
         self._timeout = arguments.timeout(timeout)
@@ -91,7 +91,7 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Closes all connections. Calls under way fail."""
+        """Closes all connections. Calls in flight fail."""
         for channel in self._endpoints.close():
             await channel.close()
             FORKS.left(channel)
@@ -106,13 +106,15 @@ class AsyncClient:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Stores anything that JSON can express; gives the key's new version.
+        """Stores any JSON-serializable value and returns the key's new version.
 
-        ttl: seconds until the key expires, at least 1. Without it the key does not, also when it did before.
-        if_version: writes only if the key has this version, 0: only if it is absent. `VersionMismatch` otherwise.
-        request_id: the caller's own id of this write. A repeat with the same id is applied once; the id of another write is
-            refused (`InvalidArgument`, reason INVALID_REQUEST_ID).
-        timeout: seconds for this call with its retries.
+        ttl: seconds until the key expires, at least 1. Without it, the key does not expire, and any previous TTL is
+        removed.
+        if_version: write only if the key has this version; 0 means only if the key does not exist. Otherwise raises
+        `VersionMismatch`.
+        request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
+        write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
+        timeout: the time limit in seconds for this call, including its retries.
         """
         operation = operations.put(key, value, ttl=ttl, if_version=if_version, request_id=request_id)
         return await self._run(operation, timeout)
@@ -127,7 +129,7 @@ class AsyncClient:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Stores text that is JSON already, byte for byte; otherwise as `put`."""
+        """Like `put`, but stores already encoded JSON text byte for byte."""
         operation = operations.put_text(key, text, ttl=ttl, if_version=if_version, request_id=request_id)
         return await self._run(operation, timeout)
 
@@ -141,24 +143,24 @@ class AsyncClient:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Stores any bytes; otherwise as `put`."""
+        """Like `put`, but stores arbitrary bytes."""
         operation = operations.put_raw(key, raw, ttl=ttl, if_version=if_version, request_id=request_id)
         return await self._run(operation, timeout)
 
     async def get(
         self, key: str, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> Entry | None:
-        """Reads one key; `None` when it is missing.
+        """Reads one key. Returns `None` if the key does not exist.
 
-        consistency: "linearizable" sees every write acknowledged before; "stale" takes the copy at hand; "lease" trusts the
-            leader's lease, where the operator allows it.
+        consistency: "linearizable" sees every previously acknowledged write. "stale" reads from any replica and may
+        be out of date. "lease" reads under the leader's lease, if the operator has enabled lease reads.
         """
         return await self._run(operations.get(key, consistency), timeout)
 
     async def delete(
         self, key: str, *, if_version: int | None = None, request_id: str | None = None, timeout: float | None = None
     ) -> bool:
-        """Removes one key, with `if_version` only if its version is this one; tells whether it was there."""
+        """Deletes one key and returns whether it existed. With `if_version`, the key must have that version."""
         return await self._run(operations.delete(key, if_version=if_version, request_id=request_id), timeout)
 
     async def delete_range(
@@ -170,11 +172,11 @@ class AsyncClient:
         all: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Removes the keys of a range that are there when the call begins; gives their number.
+        """Deletes the keys in a range that exist when the call starts, and returns how many it deleted.
 
-        Keys that are written meanwhile stay. Without a bound it needs `all=True`. It is not one step: others may see a part of
-        the keys gone. When time is over before the end it is an `OutcomeUnknown`, and a repeat goes on with the rest. Keys that
-        an attempt has removed before it failed are not counted.
+        Keys written during the call are kept. Without a bound, it requires `all=True`. It is not atomic: readers may
+        see a partly deleted range. If the deadline expires partway, it raises `OutcomeUnknown`, and a retry deletes
+        the rest. Keys deleted by a failed attempt are not counted.
         """
         return await self._run(operations.delete_range(prefix, start, end, all), timeout)
 
@@ -187,9 +189,9 @@ class AsyncClient:
         per_shard: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Stores many values at one moment, or none of them; gives their number.
+        """Stores multiple values atomically and returns the number stored.
 
-        per_shard: lets each shard store its part by itself, which is faster for loading data.
+        per_shard: make the batch atomic per shard only, which is faster for bulk loading.
         """
         return await self._run(
             operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard), timeout
@@ -204,7 +206,7 @@ class AsyncClient:
         per_shard: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Stores many texts that are JSON already; otherwise as `batch_put`."""
+        """Like `batch_put`, but stores already encoded JSON texts."""
         return await self._run(
             operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard), timeout
         )
@@ -212,7 +214,7 @@ class AsyncClient:
     async def batch_get(
         self, keys: Iterable[str], *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> list[Entry]:
-        """Reads many keys, in the order asked. Missing keys are left out."""
+        """Reads multiple keys. Entries are in request order, and missing keys are omitted."""
         return await self._run(operations.batch_get(keys, consistency), timeout)
 
     async def txn(
@@ -224,22 +226,23 @@ class AsyncClient:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> TxnResult:
-        """Does everything in `do` if all conditions in `when` hold, else everything in `otherwise`, in one step.
+        """Atomically runs `do` if all conditions in `when` hold, and `otherwise` if not.
 
-        Functions of this package make both: `absent("lock")`, `put("lock", "me", ttl=30)`. The result is true if the
-        conditions held.
+        Build conditions and operations with this package's functions, such as `absent("lock")` and `put("lock", "me",
+        ttl=30)`. The result is truthy if the conditions held.
         """
         return await self._run(txn(when, do, otherwise, request_id), timeout)
 
     async def transact(
         self, function: Callable[[AsyncTransaction], Awaitable[T]], *, timeout: float | None = None
     ) -> T:
-        """Runs `function` with a transaction, whose reads and writes count as one step. Gives what it returns.
+        """Runs `function` in an optimistic transaction and returns its result. Its reads and writes are atomic.
 
-        **The function may run several times**: again whenever others have changed a key that it read. So it must do nothing
-        else that counts. It sees its own writes. They are stored when it returns, and not if it raises.
+        **The function may run several times**: it is rerun whenever another client has changed a key that it read, so
+        it must have no other side effects. It sees its own writes. They are committed when it returns, and discarded
+        if it raises.
 
-        timeout: seconds for all runs together. If others are faster until then, it is a `VersionMismatch`.
+        timeout: the time limit in seconds for all runs. If conflicts persist until then, raises `VersionMismatch`.
         """
         runs = Runs(self._timeout if timeout is None else timeout)
         while True:
@@ -247,7 +250,7 @@ class AsyncClient:
             try:
                 result = await function(transaction)
             except Exception:
-                # The function may have seen one key before a change by others, and another key after it.
+                # The exception may result from inconsistent reads, so raise it only if the reads validate.
                 if transaction.failure or await self._counts(transaction.ended(well=False), runs):
                     raise
             else:
@@ -271,14 +274,15 @@ class AsyncClient:
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> AsyncGenerator[Entry, None]:
-        """Walks the keys from `start` to below `end` that begin with `prefix`, in order, and fetches pages as it goes.
+        """Iterates in order over the keys with `prefix` from `start` up to, but excluding, `end`. Fetches pages on
+        demand.
 
-        limit: most entries in all.
-        reverse: from the last key to the first.
-        keys_only: leaves the values out.
-        page_size: entries fetched at once; by default the server's choice.
-        consistency: with "snapshot" all entries are of one moment, over all pages.
-        timeout: seconds for each page.
+        limit: the maximum total number of entries.
+        reverse: return keys in descending order.
+        keys_only: omit the values.
+        page_size: the number of entries per page. Defaults to the server's page size.
+        consistency: with "snapshot", all pages are read at one point in time.
+        timeout: the time limit in seconds for each page.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size)
         return self._range(walk, self._timeout if timeout is None else arguments.timeout(timeout))
@@ -306,10 +310,10 @@ class AsyncClient:
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> AsyncGenerator[Entry, None]:
-        """As `range`, over one stream. Leaving the loop closes it; a broken one is taken up where it broke.
+        """Like `range`, but uses one stream. Leaving the loop closes the stream, and a broken stream is resumed.
 
-        consistency: with "snapshot" it reads pages instead, whose moment outlives a connection.
-        timeout: seconds for the whole walk. Without it, the client's is for each wait for an entry.
+        consistency: with "snapshot", it reads pages instead, because a paged snapshot survives a broken connection.
+        timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each entry.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency)
         if consistency == "snapshot":
@@ -328,7 +332,7 @@ class AsyncClient:
             with LoopWatchdog(wait, call.cancel, first=attempts.time_left()) as watchdog:
                 try:
                     while True:
-                        # Only the wait: what is thrown in at the `yield` is the reader's.
+                        # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
                         try:
                             answer = await anext(answers, None)
                         except grpc.RpcError as failure:
@@ -369,16 +373,17 @@ class AsyncClient:
         keys_only: bool = False,
         progress: bool = False,
     ) -> AsyncGenerator[Change, None]:
-        """Tells changes of keys as they happen, without end: puts, deletes and expiries.
+        """Streams changes to keys indefinitely: puts, deletes and expirations.
 
-        `keys`, `prefix` and the range from `start` to below `end` are watched together. Without any of them it is all keys. A
-        broken stream is taken up where it broke, at another endpoint if need be. Leaving the loop closes it.
+        Watches the union of `keys`, `prefix` and the range from `start` up to, but excluding, `end`, or all keys if
+        none of them is given. A broken stream is resumed, on another endpoint if necessary. Leaving the loop closes
+        the stream.
 
-        prefix: the beginning of the keys, or several.
-        token: goes on behind a `Change` of an earlier watch of the same keys.
-        state: first gives all that is there, as puts. Not together with a token.
-        keys_only: leaves the values out.
-        progress: also tells when the state is complete, and each new token, as changes of the kind "progress".
+        prefix: one key prefix, or several.
+        token: resume after a `Change` from an earlier watch of the same keys.
+        state: first send the current state of the keys as puts. Cannot be combined with a token.
+        keys_only: omit the values.
+        progress: also yield a "progress" change when the initial state is complete and for each new token.
         """
         return self._watch(Watching(keys, prefix, start, end, token, state, keys_only, progress))
 
@@ -391,7 +396,7 @@ class AsyncClient:
             with LoopWatchdog(SILENCE_SECONDS, call.cancel, first=SILENCE_SECONDS) as watchdog:
                 try:
                     while True:
-                        # Only the wait: what is thrown in at the `yield` is the reader's.
+                        # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
                         try:
                             answer = await anext(answers, None)
                         except grpc.RpcError as failure:
@@ -422,7 +427,7 @@ class AsyncClient:
             await asyncio.sleep(watching.wait_after(error, number))
 
     async def stats(self, *, timeout: float | None = None) -> Stats:
-        """Counts of the node that answers."""
+        """Returns the statistics of the responding node."""
         return await self._run(operations.stats(), timeout)
 
     def session(self, *, window: int = 512) -> AsyncSession:
@@ -436,7 +441,7 @@ class AsyncClient:
         key = operation.key
         while True:
             asked, stub = self._endpoints.target(key)
-            key = None  # When its leader fails, any node will do.
+            key = None  # After the leader fails, retry at the endpoints.
             try:
                 sent = {"timeout": attempts.time_left(), "metadata": self._endpoints.metadata()}
                 call = getattr(stub, operation.method)(operation.request, **sent)
@@ -447,7 +452,7 @@ class AsyncClient:
                 self._endpoints.heard(*metadata_of(failure))
                 error = from_rpc(failure, write=operation.write)
             except asyncio.CancelledError:
-                # Closing the client looks to its calls as if their tasks were cancelled.
+                # Closing the client makes its calls fail as if their tasks were cancelled.
                 if not self._endpoints.closed:
                     raise
                 error = from_transport("the client was closed", write=operation.write)
@@ -460,23 +465,23 @@ class AsyncClient:
 
 
 class Turn:
-    """The time that a task holds the event loop without a pause. Cancels and timeouts only reach it in one."""
+    """Tracks how long a task has run without yielding to the event loop, which delays cancellation and timeouts."""
 
     def __init__(self) -> None:
         self._end = time.monotonic() + TURN_SECONDS
         self._cancels = _cancels()
 
     def is_over(self) -> bool:
-        """True if a pause is due: after a while, and at once when the task was cancelled."""
+        """True if the task should yield: periodically, and immediately after it was cancelled."""
         return time.monotonic() >= self._end or _cancels() > self._cancels
 
 
 def _cancels() -> int:
-    """Counts the cancels of the running task. Python 3.10 does not tell them."""
+    """Returns the running task's cancellation count, which Python 3.10 does not expose."""
     task: Any = asyncio.current_task()
     return task.cancelling() if hasattr(task, "cancelling") else 0
 
 
 def _stub(channel: grpc.aio.Channel) -> KvServiceAsyncStub:
-    # One class at run time; the types know two.
+    # The sync and async stubs are one class at run time, but two in the type stubs.
     return cast("KvServiceAsyncStub", KvServiceStub(channel))

@@ -23,12 +23,12 @@ T = TypeVar("T")
 
 
 class AsyncSession:
-    """A stream of operations; `async with client.session() as session:`.
+    """A stream of pipelined operations. Use it as `async with client.session() as session:`.
 
-    The methods are those of `AsyncClient`. Started side by side (tasks, `asyncio.gather`), at most `window` of them are in
-    flight, the others wait. Operations on one key take effect in the order they were started. Nothing is retried: when the
-    stream breaks, every operation without an answer fails, writes with `OutcomeUnknown`, and the session is over. Leaving
-    the block waits for all answers and raises what broke the stream.
+    The methods mirror those of `AsyncClient`. When they run concurrently (tasks, `asyncio.gather`), at most `window`
+    operations are in flight, and the rest wait. Operations on the same key take effect in the order they were
+    started. Nothing is retried: if the stream breaks, the session ends and all pending operations fail, writes with
+    `OutcomeUnknown`. Leaving the block waits for all responses and raises the stream's error, if any.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class AsyncSession:
             await self._reader
 
     async def close(self) -> None:
-        """Waits for all answers and ends the stream; raises what broke it."""
+        """Waits for all responses and closes the stream. Raises the stream's error, if any."""
         self._half_close()
         await self._reader
         if self._broken is not None:
@@ -73,7 +73,7 @@ class AsyncSession:
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> int:
-        """Stores anything that JSON can express, as `AsyncClient.put`; gives the key's new version."""
+        """Stores a JSON-serializable value, like `AsyncClient.put`. Returns the key's new version."""
         return await self._run(operations.put(key, value, ttl=ttl, if_version=if_version, request_id=request_id))
 
     async def put_text(
@@ -85,7 +85,7 @@ class AsyncSession:
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> int:
-        """Stores text that is JSON already, as `AsyncClient.put_text`; gives the key's new version."""
+        """Stores encoded JSON text, like `AsyncClient.put_text`. Returns the key's new version."""
         return await self._run(operations.put_text(key, text, ttl=ttl, if_version=if_version, request_id=request_id))
 
     async def put_raw(
@@ -97,15 +97,15 @@ class AsyncSession:
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> int:
-        """Stores any bytes, as `AsyncClient.put_raw`; gives the key's new version."""
+        """Stores arbitrary bytes, like `AsyncClient.put_raw`. Returns the key's new version."""
         return await self._run(operations.put_raw(key, raw, ttl=ttl, if_version=if_version, request_id=request_id))
 
     async def get(self, key: str, *, consistency: Consistency = "linearizable") -> Entry | None:
-        """Reads one key, as `AsyncClient.get`; gives its entry, or `None` when it is missing."""
+        """Reads one key, like `AsyncClient.get`. Returns its entry, or `None` if it does not exist."""
         return await self._run(operations.get(key, consistency))
 
     async def delete(self, key: str, *, if_version: int | None = None, request_id: str | None = None) -> bool:
-        """Removes one key, as `AsyncClient.delete`; gives whether it was there."""
+        """Deletes one key, like `AsyncClient.delete`. Returns whether it existed."""
         return await self._run(operations.delete(key, if_version=if_version, request_id=request_id))
 
     async def batch_put(
@@ -116,7 +116,7 @@ class AsyncSession:
         request_id: str | None = None,
         per_shard: bool = False,
     ) -> int:
-        """Stores many values, as `AsyncClient.batch_put`; gives their number."""
+        """Stores multiple values, like `AsyncClient.batch_put`. Returns the number stored."""
         return await self._run(operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard))
 
     async def batch_put_text(
@@ -127,15 +127,15 @@ class AsyncSession:
         request_id: str | None = None,
         per_shard: bool = False,
     ) -> int:
-        """Stores many texts that are JSON already, as `AsyncClient.batch_put_text`; gives their number."""
+        """Stores multiple JSON texts, like `AsyncClient.batch_put_text`. Returns the number stored."""
         return await self._run(operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard))
 
     async def batch_get(self, keys: Iterable[str], *, consistency: Consistency = "linearizable") -> list[Entry]:
-        """Reads many keys, as `AsyncClient.batch_get`; gives their entries, in the order asked."""
+        """Reads multiple keys, like `AsyncClient.batch_get`. Returns their entries in request order."""
         return await self._run(operations.batch_get(keys, consistency))
 
     async def _run(self, operation: Operation[T]) -> T:
-        await self._window.acquire()  # Given back with the answer, whether or not somebody still waits for it.
+        await self._window.acquire()  # Released when the response arrives, even if the caller has stopped waiting.
         if why := refusal(self._closed, self._broken):
             self._window.release()
             raise why
@@ -176,11 +176,11 @@ class AsyncSession:
     def _settle(self, answer: SessionResponse) -> None:
         started = self._in_flight.pop(answer.id, None)
         if started is None:
-            return  # Answered before.
+            return  # Already completed.
         self._window.release()
         operation, future = started
         if future.done():
-            return  # Nobody waits any more.
+            return  # The caller has stopped waiting.
         try:
             future.set_result(result(operation, answer))
         except KvError as error:

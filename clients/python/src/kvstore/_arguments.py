@@ -1,4 +1,4 @@
-"""Checks what callers give, before anything is sent: a `TypeError` or `ValueError` names the argument."""
+"""Validates arguments before anything is sent. Each `TypeError` or `ValueError` names the argument."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ U32_MAX, U64_MAX = 2**32 - 1, 2**64 - 1
 
 
 def wrong_type(name: str, wanted: str, value: object) -> TypeError:
-    """The error for an argument that is of another type than `wanted`."""
+    """Returns the error for an argument that is not of type `wanted`."""
     return TypeError(f"{name} must be {wanted}, not {type(value).__name__}")
 
 
 def text(name: str, value: object) -> str:
-    """`value`, if it is text that can be sent."""
+    """Validates and returns a string that can be encoded as UTF-8."""
     if not isinstance(value, str):
         raise wrong_type(name, "str", value)
     if not value.isascii():
@@ -32,24 +32,24 @@ def text(name: str, value: object) -> str:
 
 
 def optional_text(name: str, value: object) -> str | None:
-    """`value`, if it is text or `None`."""
+    """Validates and returns a string or `None`."""
     return None if value is None else text(name, value)
 
 
 def raw_bytes(name: str, value: object) -> bytes:
-    """`value`, if it holds bytes."""
+    """Validates a bytes-like value and returns it as bytes."""
     if not isinstance(value, (bytes, bytearray, memoryview)):
         raise wrong_type(name, "bytes", value)
     return bytes(value)
 
 
 def whole(name: str, value: object, largest: int = U32_MAX) -> int | None:
-    """`value`, if it is `None` or a whole number from 0 to `largest`."""
+    """Validates and returns `None` or an integer from 0 to `largest`."""
     return None if value is None else number(name, value, 0, largest)
 
 
 def number(name: str, value: object, smallest: int, largest: int) -> int:
-    """`value`, if it is a whole number in these bounds."""
+    """Validates and returns an integer from `smallest` to `largest`."""
     try:
         # True and False are numbers in Python, and always a mistake here.
         whole = operator.index(None if isinstance(value, bool) else value)  # type: ignore[arg-type]
@@ -61,14 +61,14 @@ def number(name: str, value: object, smallest: int, largest: int) -> int:
 
 
 def flag(name: str, value: object) -> bool:
-    """`value`, if it is True or False. Other whole numbers pass as in Python's own conditions."""
+    """Validates and returns a boolean. Integers are accepted, as in Python's own conditions."""
     if not isinstance(value, int):
         raise wrong_type(name, "bool", value)
     return bool(value)
 
 
 def timeout(value: object) -> float:
-    """`value`, if it is a time that a call can have, in seconds."""
+    """Validates and returns a timeout in seconds."""
     if isinstance(value, bool) or not isinstance(value, Real):
         raise wrong_type("timeout", "a number of seconds", value)
     seconds = float(value)
@@ -78,7 +78,7 @@ def timeout(value: object) -> float:
 
 
 def window(value: object) -> int:
-    """`value`, if it is how many operations a session can have in flight."""
+    """Validates and returns a session's maximum number of operations in flight."""
     number = whole("window", value)
     if number is None:
         raise wrong_type("window", "int", value)
@@ -88,14 +88,14 @@ def window(value: object) -> int:
 
 
 def texts(name: str, values: object) -> list[str]:
-    """`values`, if they are several texts. One text is not: it would be read as its letters."""
+    """Validates an iterable of strings. A single string is rejected, because it would be read as its characters."""
     if isinstance(values, (str, bytes, bytearray, memoryview)) or not isinstance(values, Iterable):
         raise wrong_type(name, "an iterable of str", values)
     return [text(f"{name}[{index}]", value) for index, value in enumerate(values)]
 
 
 def instances(name: str, values: object, kind: type[M]) -> list[M]:
-    """`values`, if each is a `kind`."""
+    """Validates and returns an iterable of `kind` instances."""
     if not isinstance(values, Iterable):
         raise wrong_type(name, f"an iterable of {kind.__name__}", values)
     every = list(values)
@@ -106,7 +106,7 @@ def instances(name: str, values: object, kind: type[M]) -> list[M]:
 
 
 def mapping(name: str, values: object) -> list[tuple[str, Any]]:
-    """The items of `values`, if it maps texts to something."""
+    """Validates a mapping with string keys and returns its items."""
     items = getattr(values, "items", None)
     if isinstance(values, type) or not callable(items):
         raise wrong_type(name, "a mapping", values)
@@ -114,7 +114,7 @@ def mapping(name: str, values: object) -> list[tuple[str, Any]]:
 
 
 def json_text(name: str, value: object) -> str:
-    """`value` as JSON text, if JSON can express it."""
+    """Encodes `value` as JSON text, or raises if it is not serializable."""
     try:
         return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
     except TypeError as error:
@@ -125,7 +125,7 @@ def json_text(name: str, value: object) -> str:
 
 
 def headers(given: object) -> tuple[tuple[str, str | bytes], ...]:
-    """`given` as gRPC sends it, if these are headers."""
+    """Validates headers and returns them as gRPC metadata."""
     return () if given is None else tuple(_header(name, value) for name, value in mapping("headers", given))
 
 
@@ -141,7 +141,7 @@ def _header(name: str, value: object) -> tuple[str, str | bytes]:
 
 
 def interceptors(given: object, kinds: tuple[type, ...]) -> tuple[Any, ...]:
-    """`given`, if each is one of `kinds`."""
+    """Validates and returns a list of interceptors, each an instance of one of `kinds`."""
     if given is None:
         return ()
     if not isinstance(given, Iterable):

@@ -19,18 +19,20 @@ OPTIONS: list[tuple[str, int]] = [
     ("grpc.keepalive_timeout_ms", 20_000),
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
-    # A call finds a server that is back within its patience, even if a watch has tried for long. gRPC waits up to two minutes.
+    # Keep the reconnect backoff short, so that a call finds a restarted server before it gives up, even if a watch
+    # has been retrying for a long time. gRPC's default backoff grows to two minutes.
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.max_reconnect_backoff_ms", 500),
-    # Despite its name, how long connecting may take. gRPC's 20 s would spend the whole deadline on a host that is gone.
+    # Despite its name, this is the connect timeout. gRPC's default of 20 s would spend the whole deadline on a dead
+    # host.
     ("grpc.min_reconnect_backoff_ms", 1_000),
-    # Pages and batches are bounded by the server: 4 MiB by default, which gRPC's own default would refuse.
+    # The server limits pages and batches to 4 MiB by default, which gRPC's default receive limit would reject.
     ("grpc.max_receive_message_length", 64 << 20),
-    # Retries are this package's.
+    # This package does its own retries.
     ("grpc.enable_retries", 0),
 ]
 #: The thread that reads a scan fetches its messages itself. Handing each over from another thread takes twice the time.
-#: With it gRPC's own fork support hangs.
+#: This feature makes gRPC's own fork support hang.
 SCAN_IN_ONE_THREAD = ("SingleThreadedUnaryStream", 1)
 #: gRPC takes a proxy from the environment (`http_proxy`) for every address. A proxy cannot reach this machine's loopback.
 NO_PROXY = ("grpc.enable_http_proxy", 0)
@@ -49,7 +51,7 @@ LOOP_INTERCEPTORS: tuple[type, ...] = (
 
 @dataclass(frozen=True)
 class Connector:
-    """Connects as the caller of a client wants it: with certificates to trust, in PEM, and with interceptors."""
+    """Holds a client's connection settings: the trusted certificates, in PEM, and the interceptors."""
 
     root_certificates: bytes | None
     interceptors: tuple[Any, ...]
@@ -87,18 +89,18 @@ class LoopConnector(Connector):
         else:
             channel = grpc.aio.insecure_channel(address, options, interceptors=interceptors)
         FORKS.register()
-        # A thread of gRPC serves it as long as it is open.
+        # A gRPC thread stays active as long as the channel is open.
         FORKS.stays(channel)
         return channel
 
 
 def certificates(given: object) -> bytes | None:
-    """`given`, if these are certificates in PEM."""
+    """Validates and returns PEM certificates."""
     if given is None:
         return None
     pem = arguments.raw_bytes("root_certificates", given)
     if b"-----BEGIN CERTIFICATE-----" not in pem:
-        raise ValueError("root_certificates holds no certificate in PEM (-----BEGIN CERTIFICATE-----)")
+        raise ValueError("root_certificates contains no PEM certificate (-----BEGIN CERTIFICATE-----)")
     return pem
 
 

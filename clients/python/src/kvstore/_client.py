@@ -1,4 +1,4 @@
-"""The client for threads."""
+"""The blocking client."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
 T = TypeVar("T")
 
-#: Looks into the calls of a client, or changes them.
+#: A gRPC client interceptor.
 Interceptor = grpc.UnaryUnaryClientInterceptor | grpc.UnaryStreamClientInterceptor | grpc.StreamStreamClientInterceptor
 
 
 class Client:
-    """Reads and writes keys. Safe to share between threads; connects at first use. Close it, or use `with`.
+    """A thread-safe kvstore client that connects on first use. Call `close`, or use it as a context manager.
 
-    Every call has a deadline that covers its retries: `timeout` seconds, of the client or of the call. Every write carries
-    a `request_id`, so that a retry is applied once. A call that fails raises a `KvError`, a wrong argument a `TypeError` or
-    `ValueError`.
+    Every call has a deadline that covers its retries: the `timeout` of the call or the client, in seconds. Every
+    write carries a `request_id`, so a retried write is applied only once. A failed call raises `KvError`, and an
+    invalid argument raises `TypeError` or `ValueError`.
     """
 
     def __init__(
@@ -53,18 +53,18 @@ class Client:
         headers: Mapping[str, str | bytes] | None = None,
         interceptors: Sequence[Interceptor] | None = None,
     ) -> None:
-        """Takes the nodes to ask; connects to none yet.
+        """Creates a client. It does not connect until the first call.
 
-        endpoints: `host:port`, `http://host:port` or `https://host:port`, one or several. By default KVSTORE_ENDPOINTS, else
-            http://127.0.0.1:9090, and https://127.0.0.1:9090 with a security directory.
-        timeout: seconds for each call with all its retries.
-        route: whether operations on one key go straight to the node that leads it.
-        security: the directory with `ca.crt`, and with the caller's `token`, or `tls.crt` and `tls.key`. By default
-            KVSTORE_SECURITY_DIR, else none.
-        root_certificates: the authorities that `https` endpoints are checked with, in PEM; by default those of `security`,
-            else the system's.
-        headers: sent with every call, as {"authorization": "Bearer ..."}.
-        interceptors: gRPC's client interceptors. They see every attempt of every call.
+        endpoints: one or more of `host:port`, `http://host:port` or `https://host:port`. Defaults to
+        KVSTORE_ENDPOINTS, or else http://127.0.0.1:9090 (https://127.0.0.1:9090 with a security directory).
+        timeout: the time limit in seconds for each call, including its retries.
+        route: whether to send single-key operations directly to the shard's leader.
+        security: the directory that contains `ca.crt` and the client's credential: either `token`, or `tls.crt` and
+        `tls.key`. Defaults to KVSTORE_SECURITY_DIR, if set.
+        root_certificates: the CA certificates, in PEM, that verify `https` endpoints. Defaults to those in
+        `security`, or else the system's.
+        headers: headers to send with every call, such as {"authorization": "Bearer ..."}.
+        interceptors: client interceptors of `grpc`. They see every attempt of every call.
         """
         self._timeout = arguments.timeout(timeout)
         directory = security_of(security)
@@ -91,7 +91,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Closes all connections. Calls under way fail."""
+        """Closes all connections. Calls in flight fail."""
         for channel in self._endpoints.close():
             channel.close()
 
@@ -105,13 +105,15 @@ class Client:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Stores anything that JSON can express; gives the key's new version.
+        """Stores any JSON-serializable value and returns the key's new version.
 
-        ttl: seconds until the key expires, at least 1. Without it the key does not, also when it did before.
-        if_version: writes only if the key has this version, 0: only if it is absent. `VersionMismatch` otherwise.
-        request_id: the caller's own id of this write. A repeat with the same id is applied once; the id of another write is
-            refused (`InvalidArgument`, reason INVALID_REQUEST_ID).
-        timeout: seconds for this call with its retries.
+        ttl: seconds until the key expires, at least 1. Without it, the key does not expire, and any previous TTL is
+        removed.
+        if_version: write only if the key has this version; 0 means only if the key does not exist. Otherwise raises
+        `VersionMismatch`.
+        request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
+        write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
+        timeout: the time limit in seconds for this call, including its retries.
         """
         operation = operations.put(key, value, ttl=ttl, if_version=if_version, request_id=request_id)
         return self._run(operation, timeout)
@@ -126,7 +128,7 @@ class Client:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Stores text that is JSON already, byte for byte; otherwise as `put`."""
+        """Like `put`, but stores already encoded JSON text byte for byte."""
         operation = operations.put_text(key, text, ttl=ttl, if_version=if_version, request_id=request_id)
         return self._run(operation, timeout)
 
@@ -140,22 +142,22 @@ class Client:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Stores any bytes; otherwise as `put`."""
+        """Like `put`, but stores arbitrary bytes."""
         operation = operations.put_raw(key, raw, ttl=ttl, if_version=if_version, request_id=request_id)
         return self._run(operation, timeout)
 
     def get(self, key: str, *, consistency: Consistency = "linearizable", timeout: float | None = None) -> Entry | None:
-        """Reads one key; `None` when it is missing.
+        """Reads one key. Returns `None` if the key does not exist.
 
-        consistency: "linearizable" sees every write acknowledged before; "stale" takes the copy at hand; "lease" trusts the
-            leader's lease, where the operator allows it.
+        consistency: "linearizable" sees every previously acknowledged write. "stale" reads from any replica and may
+        be out of date. "lease" reads under the leader's lease, if the operator has enabled lease reads.
         """
         return self._run(operations.get(key, consistency), timeout)
 
     def delete(
         self, key: str, *, if_version: int | None = None, request_id: str | None = None, timeout: float | None = None
     ) -> bool:
-        """Removes one key, with `if_version` only if its version is this one; tells whether it was there."""
+        """Deletes one key and returns whether it existed. With `if_version`, the key must have that version."""
         return self._run(operations.delete(key, if_version=if_version, request_id=request_id), timeout)
 
     def delete_range(
@@ -167,11 +169,11 @@ class Client:
         all: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Removes the keys of a range that are there when the call begins; gives their number.
+        """Deletes the keys in a range that exist when the call starts, and returns how many it deleted.
 
-        Keys that are written meanwhile stay. Without a bound it needs `all=True`. It is not one step: others may see a part of
-        the keys gone. When time is over before the end it is an `OutcomeUnknown`, and a repeat goes on with the rest. Keys that
-        an attempt has removed before it failed are not counted.
+        Keys written during the call are kept. Without a bound, it requires `all=True`. It is not atomic: readers may
+        see a partly deleted range. If the deadline expires partway, it raises `OutcomeUnknown`, and a retry deletes
+        the rest. Keys deleted by a failed attempt are not counted.
         """
         return self._run(operations.delete_range(prefix, start, end, all), timeout)
 
@@ -184,9 +186,9 @@ class Client:
         per_shard: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Stores many values at one moment, or none of them; gives their number.
+        """Stores multiple values atomically and returns the number stored.
 
-        per_shard: lets each shard store its part by itself, which is faster for loading data.
+        per_shard: make the batch atomic per shard only, which is faster for bulk loading.
         """
         return self._run(operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard), timeout)
 
@@ -199,13 +201,13 @@ class Client:
         per_shard: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Stores many texts that are JSON already; otherwise as `batch_put`."""
+        """Like `batch_put`, but stores already encoded JSON texts."""
         return self._run(operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard), timeout)
 
     def batch_get(
         self, keys: Iterable[str], *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> list[Entry]:
-        """Reads many keys, in the order asked. Missing keys are left out."""
+        """Reads multiple keys. Entries are in request order, and missing keys are omitted."""
         return self._run(operations.batch_get(keys, consistency), timeout)
 
     def txn(
@@ -217,20 +219,21 @@ class Client:
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> TxnResult:
-        """Does everything in `do` if all conditions in `when` hold, else everything in `otherwise`, in one step.
+        """Atomically runs `do` if all conditions in `when` hold, and `otherwise` if not.
 
-        Functions of this package make both: `absent("lock")`, `put("lock", "me", ttl=30)`. The result is true if the
-        conditions held.
+        Build conditions and operations with this package's functions, such as `absent("lock")` and `put("lock", "me",
+        ttl=30)`. The result is truthy if the conditions held.
         """
         return self._run(txn(when, do, otherwise, request_id), timeout)
 
     def transact(self, function: Callable[[Transaction], T], *, timeout: float | None = None) -> T:
-        """Runs `function` with a transaction, whose reads and writes count as one step. Gives what it returns.
+        """Runs `function` in an optimistic transaction and returns its result. Its reads and writes are atomic.
 
-        **The function may run several times**: again whenever others have changed a key that it read. So it must do nothing
-        else that counts. It sees its own writes. They are stored when it returns, and not if it raises.
+        **The function may run several times**: it is rerun whenever another client has changed a key that it read, so
+        it must have no other side effects. It sees its own writes. They are committed when it returns, and discarded
+        if it raises.
 
-        timeout: seconds for all runs together. If others are faster until then, it is a `VersionMismatch`.
+        timeout: the time limit in seconds for all runs. If conflicts persist until then, raises `VersionMismatch`.
         """
         runs = Runs(self._timeout if timeout is None else timeout)
         while True:
@@ -238,7 +241,7 @@ class Client:
             try:
                 result = function(transaction)
             except Exception:
-                # The function may have seen one key before a change by others, and another key after it.
+                # The exception may result from inconsistent reads, so raise it only if the reads validate.
                 if transaction.failure or self._counts(transaction.ended(well=False), runs):
                     raise
             else:
@@ -262,14 +265,15 @@ class Client:
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> Generator[Entry, None, None]:
-        """Walks the keys from `start` to below `end` that begin with `prefix`, in order, and fetches pages as it goes.
+        """Iterates in order over the keys with `prefix` from `start` up to, but excluding, `end`. Fetches pages on
+        demand.
 
-        limit: most entries in all.
-        reverse: from the last key to the first.
-        keys_only: leaves the values out.
-        page_size: entries fetched at once; by default the server's choice.
-        consistency: with "snapshot" all entries are of one moment, over all pages.
-        timeout: seconds for each page.
+        limit: the maximum total number of entries.
+        reverse: return keys in descending order.
+        keys_only: omit the values.
+        page_size: the number of entries per page. Defaults to the server's page size.
+        consistency: with "snapshot", all pages are read at one point in time.
+        timeout: the time limit in seconds for each page.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size)
         return self._range(walk, self._timeout if timeout is None else arguments.timeout(timeout))
@@ -292,10 +296,10 @@ class Client:
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> Generator[Entry, None, None]:
-        """As `range`, over one stream. Leaving the loop closes it; a broken one is taken up where it broke.
+        """Like `range`, but uses one stream. Leaving the loop closes the stream, and a broken stream is resumed.
 
-        consistency: with "snapshot" it reads pages instead, whose moment outlives a connection.
-        timeout: seconds for the whole walk. Without it, the client's is for each wait for an entry.
+        consistency: with "snapshot", it reads pages instead, because a paged snapshot survives a broken connection.
+        timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each entry.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency)
         if consistency == "snapshot":
@@ -313,7 +317,8 @@ class Client:
                 whole = None if timeout is None else attempts.time_left()
                 call = stub.Scan(cast(ScanRequest, operation.request), timeout=whole, metadata=self._endpoints.headers)
                 answers = iter(call)
-                # Interceptors, as those of OpenTelemetry, may give a bare generator. Only the thread that reads it can end it.
+                # Interceptors such as OpenTelemetry's may return a plain generator, which only the reading thread can
+                # close.
                 cancel = getattr(call, "cancel", None)
                 if cancel is not None:
                     FORKS.ends(call)
@@ -357,16 +362,17 @@ class Client:
         keys_only: bool = False,
         progress: bool = False,
     ) -> Generator[Change, None, None]:
-        """Tells changes of keys as they happen, without end: puts, deletes and expiries.
+        """Streams changes to keys indefinitely: puts, deletes and expirations.
 
-        `keys`, `prefix` and the range from `start` to below `end` are watched together. Without any of them it is all keys. A
-        broken stream is taken up where it broke, at another endpoint if need be. Leaving the loop closes it.
+        Watches the union of `keys`, `prefix` and the range from `start` up to, but excluding, `end`, or all keys if
+        none of them is given. A broken stream is resumed, on another endpoint if necessary. Leaving the loop closes
+        the stream.
 
-        prefix: the beginning of the keys, or several.
-        token: goes on behind a `Change` of an earlier watch of the same keys.
-        state: first gives all that is there, as puts. Not together with a token.
-        keys_only: leaves the values out.
-        progress: also tells when the state is complete, and each new token, as changes of the kind "progress".
+        prefix: one key prefix, or several.
+        token: resume after a `Change` from an earlier watch of the same keys.
+        state: first send the current state of the keys as puts. Cannot be combined with a token.
+        keys_only: omit the values.
+        progress: also yield a "progress" change when the initial state is complete and for each new token.
         """
         return self._watch(Watching(keys, prefix, start, end, token, state, keys_only, progress))
 
@@ -378,7 +384,7 @@ class Client:
                 number, stub = self._endpoints.current()
                 call = stub.Watch(watching.request(), metadata=self._endpoints.headers)
                 answers = iter(call)
-                # As in a scan, interceptors may give a bare generator.
+                # As in a scan, interceptors may return a plain generator.
                 cancel = getattr(call, "cancel", None)
                 if cancel is not None:
                     FORKS.ends(call)
@@ -407,7 +413,7 @@ class Client:
             time.sleep(watching.wait_after(error, number))
 
     def stats(self, *, timeout: float | None = None) -> Stats:
-        """Counts of the node that answers."""
+        """Returns the statistics of the responding node."""
         return self._run(operations.stats(), timeout)
 
     def session(self, *, window: int = 512) -> Session:
@@ -422,7 +428,7 @@ class Client:
         while True:
             with FORKS:
                 asked, stub = self._endpoints.target(key)
-                key = None  # When its leader fails, any node will do.
+                key = None  # After the leader fails, retry at the endpoints.
                 try:
                     method = getattr(stub, operation.method).with_call
                     sent = {"timeout": attempts.time_left(), "metadata": self._endpoints.metadata()}
@@ -434,7 +440,7 @@ class Client:
                     error = from_rpc(failure, write=operation.write)
                 except ValueError as failure:
                     if self._endpoints.closed:
-                        # That was a moment ago, and nothing was sent.
+                        # The client was closed just now, before anything was sent.
                         raise RuntimeError("the client is closed") from failure
                     raise
             if error.reason == "KEY_NOT_FOUND":

@@ -1,4 +1,4 @@
-"""The servers of a client: their addresses, one channel each, and the next one to ask."""
+"""A client's endpoints: their addresses, one channel each, and failover between them."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from kvstore._retry import may_be_retried
 from kvstore._security import Security, check_private, is_private
 from kvstore.errors import DeadlineExceeded, KvError
 
-#: Without and with a security directory.
+#: The default endpoints, without and with a security directory.
 DEFAULT, DEFAULT_SECURED = "http://127.0.0.1:9090", "https://127.0.0.1:9090"
 VARIABLE = "KVSTORE_ENDPOINTS"
 
-#: Names and values, as gRPC takes them.
+#: Header names and values, in gRPC's metadata format.
 Headers = tuple[tuple[str, str | bytes], ...]
 
 C = TypeVar("C")
@@ -26,7 +26,7 @@ S = TypeVar("S")
 
 
 def parse(endpoints: str | Sequence[str] | None, default: str = DEFAULT) -> list[tuple[str, bool]]:
-    """Returns the addresses as `host:port`, each with true if it wants TLS."""
+    """Returns each address as `host:port`, with a flag that is true for TLS."""
     if endpoints is None:
         endpoints = os.environ.get(VARIABLE) or default
     given = (
@@ -45,13 +45,13 @@ def _parse_one(endpoint: str) -> tuple[str, bool]:
         complete = False
     if not complete or parts.query or parts.fragment or parts.username:
         raise ValueError(
-            f"endpoint {endpoint!r} is not understood; write http://host:port, https://host:port or host:port"
+            f"endpoint {endpoint!r} is invalid; use http://host:port, https://host:port or host:port"
         )
     return parts.netloc, parts.scheme == "https"
 
 
 class Endpoints(Generic[C, S]):
-    """Opens channels at first use. The endpoint that answered last is asked first; after a failure, the next one."""
+    """Opens channels on first use. Calls go to the last endpoint that responded, and fail over to the next one."""
 
     def __init__(
         self,
@@ -62,11 +62,11 @@ class Endpoints(Generic[C, S]):
         security: Security | None = None,
     ) -> None:
         self._addresses = parse(endpoints, DEFAULT if security is None else DEFAULT_SECURED)
-        #: True if some endpoint wants TLS.
+        #: True if some endpoint uses TLS.
         self.secure = any(secure for _, secure in self._addresses)
         self._connect, self._stub = connect, stub
         self._headers = headers
-        #: Has the token. `None` if there is no directory, or if the caller's own header says who calls.
+        #: Supplies the token. `None` if there is no directory, or if the caller set an authorization header.
         self._login = None if "authorization" in dict(headers) else security
         if self._login is not None:
             check_private(self._login, self._addresses)
@@ -85,12 +85,12 @@ class Endpoints(Generic[C, S]):
 
     @property
     def headers(self) -> Headers:
-        """The headers of every call: those of the caller, and the token."""
+        """Returns the headers for every call: the caller's headers and the token."""
         token = self._login.token() if self._login is not None and self._private else ""
         return (*self._headers, ("authorization", f"Bearer {token}")) if token else self._headers
 
     def current(self) -> tuple[int, S]:
-        """Returns the endpoint to ask, by number, and its stub."""
+        """Returns the index and stub of the preferred endpoint."""
         FORKS.check()
         with self._lock:
             self.check()
@@ -102,16 +102,16 @@ class Endpoints(Generic[C, S]):
             raise RuntimeError("the client is closed")
 
     def _at(self, address: tuple[str, bool]) -> tuple[C, S]:
-        """Returns the channel to `address` and its stub. Called with the lock."""
+        """Returns the channel to `address` and its stub. The caller must hold the lock."""
         if address not in self._open:
             channel = self._connect(*address)
             self._open[address] = (channel, self._stub(channel))
         return self._open[address]
 
     def failed(self, number: int, error: KvError) -> None:
-        """Notes that endpoint `number` gave `error`.
+        """Records that endpoint `number` returned `error`.
 
-        The next endpoint is asked if that may help, unless another call has moved on already.
+        Fails over to the next endpoint if that may help, unless another call has already done so.
         """
         with self._lock:
             if self._next == number and (may_be_retried(error) or isinstance(error, DeadlineExceeded)):
@@ -124,7 +124,7 @@ class Endpoints(Generic[C, S]):
         return parents
 
     def close(self) -> list[C]:
-        """Refuses further calls. Returns the channels to close."""
+        """Rejects further calls and returns the channels to close."""
         with self._lock:
             self.closed = True
             channels = [channel for channel, _ in self._open.values()]

@@ -1,11 +1,13 @@
-"""Carries clients over `os.fork`, as gunicorn, Celery and multiprocessing use it.
+"""Makes clients safe across `os.fork`, which gunicorn, Celery and multiprocessing use.
 
-A forked child has none of gRPC's threads. gRPC mends itself there, but only if no thread was inside it at the fork. Otherwise
-calls of the child hang beyond their deadline or crash it, and may disturb the connections of the parent.
+A forked child has none of gRPC's threads. gRPC reinitializes itself in the child, but only if no thread was inside
+gRPC during the fork. Otherwise, the child's calls hang past their deadline or crash, and may disturb the parent's
+connections.
 
-So a fork waits until the calls of all clients have ended, and new calls wait for the fork: milliseconds, as a rule. The child
-then opens connections of its own. Sometimes a call does not end in time, or something stays inside gRPC: a session, an open
-`AsyncClient`. Then every use of a client in the child raises an error that says so. Uses of gRPC by others are not seen.
+A fork therefore waits for all client calls to finish, and new calls wait for the fork, usually for milliseconds. The
+child then opens its own connections. If a call does not finish in time, or a session or an open `AsyncClient` keeps
+gRPC busy, every use of a client in the child raises an error that explains this. Other users of gRPC in the process
+are not tracked.
 """
 
 from __future__ import annotations
@@ -17,25 +19,25 @@ from types import TracebackType
 from typing import Any, Protocol
 from weakref import WeakSet, ref
 
-#: Most time that a fork waits for calls to end. Connecting to a node that is gone takes less.
+#: The longest time that a fork waits for calls to end. It exceeds the connect timeout.
 WAIT_SECONDS = 3.0
 _SUPPORT = os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower()
-#: True if gRPC's Python part mends itself too. Its hook hangs in a child that was forked during a call. So forks wait for the end
-#: of every call.
+#: True if gRPC's Python part also resets itself. Its hook hangs in a child that was forked during a call,
+#: so forks wait for every call to end.
 GRPC_FORK_SUPPORT = _SUPPORT in ("1", "true", "yes")
-#: True if gRPC does not mend itself at all.
+#: True if gRPC does not reset itself after a fork.
 NO_FORK_SUPPORT = _SUPPORT in ("0", "false", "no")
 
 
 class Follower(Protocol):
-    """Something that a forked child cannot use as it is."""
+    """An object that must be reset in a forked child."""
 
     def _forked(self) -> object:
         """Runs in the child, which has one thread. Returns the parent's connections."""
 
 
 class Forks:
-    """Keeps forks and calls apart: `with FORKS:` around everything that a thread does inside gRPC."""
+    """Prevents forks during calls. Wrap everything that a thread does inside gRPC in `with FORKS:`."""
 
     def __init__(self) -> None:
         self._renew()
@@ -46,14 +48,14 @@ class Forks:
         self._followers: WeakSet[Follower] = WeakSet()
         #: Connections of the parent. gRPC would close them if they were dropped.
         self._parents: list[object] = []
-        #: Streams that a fork ends, because repeating them is cheap.
+        #: Streams that a fork cancels, because they are cheap to reopen.
         self._streams: WeakSet[Any] = WeakSet()
         #: Counts the forks that this process has begun or comes from.
         self.count = 0
         self._broken = False
 
     def _renew(self) -> None:
-        # The lock itself for what every call does, as a condition costs a microsecond more.
+        # Calls use the lock directly, because going through the condition costs a microsecond more.
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
 
@@ -72,23 +74,23 @@ class Forks:
                 self._changed.notify_all()
 
     def follow(self, follower: Follower) -> None:
-        """Tells `follower` of forks, in the child."""
+        """Registers `follower` to be reset in a forked child."""
         self._followers.add(follower)
 
     def stays(self, inside: object) -> None:
-        """Notes that `inside` keeps a thread in gRPC until it has `left`, or is gone."""
+        """Records that `inside` keeps a thread in gRPC until `left` is called or it is garbage collected."""
         self._staying.add(inside)
 
     def left(self, inside: object) -> None:
-        """Notes that `inside` has left gRPC."""
+        """Records that `inside` no longer keeps a thread in gRPC."""
         self._staying.discard(inside)
 
     def ends(self, stream: Any) -> None:
-        """Makes the next fork end `stream`, a call of gRPC that is only read inside `with FORKS:`."""
+        """Makes the next fork cancel `stream`, a gRPC call that is only read inside `with FORKS:`."""
         with self._changed:
             self._streams.add(stream)
             late = self._forking > 0
-        # Without the lock, as gRPC calls back with one of its own.
+        # Called without the lock, because gRPC runs the callback while holding its own lock.
         stream.add_callback(partial(self._ended, ref(stream)))
         if late:
             stream.cancel()
@@ -108,10 +110,10 @@ class Forks:
             )
 
     def register(self) -> None:
-        """Handles all forks from here on.
+        """Installs the fork hooks.
 
-        Called when gRPC has started. The hook registered last runs first before a fork, and gRPC's
-        own preparation must find no calls.
+        Call this after gRPC has started. The hook registered last runs first before a fork, and all calls must have
+        finished before gRPC's own hook runs.
         """
         with self._changed:
             if self._registered or not hasattr(os, "register_at_fork"):

@@ -1,6 +1,6 @@
-"""Every operation as a value: its request, and the way to read its answer.
+"""Represents each operation as a value: its request and a function that decodes its response.
 
-Clients and sessions only carry them.
+Clients and sessions only transport these values.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from kvstore.v1 import kv_pb2
 
 T = TypeVar("T")
 
-#: The freshness of a read. "linearizable" sees every write acknowledged before it began. "snapshot"
-#: does, too, and all of the read is of one moment. "stale" reads the copy at hand. "lease" trusts
+#: A consistency level. "linearizable" sees every write acknowledged before it began. "snapshot"
+#: does too, and reads one point in time. "stale" reads from any replica. "lease" trusts
 #: the leader's lease, if the operator has enabled leases.
 Consistency = Literal["linearizable", "snapshot", "stale", "lease"]
 
@@ -30,13 +30,13 @@ _CONSISTENCY = {
     "lease": kv_pb2.CONSISTENCY_LEASE,
 }
 
-#: Items of a page without a requested size, unless the operator of the server set another number.
+#: The server's default page size, unless its operator has changed it.
 PAGE_SIZE_USUAL = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A key as it is stored. `text` and `raw` are both `None` when only keys were asked for."""
+    """A stored key with its value and metadata. With `keys_only`, both `text` and `raw` are `None`."""
 
     #: The key.
     key: str
@@ -59,7 +59,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class ShardStats:
-    """Counts of one shard on the node that answered."""
+    """Statistics for one shard on the responding node."""
 
     shard: int
     keys: int
@@ -71,7 +71,7 @@ class ShardStats:
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """Counts of the node that answered. Approximate while writes go on."""
+    """Statistics of the responding node. They are approximate while writes are in progress."""
 
     node: str
     uptime_seconds: float
@@ -85,14 +85,14 @@ class Stats:
 
 @dataclass(frozen=True, slots=True)
 class Operation(Generic[T]):
-    """One call: `name` is the field of a session's request, and in CamelCase the method of the service."""
+    """One call. `name` is the field in a session request and, in CamelCase, the service method."""
 
     name: str
     request: Message
-    #: Makes the result of an answer, and of `None` when the key is missing.
+    #: Decodes a response. It receives `None` if the key does not exist.
     decode: Callable[[Any], T]
     write: bool = False
-    #: The key whose shard's leader can answer best. None: any node answers equally well.
+    #: The key by which the call is routed to a leader. `None` if any node will do.
     key: str | None = None
 
     @property
@@ -104,21 +104,21 @@ class Operation(Generic[T]):
 def put(
     key: str, value: object, *, ttl: int | None = None, if_version: int | None = None, request_id: str | None = None
 ) -> Operation[int]:
-    """Stores one value as JSON; gives its version."""
+    """Stores one value as JSON. The result is the new version."""
     return _put(key, {"value": arguments.json_text("value", value)}, ttl, if_version, request_id)
 
 
 def put_text(
     key: str, text: str, *, ttl: int | None = None, if_version: int | None = None, request_id: str | None = None
 ) -> Operation[int]:
-    """Stores text that is JSON already; gives its version."""
+    """Stores already encoded JSON text. The result is the new version."""
     return _put(key, {"value": arguments.text("text", text)}, ttl, if_version, request_id)
 
 
 def put_raw(
     key: str, raw: bytes, *, ttl: int | None = None, if_version: int | None = None, request_id: str | None = None
 ) -> Operation[int]:
-    """Stores bytes; gives their version."""
+    """Stores bytes. The result is the new version."""
     return _put(key, {"raw": arguments.raw_bytes("raw", raw)}, ttl, if_version, request_id)
 
 
@@ -138,13 +138,13 @@ def _put(
 def get(key: str, consistency: Consistency) -> Operation[Entry | None]:
     """Reads one key."""
     request = kv_pb2.GetRequest(key=arguments.text("key", key), consistency=_consistency(consistency))
-    # Any node's copy is good enough.
+    # Any replica can serve a stale read.
     routed = None if consistency == "stale" else key
     return Operation("get", request, lambda answer: None if answer is None else entry(answer), key=routed)
 
 
 def delete(key: str, *, if_version: int | None = None, request_id: str | None = None) -> Operation[bool]:
-    """Removes one key; tells whether it was there."""
+    """Deletes one key. The result is whether it existed."""
     request = kv_pb2.DeleteRequest(
         key=arguments.text("key", key),
         if_version=arguments.whole("if_version", if_version, arguments.U64_MAX),
@@ -156,21 +156,21 @@ def delete(key: str, *, if_version: int | None = None, request_id: str | None = 
 def delete_range(
     prefix: str | None = None, start: str | None = None, end: str | None = None, all: bool = False
 ) -> Operation[int]:
-    """Removes the keys of a range; gives their number."""
+    """Deletes a range. The result is the number of keys deleted."""
     request = kv_pb2.DeleteRangeRequest(
         start_key=arguments.optional_text("start", start) or "",
         end_key=arguments.optional_text("end", end) or "",
         prefix=arguments.optional_text("prefix", prefix),
         all=arguments.flag("all", all),
     )
-    # It has no request id: a repeat removes what is left.
+    # No request id is needed, because a retry only deletes the remaining keys.
     return Operation("delete_range", request, lambda answer: int(answer.deleted), write=True)
 
 
 def batch_put(
     values: Mapping[str, object], *, ttl: int | None = None, request_id: str | None = None, per_shard: bool = False
 ) -> Operation[int]:
-    """Stores many values as JSON; gives their number."""
+    """Stores multiple values as JSON. The result is the number stored."""
     items = arguments.mapping("values", values)
     texts = {key: arguments.json_text(f"values[{key!r}]", value) for key, value in items}
     return _batch_put(texts, ttl, request_id, per_shard)
@@ -179,7 +179,7 @@ def batch_put(
 def batch_put_text(
     texts: Mapping[str, str], *, ttl: int | None = None, request_id: str | None = None, per_shard: bool = False
 ) -> Operation[int]:
-    """Stores many JSON texts; gives their number."""
+    """Stores multiple JSON texts. The result is the number stored."""
     items = arguments.mapping("texts", texts)
     checked = {key: arguments.text(f"texts[{key!r}]", value) for key, value in items}
     return _batch_put(checked, ttl, request_id, per_shard)
@@ -202,12 +202,12 @@ def batch_get(keys: Iterable[str], consistency: Consistency) -> Operation[list[E
 
 
 def stats() -> Operation[Stats]:
-    """Counts what is stored."""
+    """Reads a node's statistics."""
     return Operation("stats", kv_pb2.StatsRequest(), _stats)
 
 
 class Walk:
-    """A walk over a range, page by page or as a stream. It knows the next request."""
+    """A cursor over a range, read in pages or as a stream. It builds the next request."""
 
     def __init__(
         self,
@@ -252,10 +252,10 @@ class Walk:
         return [entry(item) for item in items]
 
     def stream(self) -> Operation[Entry | None]:
-        """Streams the rest of the range. An answer that came before gives `None`.
+        """Streams the rest of the range. A duplicate response decodes to `None`.
 
-        A broken stream is resumed at the last key. Going upwards, that key comes once more, because
-        the next possible bound could be longer than a key may be.
+        A broken stream is resumed at the last key. An ascending scan receives that key again, because the key's
+        successor may exceed the maximum key length.
         """
         query, limit = dict(self._query), self._left
         if self._last is not None:
@@ -274,7 +274,7 @@ class Walk:
 
 
 def entry(item: Any) -> Entry:
-    """Converts an answer with a key in it to an entry."""
+    """Converts a response message that holds a key to an entry."""
     content = item.WhichOneof("content")
     return Entry(
         key=item.key,
@@ -286,7 +286,7 @@ def entry(item: Any) -> Entry:
 
 
 def _stats(answer: kv_pb2.StatsResponse) -> Stats:
-    # Counts travel as doubles, because that is what REST can carry.
+    # Counts are sent as doubles, so that they are JSON numbers in REST.
     return Stats(
         node=answer.node,
         uptime_seconds=answer.uptime_seconds,
@@ -311,6 +311,6 @@ def _consistency(name: Consistency) -> kv_pb2.Consistency.ValueType:
 
 
 def new_request_id(given: str | None) -> str:
-    """Returns the id of one write: the caller's, or else a random one."""
-    # Made with the request, which all attempts of a call share. So no other write has this id.
+    """Returns the caller's request id, or else a random one."""
+    # Generated once per call, so all attempts share the id and no other write has it.
     return secrets.token_hex(16) if given is None else arguments.text("request_id", given)

@@ -1,6 +1,6 @@
-"""Decides when a failed call is tried again: the attempts of one call under one deadline.
+"""The retry policy for the attempts of one call under one deadline.
 
-It neither calls nor sleeps.
+This module does no I/O and does not sleep.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from kvstore.errors import KvError, OutcomeUnknown, Overloaded, Unavailable, Ver
 RETRIES_MAX = 10
 WAIT_FIRST_SECONDS = 0.05
 WAIT_MAX_SECONDS = 2.0
-#: A call that reaches no endpoint ends after this time. Its caller then knows within a second, and
-#: a quick restart fits in.
+#: A call that reaches no endpoint gives up after this time. It fails within a second, but
+#: survives a quick restart.
 UNREACHABLE_SECONDS = 0.9
 
 
 def may_be_retried(error: KvError) -> bool:
-    """True if another attempt may help and is safe.
+    """True if a retry is safe and may succeed.
 
-    Every write carries a request id, so that it is applied once. A delete of a range may be repeated as it is.
+    Every write carries a request id, so it is applied only once. A range delete is safe to retry without one.
     """
     return isinstance(error, (Unavailable, Overloaded, OutcomeUnknown))
 
 
 def settles(error: KvError) -> bool:
-    """True if this answer also settles earlier attempts.
+    """True if this error also decides the outcome of earlier attempts.
 
-    The server has looked at the request, and would have known its id.
+    That is the case if the server evaluated the request itself, because it would have recognized the request id.
     """
     return isinstance(error, VersionMismatch) or (
         error.reason != "" and error.code in ("INVALID_ARGUMENT", "FAILED_PRECONDITION")
@@ -40,7 +40,7 @@ def settles(error: KvError) -> bool:
 
 
 class Attempts:
-    """The attempts of one call, or of one step of a walk when every step has `timeout` anew."""
+    """The attempts of one call, or of one step of a scan in which each step has its own `timeout`."""
 
     def __init__(
         self,
@@ -69,11 +69,11 @@ class Attempts:
         return max(0.0, self._deadline - self._clock())
 
     def wait_after(self, error: KvError, asked: int | str = 0) -> float:
-        """Returns the seconds to wait before the next attempt, after `asked` gave `error`.
+        """Returns the seconds to wait before the next attempt, after the node `asked` returned `error`.
 
-        Raises the call's outcome when there is no next attempt. Once an attempt may have applied a
-        write, only an answer about the request itself tells more. Any other failure concerns its
-        own attempt only, and the outcome stays unknown.
+        Raises the call's final error if there is no next attempt. Once an attempt may have applied a write, only a
+        response about the request itself resolves the outcome. Any other error concerns only its own attempt, so the
+        outcome stays unknown.
         """
         if isinstance(error, OutcomeUnknown):
             self._unknown = error
@@ -88,10 +88,9 @@ class Attempts:
         return wait
 
     def _patience(self, error: KvError, asked: int | str) -> float:
-        """Returns the seconds for which the call goes on in any case.
+        """Returns the seconds left before the call gives up because no endpoint is reachable.
 
-        They are infinite unless no endpoint can be reached. The last attempt is then made at their
-        end.
+        The result is infinite unless all endpoints are unreachable. The last attempt is made when this time runs out.
         """
         if not error.unsent:
             self._unreachable = None
@@ -102,7 +101,7 @@ class Attempts:
         return self._begun + UNREACHABLE_SECONDS - self._clock()
 
     def step(self) -> None:
-        """Notes that a walk has come further. Its next step has all retries again."""
+        """Records that a scan has made progress, which resets the retry count."""
         self._unreachable = None
         self._retries = 0
         self._unknown = None

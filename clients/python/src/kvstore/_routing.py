@@ -1,20 +1,20 @@
-"""Sends operations on one key straight to the node that leads its shard.
+"""Sends single-key operations directly to the shard's leader, which saves a forwarding hop.
 
-Any other node would have to forward them. A router is `Endpoints` that know the ring (GetRing),
-which has the leader of each shard. It asks for the ring in the background:
+A router extends `Endpoints` with the ring (GetRing), which lists the leader of each shard. It fetches the ring in the
+background:
 
-* at first use;
-* when an answer has another epoch;
-* when a node could not serve a call;
-* when the ring is old, because leaders also move without another epoch.
+- on first use;
+- when a response carries a different epoch;
+- when a node fails to serve a call;
+- periodically, because leaders can change without a new epoch.
 
-It asks at most once a second, and less often while the answer stays the same. It uses only leaders
-that are connected and serve, and checks that in the background too. So no call waits for any of
-this. Without a ring, a leader or a connection to it, calls go to the endpoints. A leader that fails
-a call is not used before the next answer; the call's retries go to the endpoints.
+It refreshes at most once a second, and less often while the ring is unchanged. A leader is used only after a
+background health check has succeeded. Calls never wait for any of this: without a usable leader, they go to the
+endpoints. A leader that fails a call is not used again until the ring has been refreshed, and the call's retries go
+to the endpoints.
 
-The ring gives the addresses of the nodes. They are reached as the endpoints are: all with TLS, or
-all without. If the endpoints differ in that, there is no routing.
+Leaders are reached at the ring's addresses, with TLS if all endpoints use TLS. If only some endpoints do, routing is
+disabled.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ from kvstore.errors import DeadlineExceeded, KvError, Overloaded, from_rpc
 from kvstore.v1.kv_pb2 import GetRingRequest, GetRingResponse
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
-#: The header with an epoch. Calls carry the client's, and answers the server's if it differs.
+#: The header with an epoch. Requests carry the client's epoch, and responses the server's if it differs.
 EPOCH_KEY = "kvstore-epoch"
-#: Most connected nodes besides the endpoints. Further leaders are reached through other nodes.
+#: The maximum number of leader connections besides the endpoints. Further leaders are reached through forwarding.
 LEADERS_MAX = 64
-#: Seconds between two questions for the ring. Doubled, up to the second number, while the answer
+#: The minimum seconds between ring refreshes. It doubles, up to the second number, while the ring
 #: stays the same.
 PAUSE_FIRST_SECONDS, PAUSE_MAX_SECONDS = 1.0, 15.0
-#: Seconds after which the ring is old.
+#: The age in seconds at which the ring is refreshed.
 RING_KEPT_SECONDS = 15.0
 #: Time limits, in seconds, for the ring and for connecting to its leaders.
 RING_SECONDS, CONNECT_SECONDS = 5.0, 2.0
@@ -65,7 +65,7 @@ def shard_of(key: str, shards: int) -> int:
 
 
 def _health(channel: Any) -> Any:
-    """Returns the method that tells if a node serves."""
+    """Returns the gRPC health check method of a channel."""
     return channel.unary_unary(HEALTH)
 
 
@@ -89,9 +89,9 @@ class Ring:
 
 
 class Router(Endpoints[C, S]):
-    """The part of both clients' routers that does not wait.
+    """The non-blocking routing logic shared by both clients.
 
-    Subclasses learn the ring in `_start`.
+    Subclasses fetch the ring in `_start`.
     """
 
     def __init__(
@@ -115,14 +115,14 @@ class Router(Endpoints[C, S]):
         self._ring: Ring | None = None
         #: Leaders that are connected, by address.
         self._leaders: dict[str, S] = {}
-        #: The times since which open channels are not needed.
+        #: For each unused channel, the time when it became unused.
         self._unused: dict[tuple[str, bool], float] = {}
-        #: True if the ring should be asked for as soon as possible.
+        #: True if the ring should be refreshed as soon as possible.
         self._wanted = self._routes
         self._learning = False
         self._pause = PAUSE_FIRST_SECONDS
         self._not_before = self._clock()
-        #: The time at which the ring will be old.
+        #: The time of the next periodic refresh.
         self._old = math.inf
 
     def target(self, key: str | None) -> tuple[int | str, S]:
@@ -145,7 +145,7 @@ class Router(Endpoints[C, S]):
         return self.headers if self._ring is None else self.headers + self._ring.metadata
 
     def heard(self, *metadata: Iterable[Any] | None) -> None:
-        """Checks the metadata of an answer for another epoch."""
+        """Checks response metadata for a different ring epoch."""
         for name, value in (item for part in metadata for item in part or ()):
             if name == EPOCH_KEY and self._ring is not None and value != self._ring.metadata[0][1]:
                 self._wanted = True
@@ -172,7 +172,7 @@ class Router(Endpoints[C, S]):
         return super().close()
 
     def _begin(self) -> None:
-        """Starts to ask for the ring, unless that is in progress or was done a moment ago."""
+        """Starts a ring refresh, unless one is running or the last one was too recent."""
         with self._lock:
             now = self._clock()
             if self.closed or self._learning or not (self._wanted or now >= self._old) or now < self._not_before:
@@ -185,7 +185,7 @@ class Router(Endpoints[C, S]):
         raise NotImplementedError
 
     def _learned(self, ring: Ring | None) -> tuple[dict[str, C], list[C]]:
-        """Takes the answer, if there was one. Returns leaders to connect, and channels to close."""
+        """Installs the fetched ring, if any. Returns the leaders to connect to and the channels to close."""
         with self._lock:
             now = self._clock()
             same = ring is None or (self._ring is not None and ring.leaders == self._ring.leaders)
@@ -204,12 +204,12 @@ class Router(Endpoints[C, S]):
             return {each: self._at((each, self.secure))[0] for each in missing}, [self._open.pop(at)[0] for at in old]
 
     def _may_be_asked(self, address: str) -> bool:
-        """True if a leader is known, and others cannot read a token on its way there."""
+        """True if the address is known and the token, if any, would not be sent unencrypted."""
         login = self._login is not None and self._private
         return address != "" and (not login or is_private(address, self.secure))
 
     def _connected(self, address: str, health: bytes) -> None:
-        """Notes the health of the leader at `address`."""
+        """Records the health check result of the leader at `address`."""
         with self._lock:
             if health == SERVING and not self.closed:
                 self._leaders[address] = self._at((address, self.secure))[1]
@@ -217,7 +217,7 @@ class Router(Endpoints[C, S]):
 
 
 class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
-    """Learns in a thread."""
+    """Refreshes the ring in a thread."""
 
     def _start(self) -> None:
         threading.Thread(target=self._learn, name="kvstore-ring", daemon=True).start()
@@ -236,7 +236,7 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
                 for channel in closing:
                     channel.close()
         except Exception:
-            # Closing the client closes the channels during this.
+            # Closing the client may close the channels during a refresh.
             if not self.closed:
                 raise
         finally:
@@ -249,12 +249,12 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
         except grpc.RpcError as failure:
             self.failed(number, from_rpc(failure, write=False))
         except (IndexError, ValueError):
-            pass  # Not a ring: as good as none.
+            pass  # Treat an invalid ring as missing.
         return None
 
 
 class LoopRouter(Router[grpc.aio.Channel, S]):
-    """Learns in a task of the event loop."""
+    """Refreshes the ring in an asyncio task."""
 
     _task: asyncio.Task[None] | None = None
 
@@ -299,5 +299,5 @@ class LoopRouter(Router[grpc.aio.Channel, S]):
         except grpc.RpcError as failure:
             self.failed(number, from_rpc(failure, write=False))
         except (IndexError, ValueError):
-            pass  # Not a ring: as good as none.
+            pass  # Treat an invalid ring as missing.
         return None

@@ -1,12 +1,12 @@
-"""Reads a security directory: the CAs of the nodes, and the token or certificate of the caller.
+"""Reads a security directory, which holds the trusted CAs and the client's token or certificate.
 
-| file | holds |
+| file | contents |
 |---|---|
-| `ca.crt` | the CAs that nodes are checked with; absent: the system's |
-| `token` | the token of the caller |
-| `tls.crt`, `tls.key` | the certificate of the caller, shown if there is no token |
+| `ca.crt` | the CAs that verify nodes; defaults to the system's CAs |
+| `token` | the client's access token |
+| `tls.crt`, `tls.key` | the client certificate, presented if there is no token |
 
-`kvstore cert create` makes such directories. No message repeats anything from a key or a token.
+`kvstore cert create` creates such directories. Error messages never include the contents of a key or token.
 """
 
 from __future__ import annotations
@@ -28,22 +28,22 @@ from kvstore._arguments import wrong_type
 
 VARIABLE = "KVSTORE_SECURITY_DIR"
 CA, CERTIFICATE, KEY, TOKEN = "ca.crt", "tls.crt", "tls.key", "token"
-#: Longest file of a directory.
+#: The maximum size of a file in the directory.
 FILE_BYTES_MAX = 1 << 20
-#: Seconds for which a token that was read is used without another look at its file.
+#: Seconds for which a token is cached before its file is read again.
 TOKEN_KEPT_SECONDS = 1.0
 
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
 
 
 class Security:
-    """The security directory of a caller."""
+    """A client's security directory."""
 
     def __init__(self, directory: Path, *, clock: Callable[[], float] = time.monotonic) -> None:
         self.directory = directory
         self._clock = clock
         if not directory.is_dir():
-            raise ValueError(f"security: {directory} is no directory; kvstore cert create makes it")
+            raise ValueError(f"security: {directory} is not a directory; create it with kvstore cert create")
         #: The token, or an empty text.
         self._token = self._read_token()
         self._read_at = clock()
@@ -53,16 +53,16 @@ class Security:
         return f"Security({str(self.directory)!r})"
 
     def token(self) -> str:
-        """Returns the token, or an empty text. An unusable new one leaves the old one in use."""
+        """Returns the token, or an empty string. If a new token file is invalid, the old token stays in use."""
         if self._clock() - self._read_at >= TOKEN_KEPT_SECONDS:
             self._read_at = self._clock()
-            # The file may be half written. The next look comes soon.
+            # The file may be partly written. It will be read again soon.
             with suppress(ValueError):
                 self._token = self._read_token() or self._token
         return self._token
 
     def credentials(self, root_certificates: bytes | None = None) -> grpc.ChannelCredentials:
-        """Returns what a new channel needs. Unusable new files leave the old ones in use."""
+        """Returns the credentials for a new channel. If new files are invalid, the old ones stay in use."""
         # The files may be half copied.
         with suppress(ValueError):
             self._credentials = self._read_credentials()
@@ -70,7 +70,7 @@ class Security:
         return grpc.ssl_channel_credentials(root_certificates or authorities, key, certificate)
 
     def _read_credentials(self) -> tuple[bytes | None, bytes | None, bytes | None]:
-        """Returns the CAs, the key and the certificate. A caller with a token shows no certificate."""
+        """Returns the CAs, the key and the certificate. A client with a token presents no certificate."""
         authorities = self._read(CA)
         if authorities is not None:
             self._check_certificates(CA, authorities)
@@ -80,45 +80,45 @@ class Security:
         if certificate is None and key is None:
             return authorities, None, None
         if key is None:
-            raise self._unfit(KEY, "is missing beside tls.crt")
+            raise self._unfit(KEY, "is missing, but tls.crt exists")
         if certificate is None:
-            raise self._unfit(CERTIFICATE, "is missing beside tls.key")
+            raise self._unfit(CERTIFICATE, "is missing, but tls.key exists")
         end = self._check_certificates(CERTIFICATE, certificate)
         self._check_key(key)
         if end < datetime.now(timezone.utc):
             raise self._unfit(
-                CERTIFICATE, f"has expired on {end:%Y-%m-%d}; kvstore cert create --renew makes a new one"
+                CERTIFICATE, f"expired on {end:%Y-%m-%d}; renew it with kvstore cert create --renew"
             )
         return authorities, key, certificate
 
     def _check_certificates(self, name: str, pem: bytes) -> datetime:
-        """Checks that the file `name` holds certificates. Returns the end of the first."""
+        """Checks that the file `name` contains certificates. Returns the expiry time of the first."""
         first, found, _ = pem.decode("ascii", "replace").partition(_BEGIN)[2].partition(_END)
         if not found:
-            raise self._unfit(name, "holds no certificate in PEM")
+            raise self._unfit(name, "contains no PEM certificate")
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode("ascii", "ignore"))
             return end_of(binascii.a2b_base64(first))
         except (ssl.SSLError, ValueError, IndexError):
-            raise self._unfit(name, "holds a damaged certificate") from None
+            raise self._unfit(name, "contains a malformed certificate") from None
 
     def _check_key(self, key: bytes) -> None:
         if b"PRIVATE KEY-----" not in key:
-            raise self._unfit(KEY, "holds no private key in PEM")
+            raise self._unfit(KEY, "contains no PEM private key")
         if b"ENCRYPTED" in key:
-            raise self._unfit(KEY, "is encrypted; the client takes a key without a password")
+            raise self._unfit(KEY, "is encrypted; the client requires a key without a password")
         try:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.load_cert_chain(self.directory / CERTIFICATE, self.directory / KEY, password="")
         except ssl.SSLError as error:
             fits = error.reason != "KEY_VALUES_MISMATCH"
-            why = "holds a damaged key" if fits else "does not belong to the certificate in tls.crt"
+            why = "contains a malformed key" if fits else "does not belong to the certificate in tls.crt"
             raise self._unfit(KEY, why) from None
 
     def _read_token(self) -> str:
         token = (self._read(TOKEN) or b"").strip()
         if not all(0x21 <= byte <= 0x7E for byte in token):
-            raise self._unfit(TOKEN, "holds more than one word, or no token")
+            raise self._unfit(TOKEN, "must contain exactly one token")
         return token.decode("ascii")
 
     def _read(self, name: str) -> bytes | None:
@@ -150,7 +150,7 @@ def security_of(given: object) -> Security | None:
 
 
 def is_private(address: str, secure: bool) -> bool:
-    """True if nobody else can read what is sent to `address`: over TLS, or on this machine."""
+    """True if traffic to `address` is safe from eavesdropping: it uses TLS or loopback."""
     host = urlsplit(f"//{address}").hostname or ""
     try:
         return secure or ipaddress.ip_address(host).is_loopback
@@ -159,20 +159,20 @@ def is_private(address: str, secure: bool) -> bool:
 
 
 def check_private(security: Security, addresses: Sequence[tuple[str, bool]]) -> None:
-    """Refuses endpoints at which others could read the token on its way."""
+    """Rejects endpoints to which the token would be sent unencrypted."""
     for address, secure in addresses:
         if security.token() and not is_private(address, secure):
             raise ValueError(
-                f"the token in {security.directory} is not sent to http://{address}, because others could read it"
-                f" on its way; write https://{address}"
+                f"the token in {security.directory} is not sent to http://{address}, because the connection is"
+                f" not encrypted; use https://{address}"
             )
 
 
 def end_of(der: bytes) -> datetime:
-    """Returns the time until which a certificate holds (RFC 5280, section 4.1)."""
+    """Returns a certificate's expiry time (RFC 5280, section 4.1)."""
 
     def content(at: int) -> tuple[int, int]:
-        """Returns the begin and the end of the content of the element at `at`."""
+        """Returns the start and end offsets of the content of the DER element at `at`."""
         length, begin = der[at + 1], at + 2
         if length >= 0x80:
             begin += length - 0x80

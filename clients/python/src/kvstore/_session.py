@@ -1,4 +1,4 @@
-"""Pipelined operations for threads: many in flight on one stream, each answered through its future."""
+"""Pipelined operations for the blocking client: many in flight on one stream, each with its own future."""
 
 from __future__ import annotations
 
@@ -23,15 +23,14 @@ T = TypeVar("T")
 
 
 class Session:
-    """A stream of operations; `with client.session() as session:`. Safe to share between threads.
+    """A thread-safe stream of pipelined operations. Use it as `with client.session() as session:`.
 
-    The methods are those of `Client` and return futures. With `window` operations in flight they
-    wait for an answer, so a callback of a future must not call them. Operations on one key take
-    effect in the order in which they were started.
+    The methods mirror those of `Client` and return futures. They block while `window` operations are in flight, so a
+    future's callback must not call them. Operations on the same key take effect in the order they were started.
 
-    Nothing is retried. When the stream breaks, the session is over, and every operation without an
-    answer fails, writes with `OutcomeUnknown`. Leaving the block waits for all answers, and raises
-    the error that broke the stream. Only its future tells about a failed operation.
+    Nothing is retried. If the stream breaks, the session ends and all pending operations fail, writes with
+    `OutcomeUnknown`. Leaving the block waits for all responses and raises the stream's error, if any. The error of an
+    individual operation is reported only through its future.
     """
 
     def __init__(
@@ -68,14 +67,14 @@ class Session:
             self._reader.join()
 
     def _forked(self) -> object:
-        """Marks the session as useless in a forked child: the stream stays with the parent."""
+        """Marks the session as broken in a forked child, because the stream belongs to the parent."""
         self._changed = threading.Condition()
         self._cancel = lambda: None
-        self._broken = Unavailable("the session is of the process that forked this one", "UNAVAILABLE")
+        self._broken = Unavailable("the session belongs to the parent of this forked process", "UNAVAILABLE")
         return self._call
 
     def close(self) -> None:
-        """Waits for all answers and ends the stream. Raises the error that broke it."""
+        """Waits for all responses and closes the stream. Raises the stream's error, if any."""
         self._half_close()
         self._reader.join()
         if self._broken is not None:
@@ -90,7 +89,7 @@ class Session:
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> Future[int]:
-        """Stores anything that JSON can express, as `Client.put`; gives a future of the key's new version."""
+        """Stores a JSON-serializable value, like `Client.put`. Returns a future of the key's new version."""
         return self._start(operations.put(key, value, ttl=ttl, if_version=if_version, request_id=request_id))
 
     def put_text(
@@ -102,7 +101,7 @@ class Session:
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> Future[int]:
-        """Stores text that is JSON already, as `Client.put_text`; gives a future of the key's new version."""
+        """Stores encoded JSON text, like `Client.put_text`. Returns a future of the key's new version."""
         return self._start(operations.put_text(key, text, ttl=ttl, if_version=if_version, request_id=request_id))
 
     def put_raw(
@@ -114,15 +113,15 @@ class Session:
         if_version: int | None = None,
         request_id: str | None = None,
     ) -> Future[int]:
-        """Stores any bytes, as `Client.put_raw`; gives a future of the key's new version."""
+        """Stores arbitrary bytes, like `Client.put_raw`. Returns a future of the key's new version."""
         return self._start(operations.put_raw(key, raw, ttl=ttl, if_version=if_version, request_id=request_id))
 
     def get(self, key: str, *, consistency: Consistency = "linearizable") -> Future[Entry | None]:
-        """Reads one key, as `Client.get`; gives a future of its entry, or `None` when it is missing."""
+        """Reads one key, like `Client.get`. Returns a future of its entry, or of `None` if it does not exist."""
         return self._start(operations.get(key, consistency))
 
     def delete(self, key: str, *, if_version: int | None = None, request_id: str | None = None) -> Future[bool]:
-        """Removes one key, as `Client.delete`; gives a future of whether it was there."""
+        """Deletes one key, like `Client.delete`. Returns a future of whether it existed."""
         return self._start(operations.delete(key, if_version=if_version, request_id=request_id))
 
     def batch_put(
@@ -133,7 +132,7 @@ class Session:
         request_id: str | None = None,
         per_shard: bool = False,
     ) -> Future[int]:
-        """Stores many values, as `Client.batch_put`; gives a future of their number."""
+        """Stores multiple values, like `Client.batch_put`. Returns a future of the number stored."""
         return self._start(operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard))
 
     def batch_put_text(
@@ -144,16 +143,16 @@ class Session:
         request_id: str | None = None,
         per_shard: bool = False,
     ) -> Future[int]:
-        """Stores many texts that are JSON already, as `Client.batch_put_text`; gives a future of their number."""
+        """Stores multiple JSON texts, like `Client.batch_put_text`. Returns a future of the number stored."""
         return self._start(operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard))
 
     def batch_get(self, keys: Iterable[str], *, consistency: Consistency = "linearizable") -> Future[list[Entry]]:
-        """Reads many keys, as `Client.batch_get`; gives a future of their entries, in the order asked."""
+        """Reads multiple keys, like `Client.batch_get`. Returns a future of their entries in request order."""
         return self._start(operations.batch_get(keys, consistency))
 
     def _start(self, operation: Operation[T]) -> Future[T]:
         future: Future[T] = Future()
-        # Its answer comes in any case; a future that could be cancelled would only hide it.
+        # The operation cannot be cancelled once it is queued, so cancelling the future would only hide its result.
         future.set_running_or_notify_cancel()
         with self._changed:
             self._changed.wait_for(
@@ -201,7 +200,7 @@ class Session:
             started = self._in_flight.pop(answer.id, None)
             self._changed.notify()
         if started is None:
-            return  # Answered before.
+            return  # Already completed.
         operation, future = started
         try:
             future.set_result(result(operation, answer))
@@ -226,7 +225,7 @@ def result(operation: Operation[T], answer: SessionResponse) -> T:
 
 
 def broken(failure: grpc.RpcError | str, *, write: bool = False) -> KvError:
-    """Returns the error of an operation without an answer, after the stream ended by `failure`."""
+    """Returns the error for an operation that was still pending when the stream ended with `failure`."""
     return from_transport(failure, write=write) if isinstance(failure, str) else from_rpc(failure, write=write)
 
 

@@ -1,8 +1,7 @@
-"""Transactions that read before they write: what `transact` gives to the caller's function.
+"""Optimistic read-write transactions, which `transact` passes to the caller's function.
 
-A run of the function notes the version of each key that it reads, and keeps its writes back. Then
-one transaction of the server checks the versions and writes. If another writer was faster, nothing
-is written, and the function runs again.
+Each run of the function records the version of every key it reads and buffers its writes. One Txn call then validates
+the versions and commits the writes. On a conflict, nothing is written and the function runs again.
 """
 
 from __future__ import annotations
@@ -23,35 +22,35 @@ WAIT_FIRST_SECONDS, WAIT_MAX_SECONDS = 0.005, 0.5
 
 
 class Writes:
-    """The common part of both kinds of transactions: all but the reading."""
+    """The part shared by the blocking and asyncio transactions: everything except reads."""
 
     def __init__(self) -> None:
         self._found: dict[str, Entry | None] = {}
         self._writes: dict[str, kv_pb2.Operation] = {}
-        #: The last read that failed. The function may have caught it, and taken the key for missing.
+        #: The last read that failed. The function may have caught the error and treated the key as missing.
         self.failure: KvError | None = None
 
     def put(self, key: str, value: object, *, ttl: int | None = None) -> None:
-        """Stores anything that JSON can express, when the transaction ends."""
+        """Stores any JSON-serializable value on commit."""
         self._writes[key] = txn.put(key, value, ttl=ttl)
 
     def put_text(self, key: str, text: str, *, ttl: int | None = None) -> None:
-        """Stores text that is JSON already, byte for byte, when the transaction ends."""
+        """Stores already encoded JSON text, byte for byte, on commit."""
         self._writes[key] = txn.put_text(key, text, ttl=ttl)
 
     def put_raw(self, key: str, raw: bytes, *, ttl: int | None = None) -> None:
-        """Stores any bytes, when the transaction ends."""
+        """Stores arbitrary bytes on commit."""
         self._writes[key] = txn.put_raw(key, raw, ttl=ttl)
 
     def delete(self, key: str) -> None:
-        """Removes a key, when the transaction ends."""
+        """Deletes a key on commit."""
         self._writes[key] = txn.delete(key)
 
     def _knows(self, key: str) -> bool:
         return key in self._writes or key in self._found
 
     def _note(self, key: str, found: Entry | None) -> None:
-        # Two reads of one key may run side by side. The function sees the first, whose version is checked.
+        # Two reads of one key may run concurrently. The function sees the first result, whose version is validated.
         self._found.setdefault(key, found)
 
     def _known(self, key: str) -> Entry | None:
@@ -71,27 +70,29 @@ class Writes:
         )
 
     def ended(self, *, well: bool) -> Operation[TxnResult] | None:
-        """Returns what shows that the run counts: its reads were true at one moment.
+        """Returns the Txn operation that validates the run's reads.
 
-        It writes if the function ended well. It is `None` if there is nothing to show.
+        If the function succeeded (`well`), the operation also commits the writes. Returns `None` if there is nothing
+        to validate or write.
         """
         if self.failure is not None:
             raise self.failure
         when = [txn.has_version(key, 0 if found is None else found.version) for key, found in self._found.items()]
         do = list(self._writes.values()) if well else []
-        # A single read is true by itself.
+        # A single read is consistent without validation.
         return txn.txn(when, do) if do or len(when) > 1 else None
 
 
 class Transaction(Writes):
-    """Reads and writes keys in one step. `Client.transact` makes it."""
+    """An optimistic read-write transaction, created by `Client.transact`."""
 
     def __init__(self, read: Callable[[str], Entry | None]) -> None:
         super().__init__()
         self._read = read
 
     def get(self, key: str) -> Entry | None:
-        """Reads one key; `None` when it is missing. A value that this transaction has put has version 0."""
+        """Reads one key, or returns `None` if it does not exist. A value written by this transaction has version 0.
+        """
         if not self._knows(key):
             try:
                 self._note(key, self._read(key))
@@ -102,14 +103,15 @@ class Transaction(Writes):
 
 
 class AsyncTransaction(Writes):
-    """`Transaction` for asyncio. `AsyncClient.transact` makes it."""
+    """The asyncio version of `Transaction`, created by `AsyncClient.transact`."""
 
     def __init__(self, read: Callable[[str], Awaitable[Entry | None]]) -> None:
         super().__init__()
         self._read = read
 
     async def get(self, key: str) -> Entry | None:
-        """Reads one key; `None` when it is missing. A value that this transaction has put has version 0."""
+        """Reads one key, or returns `None` if it does not exist. A value written by this transaction has version 0.
+        """
         if not self._knows(key):
             try:
                 self._note(key, await self._read(key))
@@ -120,7 +122,7 @@ class AsyncTransaction(Writes):
 
 
 class Runs:
-    """The runs of one function under one deadline. It neither calls nor sleeps."""
+    """Tracks the runs of one function under one deadline. It does no I/O and does not sleep."""
 
     def __init__(
         self,
@@ -135,10 +137,10 @@ class Runs:
         self._window = WAIT_FIRST_SECONDS
 
     def time_left(self) -> float:
-        """Returns the seconds for the next call. Raises if there are none."""
+        """Returns the seconds left for the next call. Raises if the deadline has passed."""
         left = self._deadline - self._clock()
         if left <= 0:
-            raise DeadlineExceeded("the transaction did not end in time; nothing was written", "DEADLINE_EXCEEDED")
+            raise DeadlineExceeded("the transaction timed out; nothing was written", "DEADLINE_EXCEEDED")
         return left
 
     def wait(self) -> float:
@@ -146,6 +148,6 @@ class Runs:
         wait = self._jitter() * self._window
         self._window = min(2 * self._window, WAIT_MAX_SECONDS)
         if wait >= self._deadline - self._clock():
-            message = "others changed the keys of the transaction until its deadline; nothing was written"
+            message = "the transaction kept conflicting with other writers until its deadline; nothing was written"
             raise VersionMismatch(message, "ABORTED", "VERSION_MISMATCH")
         return wait

@@ -1,4 +1,4 @@
-"""Transactions as the server knows them: conditions, operations, and what came of them."""
+"""The conditions, operations and results of the server's Txn call."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from kvstore.v1 import kv_pb2
 class OperationResult:
     """The result of one operation of a transaction. Only the fields of its kind are set."""
 
-    #: The key's new version, of `put` and `add`.
+    #: The key's new version, for `put` and `add`.
     version: int | None = None
-    #: Whether the key was there, of `delete`.
+    #: Whether the key existed, for `delete`.
     deleted: bool | None = None
-    #: The key as it was before the transaction, of `get`; `None` when it was missing.
+    #: The key as it was before the transaction, for `get`; `None` when it was missing.
     entry: Entry | None = None
-    #: The new number, of `add`.
+    #: The new value, for `add`.
     sum: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """The outcome of a transaction. It is true if all conditions held."""
+    """The outcome of a transaction. It is truthy if all conditions held."""
 
-    #: Whether all conditions held: `do` was done, else `otherwise`.
+    #: True if all conditions held and `do` ran; false if `otherwise` ran.
     succeeded: bool
     #: The positions of the conditions that did not hold.
     failed_conditions: tuple[int, ...]
@@ -45,18 +45,18 @@ def absent(key: str) -> kv_pb2.Condition:
 
 
 def exists(key: str) -> kv_pb2.Condition:
-    """Holds if the key is there."""
+    """Holds if the key exists."""
     return kv_pb2.Condition(key=arguments.text("key", key), exists=True)
 
 
 def has_version(key: str, version: int) -> kv_pb2.Condition:
-    """Holds if the key has this version; 0: if it is missing."""
+    """Holds if the key has this version; 0 means that the key does not exist."""
     checked = arguments.number("version", version, 0, arguments.U64_MAX)
     return kv_pb2.Condition(key=arguments.text("key", key), version=checked)
 
 
 def has_value(key: str, value: object) -> kv_pb2.Condition:
-    """Holds if `put` of this client has stored `value`. Other JSON text for the same value is another value."""
+    """Holds if the stored text equals this client's JSON encoding of `value`, byte for byte."""
     return kv_pb2.Condition(key=arguments.text("key", key), value=arguments.json_text("value", value))
 
 
@@ -71,12 +71,12 @@ def has_raw(key: str, raw: bytes) -> kv_pb2.Condition:
 
 
 def put(key: str, value: object, *, ttl: int | None = None) -> kv_pb2.Operation:
-    """Stores anything that JSON can express, as `Client.put`."""
+    """Stores any JSON-serializable value, like `Client.put`."""
     return _put(kv_pb2.PutOperation(key=arguments.text("key", key), value=arguments.json_text("value", value)), ttl)
 
 
 def put_text(key: str, text: str, *, ttl: int | None = None) -> kv_pb2.Operation:
-    """Stores text that is JSON already, byte for byte."""
+    """Stores already encoded JSON text byte for byte."""
     return _put(kv_pb2.PutOperation(key=arguments.text("key", key), value=arguments.text("text", text)), ttl)
 
 
@@ -98,12 +98,12 @@ def get(key: str) -> kv_pb2.Operation:
 
 
 def delete(key: str) -> kv_pb2.Operation:
-    """Removes a key, if it is there."""
+    """Deletes a key if it exists."""
     return kv_pb2.Operation(delete=kv_pb2.DeleteOperation(key=arguments.text("key", key)))
 
 
 def add(key: str, by: int = 1) -> kv_pb2.Operation:
-    """Adds to a whole number of 64 bits. A missing key counts as 0. An expiry stays."""
+    """Adds to a 64-bit integer. A missing key counts as 0, and an existing key keeps its TTL."""
     checked = arguments.number("by", by, -(2**63), 2**63 - 1)
     return kv_pb2.Operation(add=kv_pb2.AddOperation(key=arguments.text("key", key), by=checked))
 
@@ -114,7 +114,7 @@ def txn(
     otherwise: Iterable[kv_pb2.Operation] = (),
     request_id: str | None = None,
 ) -> Operation[TxnResult]:
-    """Checks conditions and changes several keys in one step."""
+    """Atomically checks conditions and runs operations on several keys."""
     request = kv_pb2.TxnRequest(
         conditions=arguments.instances("when", when, kv_pb2.Condition),
         operations=arguments.instances("do", do, kv_pb2.Operation),

@@ -1,7 +1,7 @@
-"""The changes of keys, over as many streams as it takes.
+"""The state of a watch across reconnects.
 
-It neither calls nor sleeps. A stream ends when its node stops, or when its connection breaks. The next
-one goes on behind the last token, so changes since that token come again.
+This module does no I/O and does not sleep. A stream ends when its node stops or its connection breaks. The next
+stream resumes after the last token, so changes since that token are sent again and must be deduplicated.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from kvstore._operations import Entry, entry
 from kvstore.errors import DeadlineExceeded, KvError
 from kvstore.v1 import kv_pb2
 
-#: Silence after which a stream counts as broken. Nodes send a token every 30 seconds.
+#: A stream that sends nothing for this long is considered broken. Nodes send a token every 30 seconds.
 SILENCE_SECONDS = 90.0
 #: More than the retries of a call take.
 BEGIN_SECONDS = 1_000.0
-#: Doublings of the wait after which it grows no more.
+#: The number of doublings after which the backoff stops growing.
 DOUBLINGS_MAX = 10
 
-#: "put", "deleted" and "expired" are about one key. "reset" tells to forget all keys, as the state
-#: follows. "progress" comes on demand: nothing before it is missing.
+#: "put", "deleted" and "expired" are about one key. "reset" means discard all cached keys; the state
+#: follows. "progress", if requested, means that all earlier changes have been delivered.
 ChangeKind = Literal["put", "deleted", "expired", "reset", "progress"]
 
 _KINDS: dict[int, ChangeKind] = {
@@ -37,22 +37,22 @@ _KINDS: dict[int, ChangeKind] = {
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Something that a watch tells."""
+    """An event from a watch."""
 
     #: The kind of change.
     kind: ChangeKind
-    #: A later watch of the same keys goes on here. It may repeat a few changes, and misses none.
+    #: Resumes a watch of the same keys. The resumed watch may repeat a few changes, but misses none.
     #: Empty until the state is complete.
     token: str
     #: The key. Empty for "reset" and "progress".
     key: str = ""
     #: The version of the write or delete, or of the value that has expired.
     version: int = 0
-    #: The key as it is stored now; `None` unless it was put.
+    #: The new entry for a put, and `None` otherwise.
     entry: Entry | None = None
 
     def apply_to(self, mirror: MutableMapping[str, Entry]) -> None:
-        """Makes the same change to `mirror`, which has the entries of the watched keys."""
+        """Applies the change to `mirror`, a local copy of the watched keys."""
         if self.kind == "reset":
             mirror.clear()
         elif self.entry is not None:
@@ -62,7 +62,7 @@ class Change:
 
 
 class Watching:
-    """One watch: what to ask for, what is new in an answer, and when to ask again."""
+    """One watch. It builds requests, deduplicates changes and decides when to reconnect."""
 
     def __init__(
         self,
@@ -88,11 +88,11 @@ class Watching:
         #: True until the state is complete.
         self._state = arguments.flag("state", state)
         self._progress = arguments.flag("progress", progress)
-        #: True if a part of the state was told.
+        #: True if part of the state has been delivered.
         self._partial = False
         #: The newest change of each key since the last token: its version, and if the key has expired.
         self._told: dict[str, tuple[int, bool]] = {}
-        #: The attempts to begin. `None` once that has worked.
+        #: The initial attempts. `None` once the watch is established.
         self._begin: retry.Attempts | None = None
         self._jitter = jitter
         self._retries = 0
@@ -100,8 +100,8 @@ class Watching:
         self._fresh = True
 
     def begins(self, endpoints: int) -> None:
-        """Gives the watch the retries of a call, until one of its `endpoints` answers."""
-        # They bound it, and no deadline: a node may take its time for the state.
+        """Limits the watch to the retries of a normal call until one of its `endpoints` responds."""
+        # Limit the retry count rather than the time, because a node may be slow to read the initial state.
         self._begin = retry.Attempts(BEGIN_SECONDS, endpoints=endpoints)
 
     def request(self) -> kv_pb2.WatchRequest:
@@ -110,14 +110,14 @@ class Watching:
         return kv_pb2.WatchRequest(**self._filter, token=self._token, state=self._state)
 
     def received(self, message: kv_pb2.WatchResponse) -> Iterator[Change]:
-        """Gives what is new in `message`."""
+        """Returns the changes in `message` that have not been delivered yet."""
         fresh, self._fresh = self._fresh, False
         self._begin = None
         if not fresh:
-            # The first message comes at once, even if the stream then breaks each time.
+            # Only a second message resets the backoff, because even a stream that keeps breaking sends its first.
             self._retries = 0
         if message.reset or (fresh and self._partial):
-            # Another node may still know the old token. It would not send the state.
+            # Drop the old token: another node might still accept it and would then not send the state.
             self._token, self._state = "", True
             self._told.clear()
             yield Change("reset", "")
@@ -136,14 +136,14 @@ class Watching:
                 yield Change("progress", self._token)
 
     def wait_after(self, error: KvError, asked: int) -> float:
-        """Returns the seconds to wait before the next stream, after `asked` gave `error`.
+        """Returns the seconds to wait before reconnecting, after the node `asked` returned `error`.
 
-        Raises `error` if no other stream helps. A watch begins as any call does, so that a wrong endpoint
-        is noticed. From then on it waits for as long as nobody serves it.
+        Raises `error` if reconnecting cannot help. A watch starts with the limited retries of a normal call, so that
+        a wrong endpoint is noticed. Once established, it retries indefinitely.
         """
         if self._begin is not None:
             return self._begin.wait_after(error, asked)
-        # The watch has no deadline, so it was a proxy's, or silence.
+        # A watch has no deadline, so this error came from a proxy or from the idle timeout.
         if not retry.may_be_retried(error) and not isinstance(error, DeadlineExceeded):
             raise error
         window = min(retry.WAIT_MAX_SECONDS, retry.WAIT_FIRST_SECONDS * (1 << self._retries))

@@ -1,6 +1,6 @@
-"""Ends a stream whose server has fallen silent.
+"""Cancels a stream that has stalled.
 
-A deadline would also end a long healthy stream, or one with a slow reader.
+A deadline would also cancel a long but healthy stream, or one with a slow reader.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ class Watchdog:
     """Calls `end` when the time between `waiting` and `resting` exceeds the limit."""
 
     def __init__(self, timeout: float, end: Callable[[], object], *, first: float) -> None:
-        """Begins the first wait, of `first` seconds.
+        """Starts the first wait, of `first` seconds.
 
-        Later waits have `timeout`, or the rest of one deadline.
+        Later waits are limited by `timeout`, or by the time left until an overall deadline.
         """
         self._timeout, self._end = timeout, end
         #: True if it has ended the stream.
@@ -28,12 +28,12 @@ class Watchdog:
         self.waiting(first)
 
     def waiting(self, seconds: float) -> None:
-        """Begins the wait for an answer."""
+        """Starts waiting for a response."""
         self._seconds = seconds
         self._deadline = time.monotonic() + seconds
 
     def resting(self) -> None:
-        """Ends the wait, because the answer is there."""
+        """Stops waiting, because the response has arrived."""
         self._deadline = math.inf
 
     def error(self) -> DeadlineExceeded:

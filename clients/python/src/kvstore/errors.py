@@ -1,8 +1,7 @@
-"""The errors of failed calls: one class for each consequence, made from gRPC's status.
+"""The exceptions raised by failed calls, with one class per error category, built from the gRPC status.
 
-The transport (a reset connection, a proxy, the caller's own deadline) makes a status without an
-ErrorInfo of domain "kvstore". Such a status says nothing about a write, which is then
-`OutcomeUnknown`.
+A transport error (a connection reset, a proxy, the client's own deadline) has no ErrorInfo with domain "kvstore". It
+does not reveal whether a write was applied, so the write raises `OutcomeUnknown`.
 """
 
 from __future__ import annotations
@@ -17,27 +16,27 @@ _DOMAIN = "kvstore"
 _DETAILS_KEY = "grpc-status-details-bin"
 _CODES = {code.value[0]: code for code in grpc.StatusCode}
 
-# Codes that the transport itself uses when it could not carry a call. Other bare codes
-# (UNAUTHENTICATED of a proxy, UNIMPLEMENTED) are refusals.
+# The codes of transport errors. Other codes without an ErrorInfo, such as a proxy's UNAUTHENTICATED or UNIMPLEMENTED,
+# mean that the call was rejected.
 _TRANSPORT = frozenset({"UNAVAILABLE", "CANCELLED", "UNKNOWN", "INTERNAL", "ABORTED"})
 _MADE_BY_TRANSPORT = _TRANSPORT | {"DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED"}
-# The beginnings of gRPC's messages for calls without a connection. It has no code for that. The
-# tests notice other words.
+# Prefixes of gRPC's messages for calls that had no connection, which has no code of its own. The tests fail if gRPC
+# changes this wording.
 _UNCONNECTED = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving")
-# Parts of gRPC's messages for connections that TLS has prevented, and what to do. The first counts.
+# Substrings of gRPC's TLS handshake errors, with advice for each. The first match wins.
 _ADVICE = {
-    "certificate has expired": "the node's certificate has expired; its operator renews it (kvstore cert create --renew)",
-    "CERTIFICATE_VERIFY_FAILED": "no CA that the client trusts has made the node's certificate; take the ca.crt of this cluster",
+    "certificate has expired": "the node's certificate has expired; its operator must renew it (kvstore cert create --renew)",
+    "CERTIFICATE_VERIFY_FAILED": "the node's certificate was not issued by a trusted CA; use the ca.crt of this cluster",
     "Hostname Verification": "the node's certificate does not name this host; use an endpoint that it names",
     "not in peer certificate": "the node's certificate does not name this host; use an endpoint that it names",
-    "WRONG_VERSION_NUMBER": "the node speaks no TLS at this port; write http://",
-    "Unwrap failed": "the node wants a certificate of this cluster in tls.crt",
-    "Socket closed": "the node hung up; it may want https://, or a certificate of this cluster in tls.crt",
+    "WRONG_VERSION_NUMBER": "the node does not use TLS on this port; use http://",
+    "Unwrap failed": "the node requires a certificate of this cluster in tls.crt",
+    "Socket closed": "the node closed the connection; it may require https://, or a certificate of this cluster in tls.crt",
 }
 
 
 class KvError(Exception):
-    """A call that failed."""
+    """The base class for the errors of failed calls."""
 
     def __init__(
         self,
@@ -47,18 +46,18 @@ class KvError(Exception):
         metadata: Mapping[str, str] | None = None,
         retry_after: float = 0.0,
     ) -> None:
-        # All of them, so that an error can be pickled.
+        # Pass all arguments, so that the error can be pickled.
         super().__init__(message, code, reason, metadata, retry_after)
-        #: For people.
+        #: A human-readable description.
         self.message = message
         #: The name of the gRPC code, as "INVALID_ARGUMENT"; "UNAVAILABLE" for every failure of the transport but a deadline
         #: or a limit.
         self.code = code
         #: The stable reason, as "INVALID_JSON". Empty when the transport failed.
         self.reason = reason
-        #: Facts for programs, as {"limit": "kvstore.limits.value-size", "max": "1048576"}.
+        #: Machine-readable details, such as {"limit": "kvstore.limits.value-size", "max": "1048576"}.
         self.metadata = dict(metadata or {})
-        #: Seconds after which the server allows another try; 0 when it did not say.
+        #: The minimum retry delay in seconds that the server requested, or 0.
         self.retry_after = retry_after
         #: True if nothing was sent, because no node could be reached.
         self.unsent = False
@@ -68,39 +67,39 @@ class KvError(Exception):
 
 
 class InvalidArgument(KvError):
-    """The request is wrong. Repeating it cannot help."""
+    """The request is invalid. Retrying it cannot succeed."""
 
 
 class VersionMismatch(KvError):
-    """`if_version` did not hold, or others were faster than `transact`. Nothing was changed. Read again, then decide."""
+    """`if_version` did not match, or `transact` kept conflicting. Nothing was written. Read the key again."""
 
 
 class Overloaded(KvError):
-    """Certainly not applied: the server reached a limit. Slow down."""
+    """The request was not applied because a server limit was reached. Reduce the request rate."""
 
 
 class Unavailable(KvError):
-    """Certainly not applied: no node can serve it at the moment."""
+    """The request was not applied because no node can currently serve it."""
 
 
 class OutcomeUnknown(KvError):
-    """The write may or may not have been applied. Repeating it with the same `request_id` applies it once."""
+    """The write may or may not have been applied. Retry with the same `request_id` to apply it only once."""
 
 
 class DeadlineExceeded(KvError):
-    """A read did not end in time."""
+    """A read timed out."""
 
 
 class Unauthenticated(KvError):
-    """The server wants to know who calls, or refuses the token or certificate that was shown."""
+    """The server requires a credential, or rejected the token or certificate."""
 
 
 class PermissionDenied(KvError):
-    """The caller is known, and may not do this."""
+    """The authenticated user lacks permission for the operation."""
 
 
 class Corruption(KvError):
-    """Data on the server is damaged."""
+    """Data on the server is corrupt."""
 
 
 _BY_CODE: dict[str, type[KvError]] = {
@@ -117,7 +116,7 @@ _BY_CODE: dict[str, type[KvError]] = {
 
 def from_rpc(error: grpc.RpcError, *, write: bool) -> KvError:
     """Returns the error of a call that failed in gRPC."""
-    call = cast(Any, error)  # Whatever gRPC raises has the methods of a call as well, which its types do not say.
+    call = cast(Any, error)  # gRPC's errors also have the methods of a call, which its type stubs omit.
     status = status_pb2.Status()
     for name, value in call.trailing_metadata() or ():
         if name == _DETAILS_KEY:
@@ -132,7 +131,7 @@ def metadata_of(error: grpc.RpcError) -> tuple[Any, Any]:
 
 
 def from_status(status: status_pb2.Status, *, write: bool) -> KvError:
-    """Returns the error of an operation that a session has answered with a status."""
+    """Converts the status in a session response to an error."""
     code = _CODES.get(status.code, grpc.StatusCode.UNKNOWN)
     return _build(code.name, status.message, status.details, write=write)
 

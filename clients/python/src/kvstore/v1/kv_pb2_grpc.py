@@ -8,12 +8,14 @@ from kvstore.v1 import kv_pb2 as kvstore_dot_v1_dot_kv__pb2
 class KvServiceStub(object):
     """Reads and writes keys.
 
-    Every read and write of one key is linearizable. Txn and BatchPut change all of their keys at one moment. BatchGet, Range
-    and Scan read each shard's part at one moment, and all shards with CONSISTENCY_SNAPSHOT. A cluster with no more nodes than
-    replicas has one shard.
+    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
+    Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
+    snapshot across all shards. A cluster has a single shard until it has more nodes than its
+    replication factor.
 
-    A write whose answer is DEADLINE_EXCEEDED with reason OUTCOME_UNKNOWN, or a failure of the transport itself, may or may
-    not have been applied: repeat it with the same `request_id`, which applies it once.
+    If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
+    may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
+    applied only once.
     """
 
     def __init__(self, channel):
@@ -97,134 +99,153 @@ class KvServiceStub(object):
 class KvServiceServicer(object):
     """Reads and writes keys.
 
-    Every read and write of one key is linearizable. Txn and BatchPut change all of their keys at one moment. BatchGet, Range
-    and Scan read each shard's part at one moment, and all shards with CONSISTENCY_SNAPSHOT. A cluster with no more nodes than
-    replicas has one shard.
+    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
+    Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
+    snapshot across all shards. A cluster has a single shard until it has more nodes than its
+    replication factor.
 
-    A write whose answer is DEADLINE_EXCEEDED with reason OUTCOME_UNKNOWN, or a failure of the transport itself, may or may
-    not have been applied: repeat it with the same `request_id`, which applies it once.
+    If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
+    may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
+    applied only once.
     """
 
     def Put(self, request, context):
-        """Stores one value under one key, replacing what was there together with its expiry.
+        """Stores a value under a key, replacing any existing value and its TTL.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """Reads one key. A missing or expired key is NOT_FOUND with reason KEY_NOT_FOUND.
+        """Reads one key. Returns NOT_FOUND with reason KEY_NOT_FOUND if the key is missing or has
+        expired.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Removes one key. A missing key is not an error: `deleted` is false.
+        """Deletes one key. A missing key is not an error: `deleted` is false.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchPut(self, request, context):
-        """Stores many JSON values at one moment, or none of them.
-        In REST the body is the flat map of key to JSON text; the other fields come from the query.
+        """Stores multiple JSON values atomically. In REST, the body is a flat map from key to JSON text,
+        and the other fields are query parameters.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchGet(self, request, context):
-        """Reads many keys. Missing keys are left out of the answer; what is there comes in the order of the request.
+        """Reads multiple keys. Items are returned in request order, and missing keys are omitted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Txn(self, request, context):
-        """Checks conditions on any keys. Then it does, in one step, `operations` if all of them hold, and `otherwise` if not. All or
-        nothing is done, and nobody sees a part of it.
+        """Runs a conditional transaction. If all conditions hold, it executes `operations`; if not, it
+        executes `otherwise`. The check and the operations are atomic, so no reader sees a partial
+        result.
 
-        The keys may be in several shards. That takes about twice as long as in one.
+        The keys may be in different shards. A cross-shard transaction uses two-phase commit and takes
+        about twice as long as a single-shard transaction.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteRange(self, request, context):
-        """Removes the keys of a range that were there when the call began, however many. Not in one step: readers may see a part of them
-        gone, and other writes go in between. Keys that are written meanwhile stay.
+        """Deletes all keys in a range that existed when the call started. There is no limit on the number
+        of keys. The call is not atomic: readers may see a partly deleted range, and other writes may
+        interleave. Keys written during the call are kept.
 
-        The call may be repeated at any time. A call that fails with OUTCOME_UNKNOWN has removed a part of the keys, and a repeat goes on
-        with the rest.
+        The call can be retried at any time. If it fails with OUTCOME_UNKNOWN, some of the keys have
+        been deleted, and a retry deletes the rest.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Range(self, request, context):
-        """Reads one page of the keys in a range, in order. `next_page_token` continues it; pages do not repeat or skip a key
-        that was there all the time, whatever is written in between.
+        """Reads one page of a key range, in key order. Use `next_page_token` to get the next page. Even
+        with concurrent writes, a key that exists throughout the pagination is returned exactly once.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Scan(self, request, context):
-        """Streams all keys in a range, in order. Memory on the server does not grow with the range.
-        In REST the answer is a JSON array, NDJSON (Accept: application/x-ndjson) or server-sent events (Accept:
-        text/event-stream). A failure in the middle cuts the body, so that a broken answer never looks complete.
+        """Streams all keys in a range, in key order. The server's memory use does not depend on the size
+        of the range.
+
+        In REST, the response is a JSON array, NDJSON (Accept: application/x-ndjson) or server-sent
+        events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
+        response never looks complete.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """Streams the changes of keys as they happen: puts, deletes and expiries. Changes of one key come in order, and each comes once
-        between two tokens. The first message has a token at once; later ones have one at least every 30 seconds.
+        """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
+        order, and each change is delivered once between two resume tokens. The first message is sent
+        immediately and carries a token; after that, a token is sent at least every 30 seconds.
 
-        A watch goes on behind a token at any node, also after restarts, new leaders and moves. When changes behind the token are not
-        kept, `reset` tells to forget everything, and the state follows. In REST the answer is NDJSON, or server-sent events
-        (Accept: text/event-stream) whose `id` is the token.
+        A watch can be resumed from a token on any node, even after restarts, leader changes and
+        replica moves. If the changes after the token are no longer retained, the server sets `reset`
+        and sends the current state, and the client must discard its copy. In REST, the response is
+        NDJSON, or server-sent events (Accept: text/event-stream) whose `id` is the token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Poll(self, request, context):
-        """Waits for the next changes behind `token`, for callers that cannot read a stream. Without a token it returns that of now.
-        FAILED_PRECONDITION with reason TOKEN_EXPIRED: the changes are not kept. Read the keys again, behind a new token.
+        """Long-polls for the changes after `token`, for clients that cannot read a stream. Without a
+        token, it returns a token for the current position. Returns FAILED_PRECONDITION with reason
+        TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
+        read the keys again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Session(self, request_iterator, context):
-        """Pipelines operations on one stream: many in flight, answered in any order by their id. For speed: an operation costs
-        a small part of a unary call. gRPC only (browsers cannot send a stream).
+        """Pipelines operations over one bidirectional stream, which costs much less per operation than
+        unary calls. Responses may arrive in any order; match them to requests by `id`. Available over
+        gRPC only, because browsers cannot stream requests.
 
-        Operations of one stream on one key take effect in the order they were sent. A failed operation is a status in its answer;
-        the stream goes on. When too much is in flight the server stops reading and HTTP/2 flow control holds the client back.
-        After the client's half-close all answers are sent, then the stream ends.
+        Operations on the same key in the same stream take effect in the order they were sent. A failed
+        operation returns a status in its response and does not end the stream. When too many
+        operations are in flight, the server stops reading, and HTTP/2 flow control applies
+        backpressure. After the client half-closes, the server sends all remaining responses and ends
+        the stream.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Stats(self, request, context):
-        """Counts what is stored and what was done, in all and for each shard. Approximate while writes go on.
+        """Returns storage and operation statistics, in total and per shard. The numbers are approximate
+        while writes are in progress.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetRing(self, request, context):
-        """Tells which node leads each shard, for clients that send an operation on one key straight to the leader of its shard. Any
-        node takes any request all the same: one that does not lead the shard passes it on.
+        """Returns the leader of each shard, so that clients can send single-key operations directly to
+        the leader. This is only an optimization: every node accepts every request, and forwards it if
+        necessary.
 
-        A client sends the epoch that it knows as header `kvstore-epoch` with its calls. Where the node that answers has another
-        one, the answer carries that as header `kvstore-epoch`, also when it is an error; the client may then ask again. Calls without
-        the header are answered without.
+        A client may send its last known epoch in the `kvstore-epoch` request header. If the node has a
+        different epoch, it returns that epoch in the `kvstore-epoch` response header, even with an
+        error, and the client can call GetRing again. The response header is only set if the request
+        had the header.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -313,12 +334,14 @@ def add_KvServiceServicer_to_server(servicer, server):
 class KvService(object):
     """Reads and writes keys.
 
-    Every read and write of one key is linearizable. Txn and BatchPut change all of their keys at one moment. BatchGet, Range
-    and Scan read each shard's part at one moment, and all shards with CONSISTENCY_SNAPSHOT. A cluster with no more nodes than
-    replicas has one shard.
+    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
+    Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
+    snapshot across all shards. A cluster has a single shard until it has more nodes than its
+    replication factor.
 
-    A write whose answer is DEADLINE_EXCEEDED with reason OUTCOME_UNKNOWN, or a failure of the transport itself, may or may
-    not have been applied: repeat it with the same `request_id`, which applies it once.
+    If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
+    may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
+    applied only once.
     """
 
     @staticmethod

@@ -6,7 +6,7 @@ from kvstore.admin.v1 import admin_pb2 as kvstore_dot_admin_dot_v1_dot_admin__pb
 
 
 class AdminServiceStub(object):
-    """Looks at and steers one node and its cluster.
+    """Inspects and manages a node and its cluster.
     """
 
     def __init__(self, channel):
@@ -203,18 +203,19 @@ class AdminServiceStub(object):
 
 
 class AdminServiceServicer(object):
-    """Looks at and steers one node and its cluster.
+    """Inspects and manages a node and its cluster.
     """
 
     def Status(self, request, context):
-        """Tells what the node is doing.
+        """Returns the status of this node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Observe(self, request, context):
-        """Tells what is wrong in the cluster, and what each node does now. The node that answers asks all others, for a second at most.
+        """Returns the cluster's alarms and each node's current metrics. The responding node queries all
+        other nodes and waits at most one second.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -228,175 +229,182 @@ class AdminServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def AddNode(self, request, context):
-        """Expects a new node, which then joins by itself; or ends the drain of a node that is a member. FAILED_PRECONDITION on a
-        node that runs alone.
+        """Registers a new node, which joins when it is started, or undoes the drain of an existing
+        member. Returns FAILED_PRECONDITION on a standalone node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveNode(self, request, context):
-        """Takes a node out of the cluster for good: its replicas move to others first. Returns when that is decided, ListNodes tells
-        how far it is. FAILED_PRECONDITION on a node that runs alone.
+        """Permanently removes a node from the cluster, after moving its replicas to other nodes. Returns
+        once the decision is committed; use ListNodes to follow progress. Returns FAILED_PRECONDITION
+        on a standalone node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DrainNode(self, request, context):
-        """Moves all replicas away from a node, which stays a member. Returns when that is decided. FAILED_PRECONDITION on a node that
-        runs alone.
+        """Moves all replicas off a node, which remains a member. Returns once the decision is committed.
+        Returns FAILED_PRECONDITION on a standalone node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReplaceNode(self, request, context):
-        """Puts a node in the place of another one, which leaves for good: it gets the same replicas. Returns when that is decided.
-        FAILED_PRECONDITION on a node that runs alone.
+        """Moves all replicas of a node to a replacement node, and permanently removes the old node.
+        Returns once the decision is committed. Returns FAILED_PRECONDITION on a standalone node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RenewNode(self, request, context):
-        """Gives a node whose data directory was wiped its name back: the next data directory that asks for it gets it, with new replicas
-        made from those of the others. Returns when that is decided. FAILED_PRECONDITION while the node was heard lately, when a shard has
-        no majority without it, and on a node that runs alone.
+        """Lets a node that lost its data directory rejoin under its old id. The next empty node that
+        claims the id receives it, and its replicas are rebuilt from other nodes. Returns once the
+        decision is committed. Returns FAILED_PRECONDITION if the node was recently active, if a shard
+        has no quorum without it, or on a standalone node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListShards(self, request, context):
-        """Lists the shards with their leaders and replicas, and what moves.
+        """Lists the shards with their leaders, replicas and replica moves in progress.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def MoveLeader(self, request, context):
-        """Hands a shard's leadership to another node. FAILED_PRECONDITION on a node that runs alone.
+        """Transfers a shard's leadership to another node. Returns FAILED_PRECONDITION on a standalone
+        node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetClusterSettings(self, request, context):
-        """Tells the settings that all nodes of the cluster share. FAILED_PRECONDITION on a node that runs alone.
+        """Returns the cluster-wide settings. Returns FAILED_PRECONDITION on a standalone node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateClusterSettings(self, request, context):
-        """Changes settings that all nodes of the cluster share. FAILED_PRECONDITION on a node that runs alone.
+        """Changes cluster-wide settings. Returns FAILED_PRECONDITION on a standalone node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FinishUpgrade(self, request, context):
-        """Gives the cluster the newest version that all its nodes speak. From then on older programs are refused. FAILED_PRECONDITION
-        names the nodes that have an older program than others.
+        """Raises the cluster version to the newest version that all nodes support. After that, nodes that
+        run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
+        some nodes run an older release than others.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StartCheck(self, request, context):
-        """Starts a consistency check: the replicas of each shard compare hashes of their state and verify their block checksums. Replicas
-        that differ from the majority or are corrupt are replaced. Returns at once; poll GetCheck for the results. If the same check is
-        already running on this node, returns that one. FAILED_PRECONDITION below cluster version 3.
+        """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
+        their block checksums. Replicas that differ from the majority or are corrupt are replaced.
+        Returns at once; poll GetCheck for the results. If the same check is already running on this
+        node, returns that one. FAILED_PRECONDITION below cluster version 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetCheck(self, request, context):
-        """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if the coordinating node has restarted,
-        or has started four newer checks.
+        """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if
+        the coordinating node has restarted, or has started four newer checks.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Compact(self, request, context):
-        """Rewrites what is stored so that deleted and expired keys give their space back. Returns when it is done.
+        """Compacts storage to reclaim the space of deleted and expired keys. Returns when the compaction
+        has finished.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Flush(self, request, context):
-        """Makes everything written so far durable in the engine's tables.
+        """Flushes the storage engine's memtables to SSTables. Writes do not need this call to be durable.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetConfig(self, request, context):
-        """The effective configuration with the origin of each value. Secrets are masked.
+        """Returns the effective configuration and the source of each value. Secrets are masked.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateBackup(self, request, context):
-        """Writes a consistent, checksummed copy of this node's data into a new folder of its backup folder
-        (`kvstore.backup.dir`).
+        """Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
+        directory (`kvstore.backup.dir`).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BeginBackup(self, request, context):
-        """Copies all shards of the cluster at one moment. The nodes keep the copies until EndBackup, or until nobody has read them for
-        10 minutes.
+        """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
+        EndBackup, or until it has not been read for 10 minutes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReadBackup(self, request, context):
-        """Reads a file of such a copy from an offset to its end. Any node answers.
+        """Streams a file of a backup snapshot, from an offset to its end. Any node serves this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EndBackup(self, request, context):
-        """Lets the nodes remove their copies.
+        """Releases a backup snapshot, so that the nodes can delete its files.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BeginRestore(self, request, context):
-        """Closes an empty cluster for the rows of a backup, or goes on where a restore of the same backup has stopped.
-        FAILED_PRECONDITION if the cluster holds keys.
+        """Puts an empty cluster into restore mode, or resumes an interrupted restore of the same backup.
+        Returns FAILED_PRECONDITION if the cluster contains keys.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LoadRows(self, request, context):
-        """Stores rows with their versions. Repeating a part changes nothing.
+        """Stores a batch of restored rows with their original versions. Resending a batch has no effect.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LoadRequestIds(self, request, context):
-        """Stores the request ids of a backup, so that a write retried after the restore is applied once. Repeating a part changes
-        nothing. Releases that do not restore request ids return UNIMPLEMENTED.
+        """Stores the request ids of a backup, so that a write retried after the restore is applied only
+        once. Resending a batch has no effect. Releases that do not restore request ids return
+        UNIMPLEMENTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EndRestore(self, request, context):
-        """Opens the cluster after a restore.
+        """Finishes a restore, after which the cluster serves requests again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -410,63 +418,66 @@ class AdminServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Echo(self, request, context):
-        """Answers with what was sent and does nothing else: the ceiling of a unary call on this stack (kvstore bench --echo).
+        """Returns the payload unchanged. `kvstore bench --echo` uses it to measure the maximum throughput
+        of unary calls.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EchoStream(self, request_iterator, context):
-        """As Echo, for a stream.
+        """The streaming version of Echo.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WhoAmI(self, request, context):
-        """Tells who the caller is and what it may do.
+        """Returns the client's identity and permissions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetAccess(self, request, context):
-        """Lists roles, users and tokens. No answer holds a secret.
+        """Lists roles, users and tokens. The response contains no secrets.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetRole(self, request, context):
-        """Makes a role or replaces its rights. They hold on all nodes at once, also for open streams.
+        """Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
+        including on open streams.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteRole(self, request, context):
-        """Removes a role that no user has.
+        """Deletes a role. The role must not be assigned to any user.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetUser(self, request, context):
-        """Makes or changes a user.
+        """Creates or updates a user.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteUser(self, request, context):
-        """Removes a user with its tokens.
+        """Deletes a user and the user's tokens.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddToken(self, request, context):
-        """Gives a user a token. The caller makes it, and the node is told its hash only. Repeating the call changes nothing.
+        """Adds an access token to a user. The client generates the token and sends only its hash. The
+        call is idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -675,7 +686,7 @@ def add_AdminServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AdminService(object):
-    """Looks at and steers one node and its cluster.
+    """Inspects and manages a node and its cluster.
     """
 
     @staticmethod
