@@ -4796,8 +4796,8 @@ function bare(cause, code, write) {
       return fail(write ? "outcome-unknown" : "deadline-exceeded", "DEADLINE_EXCEEDED");
     case Code.ResourceExhausted:
       return fail(write ? "outcome-unknown" : "overloaded", "RESOURCE_EXHAUSTED");
-    // Connect says ABORTED for a reset connection, UNKNOWN for a fetch that failed, INTERNAL for an answer that was cut off and
-    // CANCELLED for a stream that the other side gave up: all of them mean that the connection did not carry the call.
+    // Connect reports ABORTED for a connection reset, UNKNOWN for a failed fetch, INTERNAL for a truncated response and
+    // CANCELLED for a stream that the peer cancelled. All of them are transport failures.
     case Code.Unavailable:
     case Code.Aborted:
     case Code.Unknown:
@@ -4879,7 +4879,7 @@ function sleep(ms, signal) {
 var SYSTEM_CLOCK = { now: () => performance.now(), random: Math.random, sleep }, Calls = class {
   #endpoints;
   #open;
-  /** The deadline of calls without their own. */
+  /** The default timeout for calls. */
   timeoutMs;
   clock;
   /** Opened at first use. */
@@ -4887,9 +4887,9 @@ var SYSTEM_CLOCK = { now: () => performance.now(), random: Math.random, sleep },
   /** Index of the endpoint that the next attempt goes to. */
   #current = 0;
   #closed = !1;
-  /** The ends of waits and streams, called when the client is closed. */
+  /** Callbacks that cancel waits and streams when the client is closed. */
   #endings = /* @__PURE__ */ new Set();
-  /** Knows the leaders of keys. `undefined`: every call goes to an endpoint. */
+  /** Routes keys to their leaders. If `undefined`, every call goes to an endpoint. */
   router;
   constructor(endpoints, open, timeoutMs, clock2) {
     this.#endpoints = endpoints, this.#open = open, this.timeoutMs = checkedTimeoutMs(timeoutMs), this.clock = clock2;
@@ -4897,7 +4897,7 @@ var SYSTEM_CLOCK = { now: () => performance.now(), random: Math.random, sleep },
   get closed() {
     return this.#closed;
   }
-  /** The scheme of the first endpoint, as `https:`. There is no routing unless all have it. */
+  /** The first endpoint's scheme, such as `https:`. Routing requires that all endpoints use the same scheme. */
   get scheme() {
     return new URL(this.#endpoints[0]).protocol;
   }
@@ -4935,9 +4935,9 @@ var SYSTEM_CLOCK = { now: () => performance.now(), random: Math.random, sleep },
     return this.clock.now() + checkedTimeoutMs(timeoutMs);
   }
   /**
-   * Runs `attempt` until it has an answer, must not be retried, or time is up. `write` says whether
-   * an attempt changes anything; it must then carry the same request id each time. The first
-   * attempt goes to the leader of `key`, the others to the endpoints.
+   * Runs `attempt` until it succeeds, the error is not retryable, or time runs out. If `write` is true, every attempt
+   * must carry the same request id. The first attempt goes to the leader of `key`, and later attempts go to the
+   * endpoints.
    */
   async run(write, options, attempt, key) {
     let { signal } = options, attempts = new Attempts(this, write, signal, this.deadline(options));
@@ -4956,8 +4956,7 @@ var SYSTEM_CLOCK = { now: () => performance.now(), random: Math.random, sleep },
     return { endpoint, stub: this.open(this.#endpoints[endpoint]).stub };
   }
   /**
-   * Returns the connection to a node, opened at first use. Never opens one after `close`, which
-   * could not close it.
+   * Returns the connection to a node, opening it on first use. Never opens one after `close`, because it would leak.
    */
   open(url) {
     let open = this.#channels.get(url);
@@ -4977,10 +4976,7 @@ var SYSTEM_CLOCK = { now: () => performance.now(), random: Math.random, sleep },
   drop(url) {
     this.#channels.get(url)?.channel.close?.(), this.#channels.delete(url);
   }
-  /**
-   * Moves on from an endpoint whose failure another one may not have, unless another call has done
-   * so.
-   */
+  /** Fails over to the next endpoint if that may help, unless another call has already done so. */
   failed(endpoint, error) {
     !retryable(error) && error.code !== "DEADLINE_EXCEEDED" || (this.#current === endpoint && (this.#current = (endpoint + 1) % this.#endpoints.length), this.router?.failed(endpoint, error));
   }
@@ -4998,16 +4994,12 @@ var SYSTEM_CLOCK = { now: () => performance.now(), random: Math.random, sleep },
   deadline;
   #retries = 0;
   #begun;
-  /**
-   * The endpoints without a connection. `undefined` once something was sent: its node may soon
-   * return.
-   */
+  /** The unreachable endpoints. `undefined` once a request was sent, because its node may only be restarting. */
   #unreachable = /* @__PURE__ */ new Set();
-  /** The last failure that left the outcome open. */
+  /** The last error that left the outcome unknown. */
   #unknown;
   /**
-   * Returns the rest of the time in whole milliseconds, as the header has them. Never 0, which
-   * Connect takes for "no timeout".
+   * Returns the time left in whole milliseconds, for the timeout header. Never 0, which Connect treats as "no timeout".
    */
   leftMs() {
     return Math.ceil(Math.min(Math.max(this.deadline - this.calls.clock.now(), 1), TIMEOUT_MAX_MS));
@@ -5039,16 +5031,15 @@ var SYSTEM_CLOCK = { now: () => performance.now(), random: Math.random, sleep },
     this.#retries++, await calls.sleep(waitMs, signal);
   }
   /**
-   * Returns how long to go on: without end, unless no endpoint can be reached. The last attempt is
-   * then made at the end of that time.
+   * Returns the time left before the call gives up because no endpoint is reachable, or infinity if one may be. The
+   * last attempt is made when this time runs out.
    */
   #patienceMs(endpoint, unsent, now) {
     return unsent ? typeof endpoint == "number" && this.#unreachable?.add(endpoint) : this.#unreachable = void 0, this.#unreachable?.size === this.calls.endpoints ? this.#begun + UNREACHABLE_MS - now : 1 / 0;
   }
   /**
-   * Returns the outcome of a call whose last attempt has failed. Once an attempt may have applied a
-   * write, only an answer about the request itself tells more. Any other failure concerns its own
-   * attempt only.
+   * Returns the final error of a call whose last attempt has failed. Once an attempt may have applied a write, only a
+   * response about the request itself resolves the outcome. Any other error concerns only its own attempt.
    */
   #end(last) {
     let unknown = this.#unknown;
@@ -5072,7 +5063,7 @@ var Entry = class {
   key;
   /** The version of the write that stored it. */
   version;
-  /** Seconds left until the key expires, rounded up. `undefined`: it does not expire. */
+  /** Seconds left until the key expires, rounded up, or `undefined` if it does not expire. */
   ttl;
   /** The JSON text, byte for byte as it was stored. */
   text;
@@ -5082,7 +5073,7 @@ var Entry = class {
   constructor({ key, version: version2, ttl, content }) {
     this.key = key, this.version = version2, this.ttl = ttl, this.text = content.case === "value" ? content.value : void 0, this.raw = content.case === "raw" ? content.value : void 0;
   }
-  /** The value as `JSON.parse` reads it: numbers beyond 2^53 lose digits, `text` has them all. */
+  /** Decodes the value with `JSON.parse`. Numbers above 2^53 lose precision; use `text` for their exact digits. */
   json() {
     if (this.text === void 0) {
       let what = this.raw === void 0 ? "was read without its value (keysOnly)" : "holds raw bytes, not JSON";
@@ -5091,8 +5082,8 @@ var Entry = class {
     return JSON.parse(this.text);
   }
   /**
-   * Gives `JSON.stringify` the members as they are, but `version` as a decimal text and `raw` as base64. It is one way: `ifVersion` takes
-   * `BigInt(version)`.
+   * Serializes the entry for `JSON.stringify`, with `version` as a decimal string and `raw` as base64. There is no
+   * inverse; pass `BigInt(version)` to `ifVersion`.
    */
   toJSON() {
     let { key, version: version2, ttl, text: text2, raw } = this;
@@ -5186,8 +5177,8 @@ function mayGo(token, url) {
 function checkPrivate(token, urls) {
   let open = urls.find((url) => !mayGo(token, url));
   if (open !== void 0) {
-    let why = "because others could read it on its way", instead = open.replace("http:", "https:");
-    throw invalid("INVALID_ENDPOINT", `the token is not sent to ${open}, ${why}; write ${instead}`);
+    let why = "because the connection is not encrypted", instead = open.replace("http:", "https:");
+    throw invalid("INVALID_ENDPOINT", `the token is not sent to ${open}, ${why}; use ${instead}`);
   }
 }
 function login(url, token) {
@@ -5312,20 +5303,20 @@ var Stream = class {
   #stop = new AbortController();
   #signal;
   #items;
-  /** `open` gets the signal that ends the stream. `signal` is the caller's. */
+  /** `open` receives the signal that cancels the stream. `signal` is the caller's own signal. */
   constructor(signal, open) {
     this.#signal = signal, this.#items = open(this.#stop.signal)[Symbol.asyncIterator](), signal?.addEventListener("abort", this.#abort), signal?.aborted && this.#abort();
   }
-  /** The next item, if it comes within `waitMs`. */
+  /** Returns the next item, or throws if none arrives within `waitMs`. */
   async next(waitMs) {
-    let timer = setTimeout(() => this.#stop.abort(new ConnectError("the server has sent nothing in time", Code.DeadlineExceeded)), waitMs);
+    let timer = setTimeout(() => this.#stop.abort(new ConnectError("timed out waiting for the server", Code.DeadlineExceeded)), waitMs);
     try {
       return await this.#items.next();
     } finally {
       clearTimeout(timer);
     }
   }
-  /** Ends the stream, wherever it is. */
+  /** Cancels the stream, in any state. */
   async close() {
     this.#signal?.removeEventListener("abort", this.#abort), this.#stop.abort(), await this.#items.next().catch(() => {
     });
@@ -5348,7 +5339,7 @@ var Scan = class {
   /** The last key received. */
   #last;
   #stream;
-  /** Undoes the registration that ends the stream when the client is closed. */
+  /** Unregisters the callback that ends the stream when the client is closed. */
   #forget = () => {
   };
   /** The source of the stream. */
@@ -5366,7 +5357,7 @@ var Scan = class {
       let stream = this.#stream ??= this.#open(attempts);
       try {
         if (this.#deadline !== void 0 && this.#calls.clock.now() >= this.#deadline)
-          throw new ConnectError("the scan has not ended in time", Code.DeadlineExceeded);
+          throw new ConnectError("the scan timed out", Code.DeadlineExceeded);
         let { done, value } = await stream.next(attempts.leftMs());
         if (done)
           return;
@@ -5386,8 +5377,8 @@ var Scan = class {
     }), stream;
   }
   /**
-   * Returns the request. Upwards the last key comes once more and is skipped: the next possible key
-   * may be too long for a bound.
+   * Returns the request for the remaining keys. An ascending scan restarts at the last key and skips it, because that
+   * key's successor may exceed the maximum key length.
    */
   #request() {
     let { limit, reverse } = this.#rest;
@@ -5397,7 +5388,7 @@ var Scan = class {
     let rest = this.#rest;
     this.#last = key, rest[rest.reverse ? "endKey" : "startKey"] = key, rest.limit !== void 0 && (rest.limit -= 1n);
   }
-  /** Ends the stream, wherever it is. */
+  /** Cancels the stream, in any state. */
   async close() {
     this.#forget(), await this.#stream?.close(), this.#stream = void 0;
   }
@@ -5484,13 +5475,15 @@ var WAIT_FIRST_MS = 5, WAIT_MAX_MS = 500, Transaction = class {
   #read;
   #found = /* @__PURE__ */ new Map();
   #writes = /* @__PURE__ */ new Map();
-  /** The first read that failed. The function may have caught it, and taken the key for missing. */
+  /** The first read that failed. The function may have caught the error and treated the key as missing. */
   #failure;
   /** @internal */
   constructor(read2) {
     this.#read = read2;
   }
-  /** Reads one key; `undefined` when it is missing. A value that this transaction has put has version `0n`. */
+  /**
+   * Reads one key, or returns `undefined` if it does not exist. A value written by this transaction has version `0n`.
+   */
   async get(key) {
     rejectOptions("Transaction.get", arguments[1]);
     let written2 = this.#writes.get(key)?.kind;
@@ -5504,19 +5497,19 @@ var WAIT_FIRST_MS = 5, WAIT_MAX_MS = 500, Transaction = class {
     }
     return this.#found.get(key);
   }
-  /** Stores `value` as JSON when the transaction ends. */
+  /** Stores `value` as JSON on commit. */
   put(key, value, options = {}) {
     checkOptions("Transaction.put", options, SCHEMAS.expiry), this.#write(key, { put: key, value, ttl: options.ttl });
   }
-  /** Stores text that is JSON already, byte for byte, when the transaction ends. */
+  /** Stores already encoded JSON text, byte for byte, on commit. */
   putText(key, text2, options = {}) {
     checkOptions("Transaction.putText", options, SCHEMAS.expiry), this.#write(key, { put: key, text: text2, ttl: options.ttl });
   }
-  /** Stores any bytes when the transaction ends. */
+  /** Stores arbitrary bytes on commit. */
   putRaw(key, raw, options = {}) {
     checkOptions("Transaction.putRaw", options, SCHEMAS.expiry), this.#write(key, { put: key, raw, ttl: options.ttl });
   }
-  /** Removes one key when the transaction ends. */
+  /** Deletes one key on commit. */
   delete(key) {
     rejectOptions("Transaction.delete", arguments[1]), this.#write(key, { delete: key });
   }
@@ -5528,8 +5521,8 @@ var WAIT_FIRST_MS = 5, WAIT_MAX_MS = 500, Transaction = class {
     return this.#failure !== void 0;
   }
   /**
-   * Returns the request that shows if the run counts: its reads were true at one moment. It writes
-   * if the function ended `well`. `undefined`: there is nothing to show.
+   * Returns the Txn request that validates the run's reads and, if the function succeeded (`well`), commits its writes.
+   * Returns `undefined` if there is nothing to validate or write.
    *
    * @internal
    */
@@ -5555,18 +5548,18 @@ var Runs = class {
   constructor(calls, options) {
     this.#calls = calls, this.#signal = options.signal, this.#headers = options.headers, this.#deadline = calls.deadline(options);
   }
-  /** Returns the options of the next call, which has the rest of the time. */
+  /** Returns the options for the next call, with the remaining time as its timeout. */
   left() {
     let timeoutMs = this.#deadline - this.#calls.clock.now();
     if (timeoutMs <= 0)
-      throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", "the transaction did not end in time; nothing was written");
+      throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", "the transaction timed out; nothing was written");
     return { timeoutMs, signal: this.#signal, headers: this.#headers };
   }
   /** Waits before the next run, or throws if the deadline comes first. */
   async wait() {
     let { clock: clock2 } = this.#calls, waitMs = clock2.random() * this.#windowMs;
     if (this.#windowMs = Math.min(2 * this.#windowMs, WAIT_MAX_MS), clock2.now() + waitMs >= this.#deadline) {
-      let message = "others changed the keys of the transaction until its deadline; nothing was written";
+      let message = "the transaction kept conflicting with other writers until its deadline; nothing was written";
       throw new KvError("version-mismatch", "ABORTED", "VERSION_MISMATCH", message);
     }
     await this.#calls.sleep(waitMs, this.#signal);
@@ -5579,13 +5572,13 @@ var Watch = class {
   #calls;
   #signal;
   #progress;
-  /** Has the last token, and asks for the state until that is complete. */
+  /** Holds the last token, and requests the state until the state is complete. */
   #request;
-  /** True if a part of the state was told. */
+  /** True if part of the state has been delivered. */
   #partial = !1;
   /** The newest change of each key since the last token. */
   #told = /* @__PURE__ */ new Map();
-  /** The attempts to begin. `undefined` once that has worked. */
+  /** The initial attempts. `undefined` once the watch is established. */
   #begin;
   #retries = 0;
   #stream;
@@ -5593,7 +5586,7 @@ var Watch = class {
   #fresh = !0;
   /** The source of the stream. */
   #endpoint = 0;
-  /** Undoes the registration that ends the stream when the client is closed. */
+  /** Unregisters the callback that ends the stream when the client is closed. */
   #forget = () => {
   };
   constructor(calls, options) {
@@ -5608,7 +5601,7 @@ var Watch = class {
       keysOnly: keysOnly === !0
     }), this.#begin = new Attempts(calls, !1, signal, calls.clock.now() + BEGIN_MS);
   }
-  /** Returns what is new in the next message. Waits for as long as nothing changes. */
+  /** Waits for the next message and returns the changes that have not been delivered yet. */
   async next() {
     for (; ; ) {
       this.check();
@@ -5643,16 +5636,16 @@ var Watch = class {
       kind === 1 /* PUT */ ? changes2.push({ kind: "put", ...told, entry: new Entry(item) }) : changes2.push({ kind: kind === 3 /* EXPIRED */ ? "expired" : "deleted", ...told });
     }), token !== "" && (request.token = token, request.state = this.#partial = !1, this.#told.clear(), this.#progress && changes2.push({ kind: "progress", token })), changes2;
   }
-  /** Notes a change. Returns false if it, or a later one of the key, was told before. */
+  /** Records a change. Returns false if it, or a later change to the key, was already delivered. */
   #isNew(key, version2, expired) {
     let last = this.#told.get(key);
     return last !== void 0 && (version2 < last.version || version2 === last.version && (last.expired || !expired)) ? !1 : (this.#told.set(key, { version: version2, expired }), !0);
   }
   /**
-   * Handles the error of a stream. Waits until the next one, or throws the outcome of the watch.
+   * Handles a stream error: waits until the next attempt is due, or throws the final error.
    *
-   * A watch begins as any call does, so that a wrong endpoint is noticed. From then on it waits for as
-   * long as nobody serves it.
+   * A watch starts with the limited retries of a normal call, so that a wrong endpoint is noticed. Once established, it
+   * retries indefinitely.
    */
   async #failed(thrown) {
     let calls = this.#calls;
@@ -5665,7 +5658,7 @@ var Watch = class {
       throw error;
     this.#retries++, await calls.sleep(Math.max(backoffMs(this.#retries, calls.clock.random()), retryAfterMs), this.#signal);
   }
-  /** Ends the stream, wherever it is. */
+  /** Cancels the stream, in any state. */
   async close() {
     this.#forget(), await this.#stream?.close(), this.#stream = void 0;
   }
@@ -5686,18 +5679,15 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
       throw invalid("INVALID_ENDPOINT", "endpoints is empty; at least one is needed");
     token !== void 0 && checkPrivate(token, list2), this.#calls = new Calls(list2, options.connect ?? connect, options.timeoutMs ?? TIMEOUT_MS, clock2), options.routing !== !1 && options.connect === void 0 && list2.every((url) => url.startsWith(this.#calls.scheme)) && (this.#calls.router = route?.(this.#calls));
   }
-  /**
-   * Stores `value` as JSON, and replaces the old value with its expiry. Returns the key's new
-   * version.
-   */
+  /** Stores `value` as JSON, replacing any existing value and its TTL. Returns the key's new version. */
   async put(key, value, options = {}) {
     return checkOptions("put", options, SCHEMAS.put), this.#put(key, { case: "value", value: jsonText(value) }, options);
   }
-  /** Stores text that is JSON already, byte for byte. */
+  /** Stores already encoded JSON text byte for byte. */
   async putText(key, value, options = {}) {
     return checkOptions("putText", options, SCHEMAS.put), this.#put(key, { case: "value", value: valueText(value) }, options);
   }
-  /** Stores any bytes. The array may be changed once this has returned its promise. */
+  /** Stores arbitrary bytes. The array is copied, so the caller may modify it as soon as this method returns. */
   async putRaw(key, value, options = {}) {
     return checkOptions("putRaw", options, SCHEMAS.put), this.#put(key, { case: "raw", value: rawBytes(value) }, options);
   }
@@ -5717,30 +5707,29 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
       throw error;
     }
   }
-  /** Removes one key. Returns whether it was there. */
+  /** Deletes one key. Returns whether it existed. */
   async delete(key, options = {}) {
     checkOptions("delete", options, SCHEMAS.delete);
     let request = create(DeleteRequestSchema, { key: keyText(key), ...conditions(options) });
     return (await this.#calls.run(!0, options, (stub, call) => stub.delete(request, call), key)).deleted;
   }
   /**
-   * Removes the keys of a range that are there when the call begins. Returns how many. Keys that are written meanwhile stay.
+   * Deletes the keys in a range that exist when the call starts, and returns how many it deleted. Keys written during
+   * the call are kept.
    *
-   * It is not one step: others may see a part of the keys gone. When time is over before the end it is an `outcome-unknown`, and a
-   * repeat goes on with the rest. Keys that an attempt has removed before it failed are not counted.
+   * It is not atomic: readers may see a partly deleted range. If the deadline expires partway, it throws
+   * `outcome-unknown`, and a retry deletes the rest. Keys deleted by a failed attempt are not counted.
    */
   async deleteRange(options) {
     checkOptions("deleteRange", options, SCHEMAS.deleteRange);
     let { startKey, endKey, prefix } = bounds(options), request = create(DeleteRangeRequestSchema, { startKey, endKey, ...prefix !== void 0 && { prefix }, all: options.all === !0 }), answer = await this.#calls.run(!0, options, (stub, call) => stub.deleteRange(request, call));
     return Number(answer.deleted);
   }
-  /**
-   * Stores many values as JSON at one moment, or none of them. Returns how many were stored.
-   */
+  /** Stores multiple values as JSON, atomically. Returns the number stored. */
   async batchPut(entries, options = {}) {
     return checkOptions("batchPut", options, SCHEMAS.batchPut), this.#batchPut(entries, jsonText, options);
   }
-  /** As `batchPut`, of texts that are JSON already. */
+  /** Like `batchPut`, but stores already encoded JSON texts. */
   async batchPutText(entries, options = {}) {
     return checkOptions("batchPutText", options, SCHEMAS.batchPut), this.#batchPut(entries, valueText, options);
   }
@@ -5750,17 +5739,14 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     let pairs = entries instanceof Map ? [...entries] : Object.entries(entries), perShard = options.perShard ?? !1, request = create(BatchPutRequestSchema, { ...conditions(options), ...expiry(options), perShard });
     return request.entries = Object.fromEntries(pairs.map(([key, value]) => [keyText(key), encode(value, `entries[${JSON.stringify(key)}]`)])), (await this.#calls.run(!0, options, (stub, call) => stub.batchPut(request, call))).count;
   }
-  /** Reads many keys, in the order of `keys`; missing ones are left out. */
+  /** Reads multiple keys. Entries are in the order of `keys`, and missing keys are omitted. */
   async batchGet(keys, options = {}) {
     if (checkOptions("batchGet", options, SCHEMAS.read), !isList(keys))
       throw invalid("INVALID_REQUEST", "keys must be a list of strings; use get for a single key");
     let request = create(BatchGetRequestSchema, { keys: Array.from(keys, keyText), ...freshness(options) });
     return (await this.#calls.run(!1, options, (stub, call) => stub.batchGet(request, call))).items.map((item) => new Entry(item));
   }
-  /**
-   * Does everything in `do` if all conditions in `when` hold, else everything in `otherwise`, in one
-   * step.
-   */
+  /** Atomically runs `do` if all conditions in `when` hold, and `otherwise` if not. */
   async txn(options) {
     return checkOptions("txn", options, SCHEMAS.txn), this.#txn(txnRequest(options), options);
   }
@@ -5768,14 +5754,13 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     return txnResult(await this.#calls.run(!0, options, (stub, call) => stub.txn(request, call), someKey(request)));
   }
   /**
-   * Runs `run` with a transaction, whose reads and writes count as one step. Returns what it returns.
+   * Calls `run` in an optimistic transaction and returns its result. Its reads and writes are atomic.
    *
-   * **The function may run several times**: again whenever others have changed a key that it read. So
-   * it must do nothing else that counts. It sees its own writes. They are stored when it returns, and
-   * not if it throws.
+   * **The function may run several times**: it is rerun whenever another client has changed a key that it read, so it
+   * must have no other side effects. It sees its own writes. They are committed when it returns, and discarded if it
+   * throws.
    *
-   * `timeoutMs` is for all runs together. If others are faster until then, it is a
-   * `version-mismatch`.
+   * `timeoutMs` covers all runs. If conflicts persist until then, the call throws `version-mismatch`.
    */
   async transact(run, options = {}) {
     checkOptions("transact", options, SCHEMAS.call);
@@ -5794,8 +5779,8 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     }
   }
   /**
-   * Iterates over the keys of a range, in order, and fetches pages as the loop goes. Each page is a
-   * call with its own deadline and retries.
+   * Iterates over a key range in order, fetching pages on demand. Each page is a call with its own deadline and
+   * retries.
    */
   async *range(options = {}) {
     checkOptions("range", options, SCHEMAS.range);
@@ -5809,10 +5794,9 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     } while (left > 0 && request.pageToken !== "");
   }
   /**
-   * Iterates over the keys of a range, in order, over one stream. Leaving the loop closes the
-   * stream. A broken stream is resumed after its last key. `timeoutMs` is for the whole scan.
-   * Without it the client's timeout bounds the wait for each entry. With consistency `snapshot` it
-   * reads pages instead, whose moment outlives a connection.
+   * Iterates over a key range in order, using one stream, which is closed when the loop exits. A broken stream is
+   * resumed after its last key. `timeoutMs` covers the whole scan; without it, the client's timeout applies to each
+   * entry. With consistency `snapshot`, it reads pages instead, because a paged snapshot survives a broken connection.
    */
   async *scan(options = {}) {
     if (checkOptions("scan", options, SCHEMAS.scan), options.consistency === "snapshot")
@@ -5826,9 +5810,8 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
     }
   }
   /**
-   * Tells changes of keys as they happen, without end: puts, deletes and expiries. A broken stream is
-   * taken up where it broke, at another endpoint if need be. Leaving the loop closes it, and `signal`
-   * ends it. An error that no retry helps ends the loop.
+   * Streams changes to keys: puts, deletes and expirations. A broken stream is resumed, on another endpoint if
+   * necessary. The watch runs until the loop exits, `signal` is aborted or a non-retryable error occurs.
    */
   async *watch(options = {}) {
     checkOptions("watch", options, SCHEMAS.watch);
@@ -5841,14 +5824,11 @@ var TIMEOUT_MS = 5e3, PAGE_SIZE = 1e3, CONSISTENCY = {
       await watch.close();
     }
   }
-  /** Counts what is stored and what was done on the node that answers. */
+  /** Returns the storage and operation statistics of the responding node. */
   async stats(options = {}) {
     return checkOptions("stats", options, SCHEMAS.call), this.#calls.run(!1, options, (stub, call) => stub.stats({}, call));
   }
-  /**
-   * Closes all connections and ends all waits. Running calls and loops fail, and later ones as
-   * well.
-   */
+  /** Closes all connections. Running calls and loops fail, and so do later calls. */
   close() {
     this.#calls.close();
   }
@@ -5874,7 +5854,7 @@ function freshness({ consistency }) {
     return {};
   let known = CONSISTENCY[consistency];
   if (known === void 0)
-    throw invalid("INVALID_CONSISTENCY", `consistency is ${consistency}; known are ${Object.keys(CONSISTENCY).join(", ")}`);
+    throw invalid("INVALID_CONSISTENCY", `consistency is ${consistency}; allowed values are ${Object.keys(CONSISTENCY).join(", ")}`);
   return { consistency: known };
 }
 function bounds({ prefix, start = "", end = "", reverse, keysOnly }) {
@@ -5891,11 +5871,11 @@ function bounds({ prefix, start = "", end = "", reverse, keysOnly }) {
 var Client = class extends BaseClient {
   constructor(options = {}) {
     if (checkClientOptions(options), options.transport === "grpc")
-      throw invalid("INVALID_OPTION", "browsers cannot speak grpc; leave transport out, or give grpc-web");
+      throw invalid("INVALID_OPTION", "browsers do not support grpc; omit transport, or set it to grpc-web");
     if (options.security)
-      throw invalid("INVALID_OPTION", "browsers read no files; give token in place of security");
+      throw invalid("INVALID_OPTION", "browsers cannot read files; use token instead of security");
     if (options.connect !== void 0 && options.token !== void 0)
-      throw invalid("INVALID_OPTION", "connect opens its own connections, which do not send the token; leave out token");
+      throw invalid("INVALID_OPTION", "connect opens its own connections, which do not send the token; omit token");
     let token = tokenOf(options.token), connect = (endpoint) => ({
       transport: createGrpcWebTransport({ baseUrl: endpoint, interceptors: login(endpoint, token) })
     });
@@ -5927,19 +5907,19 @@ function passes({ kind }) {
 var ADVICE = {
   INVALID_JSON: "Correct the text and save again. Nothing was changed.",
   INVALID_KEY: "Choose another key. Nothing was changed.",
-  INVALID_TTL: "Give the time as 90, 10m or 2h. Nothing was changed.",
+  INVALID_TTL: "Enter a duration such as 90, 10m or 2h. Nothing was changed.",
   LIMIT_EXCEEDED: "Make it smaller, or raise the limit in the node's settings. Nothing was changed.",
-  DISK_FULL: "Make room on the node's disk, or delete documents. Nothing was changed.",
+  DISK_FULL: "Free up space on the node's disk, or delete documents. Nothing was changed.",
   READ_ONLY: "The node's disk has failed. Check it, then restart the node. Nothing was changed.",
-  NO_LEADER: "The other nodes are choosing a leader. If this lasts, see the overview.",
-  NO_QUORUM: "Too many nodes are away. The overview names those to start.",
+  NO_LEADER: "A leader election is in progress. If this persists, see the overview.",
+  NO_QUORUM: "Too many nodes are down for a quorum. The overview lists the nodes to start.",
   NOT_SERVING: "The node is starting or stopping. Wait a moment.",
-  OVERLOADED: "The node has too much to do. Wait a moment.",
-  CROSS_ORIGIN: "Open this page by the node's own name, or allow the name in the node's settings.",
-  CORRUPTION: "Stored data is damaged. Check the node's disk."
+  OVERLOADED: "The node is overloaded. Wait a moment.",
+  CROSS_ORIGIN: "Open this page at the node's own host name, or allow this origin in the node's settings.",
+  CORRUPTION: "Stored data is corrupt. Check the node's disk."
 };
 function advice({ kind, reason }) {
-  return reason === "" && kind === "outcome-unknown" ? "It may or may not have been done. Trying again does no harm: it is done once." : reason === "" && (kind === "unavailable" || kind === "deadline-exceeded") ? "The node does not answer. This page tries again by itself." : ADVICE[reason] ?? "";
+  return reason === "" && kind === "outcome-unknown" ? "The write may or may not have been applied. It is safe to retry." : reason === "" && (kind === "unavailable" || kind === "deadline-exceeded") ? "The node is not responding. This page retries automatically." : ADVICE[reason] ?? "";
 }
 
 // src/text.ts
@@ -6022,16 +6002,16 @@ function outlook(cluster) {
   if (shards.length === 0)
     return "";
   if (nodes.length === 1)
-    return "This is the only node: while it is away, nothing can be read or written.";
+    return "This is the only node. While it is down, nothing can be read or written.";
   let more = spare(cluster);
-  return more === 0 ? "If one more node fails, documents will be out of reach." : `${more === 1 ? "Any one node" : `Any ${count(more)} nodes`} may fail without harm.`;
+  return more === 0 ? "If one more node fails, documents will become unavailable." : `${more === 1 ? "Any one node" : `Any ${count(more)} nodes`} can fail without loss of availability.`;
 }
 function awayProblem(node, { nodes, settings }) {
-  let replaced = node.state === "lost" ? "Other nodes make its copies anew." : "", after = settings?.replaceAfterSeconds ?? 0, soon = nodes.filter((other) => !isAway(other)).length >= (settings?.replicationFactor ?? 1 / 0) && after > 0 ? `If it stays away for ${span(after)}, others take its copies over.` : "";
+  let replaced = node.state === "lost" ? "Its replicas are being rebuilt on other nodes." : "", after = settings?.replaceAfterSeconds ?? 0, soon = nodes.filter((other) => !isAway(other)).length >= (settings?.replicationFactor ?? 1 / 0) && after > 0 ? `After ${span(after)} of downtime, its replicas are rebuilt on other nodes.` : "";
   return {
     id: `away ${node.id}`,
-    what: `${node.id} does not answer.`,
-    todo: `Start it again (it was at ${node.address}). ${replaced || soon}`.trim()
+    what: `${node.id} is not responding.`,
+    todo: `Restart it (its address was ${node.address}). ${replaced || soon}`.trim()
   };
 }
 function shardProblem(why, { nodes, shards }) {
@@ -6042,12 +6022,12 @@ function shardProblem(why, { nodes, shards }) {
   return [
     why === "no majority" ? {
       id: why,
-      what: `${which} ${have} too few copies that answer.`,
-      todo: "Start the nodes that are away. Nothing is lost, if their disks are whole."
+      what: `${which} ${have} too few reachable replicas for a quorum.`,
+      todo: "Start the nodes that are down. No data is lost if their disks are intact."
     } : {
       id: why,
       what: `${which} ${have} no leader.`,
-      todo: "The nodes choose one in seconds. If this lasts, look at their logs."
+      todo: "An election usually takes seconds. If this persists, check the nodes' logs."
     }
   ];
 }
@@ -6055,8 +6035,8 @@ function nodeProblem({ ready, writable, node, notReadyReason }) {
   return ready && writable ? [] : [
     {
       id: "node",
-      what: `${node} ${ready ? "takes no writes" : "does not serve"}${notReadyReason && `: ${notReadyReason}`}.`,
-      todo: "If this lasts, look at its disk and its log."
+      what: `${node} ${ready ? "is not accepting writes" : "is not serving requests"}${notReadyReason && `: ${notReadyReason}`}.`,
+      todo: "If this persists, check the node's disk and log."
     }
   ];
 }
@@ -6090,15 +6070,15 @@ function sentence({ nodes, shards, status }, away) {
   let out = shards.filter((shard) => obstacle(shard, nodes) !== "").length;
   if (out > 0) {
     let part = Math.ceil(100 * out / shards.length);
-    return out === shards.length ? "No document can be read or written." : `About ${part} % of the documents can be neither read nor written.`;
+    return out === shards.length ? "No document can be read or written." : `About ${part} % of the documents are unavailable.`;
   }
   if (!status.ready || !status.writable)
-    return `${status.node} ${status.ready ? "takes no writes" : "does not serve"}.`;
+    return `${status.node} ${status.ready ? "is not accepting writes" : "is not serving requests"}.`;
   if (away.length > 0) {
     let names = listed(away.map(({ id }) => id)), are = away.length === 1 ? "is" : "are";
-    return `All documents can be read and written, but ${names} ${are} away.`;
+    return `All documents can be read and written, but ${names} ${are} down.`;
   }
-  return `All is well. ${nodes.length === 1 ? "The node is" : `All ${several(nodes.length, "node")} are`} up.`;
+  return `Healthy. ${nodes.length === 1 ? "The node is" : `All ${several(nodes.length, "node")} are`} up.`;
 }
 
 // src/cluster.ts
@@ -6108,7 +6088,7 @@ async function ask() {
     admin.status({}, limit),
     admin.listNodes({}, limit),
     admin.listShards({}, limit),
-    // A node that runs alone may have none.
+    // A standalone node may have no cluster settings.
     admin.getClusterSettings({}, limit).then(
       (answer) => answer.settings,
       () => {
@@ -6210,7 +6190,7 @@ function Find() {
         {
           ref: field,
           type: "search",
-          "aria-label": "Find a document by the beginning of its key",
+          "aria-label": "Find a document by key prefix",
           placeholder: "Find a document   /"
         }
       )
@@ -6253,7 +6233,7 @@ function Table({
 }
 function Shell({ command, argument }) {
   return /* @__PURE__ */ a3("p", { class: "shell", children: [
-    "The same in a shell:",
+    "CLI equivalent:",
     " ",
     /* @__PURE__ */ a3("code", { children: [
       "kvstore ",
@@ -6274,10 +6254,10 @@ function Folders({ of }) {
 }
 var STATES = {
   up: "up",
-  down: "does not answer",
+  down: "down",
   lost: "lost",
-  draining: "gives its shards away",
-  leaving: "is leaving"
+  draining: "draining",
+  leaving: "leaving"
 };
 function NodeState({ node }) {
   let mood = isAway(node) ? "bad" : node.state === "up" ? "good" : "busy";
@@ -6292,15 +6272,15 @@ function waits({ change, target, voters }) {
 function Moves({ shards }) {
   let moving = shards.filter(({ change }) => change !== void 0), waiting = shards.filter(waits).length;
   return moving.length + waiting === 0 ? null : /* @__PURE__ */ a3("section", { children: [
-    /* @__PURE__ */ a3("h2", { children: "On the move" }),
+    /* @__PURE__ */ a3("h2", { children: "Replica moves" }),
     /* @__PURE__ */ a3("ul", { children: [
       moving.map(({ id, change }) => /* @__PURE__ */ a3("li", { children: [
-        "A copy of shard ",
+        "A replica of shard ",
         id,
         " ",
         change?.from && ` leaves ${change.from}`,
         change?.from && change.to && " and",
-        change?.to && ` goes to ${change.to}`,
+        change?.to && ` moves to ${change.to}`,
         ": ",
         change?.step,
         ",",
@@ -6322,13 +6302,13 @@ function Backups({ view: { cluster } }) {
   let schedule = cluster?.settings?.backups, every = schedule?.everySeconds ?? 0;
   return /* @__PURE__ */ a3($, { children: [
     /* @__PURE__ */ a3(Title, { text: "Backups" }),
-    cluster && (schedule === void 0 || every === 0) && /* @__PURE__ */ a3("p", { children: "The cluster makes none by itself. The commands below make one now, or one every day." }),
+    cluster && (schedule === void 0 || every === 0) && /* @__PURE__ */ a3("p", { children: "No backups are scheduled. Use the commands below to back up now or every day." }),
     cluster && schedule && every > 0 && /* @__PURE__ */ a3("dl", { class: "pairs", children: [
-      /* @__PURE__ */ a3("dt", { children: "Made every" }),
+      /* @__PURE__ */ a3("dt", { children: "Interval" }),
       /* @__PURE__ */ a3("dd", { children: span(every) }),
-      /* @__PURE__ */ a3("dt", { children: "The newest is of" }),
-      /* @__PURE__ */ a3("dd", { children: cluster.status.backupSeconds > 0 ? moment(1e3 * cluster.status.backupSeconds) : "no time yet" }),
-      /* @__PURE__ */ a3("dt", { children: "Kept are" }),
+      /* @__PURE__ */ a3("dt", { children: "Latest backup" }),
+      /* @__PURE__ */ a3("dd", { children: cluster.status.backupSeconds > 0 ? moment(1e3 * cluster.status.backupSeconds) : "none yet" }),
+      /* @__PURE__ */ a3("dt", { children: "Retention" }),
       /* @__PURE__ */ a3("dd", { children: kept(schedule) })
     ] }),
     cluster?.status.backupTrouble && /* @__PURE__ */ a3("div", { class: "failure", role: "alert", children: /* @__PURE__ */ a3("p", { children: [
@@ -6336,7 +6316,7 @@ function Backups({ view: { cluster } }) {
       " ",
       cluster.status.backupTrouble
     ] }) }),
-    /* @__PURE__ */ a3("p", { children: "Backups that you make yourself are listed only where they lie." }),
+    /* @__PURE__ */ a3("p", { children: "Manual backups are not shown here. They are listed only at their destination." }),
     /* @__PURE__ */ a3(Shell, { command: "backup create", argument: "s3://BUCKET/PATH" }),
     /* @__PURE__ */ a3(Shell, { command: "backup schedule --every 24h" })
   ] });
@@ -6344,9 +6324,9 @@ function Backups({ view: { cluster } }) {
 function kept({ keepLast, keepHourly, keepDaily, keepWeekly }) {
   let rules = [
     keepLast > 0 && `the last ${count(keepLast)}`,
-    keepHourly > 0 && `one of each of the last ${count(keepHourly)} hours`,
-    keepDaily > 0 && `one of each of the last ${count(keepDaily)} days`,
-    keepWeekly > 0 && `one of each of the last ${count(keepWeekly)} weeks`
+    keepHourly > 0 && `one for each of the last ${count(keepHourly)} hours`,
+    keepDaily > 0 && `one for each of the last ${count(keepDaily)} days`,
+    keepWeekly > 0 && `one for each of the last ${count(keepWeekly)} weeks`
   ];
   return listed(rules.filter((rule) => rule !== !1)) || "all";
 }
@@ -6432,7 +6412,7 @@ function Content({ entry: { text: text2, raw } }) {
           onChange: ({ currentTarget }) => setExact(currentTarget.checked)
         }
       ),
-      "Line breaks as they are stored"
+      "Show original formatting"
     ] }),
     /* @__PURE__ */ a3(Json, { text: exact ? text2 : indented(text2), label: "Document" })
   ] });
@@ -6485,7 +6465,7 @@ function ttlOf({ base, read: read2, expires }) {
       "invalid-argument",
       "INVALID_ARGUMENT",
       "INVALID_TTL",
-      `"${expires}" is no time.`
+      `"${expires}" is not a valid duration.`
     );
   return { ttl: base?.ttl !== void 0 && expires === shortSpan(base.ttl) ? Math.max(1, ttl - Math.floor((Date.now() - read2) / 1e3)) : ttl };
 }
@@ -6586,12 +6566,12 @@ function Editor({ name, base, done, folder = "" }) {
               onInput: ({ currentTarget }) => change({ expires: currentTarget.value })
             }
           ),
-          /* @__PURE__ */ a3("small", { id: "times", children: "such as 90s, 10m, 2h or 7d; empty: never" })
+          /* @__PURE__ */ a3("small", { id: "times", children: "for example 90s, 10m, 2h or 7d; leave empty for no expiry" })
         ] }),
         failure && /* @__PURE__ */ a3(Failure, { error: failure }),
         /* @__PURE__ */ a3("p", { class: "actions", children: [
-          /* @__PURE__ */ a3("button", { type: "submit", class: "main", disabled: saving, children: saving ? "Saving…" : other ? "Save your text over it" : "Save" }),
-          /* @__PURE__ */ a3("button", { type: "button", onClick: () => close(), children: other ? "Drop your text" : "Cancel" }),
+          /* @__PURE__ */ a3("button", { type: "submit", class: "main", disabled: saving, children: saving ? "Saving…" : other ? "Overwrite with your text" : "Save" }),
+          /* @__PURE__ */ a3("button", { type: "button", onClick: () => close(), children: other ? "Discard your text" : "Cancel" }),
           /* @__PURE__ */ a3("button", { type: "button", onClick: () => change({ text: indented(draft.text) }), children: "Indent" }),
           /* @__PURE__ */ a3("small", { children: "Ctrl+S saves" })
         ] })
@@ -6606,11 +6586,11 @@ function Conflict({
 }) {
   let heading = _2(null);
   return d2(() => heading.current?.focus(), [entry]), entry === void 0 ? /* @__PURE__ */ a3("section", { class: "conflict", children: [
-    /* @__PURE__ */ a3("h2", { ref: heading, tabIndex: -1, children: "Somebody has deleted this document meanwhile" }),
-    /* @__PURE__ */ a3("p", { children: "Save your text to store it anew, or drop it." })
+    /* @__PURE__ */ a3("h2", { ref: heading, tabIndex: -1, children: "This document was deleted while you were editing it" }),
+    /* @__PURE__ */ a3("p", { children: "Save your text to create it again, or discard your text." })
   ] }) : /* @__PURE__ */ a3("section", { class: "conflict", children: [
-    /* @__PURE__ */ a3("h2", { ref: heading, tabIndex: -1, children: isNew ? "There is a document under this key already" : "Somebody has saved another text meanwhile" }),
-    /* @__PURE__ */ a3("p", { children: "Nothing was overwritten. What your text lacks is marked. Change yours if you like, then choose." }),
+    /* @__PURE__ */ a3("h2", { ref: heading, tabIndex: -1, children: isNew ? "A document with this key already exists" : "This document changed while you were editing it" }),
+    /* @__PURE__ */ a3("p", { children: "Nothing was overwritten. Parts that are missing from your text are highlighted. Edit your text if needed, then overwrite or discard." }),
     /* @__PURE__ */ a3("h3", { children: [
       "Stored now (version ",
       `${entry.version}`,
@@ -6683,7 +6663,7 @@ function Document({ route, view }) {
     /* @__PURE__ */ a3(Folders, { of: key }),
     /* @__PURE__ */ a3(Title, { text: visible(key) }),
     failure && /* @__PURE__ */ a3(Failure, { error: failure }),
-    value === void 0 && failure === void 0 && /* @__PURE__ */ a3("p", { children: "Reading…" }),
+    value === void 0 && failure === void 0 && /* @__PURE__ */ a3("p", { children: "Loading…" }),
     entry && /* @__PURE__ */ a3(Facts, { entry, cluster: view.cluster }),
     /* @__PURE__ */ a3("p", { role: "status", children: saved }),
     editing && (value !== void 0 || drafts.has(key)) ? /* @__PURE__ */ a3(Editor, { name: key, base: entry, done }) : /* @__PURE__ */ a3($, { children: [
@@ -6697,7 +6677,7 @@ function Document({ route, view }) {
       ] }),
       value !== void 0 && entry === void 0 && /* @__PURE__ */ a3("p", { children: [
         "There is no document under this key. ",
-        /* @__PURE__ */ a3("a", { href: address("new", { key }), children: "Store one" })
+        /* @__PURE__ */ a3("a", { href: address("new", { key }), children: "Create one" })
       ] })
     ] }),
     /* @__PURE__ */ a3(Shell, { command: "get", argument: key })
@@ -6758,7 +6738,7 @@ function Deletion({ entry, close, again }) {
       visible(entry.key),
       "?"
     ] }),
-    failure?.kind === "version-mismatch" ? /* @__PURE__ */ a3("p", { role: "alert", children: "Somebody has changed it meanwhile. Nothing was deleted. The page behind shows the new text." }) : /* @__PURE__ */ a3("p", { children: "It cannot be brought back." }),
+    failure?.kind === "version-mismatch" ? /* @__PURE__ */ a3("p", { role: "alert", children: "The document has changed, so it was not deleted. The page now shows the new text." }) : /* @__PURE__ */ a3("p", { children: "This cannot be undone." }),
     failure && failure.kind !== "version-mismatch" && /* @__PURE__ */ a3(Failure, { error: failure }),
     /* @__PURE__ */ a3("p", { class: "actions", children: [
       /* @__PURE__ */ a3("button", { type: "button", onClick: () => dialog.current?.close(), children: "Keep it" }),
@@ -6818,11 +6798,11 @@ function Keys({ route }) {
     /* @__PURE__ */ a3(Title, { text: prefix === "" ? "All documents" : visible(prefix) + (whole ? "" : "…") }),
     /* @__PURE__ */ a3("p", { class: "actions", children: [
       /* @__PURE__ */ a3("a", { class: "button", href: address("new", { key: prefix }), children: "New document" }),
-      /* @__PURE__ */ a3("a", { class: "button", href: address("keys", { prefix, flat: flat === "" ? "yes" : "" }), children: flat === "" ? "Without folders" : "In folders" })
+      /* @__PURE__ */ a3("a", { class: "button", href: address("keys", { prefix, flat: flat === "" ? "yes" : "" }), children: flat === "" ? "Flat view" : "Folder view" })
     ] }),
     failure && /* @__PURE__ */ a3(Failure, { error: failure }),
-    value === void 0 && failure === void 0 && /* @__PURE__ */ a3("p", { children: "Reading…" }),
-    value?.rows.length === 0 && /* @__PURE__ */ a3("p", { children: prefix === "" ? "Nothing is stored yet." : "No key begins like this." }),
+    value === void 0 && failure === void 0 && /* @__PURE__ */ a3("p", { children: "Loading…" }),
+    value?.rows.length === 0 && /* @__PURE__ */ a3("p", { children: prefix === "" ? "Nothing is stored yet." : "No keys have this prefix." }),
     /* @__PURE__ */ a3("ul", { class: "rows", children: value?.rows.map((row) => /* @__PURE__ */ a3(
       Line,
       {
@@ -6907,7 +6887,7 @@ function NodePage({ route, view: { cluster } }) {
       other.id
     )) }),
     /* @__PURE__ */ a3(Title, { text: `Node ${id}` }),
-    node === void 0 ? /* @__PURE__ */ a3("p", { children: "The cluster has no node of this name." }) : /* @__PURE__ */ a3("p", { children: [
+    node === void 0 ? /* @__PURE__ */ a3("p", { children: "The cluster has no node with this id." }) : /* @__PURE__ */ a3("p", { children: [
       /* @__PURE__ */ a3(NodeState, { node }),
       " ",
       node.detail,
@@ -6916,9 +6896,9 @@ function NodePage({ route, view: { cluster } }) {
     ] }),
     /* @__PURE__ */ a3(Places, { id, cluster }),
     id === status.node ? /* @__PURE__ */ a3(Inside, { status }) : node && /* @__PURE__ */ a3("p", { children: [
-      "The console of ",
+      "Open the console on ",
       id,
-      " itself shows its disk, memory, speed and settings. This one is served by ",
+      " to see its disk, memory, latency and settings. This console is served by ",
       status.node,
       "."
     ] }),
@@ -6928,9 +6908,9 @@ function NodePage({ route, view: { cluster } }) {
 function Places({ id, cluster: { shards } }) {
   let leads = shards.filter(({ leader }) => leader === id), copies = shards.filter(({ leader, replicas }) => leader !== id && replicas.includes(id));
   return /* @__PURE__ */ a3("dl", { class: "pairs", children: [
-    /* @__PURE__ */ a3("dt", { children: "Leads shards" }),
+    /* @__PURE__ */ a3("dt", { children: "Leader of shards" }),
     /* @__PURE__ */ a3("dd", { children: /* @__PURE__ */ a3(ShardLinks, { shards: leads }) }),
-    /* @__PURE__ */ a3("dt", { children: "Holds copies of shards" }),
+    /* @__PURE__ */ a3("dt", { children: "Follower of shards" }),
     /* @__PURE__ */ a3("dd", { children: /* @__PURE__ */ a3(ShardLinks, { shards: copies }) })
   ] });
 }
@@ -6944,7 +6924,7 @@ function Inside({ status }) {
   });
   return /* @__PURE__ */ a3($, { children: [
     /* @__PURE__ */ a3("dl", { class: "pairs", children: [
-      /* @__PURE__ */ a3("dt", { children: "Running for" }),
+      /* @__PURE__ */ a3("dt", { children: "Uptime" }),
       /* @__PURE__ */ a3("dd", { children: span(status.uptimeSeconds) }),
       /* @__PURE__ */ a3("dt", { children: "Version" }),
       /* @__PURE__ */ a3("dd", { children: status.version }),
@@ -6960,7 +6940,7 @@ function Inside({ status }) {
     ] }),
     /* @__PURE__ */ a3(Speed, {}),
     /* @__PURE__ */ a3("details", { children: [
-      /* @__PURE__ */ a3("summary", { children: "Figures of the storage engine" }),
+      /* @__PURE__ */ a3("summary", { children: "Storage engine statistics" }),
       /* @__PURE__ */ a3("dl", { class: "pairs", children: Object.entries(status.engineFigures).sort(([left], [right]) => left.localeCompare(right)).map(([name, value]) => [
         /* @__PURE__ */ a3("dt", { children: name.replaceAll("_", " ") }, name),
         /* @__PURE__ */ a3("dd", { children: count(value) }, `${name}=`)
@@ -6999,7 +6979,7 @@ function Speed() {
       Table,
       {
         label: "Calls",
-        heads: ["Operation", "A second", "99 % are done within", "Failed", "Since the start"],
+        heads: ["Operation", "Calls/s", "p99 latency", "Failed", "Total since start"],
         children: operations.map(
           (op) => op !== void 0 && /* @__PURE__ */ a3("tr", { children: [
             /* @__PURE__ */ a3("th", { scope: "row", children: op.replaceAll("_", " ") }),
@@ -7012,7 +6992,7 @@ function Speed() {
       }
     ),
     /* @__PURE__ */ a3("p", { children: [
-      "Writes to the disk: 99 % are done within ",
+      "Write-ahead log sync latency (p99): ",
       time("kvstore_wal_fsync_duration_seconds", ""),
       "."
     ] })
@@ -7025,7 +7005,7 @@ function Settings() {
   return /* @__PURE__ */ a3("details", { children: [
     /* @__PURE__ */ a3("summary", { children: "Settings" }),
     failure && /* @__PURE__ */ a3(Failure, { error: failure }),
-    /* @__PURE__ */ a3(Table, { label: "Settings", heads: ["Name", "Value", "From"], children: value?.map(({ key, value: value2, origin }) => /* @__PURE__ */ a3("tr", { children: [
+    /* @__PURE__ */ a3(Table, { label: "Settings", heads: ["Name", "Value", "Source"], children: value?.map(({ key, value: value2, origin }) => /* @__PURE__ */ a3("tr", { children: [
       /* @__PURE__ */ a3("th", { scope: "row", children: key }),
       /* @__PURE__ */ a3("td", { children: value2 }),
       /* @__PURE__ */ a3("td", { children: origin })
@@ -7056,7 +7036,7 @@ function useObserved() {
 var MARKS = { well: "✓", weak: "!", broken: "✕" };
 function Overview({ view: { cluster, verdict, since, failure, heard } }) {
   let observed = useObserved();
-  return cluster === void 0 || verdict === void 0 ? /* @__PURE__ */ a3(Title, { text: "Asking the node…" }) : /* @__PURE__ */ a3($, { children: [
+  return cluster === void 0 || verdict === void 0 ? /* @__PURE__ */ a3(Title, { text: "Loading…" }) : /* @__PURE__ */ a3($, { children: [
     failure ? /* @__PURE__ */ a3(Title, { text: `The cluster at ${clock(heard)}` }) : /* @__PURE__ */ a3(Card, { verdict: withAlarms(verdict, observed?.alarms ?? []), since }),
     /* @__PURE__ */ a3(Figures, { cluster }),
     /* @__PURE__ */ a3(Nodes, { cluster, figures: observed?.nodes ?? [] }),
@@ -7085,7 +7065,7 @@ function Card({ verdict, since }) {
 function Hints({ alarms }) {
   let hints = alarms.filter(({ severity }) => severity !== "page").map(alarmProblem);
   return hints.length === 0 ? null : /* @__PURE__ */ a3("section", { children: [
-    /* @__PURE__ */ a3("h2", { children: "Worth a look" }),
+    /* @__PURE__ */ a3("h2", { children: "Warnings" }),
     /* @__PURE__ */ a3("ul", { children: hints.map(({ id, what, todo }) => /* @__PURE__ */ a3("li", { children: [
       /* @__PURE__ */ a3("strong", { children: what }),
       " ",
@@ -7128,10 +7108,10 @@ function Nodes({ cluster: { nodes }, figures }) {
         heads: [
           "Node",
           "State",
-          "Leads",
-          "Holds copies of",
-          "Calls a second",
-          "99 % are done within",
+          "Leader of",
+          "Replica of",
+          "Calls/s",
+          "p99 latency",
           "Disk free",
           ...zones.size > 1 ? ["Zone"] : [],
           "Address"
@@ -7170,7 +7150,7 @@ function Shards({ route, view: { cluster } }) {
   let { shards, nodes, status } = cluster, chosen = route.field("shard") === "" ? -1 : Number(route.field("shard")), from = Number(route.field("from")) || Math.max(0, Math.floor(chosen / ROWS_MAX2) * ROWS_MAX2);
   return /* @__PURE__ */ a3($, { children: [
     /* @__PURE__ */ a3(Title, { text: "Shards" }),
-    /* @__PURE__ */ a3("p", { children: "Each document is in one shard. One node leads the shard, others hold copies." }),
+    /* @__PURE__ */ a3("p", { children: "Each document is in one shard. Each shard has one leader, and its other replicas are followers." }),
     /* @__PURE__ */ a3(Moves, { shards }),
     /* @__PURE__ */ a3(
       Table,
@@ -7178,11 +7158,11 @@ function Shards({ route, view: { cluster } }) {
         label: "Shards",
         heads: [
           "Shard",
-          "Led by",
+          "Leader",
           ...nodes.map((node) => /* @__PURE__ */ a3($, { children: [
             node.id,
             " ",
-            isAway(node) && /* @__PURE__ */ a3("span", { class: "state bad", children: "away" })
+            isAway(node) && /* @__PURE__ */ a3("span", { class: "state bad", children: "down" })
           ] })),
           "Documents",
           "Size"
@@ -7226,7 +7206,7 @@ function Line2({ shard, nodes, asked, chosen }) {
   ] });
 }
 function role({ leader, replicas, learners, change }, id) {
-  return id === leader ? "leads" : change?.to === id ? `${change.step} ${count(100 * change.progress)} %` : learners.includes(id) ? "copying" : replicas.includes(id) ? "copy" : "";
+  return id === leader ? "leader" : change?.to === id ? `${change.step} ${count(100 * change.progress)} %` : learners.includes(id) ? "copying" : replicas.includes(id) ? "follower" : "";
 }
 
 // src/pages/slow.tsx
@@ -7242,30 +7222,30 @@ function Slow({ view: { cluster } }) {
   return /* @__PURE__ */ a3($, { children: [
     /* @__PURE__ */ a3(Title, { text: "Slowest calls" }),
     /* @__PURE__ */ a3("p", { children: [
-      "Those that ",
+      "The slowest calls that ",
       value?.node ?? cluster?.status.node ?? "the node",
-      " has answered in the last hour. Other nodes list their own."
+      " served in the last hour. Other nodes list their own."
     ] }),
     failure && /* @__PURE__ */ a3(Failure, { error: failure }),
     value && /* @__PURE__ */ a3(
       Table,
       {
         label: "Slowest calls",
-        heads: ["Call", "Key", "Took", "Queue", "Log", "Majority", "Apply", "At", "Refused"],
+        heads: ["Call", "Key", "Duration", "Queue", "Log", "Majority", "Apply", "Time", "Error"],
         children: value.calls.map((call) => /* @__PURE__ */ a3(Line3, { call }, `${call.beganMs} ${call.key} ${call.seconds}`))
       }
     ),
-    /* @__PURE__ */ a3("p", { class: "actions", children: /* @__PURE__ */ a3("button", { type: "button", onClick: again, children: "Look again" }) }),
-    /* @__PURE__ */ a3("h2", { children: "The way of a write" }),
+    /* @__PURE__ */ a3("p", { class: "actions", children: /* @__PURE__ */ a3("button", { type: "button", onClick: again, children: "Refresh" }) }),
+    /* @__PURE__ */ a3("h2", { children: "Stages of a write" }),
     /* @__PURE__ */ a3("dl", { class: "pairs", children: [
       /* @__PURE__ */ a3("dt", { children: "Queue" }),
-      /* @__PURE__ */ a3("dd", { children: "until the leader of its shard takes it. Long: there are many writes, or no leader." }),
+      /* @__PURE__ */ a3("dd", { children: "Until the shard's leader accepts the write. High under heavy load or without a leader." }),
       /* @__PURE__ */ a3("dt", { children: "Log" }),
-      /* @__PURE__ */ a3("dd", { children: "until the leader has it on disk. Long: its disk is slow." }),
+      /* @__PURE__ */ a3("dd", { children: "Until the write is on the leader's disk. High if that disk is slow." }),
       /* @__PURE__ */ a3("dt", { children: "Majority" }),
-      /* @__PURE__ */ a3("dd", { children: "until most nodes have it. Long: their disks or the network are slow." }),
+      /* @__PURE__ */ a3("dd", { children: "Until a majority of replicas has the write. High if their disks or the network are slow." }),
       /* @__PURE__ */ a3("dt", { children: "Apply" }),
-      /* @__PURE__ */ a3("dd", { children: "until it can be read. Long: the storage engine is behind." })
+      /* @__PURE__ */ a3("dd", { children: "Until the write is visible to reads. High if the storage engine is falling behind." })
     ] }),
     /* @__PURE__ */ a3(Shell, { command: "slow" })
   ] });
@@ -7340,9 +7320,9 @@ function Console() {
 }
 function Silence({ view: { cluster, failure, heard } }) {
   return /* @__PURE__ */ a3("div", { role: "alert", children: failure && /* @__PURE__ */ a3("p", { class: "silence", children: [
-    /* @__PURE__ */ a3("strong", { children: cluster ? `${cluster.status.node} has not answered since ${clock(heard)}.` : "The node does not answer." }),
+    /* @__PURE__ */ a3("strong", { children: cluster ? `${cluster.status.node} has not responded since ${clock(heard)}.` : "The node is not responding." }),
     " ",
-    failure.reason === "" ? "Start it, or open the console of another node. This page goes on by itself." : `${failure.message} ${advice(failure)}`
+    failure.reason === "" ? "Start it, or open the console of another node. This page reconnects automatically." : `${failure.message} ${advice(failure)}`
   ] }) });
 }
 J(/* @__PURE__ */ a3(Console, {}), document.body);

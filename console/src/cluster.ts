@@ -1,4 +1,4 @@
-// Asks the node about the cluster again and again, for as long as the page is seen.
+// Polls the node for the cluster's state while the page is visible.
 
 import { useEffect, useState } from "preact/hooks";
 
@@ -6,15 +6,15 @@ import { admin, errorOf, type KvError } from "./api.js";
 import { type Cluster, judge, type Verdict } from "./verdict.js";
 
 const PAUSE_MS = 1_500;
-/** With the pause, silence is told within five seconds. */
+/** Together with the poll interval, this reports an unresponsive node within five seconds. */
 const TIMEOUT_MS = 2_000;
-/** After a longer gap between two answers, nobody knows when a problem began. */
+/** After a longer gap between responses, the start time of a problem is unknown. */
 const GAP_MAX_MS = 10_000;
 
-/** The beginning of a problem, as far as this page has seen it. */
+/** When this page first observed a problem. */
 export interface Since {
   readonly at: number;
-  /** It was there when this page first looked. */
+  /** True if the problem already existed at the first poll. */
   readonly before: boolean;
 }
 
@@ -22,9 +22,9 @@ export interface View {
   readonly cluster: Cluster | undefined;
   readonly verdict: Verdict | undefined;
   readonly since: ReadonlyMap<string, Since>;
-  /** The failure of the last question. `undefined`: the node has answered. */
+  /** The error of the last poll, or `undefined` if it succeeded. */
   readonly failure: KvError | undefined;
-  /** The time of the last answer, or of the first question. */
+  /** The time of the last response, or else of the first request. */
   readonly heard: number;
 }
 
@@ -34,7 +34,7 @@ async function ask(): Promise<Cluster> {
     admin.status({}, limit),
     admin.listNodes({}, limit),
     admin.listShards({}, limit),
-    // A node that runs alone may have none.
+    // A standalone node may have no cluster settings.
     admin.getClusterSettings({}, limit).then(
       (answer) => answer.settings,
       () => undefined,
@@ -53,7 +53,7 @@ function answered(last: View, cluster: Cluster): View {
   return { cluster, verdict, since, failure: undefined, heard: now };
 }
 
-/** Returns what is known of the cluster, and keeps it fresh. */
+/** Returns the latest known cluster state, and keeps polling it. */
 export function useCluster(): View {
   const [view, setView] = useState<View>({
     cluster: undefined,

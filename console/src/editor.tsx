@@ -1,5 +1,5 @@
-// Edits a document, or makes one. Saves only over the version that was read. When somebody else was
-// faster, both texts are shown, and a person decides.
+// Edits or creates a document. A save is conditional on the version that was read. On a conflict,
+// the editor shows both texts and lets the user decide.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 
@@ -9,7 +9,7 @@ import { Failure, useFocus } from "./parts.js";
 import { seconds, shortSpan } from "./text.js";
 import { Bytes, Scrolled } from "./value.js";
 
-/** A text that is not saved yet. */
+/** An unsaved edit. */
 interface Draft {
   /** The document that was read. `undefined`: there was none. */
   readonly base: Entry | undefined;
@@ -19,7 +19,7 @@ interface Draft {
   expires: string;
 }
 
-/** Drafts by key. They outlive their page, so that no link in the console loses one. */
+/** Drafts by key. They outlive their page, so that navigating within the console loses no edits. */
 export const drafts = new Map<string, Draft>();
 
 addEventListener("beforeunload", (event) => {
@@ -28,7 +28,7 @@ addEventListener("beforeunload", (event) => {
   }
 });
 
-/** A write on its way. Sent again as it is, it is applied once. */
+/** A write in flight. Resending it unchanged applies it only once. */
 interface Attempt {
   readonly key: string;
   readonly text: string;
@@ -37,12 +37,12 @@ interface Attempt {
 }
 
 interface Props {
-  /** The key. Empty: it is asked for. */
+  /** The key. If empty, the editor prompts for it. */
   readonly name: string;
   readonly base: Entry | undefined;
   /** Gets the new version, or `undefined` when nothing was saved. */
   done(version: bigint | undefined, key: string): void;
-  /** For a new document: the text that its key begins with. */
+  /** For a new document, the initial key prefix. */
   readonly folder?: string;
 }
 
@@ -51,7 +51,7 @@ function begin(key: string, base: Entry | undefined): Draft {
   return { base, read: Date.now(), key, text: base?.text ?? "", expires };
 }
 
-/** Returns the seconds until the document expires. The moment stays, unless it was changed. */
+/** Returns the TTL to save. The original expiry time is kept unless the user changed the field. */
 function ttlOf({ base, read, expires }: Draft): { ttl?: number } {
   if (expires.trim() === "") {
     return {};
@@ -62,7 +62,7 @@ function ttlOf({ base, read, expires }: Draft): { ttl?: number } {
       "invalid-argument",
       "INVALID_ARGUMENT",
       "INVALID_TTL",
-      `"${expires}" is no time.`,
+      `"${expires}" is not a valid duration.`,
     );
   }
   const kept = base?.ttl !== undefined && expires === shortSpan(base.ttl);
@@ -78,14 +78,14 @@ export function Editor({ name, base, done, folder = "" }: Props) {
   const [, redraw] = useState(0);
   const [saving, setSaving] = useState(false);
   const [failure, setFailure] = useState<KvError>();
-  /** The document that is in the way, once there is one. */
+  /** The conflicting document, after a version mismatch. */
   const [other, setOther] = useState<{ entry: Entry | undefined }>();
   const attempt = useRef<Attempt | undefined>(undefined);
   const form = useRef<HTMLFormElement>(null);
   const first = useFocus<HTMLInputElement & HTMLTextAreaElement>();
 
   useLayoutEffect(() => {
-    // A new key goes on behind its folder; a text is read from its start.
+    // Place the caret after the folder for a new key, and at the start for an existing document.
     const caret = name === "" ? draft.key.length : 0;
     first.current?.setSelectionRange(caret, caret);
   }, []);
@@ -97,7 +97,7 @@ export function Editor({ name, base, done, folder = "" }: Props) {
   };
   const close = (version?: bigint): void => {
     drafts.delete(name);
-    // A save may end when its person is on another page already.
+    // The save may finish after the user has navigated away.
     if (form.current) {
       done(version, draft.key);
     }
@@ -197,15 +197,15 @@ export function Editor({ name, base, done, folder = "" }: Props) {
           aria-describedby="times"
           onInput={({ currentTarget }) => change({ expires: currentTarget.value })}
         />
-        <small id="times">such as 90s, 10m, 2h or 7d; empty: never</small>
+        <small id="times">for example 90s, 10m, 2h or 7d; leave empty for no expiry</small>
       </label>
       {failure && <Failure error={failure} />}
       <p class="actions">
         <button type="submit" class="main" disabled={saving}>
-          {saving ? "Saving…" : other ? "Save your text over it" : "Save"}
+          {saving ? "Saving…" : other ? "Overwrite with your text" : "Save"}
         </button>
         <button type="button" onClick={() => close()}>
-          {other ? "Drop your text" : "Cancel"}
+          {other ? "Discard your text" : "Cancel"}
         </button>
         <button type="button" onClick={() => change({ text: indented(draft.text) })}>
           Indent
@@ -216,7 +216,7 @@ export function Editor({ name, base, done, folder = "" }: Props) {
   );
 }
 
-/** The document that somebody else has saved, with what differs from the own text. */
+/** Shows the version that another client saved, highlighting how it differs from the draft. */
 function Conflict({
   entry,
   mine,
@@ -232,9 +232,9 @@ function Conflict({
     return (
       <section class="conflict">
         <h2 ref={heading} tabIndex={-1}>
-          Somebody has deleted this document meanwhile
+          This document was deleted while you were editing it
         </h2>
-        <p>Save your text to store it anew, or drop it.</p>
+        <p>Save your text to create it again, or discard your text.</p>
       </section>
     );
   }
@@ -242,12 +242,12 @@ function Conflict({
     <section class="conflict">
       <h2 ref={heading} tabIndex={-1}>
         {isNew
-          ? "There is a document under this key already"
-          : "Somebody has saved another text meanwhile"}
+          ? "A document with this key already exists"
+          : "This document changed while you were editing it"}
       </h2>
       <p>
-        Nothing was overwritten. What your text lacks is marked. Change yours if you like, then
-        choose.
+        Nothing was overwritten. Parts that are missing from your text are highlighted. Edit your
+        text if needed, then overwrite or discard.
       </p>
       <h3>Stored now (version {`${entry.version}`})</h3>
       {entry.raw ? (

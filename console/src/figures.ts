@@ -1,4 +1,4 @@
-// Reads the node's metrics, in the text form of Prometheus.
+// Parses the node's metrics in the Prometheus text format.
 
 /** The metrics that the page of a node shows. */
 export const PATH = `actuator/prometheus?includedNames=${[
@@ -7,7 +7,7 @@ export const PATH = `actuator/prometheus?includedNames=${[
   "kvstore_wal_fsync_duration_seconds",
 ].join()}`;
 
-/** A series by its name and labels, as they are written: `name{op="get"}`. */
+/** Maps each series, such as `name{op="get"}`, to its value. */
 export type Sample = ReadonlyMap<string, number>;
 
 export function sampleOf(text: string): Sample {
@@ -20,7 +20,7 @@ export function sampleOf(text: string): Sample {
   );
 }
 
-/** Returns by how much a series has grown. After a restart it begins anew. */
+/** Returns the increase of a counter, allowing for a reset after a restart. */
 export function growth(series: string, now: Sample, before: Sample): number {
   const value = now.get(series) ?? 0;
   const start = before.get(series) ?? 0;
@@ -28,8 +28,8 @@ export function growth(series: string, now: Sample, before: Sample): number {
 }
 
 /**
- * Returns the seconds that 99 of 100 events between two samples stayed below: the bound of a
- * bucket. `undefined`: there were none. `labels` such as `op="get",`.
+ * Returns the p99 latency in seconds between two samples, as a histogram bucket bound, or
+ * `undefined` if there were no events. `labels` has the form `op="get",`.
  */
 export function slowest(
   name: string,

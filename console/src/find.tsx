@@ -5,7 +5,7 @@ import { useEffect, useRef } from "preact/hooks";
 import { kv } from "./api.js";
 import { address, go } from "./route.js";
 
-/** Returns where a search leads: to the document, if no other key begins like it. */
+/** Returns the URL for a search: the document if it is the only match, or else the key list. */
 async function found(text: string): Promise<string> {
   const keys: string[] = [];
   try {
@@ -13,7 +13,7 @@ async function found(text: string): Promise<string> {
       keys.push(key);
     }
   } catch {
-    // The list tells what is wrong.
+    // The key list will show the error.
   }
   return keys.length === 1 && keys[0] === text
     ? address("document", { key: text })
@@ -45,7 +45,7 @@ export function Find() {
         <input
           ref={field}
           type="search"
-          aria-label="Find a document by the beginning of its key"
+          aria-label="Find a document by key prefix"
           placeholder="Find a document   /"
         />
       </form>

@@ -1,5 +1,5 @@
-// JSON as text. Nothing here parses a value, because that would round large numbers: the text that
-// was stored is shown and saved character by character.
+// Handles JSON as text. Values are never parsed, because that would round large numbers. The stored
+// text is shown and saved character for character.
 
 export type Kind = "name" | "string" | "number" | "word" | "mark" | "space";
 
@@ -12,7 +12,7 @@ const TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|(-?\d[\d.eE+-]*)|([a-z]+)|([{}[
 /** Deeper levels are not indented further, which bounds the length of the result. */
 const INDENTED_MAX = 40;
 
-/** Splits a text into its tokens. Together they are the text again, also if it is not JSON. */
+/** Splits a text into tokens. Concatenating them restores the text, even if it is invalid JSON. */
 export function* tokens(text: string): Generator<Token, void, undefined> {
   for (const [all, string, colon, number, word, , space] of text.matchAll(TOKEN)) {
     if (string !== undefined) {
@@ -34,7 +34,7 @@ export function* tokens(text: string): Generator<Token, void, undefined> {
   }
 }
 
-/** Returns the text with line breaks and indents for people. Changes only white space. */
+/** Pretty-prints the text. Changes only white space. */
 export function indented(text: string): string {
   const parts: string[] = [];
   let depth = 0;
@@ -65,8 +65,8 @@ export function indented(text: string): string {
 }
 
 /**
- * Returns an edited text with the line ends of the stored one. A text field has only "\n". Lines
- * before and behind the change keep their ends; new lines get that of the first line.
+ * Restores the stored line endings in an edited text, because a text field uses only "\n".
+ * Unchanged lines keep their endings, and new lines get the ending of the first line.
  */
 export function withLineEnds(stored: string, edited: string): string {
   if (!stored.includes("\r")) {
@@ -93,7 +93,7 @@ export function withLineEnds(stored: string, edited: string): string {
   return after.map((line, index) => line + endOf(index)).join("");
 }
 
-/** Most pairs of tokens that are compared. Larger differences are marked as a whole. */
+/** The maximum number of token pairs to compare. A larger difference is marked as one block. */
 const PAIRS_MAX = 1_000_000;
 
 /** Splits `text` into parts that `other` has and parts that it lacks. Spaces do not count. */
@@ -127,13 +127,13 @@ export function changes(text: string, other: string): { text: string; changed: b
   return parts;
 }
 
-/** Returns the places in `left` of the longest sequence that is in `right` too. */
+/** Returns the indexes in `left` of the longest common subsequence with `right`. */
 function common(left: readonly string[], right: readonly string[]): ReadonlySet<number> {
   const kept = new Set<number>();
   if (left.length * right.length > PAIRS_MAX) {
     return kept;
   }
-  // The length of that sequence from each pair of places on.
+  // The length of the longest common subsequence that starts at each pair of indexes.
   const width = right.length + 1;
   const lengths = new Uint32Array((left.length + 1) * width);
   const length = (i: number, j: number): number => lengths[i * width + j] ?? 0;

@@ -1,5 +1,5 @@
-// One page of keys, with folders. A folder costs one small question, however many keys are in it:
-// the next question begins behind it.
+// Lists one page of keys, grouped into folders. A folder costs one small request regardless of its
+// size, because the next request starts after the folder.
 
 /** A key as a listing needs it. */
 export interface Key {
@@ -13,24 +13,24 @@ export type Row = { readonly folder: string } | { readonly key: Key };
 
 export interface Listing {
   readonly rows: readonly Row[];
-  /** Where the next page begins: the `after` of its request. Empty: this is the last one. */
+  /** The `after` value for the next page. Empty on the last page. */
   readonly next: string;
 }
 
 export interface Request {
   readonly prefix: string;
-  /** The last key or folder of the page before. Empty: from the start. */
+  /** The last key or folder of the previous page. Empty for the first page. */
   readonly after: string;
   /** All keys, without folders. */
   readonly flat: boolean;
 }
 
-/** Reads the first `limit` keys from `start` on, or fewer where the prefix ends. */
+/** Reads up to `limit` keys with the prefix, starting at `start`. */
 export type Read = (start: string, limit: number) => Promise<readonly Key[]>;
 
 export const ROWS_MAX = 100;
 
-/** Returns the folder of a key below a prefix. Empty: the key is in none. */
+/** Returns a key's folder below the prefix, or an empty string if it is not in a folder. */
 function folderOf(key: string, { prefix, flat }: Request): string {
   const slash = flat ? -1 : key.indexOf("/", prefix.length);
   return key.slice(0, slash + 1);
@@ -41,7 +41,7 @@ function behind(folder: string): string {
   return `${folder.slice(0, -1)}0`;
 }
 
-/** Reads a page. `show` gets the rows that are known already, while further ones are read. */
+/** Reads a page. `show` receives the rows found so far while more are being read. */
 export async function list(
   read: Read,
   request: Request,
@@ -49,7 +49,7 @@ export async function list(
 ): Promise<Listing> {
   const rows: Row[] = [];
   let last = request.after;
-  // One more than is shown tells if there is a next page, and the last key comes again.
+  // Read two extra keys: one reveals whether there is a next page, and one repeats the last key.
   let limit = ROWS_MAX + 2;
   for (;;) {
     const inFolder = last !== "" && folderOf(last, request) === last;
@@ -71,7 +71,7 @@ export async function list(
       return { rows, next: "" };
     }
     show([...rows]);
-    // Small questions while each finds little but one folder.
+    // Keep requests small while each of them yields little more than one folder.
     limit = Math.min(Math.max(2 * (rows.length - known), 2), ROWS_MAX + 2);
   }
 }

@@ -1,4 +1,4 @@
-// Loads what a page shows, and goes on by itself when a node was away.
+// Loads a page's data, and retries automatically while a node is down.
 
 import { useEffect, useState } from "preact/hooks";
 
@@ -9,13 +9,13 @@ const PAUSE_MS = 2_000;
 export interface Loaded<T> {
   readonly value: T | undefined;
   readonly failure: KvError | undefined;
-  /** Loads anew. The old value stays until then. */
+  /** Reloads. The old value stays visible until the new one arrives. */
   again(): void;
 }
 
 /**
- * Runs `load` once. A failure that passes is followed by another try. `show` takes parts of the
- * value while it is not complete.
+ * Runs `load` once, retrying after transient errors. `load` can call `show` to display partial
+ * results.
  */
 export function useLoaded<T>(
   load: (signal: AbortSignal, show: (part: T) => void) => Promise<T>,

@@ -1,4 +1,4 @@
-// The frame around the pages: their links, the search, and the news that the node is silent.
+// The page layout: navigation, search, and the banner for an unresponsive node.
 
 import { type ComponentType, render } from "preact";
 import { useEffect, useRef } from "preact/hooks";
@@ -47,7 +47,7 @@ function Console() {
   const main = useRef<HTMLElement>(null);
   const before = useRef(hash);
   useEffect(() => {
-    // A new page begins at its heading, for readers of screens and for the next Tab.
+    // Move focus to the new page's heading, for screen readers and keyboard navigation.
     if (before.current !== hash && !main.current?.contains(document.activeElement)) {
       main.current?.querySelector("h1")?.focus({ preventScroll: true });
       scrollTo(0, 0);
@@ -82,7 +82,7 @@ function Console() {
   );
 }
 
-/** Tells that what is shown may be old, because the node does not answer. */
+/** Warns that the data may be stale because the node is not responding. */
 function Silence({ view: { cluster, failure, heard } }: { view: View }) {
   return (
     <div role="alert">
@@ -90,11 +90,11 @@ function Silence({ view: { cluster, failure, heard } }: { view: View }) {
         <p class="silence">
           <strong>
             {cluster
-              ? `${cluster.status.node} has not answered since ${clock(heard)}.`
-              : "The node does not answer."}
+              ? `${cluster.status.node} has not responded since ${clock(heard)}.`
+              : "The node is not responding."}
           </strong>{" "}
           {failure.reason === ""
-            ? "Start it, or open the console of another node. This page goes on by itself."
+            ? "Start it, or open the console of another node. This page reconnects automatically."
             : `${failure.message} ${advice(failure)}`}
         </p>
       )}

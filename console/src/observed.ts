@@ -1,4 +1,4 @@
-// Asks for the alarms and present figures of all nodes, for as long as the page is seen.
+// Polls the alarms and current metrics of all nodes while the page is visible.
 
 import { useEffect, useState } from "preact/hooks";
 
@@ -6,10 +6,10 @@ import type { ObserveResponse } from "../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "./api.js";
 
 const PAUSE_MS = 2_000;
-/** The node waits a second for the others. */
+/** The node waits up to one second for its peers. */
 const TIMEOUT_MS = 3_000;
 
-/** Returns the last answer. `undefined`: there was none, as from an older node. */
+/** Returns the last response, or `undefined` if there is none, as with an older release. */
 export function useObserved(): ObserveResponse | undefined {
   const [observed, setObserved] = useState<ObserveResponse>();
   useEffect(() => {

@@ -1,4 +1,4 @@
-// Parts that several pages show.
+// Components shared by several pages.
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef } from "preact/hooks";
@@ -23,7 +23,7 @@ export function Title({ text }: { text: string }) {
   return <h1 tabIndex={-1}>{text}</h1>;
 }
 
-/** Gives the focus to an element as soon as it is there, so that no key that is pressed is lost. */
+/** Focuses an element as soon as it is mounted, so that no keystroke is lost. */
 export function useFocus<T extends HTMLElement>() {
   const element = useRef<T>(null);
   useLayoutEffect(() => element.current?.focus(), []);
@@ -71,11 +71,11 @@ export function Table({
   );
 }
 
-/** The command that does the same in a shell, and its last argument, which may need quotes. */
+/** Shows the equivalent CLI command. Its last argument is quoted if necessary. */
 export function Shell({ command, argument }: { command: string; argument?: string }) {
   return (
     <p class="shell">
-      The same in a shell:{" "}
+      CLI equivalent:{" "}
       <code>
         kvstore {command} {argument && quoted(argument)}
       </code>
@@ -103,10 +103,10 @@ export function Folders({ of }: { of: string }) {
 
 const STATES: Record<string, string> = {
   up: "up",
-  down: "does not answer",
+  down: "down",
   lost: "lost",
-  draining: "gives its shards away",
-  leaving: "is leaving",
+  draining: "draining",
+  leaving: "leaving",
 };
 
 export function NodeState({ node }: { node: Node }) {
@@ -118,7 +118,7 @@ export function NodeLink({ id }: { id: string }) {
   return <a href={address("node", { id })}>{id}</a>;
 }
 
-/** Tells if a shard's copies are not where they shall be, and none is on its way yet. */
+/** True if a shard's replicas differ from its target placement and no move has started. */
 function waits({ change, target, voters }: Shard): boolean {
   return (
     change === undefined &&
@@ -127,7 +127,7 @@ function waits({ change, target, voters }: Shard): boolean {
   );
 }
 
-/** The copies of shards that are on their way. Nothing, when none is. */
+/** Lists the replica moves in progress. Renders nothing if there are none. */
 export function Moves({ shards }: { shards: readonly Shard[] }) {
   const moving = shards.filter(({ change }) => change !== undefined);
   const waiting = shards.filter(waits).length;
@@ -136,13 +136,13 @@ export function Moves({ shards }: { shards: readonly Shard[] }) {
   }
   return (
     <section>
-      <h2>On the move</h2>
+      <h2>Replica moves</h2>
       <ul>
         {moving.map(({ id, change }) => (
           <li key={id}>
-            A copy of shard {id} {change?.from && ` leaves ${change.from}`}
+            A replica of shard {id} {change?.from && ` leaves ${change.from}`}
             {change?.from && change.to && " and"}
-            {change?.to && ` goes to ${change.to}`}: {change?.step},{" "}
+            {change?.to && ` moves to ${change.to}`}: {change?.step},{" "}
             {count(100 * (change?.progress ?? 0))} %
             {change?.secondsLeft !== undefined && `, ${span(change.secondsLeft)} left`}
           </li>

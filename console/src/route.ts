@@ -1,19 +1,18 @@
-// Addresses inside the console, such as `#/keys?prefix=user/`. All state that a colleague should
-// see too is in them.
+// Console URLs, such as `#/keys?prefix=user/`. They hold all the state needed to share a view.
 
 import { useEffect, useState } from "preact/hooks";
 
 export type Page = "" | "keys" | "document" | "new" | "shards" | "node" | "slow" | "backups";
 
-/** A place in the console. */
+/** A parsed console URL. */
 export interface Route {
   /** An unknown page is shown as the overview. */
   readonly page: string;
-  /** Empty for a field that the address does not have. */
+  /** Returns a query field, or an empty string if the URL does not have it. */
   field(name: string): string;
 }
 
-/** Reads the part of an address from `#` on. */
+/** Parses a URL fragment, including its `#`. */
 export function parse(hash: string): Route {
   const [path = "", query = ""] = hash.replace(/^#\/?/, "").split(/\?(.*)/s);
   const fields = new URLSearchParams(query);
@@ -23,12 +22,12 @@ export function parse(hash: string): Route {
 /** Returns the address of a page. Empty fields are left out. */
 export function address(page: Page, fields: Record<string, string> = {}): string {
   const given = Object.entries(fields).filter(([, value]) => value !== "");
-  // Slashes and colons are legal there, and keys are full of them.
+  // Leave slashes and colons unescaped: they are legal in a fragment and common in keys.
   const query = new URLSearchParams(given).toString().replace(/%2F/g, "/").replace(/%3A/g, ":");
   return `#/${page}${query && `?${query}`}`;
 }
 
-/** Goes to an address. `replace`: the place before is not kept for the back button. */
+/** Navigates to a URL. With `replace`, the current page is dropped from the history. */
 export function go(to: string, replace = false): void {
   if (replace) {
     location.replace(to);
@@ -37,7 +36,7 @@ export function go(to: string, replace = false): void {
   }
 }
 
-/** Returns the part of the address from `#` on, and follows it. */
+/** Returns the URL fragment, and re-renders when it changes. */
 export function useHash(): string {
   const [hash, setHash] = useState(location.hash);
   useEffect(() => {

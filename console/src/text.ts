@@ -1,19 +1,19 @@
-// Numbers, times and names as people read them.
+// Formats numbers, times and names for display.
 
 const COUNT = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const SMALL = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
 
-/** Writes a number; below 10 with two digits. */
+/** Formats a number, with two significant digits if it is below 10. */
 export function count(value: number): string {
   return value < 10 ? SMALL.format(value) : COUNT.format(value);
 }
 
-/** Writes a number with its noun: "1 node", "3 nodes". */
+/** Formats a count with its noun: "1 node", "3 nodes". */
 export function several(value: number, noun: string): string {
   return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 }
 
-/** Writes a list as in a sentence: "a, b and c". Names `max` at most. */
+/** Formats a list as "a, b and c", showing at most `max` names. */
 export function listed(names: readonly string[], max = 5): string {
   const shown =
     names.length > max ? [...names.slice(0, max - 1), `${names.length - max + 1} more`] : names;
@@ -33,7 +33,7 @@ export function bytes(value: number): string {
 const UNITS = { d: 86_400, h: 3_600, m: 60, s: 1 } as const;
 const UNIT_NAMES = { d: "day", h: "hour", m: "min", s: "s" } as const;
 
-/** Writes a time span with its two largest units: "2 hours 5 min". */
+/** Formats a duration with its two largest units: "2 hours 5 min". */
 export function span(seconds: number): string {
   const parts: string[] = [];
   let left = Math.round(seconds);
@@ -48,7 +48,7 @@ export function span(seconds: number): string {
   return parts.slice(0, 2).join(" ") || "0 s";
 }
 
-/** Writes a time span as `seconds` reads it: "2h 5m". Exact. */
+/** Formats a duration exactly, in the form that `seconds` parses: "2h 5m". */
 export function shortSpan(total: number): string {
   let left = total;
   const parts = (["d", "h", "m", "s"] as const).map((unit) => {
@@ -59,7 +59,7 @@ export function shortSpan(total: number): string {
   return parts.filter(Boolean).join(" ");
 }
 
-/** Reads "90", "10m" or "1h 30m" as seconds. `undefined`: the text is no time span. */
+/** Parses "90", "10m" or "1h 30m" as seconds. Returns `undefined` if the text is invalid. */
 export function seconds(text: string): number | undefined {
   const parts =
     text
@@ -72,10 +72,10 @@ export function seconds(text: string): number | undefined {
   }, 0);
 }
 
-/** Characters that do not show, or that change how others are shown. */
+/** Characters that are invisible or that affect how other characters are rendered. */
 const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 
-/** Writes a key so that all its characters can be seen. */
+/** Escapes the invisible characters in a key. */
 export function visible(key: string): string {
   return key.replace(HIDDEN, (hidden) => `\\u{${hidden.codePointAt(0)?.toString(16)}}`);
 }
@@ -87,12 +87,12 @@ export function quoted(argument: string): string {
     : `'${argument.replaceAll("'", "'\\''")}'`;
 }
 
-/** Writes a short time: "0.35 ms", "12 ms", "1.4 s". */
+/** Formats a latency: "0.35 ms", "12 ms", "1.4 s". */
 export function duration(seconds: number): string {
   return seconds < 1 ? `${count(1000 * seconds)} ms` : `${count(seconds)} s`;
 }
 
-/** Writes a day with its time. */
+/** Formats a date and time. */
 export function moment(time: number): string {
   return new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
 }

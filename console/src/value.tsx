@@ -1,5 +1,5 @@
-// Shows values: JSON text with colours, other bytes as hexadecimal numbers. All of it is text: a
-// value never becomes markup.
+// Renders values: JSON with syntax highlighting, and raw bytes as a hex dump. A value is always
+// rendered as text, never as markup.
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
@@ -8,7 +8,7 @@ import type { Entry } from "./api.js";
 import { indented, tokens } from "./json.js";
 import { bytes } from "./text.js";
 
-/** Longer texts have no colours, which would make the page slow. */
+/** Longer texts are not highlighted, because that would make the page slow. */
 const COLOURED_MAX = 64 * 1024;
 /** Longer texts are shown as they are stored. Their many lines would take seconds to lay out. */
 const INDENTED_MAX = 256 * 1024;
@@ -32,7 +32,7 @@ export function Content({ entry: { text, raw } }: { entry: Entry }) {
           checked={exact}
           onChange={({ currentTarget }) => setExact(currentTarget.checked)}
         />
-        Line breaks as they are stored
+        Show original formatting
       </label>
       <Json text={exact ? text : indented(text)} label="Document" />
     </>
@@ -61,7 +61,7 @@ export function Json({ text, label }: { text: string; label: string }) {
   );
 }
 
-/** Raw bytes: their position, their numbers, and the characters among them. */
+/** A hex dump of raw bytes: offset, hexadecimal values and printable characters. */
 export function Bytes({ data }: { data: Uint8Array }) {
   const lines: string[] = [];
   for (let at = 0; at < Math.min(data.length, HEX_BYTES_MAX); at += HEX_LINE_BYTES) {

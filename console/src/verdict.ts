@@ -1,4 +1,4 @@
-// Judges a cluster: is it well, what is wrong, and what to do about it. Values only.
+// Assesses cluster health: its state, its problems and their remedies. Contains no UI code.
 
 import type {
   Alarm,
@@ -9,7 +9,7 @@ import type {
 } from "../gen/kvstore/admin/v1/admin_pb.js";
 import { count, listed, several, span } from "./text.js";
 
-/** One answer of the node to all questions about the cluster. */
+/** The combined responses of one poll of the node. */
 export interface Cluster {
   readonly nodes: readonly Node[];
   readonly shards: readonly Shard[];
@@ -19,17 +19,17 @@ export interface Cluster {
 }
 
 export interface Problem {
-  /** Stays the same for as long as the problem does. */
+  /** A stable id for as long as the problem persists. */
   readonly id: string;
   readonly what: string;
   readonly todo: string;
 }
 
 export interface Verdict {
-  /** `well`; `weak`: everything works, with less safety; `broken`: something does not work. */
+  /** `well`: healthy. `weak`: available, but degraded. `broken`: at least partly unavailable. */
   readonly state: "well" | "weak" | "broken";
   readonly sentence: string;
-  /** How much more may happen. */
+  /** How many more node failures the cluster tolerates, as a sentence. */
   readonly outlook: string;
   readonly problems: readonly Problem[];
 }
@@ -38,7 +38,7 @@ export function isAway({ state }: Node): boolean {
   return state === "down" || state === "lost";
 }
 
-/** Tells why the documents of a shard can be neither read nor written. Empty: they can. */
+/** Returns why a shard is unavailable, or an empty string if it is available. */
 export function obstacle(
   { leader, voters }: Shard,
   nodes: readonly Node[],
@@ -51,7 +51,7 @@ export function obstacle(
   return leader === "" || away.has(leader) ? "no leader" : "";
 }
 
-/** Returns how many more nodes may fail until some documents are out of reach. */
+/** Returns how many more nodes can fail before some documents become unavailable. */
 export function spare({ nodes, shards }: Cluster): number {
   const away = new Set(nodes.filter(isAway).map(({ id }) => id));
   const left = shards.map(({ voters }) => {
@@ -67,29 +67,31 @@ function outlook(cluster: Cluster): string {
     return "";
   }
   if (nodes.length === 1) {
-    return "This is the only node: while it is away, nothing can be read or written.";
+    return "This is the only node. While it is down, nothing can be read or written.";
   }
   const more = spare(cluster);
   return more === 0
-    ? "If one more node fails, documents will be out of reach."
-    : `${more === 1 ? "Any one node" : `Any ${count(more)} nodes`} may fail without harm.`;
+    ? "If one more node fails, documents will become unavailable."
+    : `${more === 1 ? "Any one node" : `Any ${count(more)} nodes`} can fail without loss of availability.`;
 }
 
 function awayProblem(node: Node, { nodes, settings }: Cluster): Problem {
-  const replaced = node.state === "lost" ? "Other nodes make its copies anew." : "";
+  const replaced = node.state === "lost" ? "Its replicas are being rebuilt on other nodes." : "";
   const after = settings?.replaceAfterSeconds ?? 0;
   const spares =
     nodes.filter((other) => !isAway(other)).length >= (settings?.replicationFactor ?? Infinity);
   const soon =
-    spares && after > 0 ? `If it stays away for ${span(after)}, others take its copies over.` : "";
+    spares && after > 0
+      ? `After ${span(after)} of downtime, its replicas are rebuilt on other nodes.`
+      : "";
   return {
     id: `away ${node.id}`,
-    what: `${node.id} does not answer.`,
-    todo: `Start it again (it was at ${node.address}). ${replaced || soon}`.trim(),
+    what: `${node.id} is not responding.`,
+    todo: `Restart it (its address was ${node.address}). ${replaced || soon}`.trim(),
   };
 }
 
-/** Describes the shards with this obstacle, if there are any. */
+/** Describes the shards that are unavailable for this reason, if there are any. */
 function shardProblem(why: "no majority" | "no leader", { nodes, shards }: Cluster): Problem[] {
   const ids = shards.filter((shard) => obstacle(shard, nodes) === why).map(({ id }) => `${id}`);
   if (ids.length === 0) {
@@ -102,28 +104,28 @@ function shardProblem(why: "no majority" | "no leader", { nodes, shards }: Clust
     why === "no majority"
       ? {
           id: why,
-          what: `${which} ${have} too few copies that answer.`,
-          todo: "Start the nodes that are away. Nothing is lost, if their disks are whole.",
+          what: `${which} ${have} too few reachable replicas for a quorum.`,
+          todo: "Start the nodes that are down. No data is lost if their disks are intact.",
         }
       : {
           id: why,
           what: `${which} ${have} no leader.`,
-          todo: "The nodes choose one in seconds. If this lasts, look at their logs.",
+          todo: "An election usually takes seconds. If this persists, check the nodes' logs.",
         },
   ];
 }
 
-/** Describes why the node that was asked does not serve, if no shard explains it. */
+/** Describes why the responding node is not serving, if no shard problem explains it. */
 function nodeProblem({ ready, writable, node, notReadyReason }: StatusResponse): Problem[] {
   if (ready && writable) {
     return [];
   }
-  const what = ready ? "takes no writes" : "does not serve";
+  const what = ready ? "is not accepting writes" : "is not serving requests";
   return [
     {
       id: "node",
       what: `${node} ${what}${notReadyReason && `: ${notReadyReason}`}.`,
-      todo: "If this lasts, look at its disk and its log.",
+      todo: "If this persists, check the node's disk and log.",
     },
   ];
 }
@@ -141,10 +143,10 @@ export function judge(cluster: Cluster): Verdict {
   };
 }
 
-/** Alarms that the verdict tells by itself, and sooner. */
+/** Alarms that the verdict already covers, and detects sooner. */
 const TOLD = new Set(["no_leader", "at_risk"]);
 
-/** Writes an alarm as sentences. */
+/** Formats an alarm as a problem with its remedy. */
 export function alarmProblem({ name, text, remedy, nodes }: Alarm): Problem {
   const todo = remedy.startsWith("kvstore")
     ? remedy
@@ -152,7 +154,7 @@ export function alarmProblem({ name, text, remedy, nodes }: Alarm): Problem {
   return { id: `alarm ${name} ${text}`, what: `${listed(nodes)}: ${text}.`, todo: `${todo}.` };
 }
 
-/** Adds the alarms for which somebody has to act now. */
+/** Adds the alarms that need immediate action. */
 export function withAlarms(verdict: Verdict, alarms: readonly Alarm[]): Verdict {
   const urgent = alarms.filter(({ name, severity }) => severity === "page" && !TOLD.has(name));
   const problems = urgent.map(alarmProblem);
@@ -174,16 +176,16 @@ function sentence({ nodes, shards, status }: Cluster, away: readonly Node[]): st
     const part = Math.ceil((100 * out) / shards.length);
     return out === shards.length
       ? "No document can be read or written."
-      : `About ${part} % of the documents can be neither read nor written.`;
+      : `About ${part} % of the documents are unavailable.`;
   }
   if (!status.ready || !status.writable) {
-    return `${status.node} ${status.ready ? "takes no writes" : "does not serve"}.`;
+    return `${status.node} ${status.ready ? "is not accepting writes" : "is not serving requests"}.`;
   }
   if (away.length > 0) {
     const names = listed(away.map(({ id }) => id));
     const are = away.length === 1 ? "is" : "are";
-    return `All documents can be read and written, but ${names} ${are} away.`;
+    return `All documents can be read and written, but ${names} ${are} down.`;
   }
   const all = nodes.length === 1 ? "The node is" : `All ${several(nodes.length, "node")} are`;
-  return `All is well. ${all} up.`;
+  return `Healthy. ${all} up.`;
 }

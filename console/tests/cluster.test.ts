@@ -76,18 +76,18 @@ test("a killed node is on the overview within 5 s", () =>
     browser,
     site.url,
     async (page) => {
-      await page.getByText("Any one node may fail without harm").waitFor();
+      await page.getByText("Any one node can fail without loss of availability").waitFor();
       await screenshot(page, "overview");
       await page.goto(`${site.url}#/document?key=user/ada`);
       await page.getByText(/led by n[123]/).waitFor();
       await screenshot(page, "document");
 
       await page.goto(site.url);
-      await page.getByText("All is well").waitFor();
+      await page.getByText("Healthy").waitFor();
       nodes[1]?.kill("SIGKILL");
-      await page.getByText("n2 does not answer").waitFor({ timeout: 5_000 });
-      // The others choose new leaders by themselves.
-      await page.getByText("All documents can be read and written, but n2 is away").waitFor();
+      await page.getByText("n2 is not responding").waitFor({ timeout: 5_000 });
+      // The remaining nodes elect new leaders.
+      await page.getByText("All documents can be read and written, but n2 is down").waitFor();
       nodes[2]?.kill("SIGKILL");
       await page.getByText("No document can be read or written").waitFor({ timeout: 5_000 });
     },

@@ -56,20 +56,20 @@ describe("the console", () => {
     visit(browser, site.url + hash, body);
 
   const PAGES: Record<string, string> = {
-    "": "All is well",
+    "": "Healthy",
     "#/keys": "user/",
     "#/keys?prefix=user/": "ada",
     "#/document?key=user/ada": "12345678901234567890",
     "#/document?key=bytes": "00 ff 61 62 63",
     "#/document?key=none": "There is no document",
     "#/new?key=user/": "New document",
-    "#/shards?shard=3": "Led by",
+    "#/shards?shard=3": "Leader",
     "#/node": "Calls in the last",
     "#/slow": "Majority",
-    "#/backups": "makes none by itself",
+    "#/backups": "No backups are scheduled",
   };
   for (const colorScheme of ["light", "dark"] as const) {
-    // Dark colours are looked at on a small screen.
+    // The dark theme is tested on a small screen.
     const viewport = { width: colorScheme === "light" ? 1100 : 320, height: 700 };
     test(`each page is accessible in ${colorScheme} colours`, () =>
       visit(
@@ -95,7 +95,7 @@ describe("the console", () => {
 
   test("a document is found, changed and saved by keyboard alone", () =>
     at("", async (page) => {
-      await page.getByText("All is well").waitFor();
+      await page.getByText("Healthy").waitFor();
       await page.keyboard.press("/");
       await page.keyboard.type("user/ada");
       await page.keyboard.press("Enter");
@@ -110,13 +110,13 @@ describe("the console", () => {
       await put("user/ada", theirs);
       await page.keyboard.press("Control+s");
       await page
-        .getByRole("heading", { name: "Somebody has saved another text meanwhile" })
+        .getByRole("heading", { name: "This document changed while you were editing it" })
         .waitFor();
       assert.deepEqual(await page.locator("mark").allInnerTexts(), ['"Grace"']);
       assert.equal(await get("user/ada"), theirs);
       await checkAccess(page, "conflict");
 
-      await tabTo(page, "Save your text over it");
+      await tabTo(page, "Overwrite with your text");
       await page.keyboard.press("Enter");
       await page.getByText("Saved as version").waitFor();
       assert.equal(await get("user/ada"), PRECISE.replace("{", '{"mine": 1,'));
@@ -137,7 +137,7 @@ describe("the console", () => {
       await page.keyboard.press("Control+a");
       await page.keyboard.type("[1.0]");
       await page.keyboard.press("Control+Enter");
-      await page.getByText("There is a document under this key already").waitFor();
+      await page.getByText("A document with this key already exists").waitFor();
       assert.equal(await get("user/ada"), stored);
 
       await page.keyboard.press("Shift+Tab");
@@ -212,17 +212,17 @@ describe("the console", () => {
 
   test("silence is told within 5 s, and the page goes on by itself", () =>
     at("", async (page) => {
-      await page.getByText("All is well").waitFor();
+      await page.getByText("Healthy").waitFor();
       site.silent = true;
       try {
-        await page.getByText("has not answered since").waitFor({ timeout: 5_000 });
+        await page.getByText("has not responded since").waitFor({ timeout: 5_000 });
         await page.getByRole("link", { name: "Documents" }).click();
-        await page.getByText("This page tries again by itself").waitFor();
+        await page.getByText("This page retries automatically").waitFor();
       } finally {
         site.silent = false;
       }
       await page.getByRole("link", { name: "user/" }).waitFor();
-      await page.getByText("has not answered since").waitFor({ state: "detached" });
+      await page.getByText("has not responded since").waitFor({ state: "detached" });
     }));
 
   test("a million keys under one prefix paint within a second", async () => {
@@ -240,7 +240,7 @@ describe("the console", () => {
     assert.deepEqual(await once(batch, "close"), [0, null]);
 
     const times: number[] = [];
-    // Others may use this machine: one of three looks has to be fast.
+    // The machine may be busy, so only one of three loads has to be fast.
     for (let look = 0; look < 3; look++) {
       await visit(browser, `${site.url}icon.svg`, async (page) => {
         const begun = performance.now();
@@ -256,7 +256,7 @@ describe("the console", () => {
   });
 });
 
-/** Finds nothing that keeps people out, and no page that is wider than its window. */
+/** Asserts that the page has no accessibility violations and fits its window. */
 async function checkAccess(page: Page, where: string): Promise<void> {
   const wider = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
   assert.ok(wider <= 0, `${where} is ${wider} pixels too wide`);

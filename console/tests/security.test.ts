@@ -1,4 +1,4 @@
-// A node that asks who calls. People open the console with a token as the password.
+// A node that requires authentication. Users open the console with a token as the password.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

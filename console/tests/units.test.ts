@@ -84,7 +84,7 @@ test("a key has the shard that the client computes", async () => {
   }
 });
 
-/** A store of keys that counts its questions. */
+/** A fake store that counts its requests. */
 function store(keys: readonly string[]) {
   const sorted = [...keys].sort();
   let questions = 0;
@@ -204,19 +204,15 @@ function cluster(
 
 test("the verdict says what is wrong", () => {
   const cases: [Cluster, string, string][] = [
-    [cluster([]), "well", "All is well. All 3 nodes are up."],
-    [cluster(["n2"]), "weak", "All documents can be read and written, but n2 is away."],
-    [
-      cluster(["n2"], "n2"),
-      "broken",
-      "About 50 % of the documents can be neither read nor written.",
-    ],
+    [cluster([]), "well", "Healthy. All 3 nodes are up."],
+    [cluster(["n2"]), "weak", "All documents can be read and written, but n2 is down."],
+    [cluster(["n2"], "n2"), "broken", "About 50 % of the documents are unavailable."],
     [cluster(["n2", "n3"]), "broken", "No document can be read or written."],
-    [cluster([], "n1", { writable: false }), "broken", "n1 takes no writes."],
+    [cluster([], "n1", { writable: false }), "broken", "n1 is not accepting writes."],
     [
       cluster([], "n1", { ready: false, notReadyReason: "stopping" }),
       "broken",
-      "n1 does not serve.",
+      "n1 is not serving requests.",
     ],
   ];
   for (const [given, state, sentence] of cases) {
@@ -224,7 +220,7 @@ test("the verdict says what is wrong", () => {
     assert.deepEqual([verdict.state, verdict.sentence], [state, sentence]);
     assert.equal(verdict.problems.length > 0, state !== "well");
   }
-  assert.equal(judge(cluster([])).outlook, "Any one node may fail without harm.");
+  assert.equal(judge(cluster([])).outlook, "Any one node can fail without loss of availability.");
   assert.match(judge(cluster(["n2"])).outlook, /one more node fails/);
 });
 
@@ -244,7 +240,7 @@ test("an urgent alarm is told first, unless something is broken", () => {
     );
     return [verdict.state, verdict.sentence, verdict.problems.length];
   };
-  const well = ["well", "All is well. All 3 nodes are up.", 0];
+  const well = ["well", "Healthy. All 3 nodes are up.", 0];
   assert.deepEqual(judged([], ["disk_filling", "warn"]), well);
   assert.deepEqual(judged([], ["at_risk", "page"]), well, "the verdict tells that by itself");
   assert.deepEqual(judged([], ["disk_full", "page"]), ["weak", "n2: the disk is full.", 1]);

@@ -1,4 +1,4 @@
-// The backups that the cluster makes by itself.
+// The cluster's scheduled backups.
 
 import type { BackupSchedule } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { type PageProps, Shell, Title } from "../parts.js";
@@ -11,19 +11,19 @@ export function Backups({ view: { cluster } }: PageProps) {
     <>
       <Title text="Backups" />
       {cluster && (schedule === undefined || every === 0) && (
-        <p>The cluster makes none by itself. The commands below make one now, or one every day.</p>
+        <p>No backups are scheduled. Use the commands below to back up now or every day.</p>
       )}
       {cluster && schedule && every > 0 && (
         <dl class="pairs">
-          <dt>Made every</dt>
+          <dt>Interval</dt>
           <dd>{span(every)}</dd>
-          <dt>The newest is of</dt>
+          <dt>Latest backup</dt>
           <dd>
             {cluster.status.backupSeconds > 0
               ? moment(1000 * cluster.status.backupSeconds)
-              : "no time yet"}
+              : "none yet"}
           </dd>
-          <dt>Kept are</dt>
+          <dt>Retention</dt>
           <dd>{kept(schedule)}</dd>
         </dl>
       )}
@@ -34,7 +34,7 @@ export function Backups({ view: { cluster } }: PageProps) {
           </p>
         </div>
       )}
-      <p>Backups that you make yourself are listed only where they lie.</p>
+      <p>Manual backups are not shown here. They are listed only at their destination.</p>
       <Shell command="backup create" argument="s3://BUCKET/PATH" />
       <Shell command="backup schedule --every 24h" />
     </>
@@ -44,9 +44,9 @@ export function Backups({ view: { cluster } }: PageProps) {
 function kept({ keepLast, keepHourly, keepDaily, keepWeekly }: BackupSchedule): string {
   const rules = [
     keepLast > 0 && `the last ${count(keepLast)}`,
-    keepHourly > 0 && `one of each of the last ${count(keepHourly)} hours`,
-    keepDaily > 0 && `one of each of the last ${count(keepDaily)} days`,
-    keepWeekly > 0 && `one of each of the last ${count(keepWeekly)} weeks`,
+    keepHourly > 0 && `one for each of the last ${count(keepHourly)} hours`,
+    keepDaily > 0 && `one for each of the last ${count(keepDaily)} days`,
+    keepWeekly > 0 && `one for each of the last ${count(keepWeekly)} weeks`,
   ];
   return listed(rules.filter((rule) => rule !== false)) || "all";
 }

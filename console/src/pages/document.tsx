@@ -1,4 +1,4 @@
-// One document: its text as it was stored, and what can be done with it.
+// Shows one document, with actions to edit and delete it.
 
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 
@@ -36,7 +36,7 @@ export function Document({ route, view }: PageProps) {
       <Folders of={key} />
       <Title text={visible(key)} />
       {failure && <Failure error={failure} />}
-      {value === undefined && failure === undefined && <p>Reading…</p>}
+      {value === undefined && failure === undefined && <p>Loading…</p>}
       {entry && <Facts entry={entry} cluster={view.cluster} />}
       <p role="status">{saved}</p>
       {editing && (value !== undefined || drafts.has(key)) ? (
@@ -63,7 +63,7 @@ export function Document({ route, view }: PageProps) {
           )}
           {value !== undefined && entry === undefined && (
             <p>
-              There is no document under this key. <a href={address("new", { key })}>Store one</a>
+              There is no document under this key. <a href={address("new", { key })}>Create one</a>
             </p>
           )}
         </>
@@ -73,7 +73,7 @@ export function Document({ route, view }: PageProps) {
   );
 }
 
-/** Calls `changed` when somebody else has stored or deleted the document that is shown. */
+/** Calls `changed` when another client writes or deletes the displayed document. */
 function useChanges(entry: Entry | undefined, shown: boolean, changed: () => void): void {
   useEffect(() => {
     const look = async (): Promise<void> => {
@@ -86,7 +86,7 @@ function useChanges(entry: Entry | undefined, shown: boolean, changed: () => voi
         changed();
       }
     };
-    // The next look comes soon enough after a failure.
+    // Ignore errors, because the next poll follows soon.
     const timer = setInterval(() => void look().catch(() => undefined), LOOK_MS);
     return () => clearInterval(timer);
   }, [entry, shown]);
@@ -113,7 +113,7 @@ function Facts({ entry, cluster }: { entry: Entry; cluster: Cluster | undefined 
   );
 }
 
-/** Asks before it deletes, and deletes only the version that was shown. */
+/** Asks for confirmation, and deletes only the version that was shown. */
 function Deletion({ entry, close, again }: { entry: Entry; close: () => void; again: () => void }) {
   const [failure, setFailure] = useState<KvError>();
   const dialog = useRef<HTMLDialogElement>(null);
@@ -138,11 +138,10 @@ function Deletion({ entry, close, again }: { entry: Entry; close: () => void; ag
       <h2 id="deletion">Delete {visible(entry.key)}?</h2>
       {failure?.kind === "version-mismatch" ? (
         <p role="alert">
-          Somebody has changed it meanwhile. Nothing was deleted. The page behind shows the new
-          text.
+          The document has changed, so it was not deleted. The page now shows the new text.
         </p>
       ) : (
-        <p>It cannot be brought back.</p>
+        <p>This cannot be undone.</p>
       )}
       {failure && failure.kind !== "version-mismatch" && <Failure error={failure} />}
       <p class="actions">

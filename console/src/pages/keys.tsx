@@ -24,7 +24,7 @@ function reader(prefix: string, signal: AbortSignal): Read {
   };
 }
 
-/** A listing of which the end is not known yet has no `next`. */
+/** A listing that is still loading has no `next` yet. */
 type Part = Omit<Listing, "next"> & Partial<Listing>;
 
 export function Keys({ route }: PageProps) {
@@ -47,13 +47,13 @@ export function Keys({ route }: PageProps) {
           New document
         </a>
         <a class="button" href={address("keys", { prefix, flat: flat === "" ? "yes" : "" })}>
-          {flat === "" ? "Without folders" : "In folders"}
+          {flat === "" ? "Flat view" : "Folder view"}
         </a>
       </p>
       {failure && <Failure error={failure} />}
-      {value === undefined && failure === undefined && <p>Reading…</p>}
+      {value === undefined && failure === undefined && <p>Loading…</p>}
       {value?.rows.length === 0 && (
-        <p>{prefix === "" ? "Nothing is stored yet." : "No key begins like this."}</p>
+        <p>{prefix === "" ? "Nothing is stored yet." : "No keys have this prefix."}</p>
       )}
       <ul class="rows">
         {value?.rows.map((row) => (

@@ -1,4 +1,4 @@
-// Makes a document. Never overwrites one.
+// Creates a document. Never overwrites an existing one.
 
 import { Editor } from "../editor.js";
 import { Folders, type PageProps, Title } from "../parts.js";

@@ -1,4 +1,4 @@
-// One node in depth. Only the node that serves this page tells its own figures.
+// Details of one node. Metrics are available only for the node that serves this page.
 
 import { useEffect, useState } from "preact/hooks";
 
@@ -12,7 +12,7 @@ import { bytes, count, span } from "../text.js";
 import type { Cluster } from "../verdict.js";
 
 const PAUSE_MS = 2_000;
-/** Figures are those of the last ten seconds. */
+/** Enough samples to cover the last ten seconds. */
 const SAMPLES_MAX = 6;
 
 export function NodePage({ route, view: { cluster } }: PageProps) {
@@ -39,7 +39,7 @@ export function NodePage({ route, view: { cluster } }: PageProps) {
       )}
       <Title text={`Node ${id}`} />
       {node === undefined ? (
-        <p>The cluster has no node of this name.</p>
+        <p>The cluster has no node with this id.</p>
       ) : (
         <p>
           <NodeState node={node} /> {node.detail} at {node.address}
@@ -51,7 +51,7 @@ export function NodePage({ route, view: { cluster } }: PageProps) {
       ) : (
         node && (
           <p>
-            The console of {id} itself shows its disk, memory, speed and settings. This one is
+            Open the console on {id} to see its disk, memory, latency and settings. This console is
             served by {status.node}.
           </p>
         )
@@ -66,11 +66,11 @@ function Places({ id, cluster: { shards } }: { id: string; cluster: Cluster }) {
   const copies = shards.filter(({ leader, replicas }) => leader !== id && replicas.includes(id));
   return (
     <dl class="pairs">
-      <dt>Leads shards</dt>
+      <dt>Leader of shards</dt>
       <dd>
         <ShardLinks shards={leads} />
       </dd>
-      <dt>Holds copies of shards</dt>
+      <dt>Follower of shards</dt>
       <dd>
         <ShardLinks shards={copies} />
       </dd>
@@ -102,7 +102,7 @@ function Inside({ status }: { status: StatusResponse }) {
   return (
     <>
       <dl class="pairs">
-        <dt>Running for</dt>
+        <dt>Uptime</dt>
         <dd>{span(status.uptimeSeconds)}</dd>
         <dt>Version</dt>
         <dd>{status.version}</dd>
@@ -118,7 +118,7 @@ function Inside({ status }: { status: StatusResponse }) {
       </dl>
       <Speed />
       <details>
-        <summary>Figures of the storage engine</summary>
+        <summary>Storage engine statistics</summary>
         <dl class="pairs">
           {Object.entries(status.engineFigures)
             .sort(([left], [right]) => left.localeCompare(right))
@@ -180,7 +180,7 @@ function Speed() {
       <h2>Calls in the last ten seconds</h2>
       <Table
         label="Calls"
-        heads={["Operation", "A second", "99 % are done within", "Failed", "Since the start"]}
+        heads={["Operation", "Calls/s", "p99 latency", "Failed", "Total since start"]}
       >
         {operations.map(
           (op) =>
@@ -195,9 +195,7 @@ function Speed() {
             ),
         )}
       </Table>
-      <p>
-        Writes to the disk: 99 % are done within {time("kvstore_wal_fsync_duration_seconds", "")}.
-      </p>
+      <p>Write-ahead log sync latency (p99): {time("kvstore_wal_fsync_duration_seconds", "")}.</p>
     </section>
   );
 }
@@ -210,7 +208,7 @@ function Settings() {
     <details>
       <summary>Settings</summary>
       {failure && <Failure error={failure} />}
-      <Table label="Settings" heads={["Name", "Value", "From"]}>
+      <Table label="Settings" heads={["Name", "Value", "Source"]}>
         {value?.map(({ key, value, origin }) => (
           <tr key={key}>
             <th scope="row">{key}</th>

@@ -1,4 +1,4 @@
-// The first page: is the cluster well?
+// The overview page, which shows cluster health.
 
 import type { Alarm, NodeFigures, Shard } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import type { Since, View } from "../cluster.js";
@@ -12,7 +12,7 @@ const MARKS = { well: "✓", weak: "!", broken: "✕" } as const;
 export function Overview({ view: { cluster, verdict, since, failure, heard } }: PageProps) {
   const observed = useObserved();
   if (cluster === undefined || verdict === undefined) {
-    return <Title text="Asking the node…" />;
+    return <Title text="Loading…" />;
   }
   return (
     <>
@@ -56,12 +56,12 @@ function Card({ verdict, since }: { verdict: Verdict; since: View["since"] }) {
   );
 }
 
-/** The alarms for which days are soon enough. */
+/** Alarms that are warnings and need no immediate action. */
 function Hints({ alarms }: { alarms: readonly Alarm[] }) {
   const hints = alarms.filter(({ severity }) => severity !== "page").map(alarmProblem);
   return hints.length === 0 ? null : (
     <section>
-      <h2>Worth a look</h2>
+      <h2>Warnings</h2>
       <ul>
         {hints.map(({ id, what, todo }) => (
           <li key={id}>
@@ -108,7 +108,7 @@ function Figures({ cluster: { nodes, shards, status } }: { cluster: Cluster }) {
 
 interface NodesProps {
   readonly cluster: Cluster;
-  /** Those of the nodes that have answered. */
+  /** The metrics of the nodes that responded. */
   readonly figures: readonly NodeFigures[];
 }
 
@@ -122,10 +122,10 @@ function Nodes({ cluster: { nodes }, figures }: NodesProps) {
         heads={[
           "Node",
           "State",
-          "Leads",
-          "Holds copies of",
-          "Calls a second",
-          "99 % are done within",
+          "Leader of",
+          "Replica of",
+          "Calls/s",
+          "p99 latency",
           "Disk free",
           ...(zones.size > 1 ? ["Zone"] : []),
           "Address",
@@ -151,7 +151,7 @@ function Nodes({ cluster: { nodes }, figures }: NodesProps) {
   );
 }
 
-/** What a node does now, in three cells. */
+/** A node's current metrics, as three table cells. */
 function Now({ figures }: { figures: NodeFigures | undefined }) {
   const { calls, p99Seconds, diskFreeBytes, diskTotalBytes } = figures ?? {};
   return (

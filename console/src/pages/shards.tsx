@@ -1,4 +1,4 @@
-// Where the shards are: who leads each, who has copies, what moves.
+// Shard placement: leaders, replicas and moves in progress.
 
 import { useEffect, useRef } from "preact/hooks";
 
@@ -20,16 +20,19 @@ export function Shards({ route, view: { cluster } }: PageProps) {
   return (
     <>
       <Title text="Shards" />
-      <p>Each document is in one shard. One node leads the shard, others hold copies.</p>
+      <p>
+        Each document is in one shard. Each shard has one leader, and its other replicas are
+        followers.
+      </p>
       <Moves shards={shards} />
       <Table
         label="Shards"
         heads={[
           "Shard",
-          "Led by",
+          "Leader",
           ...nodes.map((node) => (
             <>
-              {node.id} {isAway(node) && <span class="state bad">away</span>}
+              {node.id} {isAway(node) && <span class="state bad">down</span>}
             </>
           )),
           "Documents",
@@ -101,7 +104,7 @@ function Line({ shard, nodes, asked, chosen }: LineProps) {
 
 function role({ leader, replicas, learners, change }: Shard, id: string): string {
   if (id === leader) {
-    return "leads";
+    return "leader";
   }
   if (change?.to === id) {
     return `${change.step} ${count(100 * change.progress)} %`;
@@ -109,5 +112,5 @@ function role({ leader, replicas, learners, change }: Shard, id: string): string
   if (learners.includes(id)) {
     return "copying";
   }
-  return replicas.includes(id) ? "copy" : "";
+  return replicas.includes(id) ? "follower" : "";
 }

@@ -1,4 +1,4 @@
-// The slowest calls of the node that answers, and where the time of writes went.
+// The responding node's slowest calls, with a latency breakdown for writes.
 
 import type { SlowCall } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
@@ -22,14 +22,14 @@ export function Slow({ view: { cluster } }: PageProps) {
     <>
       <Title text="Slowest calls" />
       <p>
-        Those that {value?.node ?? cluster?.status.node ?? "the node"} has answered in the last
-        hour. Other nodes list their own.
+        The slowest calls that {value?.node ?? cluster?.status.node ?? "the node"} served in the
+        last hour. Other nodes list their own.
       </p>
       {failure && <Failure error={failure} />}
       {value && (
         <Table
           label="Slowest calls"
-          heads={["Call", "Key", "Took", "Queue", "Log", "Majority", "Apply", "At", "Refused"]}
+          heads={["Call", "Key", "Duration", "Queue", "Log", "Majority", "Apply", "Time", "Error"]}
         >
           {value.calls.map((call) => (
             <Line key={`${call.beganMs} ${call.key} ${call.seconds}`} call={call} />
@@ -38,19 +38,23 @@ export function Slow({ view: { cluster } }: PageProps) {
       )}
       <p class="actions">
         <button type="button" onClick={again}>
-          Look again
+          Refresh
         </button>
       </p>
-      <h2>The way of a write</h2>
+      <h2>Stages of a write</h2>
       <dl class="pairs">
         <dt>Queue</dt>
-        <dd>until the leader of its shard takes it. Long: there are many writes, or no leader.</dd>
+        <dd>
+          Until the shard's leader accepts the write. High under heavy load or without a leader.
+        </dd>
         <dt>Log</dt>
-        <dd>until the leader has it on disk. Long: its disk is slow.</dd>
+        <dd>Until the write is on the leader's disk. High if that disk is slow.</dd>
         <dt>Majority</dt>
-        <dd>until most nodes have it. Long: their disks or the network are slow.</dd>
+        <dd>
+          Until a majority of replicas has the write. High if their disks or the network are slow.
+        </dd>
         <dt>Apply</dt>
-        <dd>until it can be read. Long: the storage engine is behind.</dd>
+        <dd>Until the write is visible to reads. High if the storage engine is falling behind.</dd>
       </dl>
       <Shell command="slow" />
     </>
@@ -81,7 +85,7 @@ function Line({ call }: { call: SlowCall }) {
   );
 }
 
-/** Links to the place of a key, unless the node has kept only its beginning. */
+/** Links to a key's page, unless the node has truncated the key. */
 function KeyLink({ op, name }: { op: string; name: string }) {
   const place = PLACES[op];
   if (place === undefined || name === "" || name.endsWith("…")) {
