@@ -29,7 +29,7 @@ export interface Fake extends AsyncDisposable {
   serving: boolean;
 }
 
-/** `deadlines: false`: the server does not hear of them, and leaves no timers of its own in this process. */
+/** `deadlines: false`: the server ignores deadlines, and leaves no timers of its own in this process. */
 export async function fake(
   handlers: Handlers,
   transport: "grpc" | "grpc-web" = "grpc",
@@ -108,7 +108,7 @@ export function hang(_request: unknown, { signal }: HandlerContext): Promise<nev
   return new Promise((_resolve, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
 }
 
-/** Time that passes only in sleeps, and chance that always says `random`. */
+/** A fake clock that advances only in sleeps, with a fixed `random` value. */
 export class TestClock implements Clock {
   readonly sleeps: number[] = [];
   #now = 0;

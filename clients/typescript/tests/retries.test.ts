@@ -170,7 +170,7 @@ test("an unknown outcome is repeated, for writes and for reads", async () => {
 const cut = () => new ConnectError("connection reset", Code.Unavailable);
 
 for (const [name, first, then, kind, attempts] of [
-  // Tells of its own attempt only.
+  // This error concerns only its own attempt.
   ["NO_LEADER", cut, noLeader, "outcome-unknown", 11],
   ["OVERLOADED", outcomeUnknown, () => refusal(Code.ResourceExhausted, "OVERLOADED"), "outcome-unknown", 11],
   ["UNAUTHENTICATED", cut, () => refusal(Code.Unauthenticated, "UNAUTHENTICATED"), "outcome-unknown", 2],

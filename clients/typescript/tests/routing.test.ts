@@ -174,7 +174,7 @@ for (const toldBy of ["answer", "error"]) {
     if (toldBy === "error") {
       second.failures.push(refusal(Code.FailedPrecondition, "FAILED_PRECONDITION"));
       await assert.rejects(client.put(keyOf(1), 1));
-      // A batch tells nothing here, so that what makes the client ask can only have been the error.
+      // A batch response carries no epoch here, so only the error can have triggered the refresh.
       await until(() => first.rings > asked, () => client.batchPut({ a: 1 }));
     }
     await untilAt(first, client, keyOf(1));

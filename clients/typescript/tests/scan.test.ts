@@ -1,4 +1,4 @@
-// Scans that break: they go on behind their last key, until that does not help.
+// Tests that a broken scan resumes after its last key, until its retries are exhausted.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -20,7 +20,7 @@ import { Security } from "../src/security.js";
 import { fake, type Fake } from "./fake.js";
 
 const TOKEN = "kvt_marked-secret";
-/** Keys and their certificates: one that is valid, and one that has ended. */
+/** Keys and their certificates: one that is valid, and one that has expired. */
 const pem = (name: string): string => readFileSync(new URL(`../../../python/tests/${name}.pem`, import.meta.url), "utf8");
 const VALID = pem("localhost");
 const ENDED = pem("ended");
@@ -38,7 +38,7 @@ function fill(path: string, files: Record<string, string>): string {
   return path;
 }
 
-/** A node that notes who calls. `asks`: it wants a certificate. */
+/** A node that records each client's credential. With `asks`, it requires a certificate. */
 async function node(tls: boolean, transport: "grpc" | "grpc-web" = "grpc", asks = false, shown = VALID): Promise<[Fake, (string | null)[]]> {
   const seen: (string | null)[] = [];
   const handlers: Parameters<typeof fake>[0] = {

@@ -1,4 +1,4 @@
-// Watches: what they tell, how they go on where they broke, and how they end.
+// Tests the changes that watches deliver, how they resume, and how they end.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
