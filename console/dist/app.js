@@ -5915,7 +5915,7 @@ var ADVICE = {
   NO_QUORUM: "Too many nodes are down for a quorum. The overview lists the nodes to start.",
   NOT_SERVING: "The node is starting or stopping. Wait a moment.",
   OVERLOADED: "The node is overloaded. Wait a moment.",
-  CROSS_ORIGIN: "Open this page at the node's own host name, or allow this origin in the node's settings.",
+  CROSS_ORIGIN: "Open this page at the node's own host name, or allow this name in the node's settings.",
   CORRUPTION: "Stored data is corrupt. Check the node's disk."
 };
 function advice({ kind, reason }) {

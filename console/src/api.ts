@@ -47,7 +47,7 @@ const ADVICE: Record<string, string> = {
   NOT_SERVING: "The node is starting or stopping. Wait a moment.",
   OVERLOADED: "The node is overloaded. Wait a moment.",
   CROSS_ORIGIN:
-    "Open this page at the node's own host name, or allow this origin in the node's settings.",
+    "Open this page at the node's own host name, or allow this name in the node's settings.",
   CORRUPTION: "Stored data is corrupt. Check the node's disk.",
 };
 
