@@ -18,6 +18,7 @@
 pub mod api;
 pub mod backup;
 pub mod cli;
+mod compat;
 mod injected_bugs;
 pub mod node;
 pub mod raft;
@@ -32,3 +33,7 @@ pub use kvstore_core::{access, cluster, command, error, telemetry, ticket, types
 pub use kvstore_net::{net, proto};
 pub use kvstore_peers as peers;
 pub use kvstore_storage::{storage, util, wal};
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "this is the deprecated path itself")]
+pub use self::compat::machine;

@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 
 use super::middleware::auth::secret;
 use crate::access::{
-    ADMIN, Access, Connection, Document, Issuer, IssuerKeys, LastToken, Need, Secrets, Token,
+    ADMIN, Access, Connection, Document, Issuer, IssuerKeys, LastToken, Permission, Secrets, Token,
     TokenHash, allow, make_proof,
 };
 use crate::net::tls::facts;
@@ -40,7 +40,7 @@ pub fn access_document(data: &[u8]) {
     let access = Access::default();
     access.follow(Some(&document));
     let nobody = access.identify(&CONNECTION, None, SystemClock.now()).expect("it is anonymous");
-    let is_admin = allow(&nobody, Need::Admin).is_ok();
+    let is_admin = allow(&nobody, Permission::Admin).is_ok();
     assert!(!is_admin || document.users.contains_key("anonymous"), "nobody gave it that right");
 }
 
@@ -137,7 +137,7 @@ mod tests {
     use rustls::pki_types::pem::PemObject as _;
 
     use super::*;
-    use crate::access::{Changed, Role, UserChange};
+    use crate::access::{ChangeRecord, Role, UserChange};
     use crate::net::tls::{Authority, Subject};
 
     fn documents() -> Vec<Vec<u8>> {
@@ -156,7 +156,7 @@ mod tests {
         for user in ["ada", "anonymous"] {
             let certificates = change.certificates.clone().filter(|_| user == "ada");
             let change = UserChange { certificates, ..change.clone() };
-            document.set_user(user, change, Changed::default(), false).expect("legal");
+            document.set_user(user, change, ChangeRecord::default(), false).expect("legal");
         }
         let token = Token { user: "ada".to_owned(), ends: 5, ..Token::default() };
         document.add_token(TokenHash::of("kvt_b"), token).expect("legal");

@@ -15,8 +15,8 @@ use tower_http::cors::{AllowOrigin, Cors, CorsLayer};
 
 use super::Api;
 use super::middleware::admission::{Admission, AdmissionLayer, InFlight};
-use super::middleware::auth::{Gate, GateLayer};
-use super::middleware::cross_origin::{Guard, Guarded};
+use super::middleware::auth::{AuthLayer, AuthService};
+use super::middleware::cross_origin::{OriginPolicy, OriginService};
 use super::middleware::epoch::EPOCH_HEADER;
 use super::middleware::trace::{TRACE_PARENT, TRACE_STATE};
 use super::rest::Rest;
@@ -30,8 +30,8 @@ const PREFLIGHT_KEPT: Duration = Duration::from_hours(1);
 /// The service of the HTTP port, from which each connection gets its own. Cheap to clone.
 #[derive(Clone)]
 pub struct Web {
-    service: Cors<Gate<Admission<Routes>>>,
-    guard: Arc<Guard>,
+    service: Cors<AuthService<Admission<Routes>>>,
+    guard: Arc<OriginPolicy>,
 }
 
 impl Web {
@@ -39,7 +39,7 @@ impl Web {
     /// node's own name.
     pub fn new(
         router: Router,
-        gate: &GateLayer,
+        gate: &AuthLayer,
         in_flight: &Arc<InFlight>,
         cors: &config::Cors,
         host: &str,
@@ -48,12 +48,15 @@ impl Web {
         // Pages can read a refusal, and callers who are refused take no place.
         let service = admission.layer(Routes::from(router).prepare());
         let service = cors_layer(&cors.origins).layer(gate.layer(service));
-        Self { service, guard: Arc::new(Guard::new(cors, host)) }
+        Self { service, guard: Arc::new(OriginPolicy::new(cors, host)) }
     }
 
     /// The service of one connection.
-    pub fn connection(&self, on_loopback: bool) -> Guarded<Cors<Gate<Admission<Routes>>>> {
-        Guarded { inner: self.service.clone(), guard: Arc::clone(&self.guard), on_loopback }
+    pub fn connection(
+        &self,
+        on_loopback: bool,
+    ) -> OriginService<Cors<AuthService<Admission<Routes>>>> {
+        OriginService { inner: self.service.clone(), guard: Arc::clone(&self.guard), on_loopback }
     }
 }
 

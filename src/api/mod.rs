@@ -37,20 +37,21 @@ use futures::{Stream, StreamExt as _};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-pub use self::admin::cluster::{Asked, ChangeUsers, Operate, UsersChanged};
+pub use self::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation};
 pub use self::admin::member::Member;
 pub(crate) use self::admin::member::SPLITTING;
-pub use self::admin::observe::{Answering, Observer, Others};
+pub use self::admin::observe::{ObserveHandler, Observer, PeerNodes};
 pub use self::admin::{AdminApi, Operations};
 pub use self::grpc::routes::grpc_routes;
 pub use self::http::{Web, http_router};
 pub use self::middleware::admission::{Admission, AdmissionLayer, InFlight, SESSION};
 use self::middleware::audit::Audit;
-pub use self::middleware::auth::GateLayer;
-pub use self::middleware::draining::Leaving;
+pub use self::middleware::auth::AuthLayer;
+pub use self::middleware::draining::ConnectionDraining;
 pub use self::middleware::trace::TraceLayer;
 pub(crate) use self::status::codes;
-use crate::access::{Access, Caller, Granted, Locked};
+use crate::access::{Access, Caller, Grant, Protected};
+pub use crate::compat::api::*;
 use crate::error::{Error, Reason, Result};
 use crate::router::Router;
 use crate::telemetry::{Metrics, SlowList};
@@ -61,7 +62,7 @@ use crate::util::time::{Clock as _, SystemClock};
 pub(crate) const DOCUMENT_PATH: &str = "/api/v1/json/{key}";
 
 /// Facts about the node that the public API needs.
-pub struct Node {
+pub struct NodeContext {
     /// The node's id.
     pub id: String,
     /// Tells how long the node has been up.
@@ -76,7 +77,7 @@ pub struct Node {
     pub slow: Option<Duration>,
 }
 
-impl Node {
+impl NodeContext {
     /// Bytes on disk of all that the node stores. Blocks.
     fn disk_bytes(&self) -> u64 {
         self.data.as_deref().map_or(0, crate::util::fs::disk_usage)
@@ -88,13 +89,13 @@ impl Node {
 pub struct Api(Arc<Inner>);
 
 struct Inner {
-    router: Locked<Router>,
+    router: Protected<Router>,
     limits: RequestLimits,
     metrics: Arc<Metrics>,
     slow: SlowList,
-    node: Node,
+    node: NodeContext,
     audit: Arc<Audit>,
-    cluster: Arc<dyn Operate>,
+    cluster: Arc<dyn ClusterAdmin>,
     serving: AtomicBool,
     stopping: CancellationToken,
     /// Places of those who wait for changes.
@@ -108,12 +109,12 @@ impl Api {
         router: Router,
         limits: RequestLimits,
         metrics: Arc<Metrics>,
-        node: Node,
-        cluster: Arc<dyn Operate>,
+        node: NodeContext,
+        cluster: Arc<dyn ClusterAdmin>,
         stopping: CancellationToken,
     ) -> Self {
         let serving = AtomicBool::new(true);
-        let (router, audit) = (Locked::new(router), Arc::new(Audit::new(node.id.clone())));
+        let (router, audit) = (Protected::new(router), Arc::new(Audit::new(node.id.clone())));
         let watchers = Arc::new(Semaphore::new(limits.watchers));
         Self(Arc::new(Inner {
             router,
@@ -135,12 +136,12 @@ impl Api {
     }
 
     /// Returns the layer that finds out who calls. It stands in front of every service.
-    pub fn gate(&self) -> GateLayer {
-        GateLayer::new(Arc::clone(&self.0.node.access), Arc::clone(&self.0.audit))
+    pub fn gate(&self) -> AuthLayer {
+        AuthLayer::new(Arc::clone(&self.0.node.access), Arc::clone(&self.0.audit))
     }
 
     /// The router, for a call that was allowed. There is no other way to it.
-    fn router(&self, granted: Granted) -> &Router {
+    fn router(&self, granted: Grant) -> &Router {
         self.0.router.open(granted)
     }
 

@@ -17,7 +17,7 @@ use tonic::Code;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-use super::admin::cluster::{Asked, ChangeUsers, Operate, UsersChanged, refused};
+use super::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused};
 use super::middleware::epoch::EPOCH_HEADER;
 use super::*;
 use crate::access::Document;
@@ -78,7 +78,7 @@ impl FakeCluster {
         change(Arc::make_mut(&mut self.ring.lock()));
     }
 
-    fn note<T: Send + 'static>(&self, what: String, answer: T) -> Asked<T> {
+    fn note<T: Send + 'static>(&self, what: String, answer: T) -> ClusterFuture<T> {
         self.asked.lock().push(what);
         Box::pin(std::future::ready(Ok(answer)))
     }
@@ -88,7 +88,7 @@ impl FakeCluster {
     }
 }
 
-impl Operate for FakeCluster {
+impl ClusterAdmin for FakeCluster {
     fn ring(&self) -> Arc<GetRingResponse> {
         Arc::clone(&self.ring.lock())
     }
@@ -103,30 +103,30 @@ impl Operate for FakeCluster {
         (0..2 * SHARDS).map(shard).collect()
     }
 
-    fn move_leader(&self, shard: ShardId, node: NodeName) -> Asked<()> {
+    fn move_leader(&self, shard: ShardId, node: NodeName) -> ClusterFuture<()> {
         if node.0 == "n9" {
             return refused("there is no node n9");
         }
         self.note(format!("{shard} to {node}"), ())
     }
 
-    fn add(&self, node: NodeName, address: String) -> Asked<String> {
+    fn add(&self, node: NodeName, address: String) -> ClusterFuture<String> {
         self.note(format!("add {node} at {address}"), "kvstore serve".to_owned())
     }
 
-    fn remove(&self, node: NodeName, force: bool) -> Asked<()> {
+    fn remove(&self, node: NodeName, force: bool) -> ClusterFuture<()> {
         self.note(format!("remove {node} {force}"), ())
     }
 
-    fn drain(&self, node: NodeName) -> Asked<()> {
+    fn drain(&self, node: NodeName) -> ClusterFuture<()> {
         self.note(format!("drain {node}"), ())
     }
 
-    fn replace(&self, node: NodeName, by: NodeName) -> Asked<()> {
+    fn replace(&self, node: NodeName, by: NodeName) -> ClusterFuture<()> {
         self.note(format!("replace {node} {by}"), ())
     }
 
-    fn renew(&self, node: NodeName) -> Asked<()> {
+    fn renew(&self, node: NodeName) -> ClusterFuture<()> {
         self.note(format!("renew {node}"), ())
     }
 
@@ -140,7 +140,10 @@ impl Operate for FakeCluster {
         })
     }
 
-    fn change_settings(&self, change: UpdateClusterSettingsRequest) -> Asked<ClusterSettings> {
+    fn change_settings(
+        &self,
+        change: UpdateClusterSettingsRequest,
+    ) -> ClusterFuture<ClusterSettings> {
         let moves_max = change.moves_max.unwrap_or(2);
         let settings = ClusterSettings { moves_max, ..self.settings().expect("it has some") };
         self.note(format!("{change:?}"), settings)
@@ -150,7 +153,7 @@ impl Operate for FakeCluster {
         Ok(())
     }
 
-    fn finish_upgrade(&self) -> Asked<u32> {
+    fn finish_upgrade(&self) -> ClusterFuture<u32> {
         self.note("finish the upgrade".to_owned(), 2)
     }
 
@@ -158,13 +161,13 @@ impl Operate for FakeCluster {
         Ok(Arc::clone(&self.users.lock()))
     }
 
-    fn change_users(&self, mut change: ChangeUsers) -> Asked<UsersChanged> {
+    fn change_users(&self, mut change: UserMutation) -> ClusterFuture<UserChangeResult> {
         let mut users = self.users.lock();
         let changed = change(Arc::make_mut(&mut users));
         self.access.follow(Some(&users));
         match changed {
             Ok(done) => {
-                let changed = UsersChanged { done, pending: Vec::new() };
+                let changed = UserChangeResult { done, pending: Vec::new() };
                 Box::pin(std::future::ready(Ok(changed)))
             }
             Err(error) => refused(error.0),
@@ -196,7 +199,7 @@ impl Bench {
         };
         let router = Router::new((0..).zip(&replicas).map(shard).collect());
         let started = tokio::time::Instant::now();
-        let node = Node {
+        let node = NodeContext {
             id: "n1".to_owned(),
             started,
             environment,

@@ -22,12 +22,12 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::place::is_name;
-use super::question::{self, Question, decode_answer, encode_answer, from_json, to_json};
+use super::question::{self, BackupRequest, decode_answer, encode_answer, from_json, to_json};
 use super::throttle::Throttle;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
-use crate::node::{Held, Node};
-use crate::peers::Answers;
+use crate::node::{Node, WriteBarrier};
+use crate::peers::RequestHandler;
 use crate::raft::Replica;
 use crate::raft::blocking::{blocking, wait_while};
 use crate::raft::files::remove_files;
@@ -69,12 +69,12 @@ struct Inner {
 
 struct Run {
     used: Instant,
-    held: BTreeMap<u32, Held>,
+    held: BTreeMap<u32, WriteBarrier>,
 }
 
 /// A shard, as it was copied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TakenShard {
+pub struct ShardCheckpoint {
     /// Its number.
     pub shard: u32,
     /// The node that has the copy.
@@ -86,12 +86,12 @@ pub struct TakenShard {
     /// The time of the shard, in milliseconds since 1970. It tells how long keys would have lived.
     pub now_ms: u64,
     /// The files.
-    pub files: Vec<TakenFile>,
+    pub files: Vec<CheckpointFileInfo>,
 }
 
 /// A file of a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TakenFile {
+pub struct CheckpointFileInfo {
     /// Its name.
     pub name: String,
     /// Its size.
@@ -102,7 +102,7 @@ pub struct TakenFile {
 
 /// Facts about a shard that rows may be copied into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Looked {
+pub(super) struct RestoreState {
     /// The last attempt to copy rows; 0: there was none.
     pub(super) attempt: u64,
     /// The parts that it has, if it waits for more.
@@ -145,12 +145,13 @@ impl Agent {
     }
 
     /// Asks `node`, which may be this one.
-    pub(super) async fn ask(&self, node: &NodeName, question: Question) -> Result<Bytes> {
+    pub(super) async fn ask(&self, node: &NodeName, question: BackupRequest) -> Result<Bytes> {
         let here = self.node()?;
         if node == here.name() {
             return self.answer_here(question).await;
         }
-        let limit = if matches!(question, Question::Hold { .. }) { HOLD_MAX } else { TAKE_MAX };
+        let limit =
+            if matches!(question, BackupRequest::Hold { .. }) { HOLD_MAX } else { TAKE_MAX };
         let asked = here.meta().route().ask(node, question.encode(), limit)?;
         let answer = asked.await.map_err(|failure| {
             Error::new(Reason::NoLeader, format!("{node} does not answer: {failure}"))
@@ -171,7 +172,7 @@ impl Agent {
         file: String,
         offset: u64,
     ) -> Result<FilePart> {
-        let answer = self.ask(node, Question::Read { run, shard, file, offset }).await?;
+        let answer = self.ask(node, BackupRequest::Read { run, shard, file, offset }).await?;
         let (crc32c, _) = answer.split_first_chunk::<4>().ok_or_else(|| {
             Error::new(Reason::Internal, format!("{node} sent a part of a file without checksum"))
         })?;
@@ -181,7 +182,7 @@ impl Agent {
     /// Removes the copies of a run on `nodes`. Those that cannot be reached remove them later.
     pub async fn end(&self, run: Uuid, nodes: impl IntoIterator<Item = NodeName>) {
         let end = async |node: NodeName| {
-            if let Err(error) = self.ask(&node, Question::End { run }).await {
+            if let Err(error) = self.ask(&node, BackupRequest::End { run }).await {
                 tracing::info!(%node, %error, "it removes its copies for a backup later");
             }
         };
@@ -192,7 +193,7 @@ impl Agent {
 
     /// Answers on the node's own runtime: the work may wait for the disk, and goes on if the caller
     /// leaves.
-    async fn answer_here(&self, question: Question) -> Result<Bytes> {
+    async fn answer_here(&self, question: BackupRequest) -> Result<Bytes> {
         let agent = self.clone();
         let answer = self.node()?.spawn(async move { agent.answer(question).await });
         answer.await.unwrap_or_else(|_| {
@@ -200,22 +201,24 @@ impl Agent {
         })
     }
 
-    async fn answer(&self, question: Question) -> Result<Bytes> {
+    async fn answer(&self, question: BackupRequest) -> Result<Bytes> {
         match question {
-            Question::Hold { run, shards } => self.hold(run, shards).await.map(|()| Bytes::new()),
-            Question::Take { run, shard, held } => {
+            BackupRequest::Hold { run, shards } => {
+                self.hold(run, shards).await.map(|()| Bytes::new())
+            }
+            BackupRequest::Take { run, shard, held } => {
                 self.take(run, shard, held).await.map(|taken| to_json(&taken))
             }
-            Question::Read { run, shard, file, offset } => {
+            BackupRequest::Read { run, shard, file, offset } => {
                 let part = self.read_here(run, shard, &file, offset)?;
                 self.0.throttle.pass(part.len()).await;
                 Ok(part)
             }
-            Question::End { run } => {
+            BackupRequest::End { run } => {
                 self.remove(run);
                 Ok(Bytes::new())
             }
-            Question::Look { shard } => self.look(shard).await.map(|looked| to_json(&looked)),
+            BackupRequest::Look { shard } => self.look(shard).await.map(|looked| to_json(&looked)),
         }
     }
 
@@ -300,7 +303,7 @@ impl Agent {
     }
 
     /// Copies a shard whose replica is here, after a quorum has confirmed that it is fresh.
-    async fn take(&self, run: Uuid, shard: u32, held: bool) -> Result<TakenShard> {
+    async fn take(&self, run: Uuid, shard: u32, held: bool) -> Result<ShardCheckpoint> {
         let replica = self.replica(shard)?;
         self.begin(run);
         replica.confirm().await?;
@@ -328,8 +331,9 @@ impl Agent {
             return Err(over());
         }
         let files = blocking(|| checkpoint_files(&*self.0.fs, &directory))?.into_iter();
-        let files = files.map(|it| TakenFile { name: it.name, bytes: it.bytes, uid: it.uid });
-        Ok(TakenShard {
+        let files =
+            files.map(|it| CheckpointFileInfo { name: it.name, bytes: it.bytes, uid: it.uid });
+        Ok(ShardCheckpoint {
             shard,
             node: self.node()?.name().0.clone(),
             keys,
@@ -374,7 +378,7 @@ impl Agent {
         })
     }
 
-    async fn look(&self, shard: u32) -> Result<Looked> {
+    async fn look(&self, shard: u32) -> Result<RestoreState> {
         let replica = self.replica(shard)?;
         replica.confirm().await?;
         let copying = replica.state().copying();
@@ -382,7 +386,7 @@ impl Agent {
         let is_empty = replica.state().with_engine(|engine| {
             Ok::<_, Error>(engine.scan(documents, Direction::Forward)?.next()?.is_none())
         })?;
-        Ok(Looked {
+        Ok(RestoreState {
             attempt: copying.map_or(0, |copying| copying.attempt),
             parts: copying.and_then(|copying| copying.parts),
             is_empty,
@@ -401,7 +405,7 @@ impl Agent {
     pub(super) async fn ask_for<T: serde::de::DeserializeOwned>(
         &self,
         node: &NodeName,
-        question: Question,
+        question: BackupRequest,
     ) -> Result<T> {
         from_json(&self.ask(node, question).await?)
     }
@@ -413,27 +417,27 @@ fn over() -> Error {
 }
 
 /// Answers the questions of other nodes: those about backups, and all others by `R`.
-pub struct Answering<R> {
+pub struct BackupHandler<R> {
     /// The node has the one who answers, and must not keep itself alive by it.
     agent: Weak<Inner>,
     others: R,
 }
 
-impl<R> Answering<R> {
+impl<R> BackupHandler<R> {
     /// Answers questions about backups by `agent`, as long as somebody else keeps it.
     pub fn new(agent: &Agent, others: R) -> Self {
         Self { agent: Arc::downgrade(&agent.0), others }
     }
 }
 
-impl<R: Answers> Answers for Answering<R> {
+impl<R: RequestHandler> RequestHandler for BackupHandler<R> {
     fn answer(&self, from: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
         if !question::is_question(&question) {
             return self.others.answer(from, question);
         }
         let agent = self.agent.upgrade().map(Agent);
         Box::pin(async move {
-            encode_answer(match (agent, Question::decode(&question)) {
+            encode_answer(match (agent, BackupRequest::decode(&question)) {
                 (Some(agent), Some(question)) => agent.answer_here(question).await,
                 (None, _) => Err(Error::new(Reason::NotServing, "the node is stopping")),
                 (_, None) => Err(Error::new(

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::place::Place;
+use super::place::BackupTarget;
 use crate::error::{Error, Reason, Result};
 
 const FOLDER: &str = "running";
@@ -30,14 +30,14 @@ const LOOK_AFTER: Duration = Duration::from_secs(1);
 
 /// The work that somebody does in a place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Work {
+pub(super) enum ClaimKind {
     /// Makes a backup.
     Create,
     /// Removes files.
     Prune,
 }
 
-impl Work {
+impl ClaimKind {
     /// Time after which its file counts no longer. A backup outwaits a prune that was killed.
     const fn left_after(self) -> Duration {
         match self {
@@ -49,18 +49,18 @@ impl Work {
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct Claim(String, Work);
+pub(super) struct Claim(String, ClaimKind);
 
 impl Claim {
     /// Tells all others of this work.
-    pub(super) async fn new(place: &Place, work: Work) -> Result<Self> {
+    pub(super) async fn new(place: &BackupTarget, work: ClaimKind) -> Result<Self> {
         let claim = Self(format!("{}{}", prefix(work), Uuid::new_v4()), work);
         place.write(&claim.0, b"").await?;
         Ok(claim)
     }
 
     /// Returns true if somebody else does such work.
-    pub(super) async fn sees(&self, place: &Place, work: Work) -> Result<bool> {
+    pub(super) async fn sees(&self, place: &BackupTarget, work: ClaimKind) -> Result<bool> {
         let there = place.list(FOLDER).await?;
         let Some(own) = there.get(&self.0) else {
             let message = format!("{} was removed meanwhile; begin again", place.show(&self.0));
@@ -74,9 +74,9 @@ impl Claim {
     }
 
     /// Waits until nobody removes files.
-    pub(super) async fn wait_for_prune(&self, place: &Place) -> Result<()> {
+    pub(super) async fn wait_for_prune(&self, place: &BackupTarget) -> Result<()> {
         let begun = Instant::now();
-        while self.sees(place, Work::Prune).await? {
+        while self.sees(place, ClaimKind::Prune).await? {
             if begun.elapsed() > PRUNE_MAX {
                 let message =
                     format!("somebody prunes {} for long; try again later", place.show(""));
@@ -90,7 +90,7 @@ impl Claim {
     /// Does `work`, and lets others know that it goes on.
     pub(super) async fn keep<T, E: From<Error>>(
         &self,
-        place: &Place,
+        place: &BackupTarget,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let renew = async {
@@ -113,15 +113,15 @@ impl Claim {
     }
 
     /// Tells the others that the work is over. If that fails, they find out by the time.
-    pub(super) async fn end(self, place: &Place) {
+    pub(super) async fn end(self, place: &BackupTarget) {
         let _ = place.remove([&self.0]).await;
     }
 }
 
-fn prefix(work: Work) -> String {
+fn prefix(work: ClaimKind) -> String {
     let work = match work {
-        Work::Create => "create",
-        Work::Prune => "prune",
+        ClaimKind::Create => "create",
+        ClaimKind::Prune => "prune",
     };
     format!("{FOLDER}/{work}-")
 }
@@ -133,15 +133,15 @@ mod tests {
     #[tokio::test]
     async fn killed_prune_is_outwaited_by_a_backup() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let place = Place::open(directory.path().to_str().expect("text"), None).await;
+        let place = BackupTarget::open(directory.path().to_str().expect("text"), None).await;
         let place = place.expect("it opens");
-        let killed = Claim::new(&place, Work::Prune).await.expect("it is written");
-        let creates = Claim::new(&place, Work::Create).await.expect("it is written");
+        let killed = Claim::new(&place, ClaimKind::Prune).await.expect("it is written");
+        let creates = Claim::new(&place, ClaimKind::Create).await.expect("it is written");
         let file = std::fs::File::open(directory.path().join(&killed.0)).expect("it is there");
         let written = file.metadata().and_then(|facts| facts.modified()).expect("it has a time");
         for (age, counts) in [(RENEW_AFTER * 2, true), (PRUNE_MAX / 2, false)] {
             file.set_modified(written - age).expect("it is ours");
-            assert_eq!(creates.sees(&place, Work::Prune).await.expect("it is listed"), counts);
+            assert_eq!(creates.sees(&place, ClaimKind::Prune).await.expect("it is listed"), counts);
         }
     }
 }

@@ -41,6 +41,7 @@ use serde::{Deserialize, Serialize};
 use super::manifest::{MAGIC, seal, unseal};
 use super::place::{check_name, free_name};
 use crate::access::Document;
+pub use crate::compat::backup_copy::*;
 use crate::error::{Error, Reason, Result};
 use crate::shard::Shard;
 use crate::storage;
@@ -61,7 +62,7 @@ const READ_BYTES: usize = 1 << 20;
 
 /// A finished backup.
 #[derive(Debug)]
-pub struct Made {
+pub struct CopySummary {
     /// Its directory.
     pub path: PathBuf,
     /// Bytes of its files.
@@ -134,7 +135,7 @@ pub fn create(
     engine: &str,
     shards: &[Shard],
     users: &Document,
-) -> Result<Made> {
+) -> Result<CopySummary> {
     name.as_deref().map_or(Ok(()), check_name)?;
     let _making = MAKING.lock();
     // Use an absolute path, so that people in other directories find the backup.
@@ -213,7 +214,7 @@ fn write(
     engine: &str,
     shards: &[Shard],
     users: &Document,
-) -> Result<Made> {
+) -> Result<CopySummary> {
     check_all_here(shards)?;
     let mut keys = 0;
     for (number, shard) in (0..).zip(shards) {
@@ -237,7 +238,7 @@ fn write(
     replace_file(&RealFileSystem, path, MANIFEST, &seal(text))
         .map_err(|error| failed("write", &path.join(MANIFEST), error))?;
     let count = u32::try_from(manifest.files()).unwrap_or(u32::MAX);
-    Ok(Made { path: path.to_owned(), bytes: manifest.bytes(), files: count, keys })
+    Ok(CopySummary { path: path.to_owned(), bytes: manifest.bytes(), files: count, keys })
 }
 
 /// Lists the files below `directory/prefix` with their checksums, and makes their names durable.

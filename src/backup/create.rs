@@ -15,12 +15,12 @@ use futures::stream::{StreamExt as _, TryStreamExt as _};
 use tokio::task::{JoinError, spawn_blocking};
 use uuid::Uuid;
 
-use super::claim::{Claim, Work};
-use super::manifest::{Listed, ListedFile, path_of};
+use super::claim::{Claim, ClaimKind};
+use super::manifest::{BackupManifest, ManifestFile, path_of};
 use super::ownership::{is_checkpoint_file, is_checkpoint_path};
-use super::place::{Place, Stored, check_name, free_name};
-use super::source::{Begun, Source};
-use super::{Progress, Trouble};
+use super::place::{BackupTarget, StoredFile, check_name, free_name};
+use super::source::{Source, StartedBackup};
+use super::{BackupError, Progress};
 use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::storage::check_table;
@@ -36,11 +36,11 @@ const UNSYNCED_BYTES_MAX: usize = 2 << 20;
 
 /// A finished backup.
 #[derive(Debug)]
-pub struct Added {
+pub struct BackupSummary {
     /// Its name.
     pub name: String,
     /// Its contents.
-    pub contents: Listed,
+    pub contents: BackupManifest,
     /// Files that were not there yet.
     pub new_files: u64,
     /// Their bytes.
@@ -48,10 +48,10 @@ pub struct Added {
 }
 
 /// A file that the place lacks.
-struct Wanted {
+struct MissingFile {
     shard: u32,
     node: String,
-    file: ListedFile,
+    file: ManifestFile,
     path: String,
 }
 
@@ -62,20 +62,20 @@ struct Wanted {
 /// Those of the cluster and of the place. Then there is no backup of this name.
 pub async fn create(
     client: &Client,
-    place: &Place,
+    place: &BackupTarget,
     name: Option<String>,
     progress: &dyn Progress,
-) -> Result<Added, Trouble> {
+) -> Result<BackupSummary, BackupError> {
     create_from(&Source::Client(client), place, name, progress).await
 }
 
 /// Makes a backup of the cluster that `source` knows.
 pub(super) async fn create_from(
     source: &Source<'_>,
-    place: &Place,
+    place: &BackupTarget,
     name: Option<String>,
     progress: &dyn Progress,
-) -> Result<Added, Trouble> {
+) -> Result<BackupSummary, BackupError> {
     name.as_deref().map_or(Ok(()), check_name)?;
     let lists = place.list("backups").await?;
     let is_taken = |name: &str| lists.contains_key(&path_of(name));
@@ -98,7 +98,7 @@ pub(super) async fn create_from(
     }
     // Find out whether the place can be written to before the cluster does any work.
     let workshop = place.workshop()?;
-    let claim = Claim::new(place, Work::Create).await?;
+    let claim = Claim::new(place, ClaimKind::Create).await?;
     let create = async {
         claim.wait_for_prune(place).await?;
         cut_and_store(source, place, name, made.as_millis(), workshop.path(), progress).await
@@ -111,13 +111,13 @@ pub(super) async fn create_from(
 /// Has the nodes copy their shards, and stores what they have.
 async fn cut_and_store(
     source: &Source<'_>,
-    place: &Place,
+    place: &BackupTarget,
     name: String,
     made_ms: u64,
     workshop: &Path,
     progress: &dyn Progress,
-) -> Result<Added, Trouble> {
-    let Begun { run, contents } = source.begin(made_ms).await?;
+) -> Result<BackupSummary, BackupError> {
+    let StartedBackup { run, contents } = source.begin(made_ms).await?;
     let nodes = contents.shards.iter().map(|shard| shard.node.clone()).collect();
     let added = store(source, place, name, run, contents, workshop, progress).await;
     source.end(run, nodes).await;
@@ -126,19 +126,19 @@ async fn cut_and_store(
 
 async fn store(
     source: &Source<'_>,
-    place: &Place,
+    place: &BackupTarget,
     name: String,
     run: Uuid,
-    contents: Listed,
+    contents: BackupManifest,
     workshop: &Path,
     progress: &dyn Progress,
-) -> Result<Added, Trouble> {
+) -> Result<BackupSummary, BackupError> {
     let there = place.list("tables").await?;
     let wanted = missing(&name, &contents, &there);
     let new_bytes = wanted.iter().map(|wanted| wanted.file.bytes).sum();
     let new_files = wanted.len() as u64;
     progress.begin(new_bytes);
-    let bring = |(number, wanted): (usize, Wanted)| {
+    let bring = |(number, wanted): (usize, MissingFile)| {
         let to = workshop.join(number.to_string());
         async move { bring(source, place, run, wanted, &to, progress).await }
     };
@@ -154,18 +154,22 @@ async fn store(
         );
         return Err(Error::new(Reason::FailedPrecondition, message).into());
     }
-    Ok(Added { name, contents, new_files, new_bytes })
+    Ok(BackupSummary { name, contents, new_files, new_bytes })
 }
 
 /// Returns the files of a backup that are not among `there`, each once.
-fn missing(name: &str, contents: &Listed, there: &BTreeMap<String, Stored>) -> Vec<Wanted> {
+fn missing(
+    name: &str,
+    contents: &BackupManifest,
+    there: &BTreeMap<String, StoredFile>,
+) -> Vec<MissingFile> {
     let mut wanted = BTreeMap::new();
     for shard in &contents.shards {
         for file in &shard.files {
             let path = file.path(name, shard.shard);
             if there.get(&path).map(|stored| stored.bytes) != Some(file.bytes) {
                 let (node, file) = (shard.node.clone(), file.clone());
-                let missing = Wanted { shard: shard.shard, node, file, path: path.clone() };
+                let missing = MissingFile { shard: shard.shard, node, file, path: path.clone() };
                 wanted.insert(path, missing);
             }
         }
@@ -176,13 +180,13 @@ fn missing(name: &str, contents: &Listed, there: &BTreeMap<String, Stored>) -> V
 /// Reads a file from its node, checks it, and stores it.
 async fn bring(
     source: &Source<'_>,
-    place: &Place,
+    place: &BackupTarget,
     run: Uuid,
-    wanted: Wanted,
+    wanted: MissingFile,
     to: &Path,
     progress: &dyn Progress,
-) -> Result<(), Trouble> {
-    let Wanted { shard, node, file, path } = wanted;
+) -> Result<(), BackupError> {
+    let MissingFile { shard, node, file, path } = wanted;
     let broken = |error: std::io::Error| {
         let message = format!("cannot write {}: {error}", to.display());
         Error::new(Reason::FailedPrecondition, message)

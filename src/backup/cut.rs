@@ -34,8 +34,8 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::agent::{Agent, TakenShard};
-use super::question::Question;
+use super::agent::{Agent, ShardCheckpoint};
+use super::question::BackupRequest;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::node::ShardRoute;
@@ -52,7 +52,7 @@ const ASKED_MAX: usize = 10;
 
 /// All shards of a cluster, copied on its nodes.
 #[derive(Debug)]
-pub struct Cut {
+pub struct ConsistentCut {
     /// Names the copies.
     pub run: Uuid,
     /// The cluster.
@@ -60,7 +60,7 @@ pub struct Cut {
     /// True if all shards are from one moment.
     pub consistent: bool,
     /// The shards, in order.
-    pub shards: Vec<TakenShard>,
+    pub shards: Vec<ShardCheckpoint>,
 }
 
 impl Agent {
@@ -69,7 +69,7 @@ impl Agent {
     /// # Errors
     ///
     /// NO_LEADER, NO_QUORUM or NOT_SERVING if a shard cannot be read now; those of the disks.
-    pub async fn cut(&self) -> Result<Cut> {
+    pub async fn cut(&self) -> Result<ConsistentCut> {
         let cluster = self.node()?.cluster();
         let mut run = new_run();
         for number in 1..=TRIES {
@@ -79,7 +79,7 @@ impl Agent {
                 _ => self.take_together(run, &shards).await,
             };
             match taken {
-                Ok(shards) => return Ok(Cut { run, cluster, consistent: true, shards }),
+                Ok(shards) => return Ok(ConsistentCut { run, cluster, consistent: true, shards }),
                 Err(error) if error.reason() == Reason::FailedPrecondition => return Err(error),
                 Err(error) => {
                     tracing::info!(%error, number, "no moment for a backup yet");
@@ -97,7 +97,7 @@ impl Agent {
         let shards = self.serving()?;
         let taken = join_all(shards.iter().map(|shard| self.take_one(run, *shard))).await;
         match taken.into_iter().collect() {
-            Ok(shards) => Ok(Cut { run, cluster, consistent: false, shards }),
+            Ok(shards) => Ok(ConsistentCut { run, cluster, consistent: false, shards }),
             Err(error) => {
                 self.end(run, self.members()).await;
                 Err(error)
@@ -137,8 +137,8 @@ impl Agent {
     }
 
     /// Copies one shard: here if there is a replica, else where it is led.
-    async fn take_one(&self, run: Uuid, shard: u32) -> Result<TakenShard> {
-        let question = Question::Take { run, shard, held: false };
+    async fn take_one(&self, run: Uuid, shard: u32) -> Result<ShardCheckpoint> {
+        let question = BackupRequest::Take { run, shard, held: false };
         self.at_replica(shard, question).await
     }
 
@@ -146,7 +146,7 @@ impl Agent {
     pub(super) async fn at_replica<T: serde::de::DeserializeOwned>(
         &self,
         shard: u32,
-        question: Question,
+        question: BackupRequest,
     ) -> Result<T> {
         let route = self.route(shard)?;
         if route.reader(false).is_some() {
@@ -168,13 +168,13 @@ impl Agent {
     }
 
     /// Copies all shards at one moment, see the [module](self).
-    async fn take_together(&self, run: Uuid, shards: &[u32]) -> Result<Vec<TakenShard>> {
+    async fn take_together(&self, run: Uuid, shards: &[u32]) -> Result<Vec<ShardCheckpoint>> {
         let mut led: BTreeMap<NodeName, Vec<u32>> = BTreeMap::new();
         for shard in shards {
             led.entry(self.leader(*shard)?).or_default().push(*shard);
         }
         let hold = async |(node, shards): (&NodeName, &Vec<u32>)| {
-            let held = self.ask(node, Question::Hold { run, shards: shards.clone() }).await;
+            let held = self.ask(node, BackupRequest::Hold { run, shards: shards.clone() }).await;
             if let Err(error) = &held
                 && error.reason() == Reason::NoLeader
                 && *node != *self.node()?.name()
@@ -189,7 +189,8 @@ impl Agent {
         try_join_all(led.iter().map(hold)).await?;
         let places = led.iter().flat_map(|(node, shards)| shards.iter().map(move |it| (node, *it)));
         let take = async |(node, shard): (&NodeName, u32)| {
-            self.ask_for::<TakenShard>(node, Question::Take { run, shard, held: true }).await
+            self.ask_for::<ShardCheckpoint>(node, BackupRequest::Take { run, shard, held: true })
+                .await
         };
         let mut taken = try_join_all(places.map(take)).await?;
         taken.sort_by_key(|taken| taken.shard);
@@ -202,7 +203,7 @@ fn new_run() -> Uuid {
     Uuid::parse_str(&random_id()).expect("it has 32 hexadecimal digits")
 }
 
-impl Cut {
+impl ConsistentCut {
     /// Returns the nodes that have the copies.
     pub fn nodes(&self) -> BTreeSet<NodeName> {
         self.shards.iter().map(|shard| NodeName(shard.node.clone())).collect()

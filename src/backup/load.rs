@@ -20,8 +20,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 
-use super::agent::{Agent, Looked};
-use super::question::Question;
+use super::agent::{Agent, RestoreState};
+use super::question::BackupRequest;
 use crate::cluster::ClusterState;
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};
@@ -37,7 +37,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A restore that is under way.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Loading {
+pub struct RestoreProgress {
     /// Names it.
     pub run: u64,
     /// For each slice of the keys, in order, the parts that are there; `None`: all of them.
@@ -76,7 +76,7 @@ impl Agent {
     /// # Errors
     ///
     /// FAILED_PRECONDITION if the cluster has a document, or is being split.
-    pub async fn begin_load(&self, fingerprint: u32) -> Result<Loading> {
+    pub async fn begin_load(&self, fingerprint: u32) -> Result<RestoreProgress> {
         let shards = self.serving()?;
         // The other numbers are those of the steps around it.
         let fingerprint = u64::from(fingerprint.clamp(2, u32::MAX - 1));
@@ -86,7 +86,10 @@ impl Agent {
         let same = newest & u64::from(u32::MAX) == fingerprint
             && looked.iter().all(|looked| looked.attempt == newest);
         if waits && same {
-            return Ok(Loading { run: newest, parts: looked.iter().map(|it| it.parts).collect() });
+            return Ok(RestoreProgress {
+                run: newest,
+                parts: looked.iter().map(|it| it.parts).collect(),
+            });
         }
         let claim = |state: &mut ClusterState| state.claim_copy(newest);
         let first = self.node()?.meta().change(claim).await?;
@@ -105,7 +108,7 @@ impl Agent {
             return Err(holds_keys());
         }
         self.step_all(&shards, &Split::Receive { attempt: run }).await?;
-        Ok(Loading { run, parts: vec![Some(0); shards.len()] })
+        Ok(RestoreProgress { run, parts: vec![Some(0); shards.len()] })
     }
 
     /// Stores part `number` of the rows in a slice of the keys. Repeating it changes nothing.
@@ -185,8 +188,8 @@ impl Agent {
         Ok(())
     }
 
-    async fn look_at(&self, shards: &[u32]) -> Result<Vec<Looked>> {
-        let look = |shard: &u32| self.at_replica(*shard, Question::Look { shard: *shard });
+    async fn look_at(&self, shards: &[u32]) -> Result<Vec<RestoreState>> {
+        let look = |shard: &u32| self.at_replica(*shard, BackupRequest::Look { shard: *shard });
         try_join_all(shards.iter().map(look)).await
     }
 

@@ -26,7 +26,7 @@ const VERSION: u32 = 2;
 /// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Listed {
+pub struct BackupManifest {
     magic: String,
     version: u32,
     /// The cluster that was backed up.
@@ -41,13 +41,13 @@ pub struct Listed {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Document>,
     /// The shards that had keys.
-    pub shards: Vec<ListedShard>,
+    pub shards: Vec<ManifestShard>,
 }
 
 /// A shard in a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ListedShard {
+pub struct ManifestShard {
     /// Its number.
     pub shard: u32,
     /// The node that it was copied from.
@@ -59,12 +59,12 @@ pub struct ListedShard {
     /// Its time, in milliseconds since 1970.
     pub now_ms: u64,
     /// Its files.
-    pub files: Vec<ListedFile>,
+    pub files: Vec<ManifestFile>,
 }
 
 /// A file of a shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListedFile {
+pub struct ManifestFile {
     /// Its name in the copy.
     pub name: String,
     /// Its size.
@@ -74,7 +74,7 @@ pub struct ListedFile {
     pub uid: Option<u64>,
 }
 
-impl ListedFile {
+impl ManifestFile {
     /// The path of the file in the place of the backup called `backup`.
     pub(super) fn path(&self, backup: &str, shard: u32) -> String {
         match self.uid {
@@ -89,14 +89,14 @@ pub(super) fn path_of(name: &str) -> String {
     format!("backups/{name}.json")
 }
 
-impl Listed {
+impl BackupManifest {
     /// The list of a backup that was just made.
     pub(super) fn new(
         (cluster, engine): (Uuid, String),
         made_ms: u64,
         consistent: bool,
         users: Option<Document>,
-        shards: Vec<ListedShard>,
+        shards: Vec<ManifestShard>,
     ) -> Self {
         let (magic, version) = (MAGIC.to_owned(), VERSION);
         Self { magic, version, cluster, engine, made_ms, consistent, users, shards }
@@ -163,9 +163,9 @@ pub(super) fn unseal(content: &[u8]) -> Result<&[u8], String> {
 mod tests {
     use super::*;
 
-    fn listed(name: &str) -> Listed {
-        let file = ListedFile { name: name.to_owned(), bytes: 9, uid: Some(0x3f << 56) };
-        let shard = ListedShard {
+    fn listed(name: &str) -> BackupManifest {
+        let file = ManifestFile { name: name.to_owned(), bytes: 9, uid: Some(0x3f << 56) };
+        let shard = ManifestShard {
             shard: 16,
             node: "n1".to_owned(),
             keys: 3,
@@ -173,27 +173,27 @@ mod tests {
             now_ms: 1,
             files: vec![file],
         };
-        Listed::new((Uuid::nil(), "lsm".to_owned()), 5, true, None, vec![shard])
+        BackupManifest::new((Uuid::nil(), "lsm".to_owned()), 5, true, None, vec![shard])
     }
 
     #[test]
     fn lists_read_back_and_damage_is_found() {
         let (whole, file) = (listed("000001.sst"), &listed("x").shards[0].files[0]);
         let bytes = whole.encode();
-        assert_eq!(Listed::decode(&bytes), Ok(whole));
+        assert_eq!(BackupManifest::decode(&bytes), Ok(whole));
         assert_eq!(file.path("b", 16), "tables/3f/3f00000000000000-9.sst");
         for at in 0..bytes.len() {
             let mut bent = bytes.clone();
             bent[at] ^= 1 << (at % 8);
-            assert!(Listed::decode(&bent).is_err(), "{at}");
-            assert!(Listed::decode(&bytes[..at]).is_err(), "{at}");
+            assert!(BackupManifest::decode(&bent).is_err(), "{at}");
+            assert!(BackupManifest::decode(&bytes[..at]).is_err(), "{at}");
         }
     }
 
     #[test]
     fn list_cannot_lead_out_of_its_place() {
         for name in ["../x", "/x", "a/b", "", ".", "..", ".x"] {
-            let error = Listed::decode(&listed(name).encode()).expect_err("is refused");
+            let error = BackupManifest::decode(&listed(name).encode()).expect_err("is refused");
             assert!(error.contains(&format!("{name:?}")), "{error}");
         }
     }

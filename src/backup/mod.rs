@@ -53,18 +53,23 @@ mod unfinished;
 
 use std::fmt;
 
-pub use self::agent::{Agent, Answering, FilePart, PART_BYTES, TakenShard};
+pub use self::agent::{Agent, BackupHandler, FilePart, PART_BYTES, ShardCheckpoint};
 pub use self::cipher::Key;
 pub use self::copy::{Manifest, create as create_copy, is_copy, shard_directory, verify};
-pub use self::create::{Added, create};
-pub use self::cut::Cut;
-pub use self::load::{LoadRow, Loading};
-pub use self::manifest::Listed;
-pub use self::place::Place;
-pub use self::prepared::{Checked, Damage, Found, Prepared, check, list, newest};
-pub use self::prune::{Pruned, prune};
-pub use self::restore::{Existing, Part, Restored, give_up, restore, restore_part};
+pub use self::create::{BackupSummary, create};
+pub use self::cut::ConsistentCut;
+pub use self::load::{LoadRow, RestoreProgress};
+pub use self::manifest::BackupManifest;
+pub use self::place::BackupTarget;
+pub use self::prepared::{
+    BackupListing, CorruptFile, VerifiedBackup, VerifyReport, check, list, newest,
+};
+pub use self::prune::{PruneSummary, prune};
+pub use self::restore::{
+    ConflictPolicy, PrefixRestore, RestoreSummary, give_up, restore, restore_part,
+};
 pub use self::schedule::Scheduler;
+pub use crate::compat::backup::*;
 use crate::error::Error;
 use crate::net::Failure;
 
@@ -91,14 +96,14 @@ impl Progress for () {
 
 /// The reason why a backup or restore has failed.
 #[derive(Debug)]
-pub enum Trouble {
+pub enum BackupError {
     /// A node refused, or none answered.
     Call(Failure),
     /// Something is wrong here: with the place, its files, or what was asked for.
     Here(Error),
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for BackupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Call(failure) => failure.fmt(f),
@@ -107,13 +112,13 @@ impl fmt::Display for Trouble {
     }
 }
 
-impl From<Failure> for Trouble {
+impl From<Failure> for BackupError {
     fn from(failure: Failure) -> Self {
         Self::Call(failure)
     }
 }
 
-impl From<Error> for Trouble {
+impl From<Error> for BackupError {
     fn from(error: Error) -> Self {
         Self::Here(error)
     }

@@ -11,8 +11,8 @@
 //! The second kind needs the content check because another program could choose the same path, for
 //! example `backups/postgres/1/dump`.
 
-use super::manifest::ListedFile;
-use super::place::{Place, is_name};
+use super::manifest::ManifestFile;
+use super::place::{BackupTarget, is_name};
 use crate::error::Result;
 
 /// The files of an engine checkpoint other than tables, with the magic numbers of their formats.
@@ -24,7 +24,7 @@ pub(super) fn is_table(path: &str) -> bool {
     let generated = || {
         let (uid, bytes) = path.rsplit('/').next()?.strip_suffix(".sst")?.split_once('-')?;
         let (uid, bytes) = (u64::from_str_radix(uid, 16).ok()?, bytes.parse().ok()?);
-        Some(ListedFile { name: String::new(), bytes, uid: Some(uid) }.path("", 0))
+        Some(ManifestFile { name: String::new(), bytes, uid: Some(uid) }.path("", 0))
     };
     generated().is_some_and(|generated| generated == path)
 }
@@ -35,7 +35,7 @@ pub(super) fn is_checkpoint_path(path: &str) -> bool {
 }
 
 /// True if the file at `path` is a checkpoint file that a backup wrote.
-pub(super) async fn is_checkpoint_file(place: &Place, path: &str) -> Result<bool> {
+pub(super) async fn is_checkpoint_file(place: &BackupTarget, path: &str) -> Result<bool> {
     match expected_magic(path) {
         Some(magic) => place.has_magic(path, magic).await,
         None => Ok(false),

@@ -21,14 +21,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::prepared::Prepared;
+use super::prepared::VerifiedBackup;
 use super::restore::{Row, read};
 use crate::cluster::{key_hash, slice_of};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{LoadedRequestId, LoadedRow};
 use crate::state_machine::request_rows;
-use crate::state_machine::split::{Needed, copied};
+use crate::state_machine::split::{RowDestination, copied};
 use crate::storage::{EntryRef, KeyRange};
 use crate::types::Value;
 use crate::util::time::Timestamp;
@@ -64,7 +64,7 @@ pub(super) enum PartRows {
 
 /// Calls `emit` with every part for a cluster of `slices` slices. Returns the number of documents.
 pub(super) fn partition(
-    prepared: &Prepared,
+    prepared: &VerifiedBackup,
     slices: u32,
     mut emit: impl FnMut(RestorePart) -> Result<()>,
 ) -> Result<u64> {
@@ -80,7 +80,7 @@ pub(super) fn partition(
 }
 
 fn documents(
-    prepared: &Prepared,
+    prepared: &VerifiedBackup,
     slices: u32,
     emit: impl FnMut(u32, Vec<LoadedRow>) -> Result<()>,
 ) -> Result<u64> {
@@ -101,7 +101,7 @@ fn documents(
 }
 
 fn request_ids(
-    prepared: &Prepared,
+    prepared: &VerifiedBackup,
     slices: u32,
     emit: impl FnMut(u32, Vec<LoadedRequestId>) -> Result<()>,
 ) -> Result<()> {
@@ -125,7 +125,7 @@ fn request_ids(
                 batcher.push(slice, row, id.len() + result.len())
             };
             let (needed, split_result) = copied(entry.key, entry.value)?;
-            if let Needed::At(hash) = needed {
+            if let RowDestination::At(hash) = needed {
                 return push(slice_of(hash, slices), &split_result);
             }
             let original = Bytes::copy_from_slice(entry.value);

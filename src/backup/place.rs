@@ -35,7 +35,7 @@ const ENCRYPTED: &str = "encrypted-";
 
 /// See the [module](self).
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct BackupTarget {
     kind: Kind,
     key: Option<Key>,
     /// The folder of all files: empty, or with a `/` at its end.
@@ -50,14 +50,14 @@ enum Kind {
 
 /// A file in a place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct StoredFile {
     /// The size of its contents.
     pub(super) bytes: u64,
     /// When it was written, by the clock of the place.
     pub(super) changed: SystemTime,
 }
 
-impl Place {
+impl BackupTarget {
     /// Opens the place that a user named: a directory, or the address of a bucket. With `key` its
     /// files are encrypted.
     ///
@@ -129,13 +129,13 @@ impl Place {
     }
 
     /// Lists the files below `under`; none if there is no such directory.
-    pub(super) async fn list(&self, under: &str) -> Result<BTreeMap<String, Stored>> {
+    pub(super) async fn list(&self, under: &str) -> Result<BTreeMap<String, StoredFile>> {
         let path = self.path(under);
         let found = match &self.kind {
             Kind::Directory(directory) => blocking(|| directory.list(&path))?,
             Kind::Bucket(bucket) => bucket.list(&path).await?,
         };
-        let own = |(path, mut stored): (String, Stored)| {
+        let own = |(path, mut stored): (String, StoredFile)| {
             if self.key.is_some() {
                 // A file of no possible size is damaged, and its own size tells that, too.
                 stored.bytes = contents_bytes(stored.bytes).unwrap_or(stored.bytes);

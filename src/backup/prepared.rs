@@ -9,8 +9,8 @@ use serde::Serialize;
 use tempfile::TempDir;
 
 use super::Progress;
-use super::manifest::{Listed, ListedFile, ListedShard, path_of};
-use super::place::{Place, check_name, scratch};
+use super::manifest::{BackupManifest, ManifestFile, ManifestShard, path_of};
+use super::place::{BackupTarget, check_name, scratch};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
@@ -24,11 +24,11 @@ const LISTS_MAX: usize = 16;
 
 /// A backup whose files are all there, and every byte of them right.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct VerifiedBackup {
     /// Its name.
     pub name: String,
     /// Its contents.
-    pub contents: Listed,
+    pub contents: BackupManifest,
     /// Tells it from other backups.
     pub(super) checksum: u32,
     /// The rows of each shard, in the order of the contents.
@@ -39,16 +39,16 @@ pub struct Prepared {
 
 /// A backup in a list.
 #[derive(Debug)]
-pub struct Found {
+pub struct BackupListing {
     /// Its name.
     pub name: String,
     /// Its contents, or the damage of its list.
-    pub contents: Result<Listed>,
+    pub contents: Result<BackupManifest>,
 }
 
 /// The result of [`check`].
 #[derive(Debug, Default, Serialize)]
-pub struct Checked {
+pub struct VerifyReport {
     /// Backups that were looked at.
     pub backups: u64,
     /// Different files that they have.
@@ -56,12 +56,12 @@ pub struct Checked {
     /// The bytes of these.
     pub bytes: u64,
     /// For each damaged file, what is wrong and which backups suffer.
-    pub damage: Vec<Damage>,
+    pub damage: Vec<CorruptFile>,
 }
 
 /// A file that is missing or damaged.
 #[derive(Debug, Serialize)]
-pub struct Damage {
+pub struct CorruptFile {
     /// The damage, with the file.
     pub what: String,
     /// The backups that have the file.
@@ -73,7 +73,7 @@ pub struct Damage {
 /// # Errors
 ///
 /// Those of the place.
-pub async fn list(place: &Place) -> Result<Vec<Found>> {
+pub async fn list(place: &BackupTarget) -> Result<Vec<BackupListing>> {
     let lists = place.list("backups").await?;
     let names = lists.keys().filter_map(|path| {
         let name = path.strip_prefix("backups/")?.strip_suffix(".json")?;
@@ -81,14 +81,14 @@ pub async fn list(place: &Place) -> Result<Vec<Found>> {
     });
     let read = async |name: String| {
         let contents = read(place, &name).await.map(|(contents, _)| contents);
-        Found { name, contents }
+        BackupListing { name, contents }
     };
     let mut found: Vec<_> = stream::iter(names).map(read).buffered(LISTS_MAX).collect().await;
     found.sort_by_key(|found| found.contents.as_ref().map_or(u64::MAX, |listed| listed.made_ms));
     Ok(found)
 }
 
-async fn read(place: &Place, name: &str) -> Result<(Listed, u32)> {
+async fn read(place: &BackupTarget, name: &str) -> Result<(BackupManifest, u32)> {
     check_name(name)?;
     let path = path_of(name);
     let content = place.read(&path).await?.ok_or_else(|| {
@@ -97,7 +97,7 @@ async fn read(place: &Place, name: &str) -> Result<(Listed, u32)> {
     })?;
     let damaged =
         |damage: String| Error::new(Reason::Corruption, format!("{}: {damage}", place.show(&path)));
-    let listed = Listed::decode(&content).map_err(damaged)?;
+    let listed = BackupManifest::decode(&content).map_err(damaged)?;
     Ok((listed, crc32c::crc32c(&content)))
 }
 
@@ -107,7 +107,7 @@ async fn read(place: &Place, name: &str) -> Result<(Listed, u32)> {
 ///
 /// FAILED_PRECONDITION if there is none, or if they are of several clusters: then one has to be
 /// named. CORRUPTION if a list is damaged, as it may be the newest.
-pub async fn newest(place: &Place) -> Result<String> {
+pub async fn newest(place: &BackupTarget) -> Result<String> {
     let mut found = list(place).await?;
     let clusters: BTreeSet<_> =
         found.iter().filter_map(|it| Some(it.contents.as_ref().ok()?.cluster)).collect();
@@ -119,7 +119,7 @@ pub async fn newest(place: &Place) -> Result<String> {
         );
         return Err(Error::new(Reason::FailedPrecondition, message));
     }
-    let Some(Found { name, contents }) = found.pop() else {
+    let Some(BackupListing { name, contents }) = found.pop() else {
         let message = format!("{} has no backups", place.show(""));
         return Err(Error::new(Reason::FailedPrecondition, message));
     };
@@ -133,12 +133,12 @@ pub async fn newest(place: &Place) -> Result<String> {
 ///
 /// Those of the place. Damage is a finding and no error.
 pub async fn check(
-    place: &Place,
+    place: &BackupTarget,
     names: &[String],
     deep: bool,
     progress: &dyn Progress,
-) -> Result<Checked> {
-    let mut checked = Checked { backups: names.len() as u64, ..Checked::default() };
+) -> Result<VerifyReport> {
+    let mut checked = VerifyReport { backups: names.len() as u64, ..VerifyReport::default() };
     let mut files: BTreeMap<String, (u64, Option<u64>, BTreeSet<String>)> = BTreeMap::new();
     let mut shards = Vec::new();
     for name in names {
@@ -190,14 +190,14 @@ pub async fn check(
     Ok(checked)
 }
 
-impl Checked {
+impl VerifyReport {
     fn note(&mut self, what: String, backups: BTreeSet<String>) {
-        self.damage.push(Damage { what, backups });
+        self.damage.push(CorruptFile { what, backups });
     }
 }
 
 /// Reads every byte of a table.
-async fn check_file(place: &Place, path: &str, uid: u64) -> Result<(), String> {
+async fn check_file(place: &BackupTarget, path: &str, uid: u64) -> Result<(), String> {
     let files = scratch().map_err(|error| error.to_string())?;
     let file = files.path().join("table");
     place.fetch(path, &file).await.map_err(|error| error.message().to_owned())?;
@@ -211,10 +211,10 @@ async fn check_file(place: &Place, path: &str, uid: u64) -> Result<(), String> {
 
 /// Reads what no other backup has: the file that names the tables, or a dump.
 async fn check_shard(
-    place: &Place,
+    place: &BackupTarget,
     name: &str,
-    contents: &Listed,
-    shard: &ListedShard,
+    contents: &BackupManifest,
+    shard: &ManifestShard,
 ) -> Result<()> {
     let files = scratch()?;
     if shard.files.iter().all(|file| file.uid.is_none()) {
@@ -231,13 +231,13 @@ async fn check_shard(
 
 /// Opens a shard in `directory`, where its files get the names that they had.
 async fn open(
-    place: &Place,
+    place: &BackupTarget,
     name: &str,
-    contents: &Listed,
-    shard: &ListedShard,
+    contents: &BackupManifest,
+    shard: &ManifestShard,
     directory: &Path,
 ) -> Result<Checkpoint> {
-    let fetch = async |file: &ListedFile| {
+    let fetch = async |file: &ManifestFile| {
         place.fetch(&file.path(name, shard.shard), &directory.join(&file.name)).await
     };
     let fetched = stream::iter(&shard.files).map(fetch).buffer_unordered(FILES_MAX);
@@ -248,7 +248,12 @@ async fn open(
 }
 
 /// Names the file in the place, and not where it was read.
-fn in_place(place: &Place, name: &str, shard: &ListedShard, error: storage::Error) -> Error {
+fn in_place(
+    place: &BackupTarget,
+    name: &str,
+    shard: &ManifestShard,
+    error: storage::Error,
+) -> Error {
     let storage::Error::Corruption { file, offset, detail } = error else { return error.into() };
     let known = shard.files.iter().find(|known| file.ends_with(&known.name));
     let file =
@@ -256,10 +261,13 @@ fn in_place(place: &Place, name: &str, shard: &ListedShard, error: storage::Erro
     storage::Error::Corruption { file, offset, detail }.into()
 }
 
-impl Prepared {
+impl VerifiedBackup {
     /// Wraps checkpoints that are already open, such as those on simulated disks.
     #[cfg(test)]
-    pub(super) fn of_checkpoints(contents: Listed, shards: Vec<Checkpoint>) -> Result<Self> {
+    pub(super) fn of_checkpoints(
+        contents: BackupManifest,
+        shards: Vec<Checkpoint>,
+    ) -> Result<Self> {
         Ok(Self { name: String::new(), contents, checksum: 0, shards, _files: scratch()? })
     }
 
@@ -268,7 +276,7 @@ impl Prepared {
     /// # Errors
     ///
     /// CORRUPTION that names the damaged file.
-    pub async fn open(place: &Place, name: &str, progress: &dyn Progress) -> Result<Self> {
+    pub async fn open(place: &BackupTarget, name: &str, progress: &dyn Progress) -> Result<Self> {
         let (contents, checksum) = read(place, name).await?;
         let files = scratch()?;
         progress.begin(contents.bytes());

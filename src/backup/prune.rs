@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::claim::{Claim, Work};
-use super::manifest::{Listed, path_of};
+use super::claim::{Claim, ClaimKind};
+use super::manifest::{BackupManifest, path_of};
 use super::ownership::{is_checkpoint_file, is_table};
-use super::place::Place;
-use super::prepared::{Found, list};
-use crate::cluster::Keep;
+use super::place::BackupTarget;
+use super::prepared::{BackupListing, list};
+use crate::cluster::RetentionPolicy;
 use crate::error::{Error, Reason, Result};
 
 /// Files that are removed at a time.
@@ -28,7 +28,7 @@ const HOUR_MS: u64 = 3_600_000;
 /// The result of [`prune`].
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Pruned {
+pub struct PruneSummary {
     /// The backups that stay, from the oldest to the newest.
     pub kept: Vec<String>,
     /// Those that were removed.
@@ -43,7 +43,7 @@ pub struct Pruned {
 
 /// Returns the names of the backups that stay. `backups` has those of one cluster, from the
 /// oldest to the newest.
-fn choose<'a>(keep: Keep, backups: &[(&'a str, u64)]) -> BTreeSet<&'a str> {
+fn choose<'a>(keep: RetentionPolicy, backups: &[(&'a str, u64)]) -> BTreeSet<&'a str> {
     // 1970 began on a Thursday, and weeks begin on Mondays. All times are UTC.
     let week = |ms: u64| (ms / HOUR_MS / 24 + 3) / 7;
     let rules: [(u32, &dyn Fn(u64) -> u64); 3] = [
@@ -75,31 +75,39 @@ fn choose<'a>(keep: Keep, backups: &[(&'a str, u64)]) -> BTreeSet<&'a str> {
 ///
 /// Those of the place. INVALID_REQUEST if no backup would stay. CORRUPTION if the list of a backup
 /// is damaged: it may need any file.
-pub async fn prune(place: &Place, keep: Keep, dry_run: bool) -> Result<Pruned> {
-    if keep == Keep::default() {
+pub async fn prune(
+    place: &BackupTarget,
+    keep: RetentionPolicy,
+    dry_run: bool,
+) -> Result<PruneSummary> {
+    if keep == RetentionPolicy::default() {
         let message = "a rule has to keep some backups, as keep-last 1 does";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     if dry_run {
         return prune_now(place, keep, None).await;
     }
-    let claim = Claim::new(place, Work::Prune).await?;
+    let claim = Claim::new(place, ClaimKind::Prune).await?;
     let pruned = claim.keep(place, prune_now(place, keep, Some(&claim))).await;
     claim.end(place).await;
     pruned
 }
 
 /// Removes nothing without a claim.
-async fn prune_now(place: &Place, keep: Keep, claim: Option<&Claim>) -> Result<Pruned> {
+async fn prune_now(
+    place: &BackupTarget,
+    keep: RetentionPolicy,
+    claim: Option<&Claim>,
+) -> Result<PruneSummary> {
     // The order matters: backups that end after this look have waited for the claim to go.
     let postponed = match claim {
-        Some(claim) => claim.sees(place, Work::Create).await?,
+        Some(claim) => claim.sees(place, ClaimKind::Create).await?,
         None => false,
     };
     let mut contents = BTreeMap::new();
     let mut clusters: BTreeMap<Uuid, Vec<(&str, u64)>> = BTreeMap::new();
     let found = list(place).await?;
-    for Found { name, contents: listed } in &found {
+    for BackupListing { name, contents: listed } in &found {
         let listed = listed.as_ref().map_err(|error| {
             let message = format!("nothing was removed, as a backup is damaged: {error}");
             Error::new(error.reason(), message)
@@ -113,7 +121,7 @@ async fn prune_now(place: &Place, keep: Keep, claim: Option<&Claim>) -> Result<P
     if claim.is_some() {
         place.remove(&go.iter().map(|name| path_of(name)).collect::<Vec<_>>()).await?;
     }
-    let mut pruned = Pruned { kept: stay, removed: go, postponed, ..Pruned::default() };
+    let mut pruned = PruneSummary { kept: stay, removed: go, postponed, ..PruneSummary::default() };
     if postponed {
         return Ok(pruned);
     }
@@ -134,7 +142,7 @@ async fn prune_now(place: &Place, keep: Keep, claim: Option<&Claim>) -> Result<P
 }
 
 /// Returns the paths of all files that the manifests of `backups` list.
-fn paths(backups: &BTreeMap<&str, &Listed>) -> BTreeSet<String> {
+fn paths(backups: &BTreeMap<&str, &BackupManifest>) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
     for (name, contents) in backups {
         for shard in &contents.shards {
@@ -147,7 +155,7 @@ fn paths(backups: &BTreeMap<&str, &Listed>) -> BTreeSet<String> {
 /// Returns the files that kvstore wrote and that are not `needed`, with their sizes: the files
 /// `released` by the removed backups, and the leftovers of interrupted commands.
 async fn unneeded(
-    place: &Place,
+    place: &BackupTarget,
     needed: &BTreeSet<String>,
     released: &BTreeSet<String>,
 ) -> Result<BTreeMap<String, u64>> {
@@ -167,10 +175,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::backup::manifest::{ListedFile, ListedShard};
+    use crate::backup::manifest::{ManifestFile, ManifestShard};
 
     /// Returns the kept ones of backups that were made every six hours for 30 days.
-    fn kept(keep: Keep) -> Vec<u64> {
+    fn kept(keep: RetentionPolicy) -> Vec<u64> {
         let names: Vec<_> = (0..120_u64).map(|number| number.to_string()).collect();
         let made =
             names.iter().zip(0..).map(|(name, number)| (name.as_str(), number * 6 * HOUR_MS));
@@ -182,22 +190,25 @@ mod tests {
 
     #[test]
     fn each_rule_keeps_the_newest_of_its_periods() {
-        let none = Keep::default();
-        assert_eq!(kept(Keep { last: 2, ..none }), [118, 119]);
-        assert_eq!(kept(Keep { hourly: 2, ..none }), [118, 119]);
-        assert_eq!(kept(Keep { daily: 3, ..none }), [111, 115, 119]);
+        let none = RetentionPolicy::default();
+        assert_eq!(kept(RetentionPolicy { last: 2, ..none }), [118, 119]);
+        assert_eq!(kept(RetentionPolicy { hourly: 2, ..none }), [118, 119]);
+        assert_eq!(kept(RetentionPolicy { daily: 3, ..none }), [111, 115, 119]);
         // Day 29 is a Friday. The Sundays before it are the days 24 and 17.
-        assert_eq!(kept(Keep { weekly: 3, ..none }), [71, 99, 119]);
-        assert_eq!(kept(Keep { last: 2, daily: 2, weekly: 2, ..none }), [99, 115, 118, 119]);
-        assert_eq!(kept(Keep { weekly: 99, ..none }).len(), 5);
-        assert_eq!(kept(Keep { last: 999, ..none }).len(), 120);
+        assert_eq!(kept(RetentionPolicy { weekly: 3, ..none }), [71, 99, 119]);
+        assert_eq!(
+            kept(RetentionPolicy { last: 2, daily: 2, weekly: 2, ..none }),
+            [99, 115, 118, 119]
+        );
+        assert_eq!(kept(RetentionPolicy { weekly: 99, ..none }).len(), 5);
+        assert_eq!(kept(RetentionPolicy { last: 999, ..none }).len(), 120);
     }
 
     /// Stores a backup with one table of its own, and one that it shares with others.
-    pub(super) async fn store(place: &Place, name: &str, number: u64) {
-        let table = |uid| ListedFile { name: format!("{uid}.sst"), bytes: 8, uid: Some(uid) };
-        let own = ListedFile { name: "checkpoint".to_owned(), bytes: 8, uid: None };
-        let shard = ListedShard {
+    pub(super) async fn store(place: &BackupTarget, name: &str, number: u64) {
+        let table = |uid| ManifestFile { name: format!("{uid}.sst"), bytes: 8, uid: Some(uid) };
+        let own = ManifestFile { name: "checkpoint".to_owned(), bytes: 8, uid: None };
+        let shard = ManifestShard {
             shard: 0,
             node: "n1".to_owned(),
             keys: 1,
@@ -209,22 +220,22 @@ mod tests {
             place.write(&file.path(name, 0), b"kvLSMchk").await.expect("writes");
         }
         let from = (Uuid::nil(), "lsm".to_owned());
-        let listed = Listed::new(from, number, true, None, vec![shard]);
+        let listed = BackupManifest::new(from, number, true, None, vec![shard]);
         place.write(&path_of(name), &listed.encode()).await.expect("writes");
     }
 
-    async fn files(place: &Place) -> usize {
+    async fn files(place: &BackupTarget) -> usize {
         let tables = place.list("tables").await.expect("lists").len();
         tables + place.list("backups").await.expect("lists").len()
     }
 
     #[tokio::test]
     async fn prune_removes_old_backups_and_only_their_files() {
-        let place = Place::in_memory(Arc::default(), None).await.expect("opens");
+        let place = BackupTarget::in_memory(Arc::default(), None).await.expect("opens");
         for (name, number) in [("a", 1), ("b", 2), ("c", 3)] {
             store(&place, name, number).await;
         }
-        let keep = Keep { last: 1, ..Keep::default() };
+        let keep = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
         let all = files(&place).await;
         let told = prune(&place, keep, true).await.expect("it can be told");
         assert_eq!(files(&place).await, all);
@@ -234,17 +245,18 @@ mod tests {
         // Each of the two had a table and a file of its own.
         assert_eq!((pruned.files, files(&place).await), (4, all - 6));
         assert!(place.list("running").await.expect("lists").is_empty());
-        let nothing = prune(&place, Keep::default(), false).await.expect_err("is refused");
+        let nothing =
+            prune(&place, RetentionPolicy::default(), false).await.expect_err("is refused");
         assert!(nothing.message().contains("keep-last"), "{nothing}");
     }
 
     #[tokio::test]
     async fn files_stay_while_a_backup_is_made() {
-        let place = Place::in_memory(Arc::default(), None).await.expect("opens");
+        let place = BackupTarget::in_memory(Arc::default(), None).await.expect("opens");
         store(&place, "a", 1).await;
         store(&place, "b", 2).await;
-        let keep = Keep { last: 1, ..Keep::default() };
-        let creates = Claim::new(&place, Work::Create).await.expect("writes");
+        let keep = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+        let creates = Claim::new(&place, ClaimKind::Create).await.expect("writes");
         let pruned = prune(&place, keep, false).await.expect("prunes");
         assert!(pruned.postponed && pruned.files == 0 && pruned.removed == ["a"], "{pruned:?}");
         assert_eq!(place.list("tables").await.expect("lists").len(), 3);
@@ -255,9 +267,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn backup_waits_for_a_prune() {
-        let place = Place::in_memory(Arc::default(), None).await.expect("opens");
-        let prunes = Claim::new(&place, Work::Prune).await.expect("writes");
-        let creates = Claim::new(&place, Work::Create).await.expect("writes");
+        let place = BackupTarget::in_memory(Arc::default(), None).await.expect("opens");
+        let prunes = Claim::new(&place, ClaimKind::Prune).await.expect("writes");
+        let creates = Claim::new(&place, ClaimKind::Create).await.expect("writes");
         let mut waits = std::pin::pin!(creates.wait_for_prune(&place));
         let minute = std::time::Duration::from_mins(1);
         assert!(tokio::time::timeout(minute, &mut waits).await.is_err(), "it still waits");
@@ -267,12 +279,12 @@ mod tests {
 
     #[tokio::test]
     async fn damaged_list_keeps_all_files() {
-        let place = Place::in_memory(Arc::default(), None).await.expect("opens");
+        let place = BackupTarget::in_memory(Arc::default(), None).await.expect("opens");
         store(&place, "a", 1).await;
         store(&place, "b", 2).await;
         place.write("backups/c.json", b"{").await.expect("writes");
         let all = files(&place).await;
-        let keep = Keep { last: 1, ..Keep::default() };
+        let keep = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
         let error = prune(&place, keep, false).await.expect_err("it may need any file");
         assert!(error.message().contains("c.json"), "{error}");
         assert_eq!(files(&place).await, all);

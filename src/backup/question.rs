@@ -4,7 +4,7 @@
 //! | bytes of a question | what |
 //! |---|---|
 //! | 0 | `3`; the router's questions begin with 1, those about users with 2 |
-//! | rest | [`Question`] as JSON |
+//! | rest | [`BackupRequest`] as JSON |
 //!
 //! | bytes of an answer | what |
 //! |---|---|
@@ -27,7 +27,7 @@ const DONE: u8 = 1;
 /// A question about shards of the node that is asked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Question {
+pub(super) enum BackupRequest {
     /// Hold back the writes of shards that the node leads.
     Hold { run: Uuid, shards: Vec<u32> },
     /// Copy a shard, and let its writes go on. `held`: they have to be held back until then.
@@ -41,12 +41,12 @@ pub(super) enum Question {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Refusal {
+struct RemoteError {
     reason: String,
     message: String,
 }
 
-impl Question {
+impl BackupRequest {
     pub(super) fn encode(&self) -> Bytes {
         let mut bytes = vec![KIND];
         serde_json::to_writer(&mut bytes, self).expect("numbers and names are JSON");
@@ -74,7 +74,7 @@ pub(super) fn encode_answer(answer: Result<Bytes>) -> Bytes {
         Err(error) => {
             bytes.push(FAILED);
             let reason = error.reason().as_str().to_owned();
-            let refusal = Refusal { reason, message: error.message().to_owned() };
+            let refusal = RemoteError { reason, message: error.message().to_owned() };
             serde_json::to_writer(&mut bytes, &refusal).expect("texts are JSON");
         }
     }
@@ -90,7 +90,7 @@ pub(super) fn decode_answer(node: &str, bytes: &Bytes) -> Result<Bytes> {
     match bytes.as_ref() {
         [KIND, DONE, ..] => Ok(bytes.slice(2..)),
         [KIND, FAILED, refusal @ ..] => {
-            let Ok(Refusal { reason, message }) = serde_json::from_slice(refusal) else {
+            let Ok(RemoteError { reason, message }) = serde_json::from_slice(refusal) else {
                 return Err(unknown(node));
             };
             let reason = Reason::from_name(&reason).unwrap_or(Reason::Internal);
@@ -127,16 +127,16 @@ mod tests {
     fn questions_and_answers_read_back() {
         let run = Uuid::from_u128(7);
         for question in [
-            Question::Hold { run, shards: vec![0, 3] },
-            Question::Take { run, shard: 1, held: true },
-            Question::Read { run, shard: 1, file: "000001.sst".to_owned(), offset: 1 << 40 },
-            Question::End { run },
-            Question::Look { shard: 16 },
+            BackupRequest::Hold { run, shards: vec![0, 3] },
+            BackupRequest::Take { run, shard: 1, held: true },
+            BackupRequest::Read { run, shard: 1, file: "000001.sst".to_owned(), offset: 1 << 40 },
+            BackupRequest::End { run },
+            BackupRequest::Look { shard: 16 },
         ] {
             let bytes = question.encode();
             assert!(is_question(&bytes));
-            assert_eq!(Question::decode(&bytes), Some(question));
-            assert_eq!(Question::decode(&bytes[..bytes.len() - 1]), None);
+            assert_eq!(BackupRequest::decode(&bytes), Some(question));
+            assert_eq!(BackupRequest::decode(&bytes[..bytes.len() - 1]), None);
         }
         let answer = encode_answer(Ok(Bytes::from_static(b"content")));
         assert_eq!(decode_answer("n2", &answer).expect("is one"), "content");

@@ -25,9 +25,9 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::parts::{PartRows, RestorePart, SCHEME, partition};
-use super::prepared::Prepared;
+use super::prepared::VerifiedBackup;
 use super::unfinished::Decisions;
-use super::{Progress, Trouble};
+use super::{BackupError, Progress};
 use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::proto::admin::{
@@ -37,7 +37,7 @@ use crate::proto::admin::{
 use crate::proto::v1::{PutRequest, RangeRequest, StatsRequest, put_request};
 use crate::raft::state::version_floor;
 use crate::state_machine::StoredRow;
-use crate::state_machine::locks::Fate;
+use crate::state_machine::locks::ResolvedIntent;
 use crate::state_machine::record::document_key;
 use crate::storage::{EntryRef, KeyRange};
 use crate::types::{Value, Version, beyond_prefix};
@@ -51,7 +51,7 @@ const WRITES_MAX: usize = 256;
 
 /// Keys that are there already, when a prefix is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Existing {
+pub enum ConflictPolicy {
     /// Nothing is written if there is any.
     Refuse,
     /// They stay as they are.
@@ -62,18 +62,18 @@ pub enum Existing {
 
 /// A prefix to restore.
 #[derive(Debug, Clone)]
-pub struct Part {
+pub struct PrefixRestore {
     /// The beginning of the keys in the backup.
     pub prefix: String,
     /// The beginning that they get instead.
     pub to: String,
     /// The fate of keys that are there.
-    pub existing: Existing,
+    pub existing: ConflictPolicy,
 }
 
 /// The result of a restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoreSummary {
     /// Keys that were written, or were there from an interrupted restore.
     pub keys: u64,
     /// Keys that were kept.
@@ -91,7 +91,7 @@ pub(super) struct Row<'a> {
 /// Hands `visit` the documents of the backup in `range`, shard by shard, without those that had
 /// expired when it was made. Transactions that the backup has caught halfway are done or dropped.
 pub(super) fn read(
-    prepared: &Prepared,
+    prepared: &VerifiedBackup,
     range: KeyRange<'_>,
     mut visit: impl FnMut(Row<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
@@ -113,18 +113,18 @@ pub(super) fn read(
                 && &document_key(first.key().as_bytes())[..] < entry.key
             {
                 let (key, fate) = first.remove_entry();
-                if let Fate::Stored { value, version, expires_at } = fate {
+                if let ResolvedIntent::Stored { value, version, expires_at } = fate {
                     tell(&key, value, version, expires_at)?;
                 }
             }
             match StoredRow::read(entry.key, entry.value) {
                 Some(StoredRow::Document { key, value, version }) => match fates.remove(key) {
                     None => tell(key, value, version, entry.expires_at),
-                    Some(Fate::Expires(at)) => tell(key, value, version, Some(at)),
-                    Some(Fate::Stored { value, version, expires_at }) => {
+                    Some(ResolvedIntent::Expires(at)) => tell(key, value, version, Some(at)),
+                    Some(ResolvedIntent::Stored { value, version, expires_at }) => {
                         tell(key, value, version, expires_at)
                     }
-                    Some(Fate::Removed) => Ok(()),
+                    Some(ResolvedIntent::Removed) => Ok(()),
                 },
                 Some(StoredRow::Bookkeeping) => Ok(()),
                 None => {
@@ -134,7 +134,7 @@ pub(super) fn read(
             }
         })?;
         for (key, fate) in fates {
-            if let Fate::Stored { value, version, expires_at } = fate {
+            if let ResolvedIntent::Stored { value, version, expires_at } = fate {
                 tell(&key, value, version, expires_at)?;
             }
         }
@@ -150,9 +150,9 @@ pub(super) fn read(
 /// rest: call this again, or [`give_up`].
 pub async fn restore(
     client: &Client,
-    prepared: Arc<Prepared>,
+    prepared: Arc<VerifiedBackup>,
     progress: Arc<dyn Progress>,
-) -> Result<Restored, Trouble> {
+) -> Result<RestoreSummary, BackupError> {
     let (begun, target) = begin(client, &prepared).await?;
     let (run, last_version) = (begun.run, prepared.contents.last_version());
     progress.begin(prepared.contents.keys());
@@ -175,7 +175,7 @@ pub async fn restore(
                 }
             }
         }
-        Ok::<_, Trouble>(())
+        Ok::<_, BackupError>(())
     };
     let count = receivers.len();
     let sent = stream::iter(receivers).map(send).buffer_unordered(count).try_collect::<()>();
@@ -185,7 +185,7 @@ pub async fn restore(
     let keys = keys?;
     let last_version = target.last_version(last_version);
     client.end_restore(EndRestoreRequest { run, last_version, give_up: false }).await?;
-    Ok(Restored { keys, kept: 0 })
+    Ok(RestoreSummary { keys, kept: 0 })
 }
 
 /// The release of the node that receives a restore.
@@ -210,8 +210,8 @@ impl TargetRelease {
 /// Starts or resumes the restore of a backup.
 async fn begin(
     client: &Client,
-    prepared: &Prepared,
-) -> Result<(BeginRestoreResponse, TargetRelease), Trouble> {
+    prepared: &VerifiedBackup,
+) -> Result<(BeginRestoreResponse, TargetRelease), BackupError> {
     let fingerprint = prepared.checksum.wrapping_add(SCHEME);
     let begun = client.begin_restore(BeginRestoreRequest { fingerprint }).await?;
     let probe = LoadRequestIdsRequest { run: begun.run, ..LoadRequestIdsRequest::default() };
@@ -225,7 +225,7 @@ async fn begin(
 /// Queues the parts that the slices lack, and warns about request ids that cannot be restored.
 /// Returns the number of documents. Blocks.
 fn queue_parts(
-    prepared: &Prepared,
+    prepared: &VerifiedBackup,
     slices: &[RestoredSlice],
     target: TargetRelease,
     senders: &[Sender<RestorePart>],
@@ -269,7 +269,7 @@ fn queue_parts(
 /// # Errors
 ///
 /// FAILED_PRECONDITION if the cluster holds keys.
-pub async fn give_up(client: &Client, prepared: &Prepared) -> Result<(), Trouble> {
+pub async fn give_up(client: &Client, prepared: &VerifiedBackup) -> Result<(), BackupError> {
     let (begun, target) = begin(client, prepared).await?;
     let last_version = target.last_version(prepared.contents.last_version());
     client.end_restore(EndRestoreRequest { run: begun.run, last_version, give_up: true }).await?;
@@ -278,7 +278,7 @@ pub async fn give_up(client: &Client, prepared: &Prepared) -> Result<(), Trouble
 
 /// Makes sure that the cluster's versions are not behind those of the backup, which only a restore
 /// into a cluster without any writes can change. Returns the reason if it cannot.
-async fn ensure_newer_versions(client: &Client, prepared: &Prepared) -> Result<(), String> {
+async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Result<(), String> {
     let stats = client.stats(StatsRequest {}).await;
     let stats = stats.map_err(|failure| format!("its versions cannot be read: {failure}"))?;
     let newest = stats.shards.iter().map(|shard| shard.version).fold(0.0, f64::max);
@@ -303,15 +303,15 @@ async fn ensure_newer_versions(client: &Client, prepared: &Prepared) -> Result<(
 ///
 /// # Errors
 ///
-/// FAILED_PRECONDITION if there are keys already, and [`Existing::Refuse`] was asked for.
+/// FAILED_PRECONDITION if there are keys already, and [`ConflictPolicy::Refuse`] was asked for.
 pub async fn restore_part(
     client: &Client,
-    prepared: Arc<Prepared>,
-    part: Part,
+    prepared: Arc<VerifiedBackup>,
+    part: PrefixRestore,
     progress: Arc<dyn Progress>,
-) -> Result<Restored, Trouble> {
-    let Part { prefix, to, existing } = part;
-    if existing == Existing::Refuse {
+) -> Result<RestoreSummary, BackupError> {
+    let PrefixRestore { prefix, to, existing } = part;
+    if existing == ConflictPolicy::Refuse {
         let page = RangeRequest {
             prefix: Some(to.clone()),
             limit: Some(1),
@@ -350,7 +350,7 @@ pub async fn restore_part(
     let reading = async {
         let read = reading.await;
         read.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
-            .map_err(Trouble::Here)
+            .map_err(BackupError::Here)
     };
     let (keys, kept) = (AtomicU64::new(0), AtomicU64::new(0));
     let write = async |put: PutRequest| {
@@ -358,13 +358,13 @@ pub async fn restore_part(
         match client.put(put).await {
             Ok(_) => keys.fetch_add(1, Ordering::Relaxed),
             Err(failure) if failure.reason == "VERSION_MISMATCH" => {
-                if existing == Existing::Refuse {
+                if existing == ConflictPolicy::Refuse {
                     let message = format!("somebody has written {key:?} meanwhile; it was kept");
                     return Err(Error::new(Reason::FailedPrecondition, message).into());
                 }
                 kept.fetch_add(1, Ordering::Relaxed)
             }
-            Err(failure) => return Err(Trouble::Call(failure)),
+            Err(failure) => return Err(BackupError::Call(failure)),
         };
         progress.advance(1);
         Ok(())
@@ -375,14 +375,14 @@ pub async fn restore_part(
     });
     let writing = puts.map(write).buffer_unordered(WRITES_MAX).try_collect::<()>();
     try_join(writing, reading).await?;
-    Ok(Restored { keys: keys.into_inner(), kept: kept.into_inner() })
+    Ok(RestoreSummary { keys: keys.into_inner(), kept: kept.into_inner() })
 }
 
 fn put(
     key: String,
     value: Value,
     lives_ms: Option<u64>,
-    existing: Existing,
+    existing: ConflictPolicy,
 ) -> Result<PutRequest, Error> {
     let content = match value {
         Value::Json(text) => {
@@ -394,6 +394,6 @@ fn put(
         Value::Raw(bytes) => put_request::Content::Raw(bytes),
     };
     let ttl = lives_ms.map(|lives| u32::try_from(lives.div_ceil(1_000)).unwrap_or(u32::MAX));
-    let if_version = (existing != Existing::Replace).then_some(0);
+    let if_version = (existing != ConflictPolicy::Replace).then_some(0);
     Ok(PutRequest { key, content: Some(content), ttl, if_version, request_id: None })
 }

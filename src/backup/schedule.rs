@@ -17,11 +17,11 @@ use tokio_util::sync::CancellationToken;
 use super::agent::Agent;
 use super::cipher::Key;
 use super::create::create_from;
-use super::place::Place;
+use super::place::BackupTarget;
 use super::prune::prune;
 use super::source::Source;
-use super::{Added, Trouble};
-use crate::cluster::{Backups, Keep, MadeBackup};
+use super::{BackupError, BackupSummary};
+use crate::cluster::{BackupPlan, CompletedBackup, RetentionPolicy};
 use crate::error::{Error, Reason, Result};
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -57,7 +57,7 @@ impl Scheduler {
             let made = Arc::clone(&scheduler).make_apart(due.keep, stopping.clone()).await;
             let Some((added_bytes, trouble)) = made else { return };
             let took = SystemClock.now().saturating_since(begun);
-            let made = added_bytes.map(|added_bytes| MadeBackup {
+            let made = added_bytes.map(|added_bytes| CompletedBackup {
                 begun_ms: begun.as_millis(),
                 took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
                 added_bytes,
@@ -74,7 +74,7 @@ impl Scheduler {
     }
 
     /// Returns the schedule if this node has to make a backup now.
-    fn due(&self) -> Option<Backups> {
+    fn due(&self) -> Option<BackupPlan> {
         let meta = self.agent.node().ok()?.meta();
         let backups = meta.state().filter(|_| meta.is_led_here())?.backups.clone()?;
         backups.is_due(SystemClock.now().as_millis()).then_some(backups)
@@ -84,7 +84,7 @@ impl Scheduler {
     /// that it added, if there is a new backup, and what went wrong; `None` when the node stops.
     async fn make_apart(
         self: Arc<Self>,
-        keep: Keep,
+        keep: RetentionPolicy,
         stopping: CancellationToken,
     ) -> Option<(Option<u64>, Option<String>)> {
         let (done, made) = oneshot::channel();
@@ -107,7 +107,7 @@ impl Scheduler {
     }
 
     /// Old backups that stay are no reason to make another one at once.
-    async fn make_and_prune(&self, keep: Keep) -> (Option<u64>, Option<String>) {
+    async fn make_and_prune(&self, keep: RetentionPolicy) -> (Option<u64>, Option<String>) {
         let (place, added) = match self.make().await {
             Ok(made) => made,
             Err(trouble) => return (None, Some(trouble.to_string())),
@@ -119,7 +119,7 @@ impl Scheduler {
             "made a backup by the schedule"
         );
         let added_bytes = Some(added.new_bytes);
-        if keep == Keep::default() {
+        if keep == RetentionPolicy::default() {
             return (added_bytes, None);
         }
         let pruned = prune(&place, keep, false).await;
@@ -127,20 +127,20 @@ impl Scheduler {
         (added_bytes, trouble)
     }
 
-    async fn make(&self) -> Result<(Place, Added), Trouble> {
+    async fn make(&self) -> Result<(BackupTarget, BackupSummary), BackupError> {
         let Some(place) = &self.place else {
             let message = format!("kvstore.backup.url is not set on {}", self.agent.node()?.name());
             return Err(Error::new(Reason::FailedPrecondition, message).into());
         };
         let key = self.key_file.as_deref().map(Key::read).transpose()?;
-        let place = Place::open(place, key).await?;
+        let place = BackupTarget::open(place, key).await?;
         let source = Source::Node(&self.agent, &self.engine);
         let added = create_from(&source, &place, None, &()).await?;
         Ok((place, added))
     }
 
     /// Tells the cluster how it went.
-    async fn note(&self, made: Option<MadeBackup>, trouble: Option<String>) -> Result<()> {
+    async fn note(&self, made: Option<CompletedBackup>, trouble: Option<String>) -> Result<()> {
         let meta = self.agent.node()?.meta();
         meta.change(|state| {
             state.note_backup(made, trouble.clone());

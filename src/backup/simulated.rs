@@ -8,9 +8,9 @@ mod tests;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::manifest::{Listed, ListedShard};
+use super::manifest::{BackupManifest, ManifestShard};
 use super::parts::{PartRows, RestorePart, partition};
-use super::{Agent, Cut, LoadRow, Prepared, TakenShard};
+use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup};
 use crate::error::Result;
 use crate::proto::admin::LoadedRow;
 use crate::proto::admin::loaded_row::Value as LoadedValue;
@@ -29,22 +29,30 @@ impl SimBackup {
     /// Reads the checkpoints of `cut`. `disk` returns the file system of a node by its name, and
     /// `directory` is the one that was given to [`Agent::new`].
     pub(crate) fn read(
-        cut: &Cut,
+        cut: &ConsistentCut,
         disk: impl Fn(&str) -> Arc<dyn FileSystem>,
         directory: &Path,
         slices: u32,
     ) -> Result<Self> {
         let (mut shards, mut checkpoints) = (Vec::new(), Vec::new());
         for taken in &cut.shards {
-            let TakenShard { shard, node, keys, last_version, now_ms, .. } = taken.clone();
+            let ShardCheckpoint { shard, node, keys, last_version, now_ms, .. } = taken.clone();
             let path = directory.join(format!("{}-{shard}", cut.run));
             checkpoints.push(Checkpoint::open(&disk(&node), "lsm", &path)?);
-            shards.push(ListedShard { shard, node, keys, last_version, now_ms, files: Vec::new() });
+            shards.push(ManifestShard {
+                shard,
+                node,
+                keys,
+                last_version,
+                now_ms,
+                files: Vec::new(),
+            });
         }
-        let listed = Listed::new((cut.cluster, "lsm".to_owned()), 0, cut.consistent, None, shards);
+        let listed =
+            BackupManifest::new((cut.cluster, "lsm".to_owned()), 0, cut.consistent, None, shards);
         let last_version = Version(listed.last_version());
         let mut parts = Vec::new();
-        partition(&Prepared::of_checkpoints(listed, checkpoints)?, slices, |part| {
+        partition(&VerifiedBackup::of_checkpoints(listed, checkpoints)?, slices, |part| {
             parts.push(part);
             Ok(())
         })?;

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::agent::{Agent, FilePart, PART_BYTES, TakenShard};
-use super::manifest::{Listed, ListedFile, ListedShard};
-use super::{Cut, Trouble};
+use super::agent::{Agent, FilePart, PART_BYTES, ShardCheckpoint};
+use super::manifest::{BackupManifest, ManifestFile, ManifestShard};
+use super::{BackupError, ConsistentCut};
 use crate::access::Document;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
@@ -23,32 +23,32 @@ pub(super) enum Source<'a> {
 }
 
 /// Copies of all shards, which the nodes keep for the backup.
-pub(super) struct Begun {
+pub(super) struct StartedBackup {
     /// Names them.
     pub(super) run: Uuid,
     /// Their list.
-    pub(super) contents: Listed,
+    pub(super) contents: BackupManifest,
 }
 
 impl<'a> Source<'a> {
     /// Has the nodes copy their shards.
-    pub(super) async fn begin(&self, made_ms: u64) -> Result<Begun, Trouble> {
+    pub(super) async fn begin(&self, made_ms: u64) -> Result<StartedBackup, BackupError> {
         match self {
             Self::Client(client) => {
                 let begun = client.begin_backup(BeginBackupRequest {}).await?;
                 let run = Uuid::try_parse(&begun.run).map_err(|_| odd("without a run"))?;
-                Ok(Begun { run, contents: listed(&begun, made_ms)? })
+                Ok(StartedBackup { run, contents: listed(&begun, made_ms)? })
             }
             Self::Node(agent, engine) => {
                 let users = agent.node()?.meta().users();
                 let users = users.map(|users| Document::clone(&users));
                 let users = users.filter(|users| *users != Document::default());
                 let cut = at_node(agent, |agent: Agent| async move { agent.cut().await }).await?;
-                let Cut { run, cluster, consistent, shards } = cut;
-                let shards = shards.into_iter().map(ListedShard::from).collect();
+                let ConsistentCut { run, cluster, consistent, shards } = cut;
+                let shards = shards.into_iter().map(ManifestShard::from).collect();
                 let from = (cluster, (*engine).to_owned());
-                let contents = Listed::new(from, made_ms, consistent, users, shards);
-                Ok(Begun { run, contents })
+                let contents = BackupManifest::new(from, made_ms, consistent, users, shards);
+                Ok(StartedBackup { run, contents })
             }
         }
     }
@@ -103,7 +103,7 @@ pub(super) enum Parts<'a> {
 
 impl Parts<'_> {
     /// Returns the next bytes, whose checksum was right, and `None` at the end of the file.
-    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Trouble> {
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, BackupError> {
         match self {
             Self::Client(file) => Ok(file.next().await?),
             Self::Node { agent, run, node, shard, file, offset } => {
@@ -141,13 +141,13 @@ fn odd(what: &str) -> Error {
 }
 
 /// Turns the answer of the cluster into the list of the backup.
-fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<Listed> {
+fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
     let cluster = Uuid::try_parse(&begun.cluster).map_err(|_| odd("without its cluster"))?;
     let users = Some(&begun.access).filter(|access| !access.is_empty());
     let users = users.map(|access| Document::from_json(access.as_bytes())).transpose();
     let users = users.map_err(|error| odd(&format!("with users that cannot be read: {error}")))?;
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a count")]
-    let shard = |shard: &BackupShard| ListedShard {
+    let shard = |shard: &BackupShard| ManifestShard {
         shard: shard.shard,
         node: shard.node.clone(),
         keys: shard.keys as u64,
@@ -156,16 +156,16 @@ fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<Listed> {
         files: shard
             .files
             .iter()
-            .map(|file| ListedFile { name: file.name.clone(), bytes: file.bytes, uid: file.uid })
+            .map(|file| ManifestFile { name: file.name.clone(), bytes: file.bytes, uid: file.uid })
             .collect(),
     };
     let shards = begun.shards.iter().map(shard).collect();
     let from = (cluster, begun.engine.clone());
-    Ok(Listed::new(from, made_ms, begun.consistent, users, shards))
+    Ok(BackupManifest::new(from, made_ms, begun.consistent, users, shards))
 }
 
-impl From<TakenShard> for ListedShard {
-    fn from(taken: TakenShard) -> Self {
+impl From<ShardCheckpoint> for ManifestShard {
+    fn from(taken: ShardCheckpoint) -> Self {
         let files = taken.files.into_iter();
         Self {
             shard: taken.shard,
@@ -174,7 +174,7 @@ impl From<TakenShard> for ListedShard {
             last_version: taken.last_version,
             now_ms: taken.now_ms,
             files: files
-                .map(|file| ListedFile { name: file.name, bytes: file.bytes, uid: file.uid })
+                .map(|file| ManifestFile { name: file.name, bytes: file.bytes, uid: file.uid })
                 .collect(),
         }
     }

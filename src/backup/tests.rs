@@ -18,14 +18,14 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::question::Question;
+use super::question::BackupRequest;
 use super::*;
 use crate::cluster::NodeName;
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{Cluster, Shape, disturb, shape, simulate, wait};
-use crate::peers::Answers;
+use crate::peers::RequestHandler;
 use crate::raft::types::GroupId;
 use crate::state_machine::StoredRow;
 use crate::state_machine::record::document_key;
@@ -49,7 +49,7 @@ fn variable(name: &str) -> Option<u64> {
 /// Answers no questions but those about backups.
 struct Nobody;
 
-impl Answers for Nobody {
+impl RequestHandler for Nobody {
     fn answer(&self, _: &NodeName, _: Bytes) -> BoxFuture<'static, Bytes> {
         Box::pin(std::future::ready(Bytes::new()))
     }
@@ -79,7 +79,7 @@ impl Play {
             let known = Arc::new(OnceLock::from(Arc::clone(node)));
             let fs = Arc::new(play.cluster.fs(index));
             let agent = Agent::new(known, fs, PathBuf::from("/node/copies"), u64::MAX);
-            node.answer_with(Arc::new(Answering::new(&agent, Nobody)));
+            node.answer_with(Arc::new(BackupHandler::new(&agent, Nobody)));
             play.agents.lock().insert(index, agent);
         });
         cluster.start_all().await.expect("empty disks that work");
@@ -199,7 +199,7 @@ impl Play {
     }
 
     /// Reads all numbers of a backup; `None` if a node has lost its copies.
-    fn read(&self, cut: &Cut) -> Option<BTreeMap<String, u64>> {
+    fn read(&self, cut: &ConsistentCut) -> Option<BTreeMap<String, u64>> {
         let mut found = BTreeMap::new();
         for shard in &cut.shards {
             let nodes = 0..self.cluster.shape.nodes();
@@ -296,13 +296,13 @@ fn has_later_write() -> bool {
             |node: usize| (play.agents.lock()[&node].clone(), play.cluster.name(node).clone());
         for (group, node) in groups.iter().zip(leaders) {
             let (agent, name) = agent(node);
-            let hold = Question::Hold { run, shards: vec![group.0] };
+            let hold = BackupRequest::Hold { run, shards: vec![group.0] };
             agent.ask(&name, hold).await.expect("it leads");
         }
         let take = async |index: usize| {
             let (agent, name) = agent(leaders[index]);
-            let take = Question::Take { run, shard: groups[index].0, held: true };
-            agent.ask_for::<TakenShard>(&name, take).await.expect("nobody else leads")
+            let take = BackupRequest::Take { run, shard: groups[index].0, held: true };
+            agent.ask_for::<ShardCheckpoint>(&name, take).await.expect("nobody else leads")
         };
         let first = take(0).await;
         let writer = Arc::clone(&play);
@@ -314,7 +314,7 @@ fn has_later_write() -> bool {
         let then = take(1).await;
         writes.await.expect("no panic").expect("writes go on after the copy");
         let cluster = uuid::Uuid::nil();
-        let cut = Cut { run, cluster, consistent: true, shards: vec![first, then] };
+        let cut = ConsistentCut { run, cluster, consistent: true, shards: vec![first, then] };
         let found = play.read(&cut).expect("the copies are there");
         play.cluster.end().await;
         assert!(!found.contains_key("first/0/0"), "it was written after the copy");
@@ -338,9 +338,9 @@ fn copy_of_a_leader_that_was_replaced_does_not_count() {
         let old = play.cluster.leader(group).expect("just seen");
         let (agent, node) = (play.agents.lock()[&old].clone(), play.cluster.name(old).clone());
         let run = uuid::Uuid::from_u128(1);
-        let take = Question::Take { run, shard: 0, held: true };
+        let take = BackupRequest::Take { run, shard: 0, held: true };
         for is_replaced in [false, true] {
-            let hold = Question::Hold { run, shards: vec![0] };
+            let hold = BackupRequest::Hold { run, shards: vec![0] };
             agent.ask(&node, hold).await.expect("it leads");
             if is_replaced {
                 let next = play.cluster.name((old + 1) % 3).clone();

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use super::prepared::Prepared;
+use super::prepared::VerifiedBackup;
 use crate::command::TxnId;
 use crate::error::{Error, Result};
-use crate::state_machine::locks::{Decision, Fate, decided_rows, locked_rows};
+use crate::state_machine::locks::{Decision, ResolvedIntent, decided_rows, locked_rows};
 use crate::storage::{Checkpoint, EntryRef};
 use crate::types::ShardId;
 
@@ -17,7 +17,7 @@ use crate::types::ShardId;
 pub(super) struct Decisions(BTreeMap<(ShardId, TxnId), Decision>);
 
 impl Decisions {
-    pub(super) fn read(prepared: &Prepared) -> Result<Self> {
+    pub(super) fn read(prepared: &VerifiedBackup) -> Result<Self> {
         let mut decisions = BTreeMap::new();
         for (shard, rows) in prepared.contents.shards.iter().zip(&prepared.shards) {
             rows.read(decided_rows(), |entry: EntryRef<'_>| {
@@ -31,10 +31,14 @@ impl Decisions {
     }
 
     /// Returns the documents of a shard that are not as its rows say, by their keys.
-    pub(super) fn fates(&self, shard: u32, rows: &Checkpoint) -> Result<BTreeMap<String, Fate>> {
+    pub(super) fn fates(
+        &self,
+        shard: u32,
+        rows: &Checkpoint,
+    ) -> Result<BTreeMap<String, ResolvedIntent>> {
         let mut fates = BTreeMap::new();
         rows.read(locked_rows(), |entry: EntryRef<'_>| {
-            Fate::read(entry.key, entry.value, &mut fates, |home, id, vote| {
+            ResolvedIntent::read(entry.key, entry.value, &mut fates, |home, id, vote| {
                 let decision = self.0.get(&(home, id))?;
                 let is_named = decision.votes.contains(&(ShardId(shard), vote));
                 is_named.then(|| decision.succeeded())

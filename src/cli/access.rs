@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use serde_json::json;
 
-use super::admin::{Look, pair, row};
+use super::admin::{InspectArgs, pair, row};
 use super::args::ttl;
 use super::cert::share_a_certificate;
 use super::error::{Error, Result};
@@ -27,7 +27,7 @@ use crate::proto::admin::{
 #[derive(Subcommand)]
 pub(super) enum UserCommand {
     /// List the users
-    List(Look),
+    List(InspectArgs),
     /// Make a user or change it; what is not named stays as it is
     Set {
         /// Name of the user; anonymous is everybody without a credential
@@ -58,7 +58,7 @@ pub(super) enum UserCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Refuse all credentials of a user, from this moment
     Disable {
@@ -68,7 +68,7 @@ pub(super) enum UserCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Remove a user with its tokens
     Delete {
@@ -78,7 +78,7 @@ pub(super) enum UserCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
 }
 
@@ -129,7 +129,7 @@ impl UserCommand {
 async fn set_user(
     request: SetUserRequest,
     done: &str,
-    look: &Look,
+    look: &InspectArgs,
     output: &mut Output,
 ) -> Result<()> {
     let name = request.name.clone();
@@ -145,7 +145,13 @@ fn warn_of(pending: &[String]) {
 }
 
 /// Reports a removal.
-fn done(look: &Look, output: &mut Output, what: &str, name: &str, deleted: bool) -> Result<()> {
+fn done(
+    look: &InspectArgs,
+    output: &mut Output,
+    what: &str,
+    name: &str,
+    deleted: bool,
+) -> Result<()> {
     let said = if deleted {
         format!("{what} {name} is gone")
     } else {
@@ -154,7 +160,7 @@ fn done(look: &Look, output: &mut Output, what: &str, name: &str, deleted: bool)
     look.form.done(output, &said, &json!({ what: name, "deleted": deleted }))
 }
 
-async fn list_users(look: &Look, output: &mut Output) -> Result<()> {
+async fn list_users(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let users = look.connection.client().get_access(GetAccessRequest {}).await?.users;
     if look.form.is_json() {
         return users.iter().try_for_each(|user| {
@@ -184,7 +190,7 @@ async fn list_users(look: &Look, output: &mut Output) -> Result<()> {
 #[derive(Subcommand)]
 pub(super) enum RoleCommand {
     /// List the roles
-    List(Look),
+    List(InspectArgs),
     /// Make a role, or replace all its rights
     Set {
         /// Name of the role
@@ -200,14 +206,14 @@ pub(super) enum RoleCommand {
         #[arg(long)]
         observe: bool,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Remove a role that no user has
     Delete {
         /// Name of the role
         name: String,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
 }
 
@@ -238,7 +244,7 @@ impl RoleCommand {
     }
 }
 
-async fn list_roles(look: &Look, output: &mut Output) -> Result<()> {
+async fn list_roles(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let roles = look.connection.client().get_access(GetAccessRequest {}).await?.roles;
     if look.form.is_json() {
         return roles.iter().try_for_each(|role| {
@@ -271,7 +277,7 @@ async fn list_roles(look: &Look, output: &mut Output) -> Result<()> {
 #[derive(Subcommand)]
 pub(super) enum TokenCommand {
     /// List the tokens, without what would let anybody use them
-    List(Look),
+    List(InspectArgs),
     /// Make a token for a user and print it, or write it into a directory
     Create {
         /// Name of the user
@@ -284,14 +290,14 @@ pub(super) enum TokenCommand {
         #[arg(long, value_name = "DIRECTORY")]
         out: Option<PathBuf>,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Revoke a token, from this moment
     Revoke {
         /// Its id, as `kvstore token list` shows it
         id: String,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
 }
 
@@ -375,7 +381,7 @@ fn keep(directory: &Path, name: &str, secret: &str) -> Result<()> {
     written.map_err(|error| Error::Failed(format!("cannot write {}: {error}", path.display())))
 }
 
-async fn list_tokens(look: &Look, output: &mut Output) -> Result<()> {
+async fn list_tokens(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let tokens = look.connection.client().get_access(GetAccessRequest {}).await?.tokens;
     if look.form.is_json() {
         return tokens.iter().try_for_each(|token| {
@@ -394,7 +400,7 @@ async fn list_tokens(look: &Look, output: &mut Output) -> Result<()> {
 }
 
 /// `kvstore whoami`.
-pub(super) async fn who_am_i(look: &Look, output: &mut Output) -> Result<()> {
+pub(super) async fn who_am_i(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let who = look.connection.client().who_am_i(WhoAmIRequest {}).await?;
     let ends = Some(who.ends_ms).filter(|ends| *ends > 0).and_then(time);
     if look.form.is_json() {

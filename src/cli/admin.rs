@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use tonic::Code;
 
-use super::args::{Connection, FormArgs};
+use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
 use super::findings::Finding;
 use super::output::{Output, age, count, say, size, time, visible, whole};
@@ -17,14 +17,14 @@ use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Looks at every node of `--endpoint`, one after the other.
 #[derive(clap::Args)]
-pub(super) struct Look {
+pub(super) struct InspectArgs {
     #[command(flatten)]
-    pub(super) form: FormArgs,
+    pub(super) form: OutputArgs,
     #[command(flatten)]
     pub(super) connection: Connection,
 }
 
-impl Look {
+impl InspectArgs {
     /// Calls `look` on each node and shows the answers. Reports a node that does not answer, goes
     /// on, and fails the command at the end.
     async fn each<A>(
@@ -97,7 +97,7 @@ pub(super) struct Status {
     #[arg(long)]
     counters: bool,
     #[command(flatten)]
-    look: Look,
+    look: InspectArgs,
 }
 
 impl Status {
@@ -284,7 +284,7 @@ pub(super) struct Compact {
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u32>,
     #[command(flatten)]
-    look: Look,
+    look: InspectArgs,
 }
 
 impl Compact {
@@ -300,7 +300,7 @@ impl Compact {
 #[derive(clap::Args)]
 pub(super) struct Flush {
     #[command(flatten)]
-    look: Look,
+    look: InspectArgs,
 }
 
 impl Flush {
@@ -310,7 +310,7 @@ impl Flush {
     }
 }
 
-impl FormArgs {
+impl OutputArgs {
     /// Reports a finished action.
     pub(super) fn done(&self, output: &mut Output, text: &str, object: &Value) -> Result<()> {
         if self.is_json() { output.json(object) } else { output.line(text) }

@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use clap::builder::ArgPredicate;
 
 use super::error::Result;
-use crate::config::{self, Loaded, Sources};
+use crate::config::{self, LoadedConfig, Sources};
 use crate::net::tls::CallerSecurity;
 use crate::net::{Client, Endpoint};
 use crate::proto::v1::Consistency;
@@ -49,7 +49,7 @@ pub(super) struct ConfigArgs {
 
 impl ConfigArgs {
     /// Reads all layers.
-    pub(super) fn load(self) -> Result<Loaded> {
+    pub(super) fn load(self) -> Result<LoadedConfig> {
         let options = [
             ("--port", "server.port", self.port),
             ("--grpc-port", "kvstore.grpc.port", self.grpc_port),
@@ -135,7 +135,7 @@ pub(super) fn security(directory: &str) -> Result<CallerSecurity, String> {
 
 /// The form of what is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Form {
+pub(super) enum OutputFormat {
     /// For people
     Text,
     /// One JSON object; one for each line where there are many
@@ -144,15 +144,15 @@ pub(super) enum Form {
 
 /// `--output`.
 #[derive(clap::Args)]
-pub(super) struct FormArgs {
+pub(super) struct OutputArgs {
     /// Form of what is printed [default: text]
     #[arg(long = "output", short = 'o', env = "KVSTORE_OUTPUT", value_name = "FORM")]
-    pub(super) form: Option<Form>,
+    pub(super) form: Option<OutputFormat>,
 }
 
-impl FormArgs {
+impl OutputArgs {
     pub(super) fn is_json(&self) -> bool {
-        self.form == Some(Form::Json)
+        self.form == Some(OutputFormat::Json)
     }
 }
 
@@ -171,13 +171,13 @@ pub(super) enum Freshness {
 
 /// `--consistency`.
 #[derive(clap::Args)]
-pub(super) struct Reading {
+pub(super) struct ConsistencyArgs {
     /// How fresh the answer has to be
     #[arg(long, value_name = "KIND", default_value = "linearizable")]
     consistency: Freshness,
 }
 
-impl Reading {
+impl ConsistencyArgs {
     pub(super) fn consistency(&self) -> i32 {
         i32::from(match self.consistency {
             Freshness::Linearizable => Consistency::Linearizable,

@@ -9,13 +9,14 @@ use clap::{Subcommand, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
-use super::args::{ConfigArgs, Connection, FormArgs, seconds};
+use super::args::{ConfigArgs, Connection, OutputArgs, seconds};
 use super::error::{Error, Result};
 use super::output::{Output, age, count, say, size, whole};
 use crate::backup::{
-    self, Checked, Existing, Found, Key, Listed, Manifest, Part, Place, Prepared, Pruned,
+    self, BackupListing, BackupManifest, BackupTarget, ConflictPolicy, Key, Manifest,
+    PrefixRestore, PruneSummary, VerifiedBackup, VerifyReport,
 };
-use crate::cluster::Keep;
+use crate::cluster::RetentionPolicy;
 use crate::proto::admin::{
     BackupSchedule, CreateBackupRequest, GetClusterSettingsRequest, UpdateClusterSettingsRequest,
 };
@@ -37,7 +38,7 @@ pub(super) enum Command {
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
-        form: FormArgs,
+        form: OutputArgs,
         #[command(flatten)]
         connection: Connection,
     },
@@ -48,7 +49,7 @@ pub(super) enum Command {
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
-        form: FormArgs,
+        form: OutputArgs,
     },
     /// Check that all files of the backups are there; exit code 1 when something is missing or
     /// damaged
@@ -64,7 +65,7 @@ pub(super) enum Command {
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
-        form: FormArgs,
+        form: OutputArgs,
     },
     /// Fill an empty cluster with a backup, or bring some keys back into a running one
     #[command(after_help = RESTORE_HELP)]
@@ -86,9 +87,9 @@ pub(super) struct KeyArgs {
 }
 
 impl KeyArgs {
-    async fn open(&self, place: &str) -> Result<Place> {
+    async fn open(&self, place: &str) -> Result<BackupTarget> {
         let key = self.key_file.as_deref().map(Key::read).transpose()?;
-        Ok(Place::open(place, key).await?)
+        Ok(BackupTarget::open(place, key).await?)
     }
 }
 
@@ -122,7 +123,7 @@ pub(super) struct Prune {
     #[command(flatten)]
     key: KeyArgs,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
 }
 
 /// `kvstore backup schedule`.
@@ -135,7 +136,7 @@ pub(super) struct Schedule {
     #[command(flatten)]
     keep: KeepArgs,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
 }
@@ -179,14 +180,14 @@ pub(super) struct Restore {
     to: Option<String>,
     /// How to treat keys that are there already
     #[arg(long, value_name = "HOW", default_value = "refuse", requires = "part")]
-    existing: HowExisting,
+    existing: ConflictPolicyArg,
     /// Open a cluster that waits for the rest of this backup, without any of its keys
     #[arg(long, conflicts_with = "part")]
     give_up: bool,
     #[command(flatten)]
     key: KeyArgs,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
     #[command(flatten)]
@@ -195,7 +196,7 @@ pub(super) struct Restore {
 
 /// `--existing`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum HowExisting {
+enum ConflictPolicyArg {
     /// Write nothing if there is any
     Refuse,
     /// Leave them as they are
@@ -204,12 +205,12 @@ enum HowExisting {
     Replace,
 }
 
-impl From<HowExisting> for Existing {
-    fn from(how: HowExisting) -> Self {
+impl From<ConflictPolicyArg> for ConflictPolicy {
+    fn from(how: ConflictPolicyArg) -> Self {
         match how {
-            HowExisting::Refuse => Self::Refuse,
-            HowExisting::Keep => Self::Keep,
-            HowExisting::Replace => Self::Replace,
+            ConflictPolicyArg::Refuse => Self::Refuse,
+            ConflictPolicyArg::Keep => Self::Keep,
+            ConflictPolicyArg::Replace => Self::Replace,
         }
     }
 }
@@ -299,9 +300,9 @@ impl Drop for Bar {
 }
 
 async fn create(
-    place: &Place,
+    place: &BackupTarget,
     name: Option<String>,
-    form: &FormArgs,
+    form: &OutputArgs,
     connection: &Connection,
     output: &mut Output,
 ) -> Result<()> {
@@ -326,7 +327,7 @@ async fn create(
 /// Has a node copy its own data.
 async fn create_copy(
     name: Option<String>,
-    form: &FormArgs,
+    form: &OutputArgs,
     connection: &Connection,
     output: &mut Output,
 ) -> Result<()> {
@@ -337,11 +338,11 @@ async fn create_copy(
     form.done(output, &said, &object)
 }
 
-async fn list(place: &Place, form: &FormArgs, output: &mut Output) -> Result<()> {
+async fn list(place: &BackupTarget, form: &OutputArgs, output: &mut Output) -> Result<()> {
     let found = backup::list(place).await?;
     let mut rows =
         vec![["NAME", "AGE", "KEYS", "SIZE", "CLUSTER", "ONE MOMENT"].map(str::to_owned).to_vec()];
-    for Found { name, contents } in &found {
+    for BackupListing { name, contents } in &found {
         match contents {
             Ok(contents) if form.is_json() => output.json(&listed(name, contents))?,
             Ok(contents) => {
@@ -370,7 +371,7 @@ async fn list(place: &Place, form: &FormArgs, output: &mut Output) -> Result<()>
     if found.iter().all(|found| found.contents.is_ok()) { Ok(()) } else { Err(Error::Told) }
 }
 
-fn listed(name: &str, contents: &Listed) -> Value {
+fn listed(name: &str, contents: &BackupManifest) -> Value {
     json!({
         "name": name,
         "cluster": contents.cluster,
@@ -383,10 +384,10 @@ fn listed(name: &str, contents: &Listed) -> Value {
 }
 
 async fn verify(
-    place: &Place,
+    place: &BackupTarget,
     name: Option<String>,
     deep: bool,
-    form: &FormArgs,
+    form: &OutputArgs,
     output: &mut Output,
 ) -> Result<()> {
     let names = match name {
@@ -402,7 +403,7 @@ async fn verify(
     let bar = Bar::of_bytes();
     let checked = backup::check(place, &names, deep, &*bar).await?;
     drop(bar);
-    let Checked { backups, files, bytes, damage } = &checked;
+    let VerifyReport { backups, files, bytes, damage } = &checked;
     if form.is_json() {
         output.json(&serde_json::to_value(&checked).expect("texts and numbers are JSON"))?;
     } else {
@@ -442,7 +443,7 @@ impl Restore {
             Some(name) => name,
             None => backup::newest(&place).await?,
         };
-        let prepared = Arc::new(Prepared::open(&place, &name, &*bar).await?);
+        let prepared = Arc::new(VerifiedBackup::open(&place, &name, &*bar).await?);
         drop(bar);
         let client = connection.client();
         let name = prepared.name.clone();
@@ -458,7 +459,7 @@ impl Restore {
             None => backup::restore(&client, prepared, hears).await?,
             Some(prefix) => {
                 let to = to.unwrap_or_else(|| prefix.clone());
-                let part = Part { prefix, to, existing: existing.into() };
+                let part = PrefixRestore { prefix, to, existing: existing.into() };
                 backup::restore_part(&client, prepared, part, hears).await?
             }
         };
@@ -473,7 +474,7 @@ impl Restore {
 
 impl Prune {
     async fn run(self, output: &mut Output) -> Result<()> {
-        let keep = Keep {
+        let keep = RetentionPolicy {
             last: self.keep.last,
             hourly: self.keep.hourly,
             daily: self.keep.daily,
@@ -481,7 +482,7 @@ impl Prune {
         };
         let place = self.key.open(&self.place).await?;
         let pruned = backup::prune(&place, keep, self.dry_run).await?;
-        let Pruned { kept, removed, files, bytes, postponed } = &pruned;
+        let PruneSummary { kept, removed, files, bytes, postponed } = &pruned;
         if self.form.is_json() {
             return output
                 .json(&serde_json::to_value(&pruned).expect("texts and numbers are JSON"));

@@ -26,12 +26,13 @@ use clap::Subcommand;
 use serde_json::json;
 
 pub(super) use self::exchange::share_a_certificate;
-use super::args::FormArgs;
+use super::args::OutputArgs;
 use super::error::{Error, Result};
 use super::output::Output;
 use crate::cluster::is_name;
 use crate::net::tls::{
-    Authority, CA, CERTIFICATE, Facts, Files, Issued, KEY, SECRET, Subject, is_host,
+    Authority, CA, CERTIFICATE, CertificateInfo, Files, IssuedCertificate, KEY, SECRET, Subject,
+    is_host,
 };
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
@@ -61,7 +62,7 @@ pub(super) enum Command {
         #[arg(env = "KVSTORE_SECURITY_DIR", default_value = "security", value_name = "DIR")]
         directory: PathBuf,
         #[command(flatten)]
-        form: FormArgs,
+        form: OutputArgs,
     },
 }
 
@@ -303,7 +304,7 @@ fn issue(
 ) -> Result<[(PathBuf, String, u32); 2]> {
     let (_, name) = kind_and_name(subject);
     let failed = |why| Error::Failed(format!("cannot make a certificate for {name}: {why}"));
-    let Issued { certificate, key } = authority.issue(subject, now).map_err(failed)?;
+    let IssuedCertificate { certificate, key } = authority.issue(subject, now).map_err(failed)?;
     let directory = out.join(name);
     Ok([
         (directory.join(KEY), key, SECRET_MODE),
@@ -386,9 +387,9 @@ fn failed(error: impl std::fmt::Display) -> Error {
 }
 
 /// Prints the certificates in `directory` and in those below it.
-fn show(directory: &Path, form: &FormArgs, output: &mut Output) -> Result<()> {
+fn show(directory: &Path, form: &OutputArgs, output: &mut Output) -> Result<()> {
     let now = SystemClock.now();
-    let mut found: Vec<(PathBuf, Facts)> = Vec::new();
+    let mut found: Vec<(PathBuf, CertificateInfo)> = Vec::new();
     let below = directories(directory)?;
     for place in [directory.to_owned()].into_iter().chain(below) {
         let files = Files::read(&place).map_err(failed)?;
@@ -397,7 +398,7 @@ fn show(directory: &Path, form: &FormArgs, output: &mut Output) -> Result<()> {
     if found.is_empty() {
         return Err(unfit(directory, "has no certificates; `kvstore cert create` makes them"));
     }
-    let ends = |facts: &Facts| date(facts.ends);
+    let ends = |facts: &CertificateInfo| date(facts.ends);
     if form.is_json() {
         for (path, facts) in &found {
             output.json(&json!({

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::admin::{Look, row};
+use super::admin::{InspectArgs, row};
 use super::error::{Error, Result};
 use super::output::{Output, count, size, visible};
 use crate::net::{Client, Failure};
@@ -22,7 +22,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 const CONSISTENT: &str = "consistent";
 
 /// Runs the command. Fails unless every group is consistent.
-pub(super) async fn run(shard: Option<u32>, look: &Look, output: &mut Output) -> Result<()> {
+pub(super) async fn run(shard: Option<u32>, look: &InspectArgs, output: &mut Output) -> Result<()> {
     let client = look.connection.client();
     let started = client.start_check(StartCheckRequest { shard }).await?;
     let mut groups = Vec::new();

@@ -4,7 +4,7 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::admin::{Look, pair, row};
+use super::admin::{InspectArgs, pair, row};
 use super::args::seconds;
 use super::error::Result;
 use super::output::{Output, age, size, whole};
@@ -24,7 +24,7 @@ const DETAIL_CHARS_MAX: usize = 80;
 #[derive(Subcommand)]
 pub(super) enum NodeCommand {
     /// List the nodes of the cluster
-    List(Look),
+    List(InspectArgs),
     /// Expect a new node and print the command that starts it; or end the drain of a member
     Add {
         /// Id of the node
@@ -33,7 +33,7 @@ pub(super) enum NodeCommand {
         #[arg(value_name = "HOST:PORT")]
         address: String,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Take a node out of the cluster for good, once its replicas have moved to others
     Remove {
@@ -43,14 +43,14 @@ pub(super) enum NodeCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Move all replicas away from a node, which stays a member
     Drain {
         /// Its id
         id: String,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Put another node in the place of one, which leaves for good
     Replace {
@@ -59,7 +59,7 @@ pub(super) enum NodeCommand {
         /// Id of the node that takes its place; add it first
         by: String,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Give a node its name back that lost its data directory, once it was silent for 30 s. It
     /// waits for that with an empty one, and gets its data from the others
@@ -67,7 +67,7 @@ pub(super) enum NodeCommand {
         /// Its id
         id: String,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
 }
 
@@ -108,7 +108,7 @@ impl NodeCommand {
     }
 }
 
-async fn list_nodes(look: &Look, output: &mut Output) -> Result<()> {
+async fn list_nodes(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let found = look.connection.client().list_nodes(ListNodesRequest {}).await?;
     if look.form.is_json() {
         let node = |node: Node| {
@@ -163,7 +163,7 @@ async fn list_nodes(look: &Look, output: &mut Output) -> Result<()> {
 #[derive(Subcommand)]
 pub(super) enum ShardCommand {
     /// List the shards with their leaders and replicas, and what moves
-    List(Look),
+    List(InspectArgs),
     /// Hand a shard's leadership to another node
     MoveLeader {
         /// Number of the shard
@@ -171,7 +171,7 @@ pub(super) enum ShardCommand {
         /// Id of the node that shall lead it
         node: String,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
 }
 
@@ -190,7 +190,7 @@ impl ShardCommand {
     }
 }
 
-async fn list_shards(look: &Look, output: &mut Output) -> Result<()> {
+async fn list_shards(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let found = look.connection.client().list_shards(ListShardsRequest {}).await?;
     if look.form.is_json() {
         let shards: Vec<Value> = found.shards.iter().map(shard_object).collect();
@@ -273,7 +273,7 @@ pub(super) enum ClusterCommand {
         #[arg(long, value_name = "BOOL")]
         upgrade_by_hand: Option<bool>,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Tell how far an upgrade of the nodes' programs is, or finish it
     Upgrade {
@@ -281,7 +281,7 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         now: bool,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Compare all replicas and verify their checksums; replace those that are faulty
     ///
@@ -292,7 +292,7 @@ pub(super) enum ClusterCommand {
         #[arg(long, value_name = "NUMBER")]
         shard: Option<u32>,
         #[command(flatten)]
-        look: Look,
+        look: InspectArgs,
     },
     /// Make a new cluster of what is left, when a majority of the nodes is lost for good
     #[command(after_help = recover::HELP)]
@@ -321,7 +321,7 @@ impl ClusterCommand {
 
 async fn settings(
     change: UpdateClusterSettingsRequest,
-    look: &Look,
+    look: &InspectArgs,
     output: &mut Output,
 ) -> Result<()> {
     let client = look.connection.client();
@@ -334,7 +334,7 @@ async fn settings(
 }
 
 /// Tells which versions the cluster and its nodes have, or gives the cluster the newest.
-async fn upgrade(look: &Look, now: bool, output: &mut Output) -> Result<()> {
+async fn upgrade(look: &InspectArgs, now: bool, output: &mut Output) -> Result<()> {
     let client = look.connection.client();
     if now {
         let version = client.finish_upgrade(FinishUpgradeRequest {}).await?.version;
@@ -370,7 +370,11 @@ fn upgrade_in_words(version: u32, nodes: &[Node]) -> String {
     }
 }
 
-fn show_settings(look: &Look, settings: &ClusterSettings, output: &mut Output) -> Result<()> {
+fn show_settings(
+    look: &InspectArgs,
+    settings: &ClusterSettings,
+    output: &mut Output,
+) -> Result<()> {
     // `kvstore backup schedule` shows the rest.
     let &ClusterSettings {
         replication_factor,

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use serde_json::{Value, json};
 
-use super::args::{ConfigArgs, FormArgs, security};
+use super::args::{ConfigArgs, OutputArgs, security};
 use super::error::{Error, Result};
 use super::output::Output;
 use crate::config::Setting;
@@ -32,11 +32,11 @@ pub(super) struct Args {
     #[arg(long, value_name = "DIR", value_parser = security, requires = "endpoint")]
     security: Option<CallerSecurity>,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
 }
 
 /// One value.
-struct Shown {
+struct ConfigRow {
     key: String,
     value: String,
     origin: String,
@@ -45,7 +45,7 @@ struct Shown {
 
 impl Args {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
-        let values: Vec<Shown> = if let Some(endpoint) = self.endpoint {
+        let values: Vec<ConfigRow> = if let Some(endpoint) = self.endpoint {
             let mut client = Client::new([endpoint], Client::TIMEOUT);
             if let Some(security) = &self.security {
                 client = client.secured(security);
@@ -53,33 +53,33 @@ impl Args {
             let found = super::block_on(async {
                 client.get_config(GetConfigRequest {}).await.map_err(Error::from)
             })?;
-            found.values.into_iter().map(Shown::from).collect()
+            found.values.into_iter().map(ConfigRow::from).collect()
         } else {
             let loaded = self.config.load()?;
             for warning in loaded.warnings {
                 // A closed pipe is no failure.
                 let _ = writeln!(std::io::stderr(), "kvstore: {warning}");
             }
-            loaded.settings.into_iter().map(Shown::from).collect()
+            loaded.settings.into_iter().map(ConfigRow::from).collect()
         };
         show(output, &values, self.form.is_json())
     }
 }
 
-impl From<ConfigValue> for Shown {
+impl From<ConfigValue> for ConfigRow {
     fn from(ConfigValue { key, value, origin }: ConfigValue) -> Self {
         Self { key, value, origin, ignored: None }
     }
 }
 
-impl From<Setting> for Shown {
+impl From<Setting> for ConfigRow {
     fn from(setting: Setting) -> Self {
         let Setting { key, value, origin, ignored } = setting;
         Self { key, value, origin: origin.to_string(), ignored }
     }
 }
 
-fn show(output: &mut Output, values: &[Shown], json: bool) -> Result<()> {
+fn show(output: &mut Output, values: &[ConfigRow], json: bool) -> Result<()> {
     if json {
         let values = values.iter().map(|shown| {
             let mut value =

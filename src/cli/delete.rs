@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 
-use super::args::{Connection, FormArgs};
+use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
 use super::output::{Output, count};
 use crate::net::Client;
@@ -55,14 +55,14 @@ pub(super) struct Delete {
     #[arg(long, value_name = "ID", conflicts_with_all = RANGE)]
     request_id: Option<String>,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
 }
 
 /// Counts of many deletes.
 #[derive(Default)]
-struct Deleted {
+struct DeleteCounts {
     there: u64,
     missing: u64,
 }
@@ -95,7 +95,7 @@ impl Delete {
         form.done(output, said, &json!({ "deleted": deleted }))
     }
 
-    async fn range(&self, client: &Client) -> Result<Deleted> {
+    async fn range(&self, client: &Client) -> Result<DeleteCounts> {
         let range = DeleteRangeRequest {
             start_key: self.start.clone().unwrap_or_default(),
             end_key: self.end.clone().unwrap_or_default(),
@@ -105,13 +105,13 @@ impl Delete {
         if !self.yes {
             confirm(client, &range).await?;
         }
-        Ok(Deleted { there: client.delete_range(range).await?, missing: 0 })
+        Ok(DeleteCounts { there: client.delete_range(range).await?, missing: 0 })
     }
 }
 
 /// Deletes `keys`, some at a time, and stops at the first failure.
-async fn delete_each(client: &Client, keys: &[String]) -> Result<Deleted> {
-    let (mut deleted, mut failure) = (Deleted::default(), None);
+async fn delete_each(client: &Client, keys: &[String]) -> Result<DeleteCounts> {
+    let (mut deleted, mut failure) = (DeleteCounts::default(), None);
     let delete = |key: &String| {
         let request = DeleteRequest { key: key.clone(), ..DeleteRequest::default() };
         async move { client.delete(request).await.map(|answer| answer.deleted) }

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::admin::Look;
+use super::admin::InspectArgs;
 use super::args::{ConfigArgs, Connection};
 use super::error::{Error, Result};
 use super::findings::Finding;
@@ -33,7 +33,7 @@ const CLOCKS_MAX: f64 = 1.0;
 #[derive(clap::Args)]
 pub(super) struct Doctor {
     #[command(flatten)]
-    look: Look,
+    look: InspectArgs,
     #[command(flatten)]
     config: ConfigArgs,
 }

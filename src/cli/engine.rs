@@ -8,17 +8,17 @@ use std::sync::Arc;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::args::FormArgs;
+use super::args::OutputArgs;
 use super::error::{Error, Result};
 use super::output::{Content, Item, Output, count, say, size};
 use crate::error::Reason;
 use crate::node::{held, is_engine_of};
 use crate::raft::log::ClosedLog;
-use crate::raft::state::{CaughtUp, catch_up};
+use crate::raft::state::{CatchUpReport, catch_up};
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::state_machine::StoredRow;
 use crate::storage::lsm::{
-    ClosedEngine, EngineFigures, Inspection, LevelFigures, RawEntry, Verification,
+    ClosedEngine, EngineStats, Inspection, LevelStats, RawEntry, Verification,
 };
 use crate::storage::{self, EntryRef, Reader as _};
 use crate::types;
@@ -39,14 +39,14 @@ pub(super) enum Command {
         /// Data directory of a node, or its part `lsm`
         directory: PathBuf,
         #[command(flatten)]
-        form: FormArgs,
+        form: OutputArgs,
     },
     /// Tell levels, counts, sizes and key ranges of every shard
     Stats {
         /// Data directory of a node, or its part `lsm`
         directory: PathBuf,
         #[command(flatten)]
-        form: FormArgs,
+        form: OutputArgs,
     },
     /// Print what is stored, shard by shard, as lines that `batch` takes back
     #[command(after_help = DUMP_HELP)]
@@ -111,7 +111,7 @@ impl Files {
     fn engines(
         &self,
         log: Option<&ClosedLog>,
-    ) -> crate::error::Result<(Vec<ClosedEngine>, CaughtUp)> {
+    ) -> crate::error::Result<(Vec<ClosedEngine>, CatchUpReport)> {
         let mut engines = self.inspection.engines()?;
         let found = catch_up(log, self.held()?.as_ref(), &mut engines)?;
         Ok((engines, found))
@@ -127,7 +127,7 @@ impl Files {
 
     /// Does the same as [`Self::engines`] for all that is not damaged. Tells what is, and returns
     /// true if there is any.
-    fn engines_left(&self) -> Result<(Vec<ClosedEngine>, CaughtUp, bool)> {
+    fn engines_left(&self) -> Result<(Vec<ClosedEngine>, CatchUpReport, bool)> {
         let mut is_damaged = false;
         let mut tell = |what: &str, damage: &dyn fmt::Display| {
             is_damaged = true;
@@ -159,7 +159,7 @@ fn data_around(engines: &Path) -> Option<PathBuf> {
     engines.ends_with(ENGINES).then(|| engines.parent().map(Path::to_owned))?
 }
 
-fn verify(files: &Files, form: &FormArgs, output: &mut Output) -> Result<()> {
+fn verify(files: &Files, form: &OutputArgs, output: &mut Output) -> Result<()> {
     let log = match files.log() {
         Err(error @ storage::Error::Locked { .. }) => return Err(error.into()),
         log => log,
@@ -201,7 +201,7 @@ fn verify(files: &Files, form: &FormArgs, output: &mut Output) -> Result<()> {
     if is_sound { Ok(()) } else { Err(Error::Told) }
 }
 
-fn stats(files: &Files, form: &FormArgs, output: &mut Output) -> Result<()> {
+fn stats(files: &Files, form: &OutputArgs, output: &mut Output) -> Result<()> {
     let (engines, found) = files.engines(files.log()?.as_ref())?;
     tell_uncertain(&found, |_| true);
     let engines: Vec<_> = engines.iter().map(ClosedEngine::figures).collect();
@@ -220,7 +220,7 @@ fn stats(files: &Files, form: &FormArgs, output: &mut Output) -> Result<()> {
     output.table(&rows)
 }
 
-fn level_row(engine: &EngineFigures, level: &LevelFigures) -> Vec<String> {
+fn level_row(engine: &EngineStats, level: &LevelStats) -> Vec<String> {
     vec![
         engine.name.clone(),
         level.level.to_string(),
@@ -233,8 +233,8 @@ fn level_row(engine: &EngineFigures, level: &LevelFigures) -> Vec<String> {
     ]
 }
 
-fn engine_object(engine: &EngineFigures) -> Value {
-    let level = |level: &LevelFigures| {
+fn engine_object(engine: &EngineStats) -> Value {
+    let level = |level: &LevelStats| {
         json!({
             "level": level.level,
             "tables": level.tables,
@@ -311,7 +311,7 @@ impl From<Error> for End {
 }
 
 /// Reports how much of the log is left out.
-fn tell_uncertain(found: &CaughtUp, is_wanted: impl Fn(&str) -> bool) {
+fn tell_uncertain(found: &CatchUpReport, is_wanted: impl Fn(&str) -> bool) {
     for (name, &entries) in found.uncertain.iter().filter(|(name, _)| is_wanted(name)) {
         let entries = count(entries, "entry", "entries");
         say(&format!(

@@ -103,11 +103,11 @@ impl From<Failure> for Error {
     }
 }
 
-impl From<backup::Trouble> for Error {
-    fn from(trouble: backup::Trouble) -> Self {
+impl From<backup::BackupError> for Error {
+    fn from(trouble: backup::BackupError) -> Self {
         match trouble {
-            backup::Trouble::Call(failure) => failure.into(),
-            backup::Trouble::Here(error) => error.into(),
+            backup::BackupError::Call(failure) => failure.into(),
+            backup::BackupError::Here(error) => error.into(),
         }
     }
 }

@@ -35,11 +35,11 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
-    use crate::cli::Line;
+    use crate::cli::Cli;
 
     #[test]
     fn every_visible_command_is_in_exactly_one_group() {
-        let command = Line::command();
+        let command = Cli::command();
         let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
         let mut visible: Vec<_> = visible.map(Command::get_name).collect();
         let mut listed: Vec<_> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::args::{Connection, FormArgs, Reading, ttl};
+use super::args::{Connection, ConsistencyArgs, OutputArgs, ttl};
 use super::error::{Error, Result};
 use super::output::{Content, Item, Output};
 use crate::proto::v1::{GetRequest, PutRequest, put_request};
@@ -47,7 +47,7 @@ pub(super) struct Put {
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
 }
@@ -120,9 +120,9 @@ pub(super) struct Get {
     /// The key
     key: String,
     #[command(flatten)]
-    reading: Reading,
+    reading: ConsistencyArgs,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
 }

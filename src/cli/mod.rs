@@ -70,7 +70,7 @@ Exit codes: 0 stopped, 1 a restart may help, 4 no restart helps, 5 its disk fail
 /// A distributed, persistent key/value store for JSON documents.
 #[derive(Parser)]
 #[command(name = "kvstore", version = VERSION, after_help = EXIT_CODES, args_conflicts_with_subcommands = true)]
-struct Line {
+struct Cli {
     #[command(flatten)]
     serve: ConfigArgs,
     #[command(subcommand)]
@@ -109,7 +109,7 @@ enum Command {
     /// Print changes of keys as they happen
     Watch(watch::Watch),
     /// Count what a node stores and has done
-    Stats(admin::Look),
+    Stats(admin::InspectArgs),
     /// Tell what a node is doing
     Status(admin::Status),
     /// Show what each node does now, and what is wrong
@@ -119,9 +119,9 @@ enum Command {
     #[command(after_help = doctor::HELP)]
     Doctor(Box<doctor::Doctor>),
     /// List the slowest calls of the last hour with their keys
-    Slow(admin::Look),
+    Slow(admin::InspectArgs),
     /// Exit with 0 when the node serves requests, else with 1 and the reason
-    Health(admin::Look),
+    Health(admin::InspectArgs),
     /// Show and change the nodes of the cluster
     #[command(subcommand)]
     Node(cluster::NodeCommand),
@@ -141,7 +141,7 @@ enum Command {
     #[command(subcommand)]
     Token(access::TokenCommand),
     /// Tell as which user the nodes know you, and what you may do
-    Whoami(admin::Look),
+    Whoami(admin::InspectArgs),
     /// Give the space of deleted and expired keys back; returns when it is done
     Compact(admin::Compact),
     /// Make everything written so far durable in tables
@@ -204,11 +204,11 @@ pub fn run() -> ExitCode {
 }
 
 /// Returns the command line of this process, and the result of [`usage::check`] for it.
-fn parse() -> Result<(Line, Result<()>), clap::Error> {
-    let mut command = help::grouped(without_empty_variables(Line::command()));
+fn parse() -> Result<(Cli, Result<()>), clap::Error> {
+    let mut command = help::grouped(without_empty_variables(Cli::command()));
     let mut matches = command.try_get_matches_from_mut(env::args_os())?;
     let usage = usage::check(&command, &matches);
-    Ok((Line::from_arg_matches_mut(&mut matches)?, usage))
+    Ok((Cli::from_arg_matches_mut(&mut matches)?, usage))
 }
 
 /// Treats empty variables as absent: `NAME: ${NAME}` in a compose file leaves them.
@@ -261,10 +261,10 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Config(config) => config.run(output),
         Command::Completions { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Line::command(), "kvstore", &mut script);
+            clap_complete::generate(shell, &mut Cli::command(), "kvstore", &mut script);
             output.bytes(&script)
         }
-        Command::Man { directory } => man::write(Line::command(), &directory),
+        Command::Man { directory } => man::write(Cli::command(), &directory),
         Command::Reference => output.json(&reference::document()),
     }
 }
@@ -288,6 +288,6 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        Line::command().debug_assert();
+        Cli::command().debug_assert();
     }
 }

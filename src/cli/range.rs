@@ -1,13 +1,13 @@
 //! `range` and `scan`: list many keys in order.
 
-use super::args::{Connection, Form, FormArgs, Reading};
+use super::args::{Connection, ConsistencyArgs, OutputArgs, OutputFormat};
 use super::error::Result;
 use super::output::{Item, Output, say};
 use crate::proto::v1::{RangeRequest, ScanRequest};
 
 /// Options that select keys, and the parts of them to print.
 #[derive(clap::Args)]
-struct Which {
+struct SelectionArgs {
     /// Only keys that begin with this text
     #[arg(value_name = "PREFIX", conflicts_with = "prefix")]
     start_of_keys: Option<String>,
@@ -37,7 +37,7 @@ the token of the next page is told: on standard error, or as nextPageToken in JS
 #[command(after_help = RANGE_HELP)]
 pub(super) struct Range {
     #[command(flatten)]
-    which: Which,
+    which: SelectionArgs,
     /// Most keys in this page
     #[arg(long, value_name = "NUMBER")]
     limit: Option<u32>,
@@ -45,9 +45,9 @@ pub(super) struct Range {
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     page_token: String,
     #[command(flatten)]
-    reading: Reading,
+    reading: ConsistencyArgs,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
 }
@@ -97,14 +97,14 @@ With `--output text` each line is a key, a tab and its value.";
 #[command(after_help = SCAN_HELP)]
 pub(super) struct Scan {
     #[command(flatten)]
-    which: Which,
+    which: SelectionArgs,
     /// Most keys in all
     #[arg(long, value_name = "NUMBER")]
     limit: Option<u64>,
     #[command(flatten)]
-    reading: Reading,
+    reading: ConsistencyArgs,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
 }
@@ -113,7 +113,7 @@ impl Scan {
     /// Returns the options of `kvstore ls`: keys for people.
     pub(super) fn keys(mut self) -> Self {
         self.which.keys_only = true;
-        self.form.form.get_or_insert(Form::Text);
+        self.form.form.get_or_insert(OutputFormat::Text);
         self
     }
 
@@ -131,7 +131,7 @@ impl Scan {
         let mut items = client.scan(request);
         while let Some(item) = items.next().await? {
             let item = Item::from(item);
-            let text = self.form.form == Some(Form::Text);
+            let text = self.form.form == Some(OutputFormat::Text);
             output.line(&if text { item.to_text() } else { item.to_json() })?;
         }
         Ok(())

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::args::{ConfigArgs, FormArgs};
+use super::args::{ConfigArgs, OutputArgs};
 use super::error::{Error, Result};
 use super::output::{Output, count};
 use crate::cluster::{NodeName, list};
-use crate::server::{self, Left};
+use crate::server::{self, SurvivingCluster};
 
 pub(super) const HELP: &str =
     "Works on files: no node may run. Nothing changes in the directories that are named. The empty data
@@ -28,7 +28,7 @@ pub(super) struct Recover {
     #[command(flatten)]
     config: ConfigArgs,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
 }
 
 impl Recover {
@@ -67,7 +67,7 @@ impl Recover {
 }
 
 /// Tells what is left, and what it costs.
-fn tell(left: &Left) -> Vec<String> {
+fn tell(left: &SurvivingCluster) -> Vec<String> {
     let gone: Vec<&NodeName> =
         left.members.iter().filter(|member| !left.nodes.contains(member)).collect();
     let of = |shards: usize| count(shards as u64, "shard", "shards");
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn costs_of_a_recovery_are_told() {
         let names = |names: &[&str]| names.iter().copied().map(NodeName::from).collect::<Vec<_>>();
-        let left = Left {
+        let left = SurvivingCluster {
             nodes: names(&["n1"]),
             members: names(&["n1", "n2", "n3"]),
             shards: 1,
@@ -126,10 +126,10 @@ mod tests {
         assert_eq!(told[0], "n1 is left; n2 and n3 are lost");
         assert_eq!(told[1], "1 of 1 shard can be recovered");
         assert!(told[3].starts_with("2 entries at the end of the logs"), "{told:?}");
-        let left = Left { shards: 16, lost: vec![3, 7], uncertain: 0, ..left };
+        let left = SurvivingCluster { shards: 16, lost: vec![3, 7], uncertain: 0, ..left };
         let expected = "14 of 16 shards can be recovered; lost with all their keys: 3, 7";
         assert_eq!((tell(&left)[1].as_str(), tell(&left).len()), (expected, 3));
-        let all = Left { nodes: left.members.clone(), ..left };
+        let all = SurvivingCluster { nodes: left.members.clone(), ..left };
         assert!(tell(&all)[0].contains("start them with their directories instead"));
     }
 }

@@ -5,7 +5,7 @@ use std::path;
 
 use super::args::ConfigArgs;
 use super::error::{Error, Result};
-use crate::config::{Config, Engine, Loaded};
+use crate::config::{Config, Engine, LoadedConfig};
 use crate::server;
 
 /// Serves a node until it is stopped.
@@ -23,7 +23,7 @@ pub(super) fn alone(args: ConfigArgs) -> Result<()> {
     run(&loaded)
 }
 
-fn run(loaded: &Loaded) -> Result<()> {
+fn run(loaded: &LoadedConfig) -> Result<()> {
     server::run(loaded).map_err(Error::of_node)
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::admin::{Look, row};
+use super::admin::{InspectArgs, row};
 use super::error::{Error, Result};
 use super::findings::Finding;
 use super::output::{Output, count};
@@ -23,7 +23,7 @@ P99: 99 of 100 calls were faster; SYNC: the same for syncs of the log to disk.";
 #[derive(clap::Args)]
 pub(super) struct Top {
     #[command(flatten)]
-    look: Look,
+    look: InspectArgs,
 }
 
 impl Top {

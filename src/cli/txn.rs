@@ -2,7 +2,7 @@
 
 use std::io::{self, Read as _};
 
-use super::args::{Connection, FormArgs, ttl};
+use super::args::{Connection, OutputArgs, ttl};
 use super::error::{Error, Result};
 use super::output::{Item, Output};
 use crate::proto::v1::{
@@ -35,7 +35,7 @@ pub(super) struct Txn {
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
 }

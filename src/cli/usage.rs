@@ -238,7 +238,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
-    use crate::cli::Line;
+    use crate::cli::Cli;
 
     /// These command lines would use the default address, so they are only checked and never run.
     /// `tests/it/cli_usage.rs` runs the other cases against a node.
@@ -254,7 +254,7 @@ mod tests {
             ("bench --transport rest --endpoint node:1", Some("--endpoint")),
             ("bench --transport rest --http-endpoint node:1", None),
         ] {
-            let mut command = Line::command()
+            let mut command = Cli::command()
                 .mut_subcommands(|command| command.mut_args(|arg| arg.env(None::<&str>)));
             let words = std::iter::once("kvstore").chain(line.split(' '));
             let matches = command.try_get_matches_from_mut(words).expect("valid syntax");

@@ -1,6 +1,6 @@
 //! `watch`: prints changes of keys as they happen.
 
-use super::args::{Connection, Form, FormArgs};
+use super::args::{Connection, OutputArgs, OutputFormat};
 use super::error::Result;
 use super::output::{Item, Output};
 use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
@@ -41,14 +41,14 @@ pub(super) struct Watch {
     #[arg(long)]
     keys_only: bool,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
 }
 
 impl Watch {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let text = self.form.form == Some(Form::Text);
+        let text = self.form.form == Some(OutputFormat::Text);
         let request = WatchRequest {
             keys: self.keys,
             prefixes: self.prefix,

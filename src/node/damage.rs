@@ -51,11 +51,11 @@ const AWAITS_MAJORITY: &str =
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 
 /// The damage of the node's replicas, by group.
-pub(super) type Damages = BTreeMap<GroupId, Damage>;
+pub(super) type CorruptReplicas = BTreeMap<GroupId, CorruptReplica>;
 
 /// A replica with damaged files.
 #[derive(Debug, Clone)]
-pub(super) struct Damage {
+pub(super) struct CorruptReplica {
     replica: ReplicaId,
     what: String,
     /// True if the replica runs all the same.
@@ -66,7 +66,7 @@ pub(super) struct Damage {
     restart_at: Option<Instant>,
 }
 
-impl Damage {
+impl CorruptReplica {
     const fn new(replica: ReplicaId, what: String, runs: bool) -> Self {
         Self { replica, what, runs, refused: None, restart_at: None }
     }
@@ -161,7 +161,7 @@ impl Node {
                 .with("shard", ShardId(id.0).public_number());
             route.set_damage(Some(error));
         }
-        self.damages.lock().insert(id, Damage::new(replica, what, false));
+        self.damages.lock().insert(id, CorruptReplica::new(replica, what, false));
     }
 
     /// Returns the damage that keeps `replica` from running, if any.
@@ -185,7 +185,7 @@ impl Node {
             self.replica_with_id(id, replica)?;
             tracing::error!("{id}: replacing the replica on this node: {reason}");
             self.settings.metrics.checks.replacements.inc();
-            damages.insert(id, Damage::new(replica, reason, true));
+            damages.insert(id, CorruptReplica::new(replica, reason, true));
         }
         Ok(())
     }
@@ -230,7 +230,7 @@ impl Node {
     pub fn damage(&self) -> Vec<String> {
         let is_alone = self.is_alone.load(Ordering::Acquire);
         let next = if is_alone { RESTORE } else { "the other nodes replace it" };
-        let describe = |(id, damage): (&GroupId, &Damage)| {
+        let describe = |(id, damage): (&GroupId, &CorruptReplica)| {
             let next = damage.refused.as_deref().unwrap_or(next);
             format!("{id}: {}; {next}", damage.what)
         };
@@ -286,7 +286,7 @@ impl Node {
     fn note_damage(&self) {
         for replica in self.replicas() {
             let Some(error) = replica.state().engine().damage() else { continue };
-            let damage = Damage::new(replica.id(), error.to_string(), true);
+            let damage = CorruptReplica::new(replica.id(), error.to_string(), true);
             let id = replica.group();
             self.damages.lock().entry(id).or_insert_with(|| {
                 tracing::error!("{}: its replica here is damaged: {}", ShardId(id.0), damage.what);

@@ -17,17 +17,17 @@ use crate::raft::types::{GroupId, LeaderId};
 use crate::types::ShardId;
 
 /// The writes of one shard, which wait until this is dropped.
-pub struct Held {
+pub struct WriteBarrier {
     route: Arc<ShardRoute>,
     replica: Arc<Replica>,
     reign: LeaderId,
     since: Instant,
-    _stopped: Stopped,
+    _stopped: BarrierGuard,
 }
 
 /// The way in which writes are kept from setting out.
 #[expect(dead_code, reason = "it is held, and never read")]
-enum Stopped {
+enum BarrierGuard {
     /// No entry of the shard can be on its way.
     Route(OwnedSemaphorePermit),
     /// The committers of a node by itself do nothing.
@@ -36,7 +36,7 @@ enum Stopped {
     Nothing,
 }
 
-impl Drop for Held {
+impl Drop for WriteBarrier {
     fn drop(&mut self) {
         if let Ok(metrics) = self.route.metrics() {
             metrics.held.observe(self.since.elapsed().as_secs_f64());
@@ -44,7 +44,7 @@ impl Drop for Held {
     }
 }
 
-impl Held {
+impl WriteBarrier {
     /// True if no other node has led the shard since its writes were held back, as far as this
     /// node's log tells. Then the replica here has applied nothing since.
     ///
@@ -62,7 +62,7 @@ impl Node {
     /// # Errors
     ///
     /// As [`hold`].
-    pub async fn hold(&self, shards: &[ShardId]) -> Result<Vec<Held>> {
+    pub async fn hold(&self, shards: &[ShardId]) -> Result<Vec<WriteBarrier>> {
         let route = |shard: &ShardId| {
             let group = GroupId(shard.0);
             self.route(group).cloned().ok_or_else(|| not_led(group))
@@ -77,7 +77,7 @@ impl Node {
 /// # Errors
 ///
 /// NO_LEADER if this node does not lead one of the shards.
-pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<Held>> {
+pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<WriteBarrier>> {
     let since = Instant::now();
     let led = |route: &Arc<ShardRoute>| {
         let replica = route.local_replica().filter(|replica| replica.is_leader());
@@ -87,7 +87,7 @@ pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<Held>> {
     if injected_bugs::is(Bug::NoHold) {
         let held = led.into_iter().map(|(route, replica)| {
             let reign = replica.reign().ok_or_else(|| not_led(route.id()))?;
-            Ok(Held { route, replica, reign, since, _stopped: Stopped::Nothing })
+            Ok(WriteBarrier { route, replica, reign, since, _stopped: BarrierGuard::Nothing })
         });
         return held.collect();
     }
@@ -97,12 +97,14 @@ pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<Held>> {
     };
     let held = led.into_iter().map(async |(route, replica)| {
         let stopped = match &committers {
-            Some(committers) if replica.is_alone() => Stopped::Committers(Arc::clone(committers)),
-            _ => Stopped::Route(route.pause().await.ok_or_else(|| not_led(route.id()))?),
+            Some(committers) if replica.is_alone() => {
+                BarrierGuard::Committers(Arc::clone(committers))
+            }
+            _ => BarrierGuard::Route(route.pause().await.ok_or_else(|| not_led(route.id()))?),
         };
         // Look after the last write was applied.
         let reign = replica.reign().ok_or_else(|| not_led(route.id()))?;
-        Ok(Held { route, replica, reign, since, _stopped: stopped })
+        Ok(WriteBarrier { route, replica, reign, since, _stopped: stopped })
     });
     try_join_all(held).await
 }

@@ -11,7 +11,7 @@ use crate::peers::transport::Receiver;
 use crate::raft::blocking::blocking;
 use crate::raft::files::remove_files;
 use crate::raft::log::GroupLog;
-use crate::raft::message::{Envelope, Refusal, Reply, Request};
+use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::replica::Replica;
 use crate::raft::state::StateLog;
 use crate::raft::types::{NodeName, ReplicaId};
@@ -25,8 +25,8 @@ impl Node {
         from: &NodeName,
         envelope: &Envelope,
         request: &Request,
-    ) -> Result<Arc<Replica>, Refusal> {
-        let refuse = |why: String| Err(Refusal::NotHere(why));
+    ) -> Result<Arc<Replica>, Rejection> {
+        let refuse = |why: String| Err(Rejection::NotHere(why));
         if envelope.cluster != self.settings.cluster {
             return refuse(format!(
                 "a message for cluster {} came to {}, which belongs to cluster {}",
@@ -68,7 +68,7 @@ impl Node {
 }
 
 fn malformed() -> Reply {
-    Reply::Refused(Refusal::NotHere("a message of no version that this program reads".to_owned()))
+    Reply::Refused(Rejection::NotHere("a message of no version that this program reads".to_owned()))
 }
 
 /// The parts of a log that a group's state needs.
@@ -145,7 +145,7 @@ impl Receiver for Inbound {
                 }
                 _ => {
                     let why = format!("{} answers no questions of it", self.0.settings.node);
-                    reply(Reply::Refused(Refusal::NotHere(why)))
+                    reply(Reply::Refused(Rejection::NotHere(why)))
                 }
             };
         }
@@ -207,7 +207,7 @@ impl Receiver for Inbound {
         Box::pin(async move {
             installed.await.unwrap_or_else(|_| {
                 let why = "the node is stopping".to_owned();
-                Reply::Refused(Refusal::NotHere(why)).encode()
+                Reply::Refused(Rejection::NotHere(why)).encode()
             })
         })
     }

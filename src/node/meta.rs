@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::access::{Access, Document};
-use crate::cluster::{ClusterState, Refused};
+use crate::cluster::{ClusterState, TransitionError};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Reason, Result};
 use crate::node::route::ShardRoute;
@@ -41,7 +41,7 @@ use crate::types::{Key, RequestId, Value, Version};
 pub(super) const PATIENCE_TIMEOUTS: u32 = 8;
 
 /// A document of the group.
-trait Agreed: Clone + PartialEq {
+trait MetaDocument: Clone + PartialEq {
     /// Its key.
     const KEY: &'static str;
 
@@ -52,10 +52,10 @@ trait Agreed: Clone + PartialEq {
     fn write(&self) -> Vec<u8>;
 
     /// Reads the newest one from this node's replica, and tells those who follow it.
-    fn look(meta: &Meta) -> Result<Option<Known<Self>>>;
+    fn look(meta: &Meta) -> Result<Option<VersionedDocument<Self>>>;
 }
 
-impl Agreed for ClusterState {
+impl MetaDocument for ClusterState {
     const KEY: &'static str = "cluster";
 
     fn read(text: &[u8]) -> std::result::Result<Self, String> {
@@ -66,12 +66,12 @@ impl Agreed for ClusterState {
         self.to_json()
     }
 
-    fn look(meta: &Meta) -> Result<Option<Known<Self>>> {
+    fn look(meta: &Meta) -> Result<Option<VersionedDocument<Self>>> {
         meta.look()
     }
 }
 
-impl Agreed for Document {
+impl MetaDocument for Document {
     const KEY: &'static str = "access";
 
     fn read(text: &[u8]) -> std::result::Result<Self, String> {
@@ -82,14 +82,14 @@ impl Agreed for Document {
         self.to_json().into_bytes()
     }
 
-    fn look(meta: &Meta) -> Result<Option<Known<Self>>> {
+    fn look(meta: &Meta) -> Result<Option<VersionedDocument<Self>>> {
         meta.look_at_users(true)
     }
 }
 
 /// A document with its version.
 #[derive(Debug, Clone)]
-struct Known<D> {
+struct VersionedDocument<D> {
     document: Arc<D>,
     version: Version,
 }
@@ -99,9 +99,9 @@ pub struct Meta {
     route: Arc<ShardRoute>,
     /// The routes to all shards.
     shards: Vec<Arc<ShardRoute>>,
-    known: watch::Sender<Option<Known<ClusterState>>>,
+    known: watch::Sender<Option<VersionedDocument<ClusterState>>>,
     /// The newest users that this node has heard of. The lock keeps their order.
-    users: Mutex<Option<Known<Document>>>,
+    users: Mutex<Option<VersionedDocument<Document>>>,
     /// Follows `users`, for the calls that this node gets.
     access: Arc<Access>,
     patience: Duration,
@@ -150,7 +150,7 @@ impl Meta {
     /// Returns once the known state has another version than `version`.
     pub async fn changed(&self, version: u64) {
         let mut known = self.known.subscribe();
-        let is_other = |known: &Option<Known<_>>| {
+        let is_other = |known: &Option<VersionedDocument<_>>| {
             known.as_ref().is_some_and(|known| known.version.0 != version)
         };
         // The sender is in `self`.
@@ -167,7 +167,7 @@ impl Meta {
         self.confirm().await.map(|known| known.document)
     }
 
-    async fn confirm<D: Agreed>(&self) -> Result<Known<D>> {
+    async fn confirm<D: MetaDocument>(&self) -> Result<VersionedDocument<D>> {
         let replica = self.replica()?;
         replica.confirm().await?;
         D::look(self)?.ok_or_else(|| {
@@ -184,7 +184,7 @@ impl Meta {
     /// was changed. OUTCOME_UNKNOWN.
     pub async fn change<T>(
         &self,
-        transition: impl FnMut(&mut ClusterState) -> std::result::Result<T, Refused>,
+        transition: impl FnMut(&mut ClusterState) -> std::result::Result<T, TransitionError>,
     ) -> Result<T> {
         self.change_document(transition).await
     }
@@ -207,7 +207,7 @@ impl Meta {
     /// As [`Self::change`].
     pub(super) async fn change_users<T>(
         &self,
-        mut transition: impl FnMut(&mut Document) -> std::result::Result<T, Refused>,
+        mut transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
     ) -> Result<T> {
         let changed = self.change_document(|users: &mut Document| {
             let value = transition(users)?;
@@ -219,17 +219,17 @@ impl Meta {
         Ok(value)
     }
 
-    async fn change_document<D: Agreed, T>(
+    async fn change_document<D: MetaDocument, T>(
         &self,
-        mut transition: impl FnMut(&mut D) -> std::result::Result<T, Refused>,
+        mut transition: impl FnMut(&mut D) -> std::result::Result<T, TransitionError>,
     ) -> Result<T> {
         let deadline = Instant::now() + self.patience;
         loop {
-            let before: Known<D> =
+            let before: VersionedDocument<D> =
                 timeout_at(deadline, self.confirm()).await.map_err(|_| late())??;
             let mut document = (*before.document).clone();
             let value = transition(&mut document)
-                .map_err(|Refused(why)| Error::new(Reason::FailedPrecondition, why))?;
+                .map_err(|TransitionError(why)| Error::new(Reason::FailedPrecondition, why))?;
             if document == *before.document
                 || self.store(&document, before.version, deadline).await?
             {
@@ -257,7 +257,7 @@ impl Meta {
     /// # Errors
     ///
     /// NOT_SERVING; CORRUPTION if the document is no state.
-    fn look(&self) -> Result<Option<Known<ClusterState>>> {
+    fn look(&self) -> Result<Option<VersionedDocument<ClusterState>>> {
         if let Some(newer) = self.read::<ClusterState>(self.version())? {
             self.note_split(&newer.document);
             self.known.send_if_modified(|known| {
@@ -278,12 +278,12 @@ impl Meta {
     ///
     /// As [`Self::look`]. Then nobody gets in who needs a credential, until the document can be
     /// read.
-    fn look_at_users(&self, is_current: bool) -> Result<Option<Known<Document>>> {
+    fn look_at_users(&self, is_current: bool) -> Result<Option<VersionedDocument<Document>>> {
         let mut users = self.users.lock();
         let version = users.as_ref().map_or(Version::ABSENT, |known| known.version);
         let newer = match self.read::<Document>(version.0) {
             Ok(None) if users.is_none() && is_current && self.known.borrow().is_some() => {
-                Some(Known { document: Arc::default(), version: Version::ABSENT })
+                Some(VersionedDocument { document: Arc::default(), version: Version::ABSENT })
             }
             Err(error) if error.reason() == Reason::Corruption => {
                 *users = None;
@@ -300,7 +300,7 @@ impl Meta {
     }
 
     /// Reads a document from this node's replica, if its version is above `known`.
-    fn read<D: Agreed>(&self, known: u64) -> Result<Option<Known<D>>> {
+    fn read<D: MetaDocument>(&self, known: u64) -> Result<Option<VersionedDocument<D>>> {
         let replica = self.replica()?;
         let key = record::document_key(D::KEY.as_bytes());
         replica.state().with_engine(|engine| {
@@ -321,7 +321,7 @@ impl Meta {
     }
 
     /// Replaces the document of `version`. Returns false if the version is another one.
-    async fn store<D: Agreed>(
+    async fn store<D: MetaDocument>(
         &self,
         document: &D,
         version: Version,
@@ -376,7 +376,7 @@ pub(super) fn documents(engine: &dyn Reader) -> Result<(Option<ClusterState>, Op
     Ok((document(engine)?, document(engine)?))
 }
 
-fn document<D: Agreed>(engine: &dyn Reader) -> Result<Option<D>> {
+fn document<D: MetaDocument>(engine: &dyn Reader) -> Result<Option<D>> {
     let key = record::document_key(D::KEY.as_bytes());
     let mut found = Ok(None);
     engine.get_with(&key, &mut |entry| found = decode::<D>(entry.value, 0))?;
@@ -389,14 +389,15 @@ fn late() -> Error {
 }
 
 /// The document in a row, if its version is above `known`.
-fn decode<D: Agreed>(row: &[u8], known: u64) -> Result<Option<Known<D>>> {
+fn decode<D: MetaDocument>(row: &[u8], known: u64) -> Result<Option<VersionedDocument<D>>> {
     let corrupt = |what: String| {
         Error::new(Reason::Corruption, format!("document {} of the meta group: {what}", D::KEY))
     };
-    let stored = record::Stored::decode(row).ok_or_else(|| corrupt("no document".to_owned()))?;
+    let stored =
+        record::StoredDocument::decode(row).ok_or_else(|| corrupt("no document".to_owned()))?;
     if stored.version.0 <= known {
         return Ok(None);
     }
     let document = D::read(stored.value().bytes()).map_err(corrupt)?;
-    Ok(Some(Known { document: Arc::new(document), version: stored.version }))
+    Ok(Some(VersionedDocument { document: Arc::new(document), version: stored.version }))
 }

@@ -66,21 +66,22 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::check::Checks;
-use self::damage::Damages;
+use self::damage::CorruptReplicas;
 pub use self::damage::{RESTORE, check_meta, lose_log, lost_meta};
-pub use self::hold::{Held, hold};
+pub use self::hold::{WriteBarrier, hold};
 pub use self::inbound::Inbound;
 pub use self::meta::Meta;
-pub use self::recovery::{Left, Recovery};
+pub use self::recovery::{Recovery, SurvivingNode};
 use self::replica_table::ReplicaTable;
 pub use self::replica_table::{FILE as TABLE, held};
-use self::replicas::Founding;
+use self::replicas::Bootstrap;
 pub use self::route::ShardRoute;
 pub use self::takeover::{is_empty, take_over};
 use crate::access::{Access, Document};
 use crate::cluster::{ClusterState, Feature, Replicas};
+pub use crate::compat::node::*;
 use crate::error::{Error, Reason, Result};
-use crate::peers::transport::Answers;
+use crate::peers::transport::RequestHandler;
 use crate::raft::blocking::blocking;
 use crate::raft::log::LogStore;
 use crate::raft::replica::{Replica, Settings, Status};
@@ -155,7 +156,7 @@ type ReplicaMap = BTreeMap<GroupId, Arc<Replica>>;
 pub struct Node {
     settings: Settings,
     routes: Vec<Arc<ShardRoute>>,
-    answers: OnceLock<Arc<dyn Answers>>,
+    answers: OnceLock<Arc<dyn RequestHandler>>,
     meta: Arc<Meta>,
     log: Arc<LogStore>,
     environment: Arc<dyn Environment>,
@@ -168,13 +169,13 @@ pub struct Node {
     /// changes the map.
     replicas: ArcSwap<ReplicaMap>,
     table: Mutex<ReplicaTable>,
-    damages: Mutex<Damages>,
+    damages: Mutex<CorruptReplicas>,
     checks: Checks,
     /// The data directory.
     directory: PathBuf,
     /// True if this was the only node when it was last checked.
     is_alone: AtomicBool,
-    founding: Option<Founding>,
+    founding: Option<Bootstrap>,
 }
 
 impl Node {
@@ -192,7 +193,7 @@ impl Node {
         let patience = settings.election_timeout * meta::PATIENCE_TIMEOUTS;
         let (meta_replica, founding) = match origin {
             Origin::Founder { meta, voters, state, users } => {
-                (Some(meta), Some(Founding { voters, state, users }))
+                (Some(meta), Some(Bootstrap { voters, state, users }))
             }
             Origin::Newcomer { meta } => (Some(meta), None),
             Origin::Member => (None, None),
@@ -303,7 +304,7 @@ impl Node {
     }
 
     /// Answers the questions of other nodes with `answers` from now on. To be called once.
-    pub fn answer_with(&self, answers: Arc<dyn Answers>) {
+    pub fn answer_with(&self, answers: Arc<dyn RequestHandler>) {
         let first = self.answers.set(answers).is_ok();
         assert!(first, "a node has one who answers");
     }

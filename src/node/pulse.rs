@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::peers::transport::Lane;
-use crate::raft::message::{Envelope, Reply, Request, Sleeper};
+use crate::raft::message::{Envelope, QuiescedFollower, Reply, Request};
 use crate::raft::types::{GroupId, NodeName, next_heartbeat};
 
 /// Pulses in an election timeout. The next one still comes in time after one that was lost.
@@ -25,10 +25,11 @@ impl Node {
             let (now, replicas) = (Instant::now(), self.replicas.load_full());
             let idle = replicas.values().filter_map(|it| Some((it, it.check_idle(now)?)));
             let idle: Vec<_> = idle.collect();
-            let mut pulses = BTreeMap::<&NodeName, Vec<Sleeper>>::new();
+            let mut pulses = BTreeMap::<&NodeName, Vec<QuiescedFollower>>::new();
             for (leader, (last, members)) in &idle {
                 for (replica, node) in members.nodes().filter(|(id, _)| **id != leader.id()) {
-                    let sleeper = Sleeper { group: leader.group(), replica: *replica, last: *last };
+                    let sleeper =
+                        QuiescedFollower { group: leader.group(), replica: *replica, last: *last };
                     pulses.entry(node).or_default().push(sleeper);
                 }
             }
@@ -49,7 +50,7 @@ impl Node {
     async fn send_pulse(
         &self,
         node: &NodeName,
-        pulse: Vec<Sleeper>,
+        pulse: Vec<QuiescedFollower>,
         within: Duration,
     ) -> Vec<GroupId> {
         let all = pulse.iter().map(|sleeper| sleeper.group).collect();
@@ -63,9 +64,9 @@ impl Node {
     }
 
     /// Answers the pulse of another node.
-    pub(super) fn take_pulse(&self, from: &NodeName, pulse: &[Sleeper]) -> Reply {
+    pub(super) fn take_pulse(&self, from: &NodeName, pulse: &[QuiescedFollower]) -> Reply {
         let (now, replicas) = (Instant::now(), self.replicas.load());
-        let stays_awake = |sleeper: &&Sleeper| {
+        let stays_awake = |sleeper: &&QuiescedFollower| {
             let replica = replicas.get(&sleeper.group).filter(|it| it.id() == sleeper.replica);
             !replica.is_some_and(|replica| replica.sleep_as_follower(from, sleeper.last, now))
         };

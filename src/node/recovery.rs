@@ -15,34 +15,34 @@ use super::meta::documents;
 use crate::access::Document;
 use crate::cluster::{ClusterState, NodeName};
 use crate::error::{Error, Reason, Result};
-use crate::raft::state::{Remaining, Remains};
+use crate::raft::state::{StoredReplica, StoredReplicas};
 use crate::raft::types::GroupId;
 use crate::storage::Environment;
 use crate::types::ShardId;
 use crate::util::fs::FileSystem;
 
 /// A node that is left, by its files.
-pub struct Left {
+pub struct SurvivingNode {
     node: NodeName,
-    remains: Remains,
+    remains: StoredReplicas,
 }
 
 /// A shard, and the node that has most of it.
-struct Found {
+struct RecoverableShard {
     shard: ShardId,
     /// The position of the node, and its replica; `None` if no node has one.
-    from: Option<(usize, Remaining)>,
+    from: Option<(usize, StoredReplica)>,
 }
 
 /// The data that can be recovered. See the [module](self).
 pub struct Recovery {
-    left: Vec<Left>,
+    left: Vec<SurvivingNode>,
     state: ClusterState,
     users: Option<Document>,
-    shards: Vec<Found>,
+    shards: Vec<RecoverableShard>,
 }
 
-impl Left {
+impl SurvivingNode {
     /// Locks the files of `node` in `directory`, whose engines and log are in the parts `engines`
     /// and `log`. Blocks.
     ///
@@ -61,7 +61,7 @@ impl Left {
             let message = format!("{} holds no replica of a cluster", directory.display());
             Error::new(Reason::FailedPrecondition, message)
         })?;
-        Ok(Self { node, remains: Remains::open(fs, engines, log, held)? })
+        Ok(Self { node, remains: StoredReplicas::open(fs, engines, log, held)? })
     }
 }
 
@@ -71,7 +71,7 @@ impl Recovery {
     /// # Errors
     ///
     /// CORRUPTION for damaged files. FAILED_PRECONDITION if no node knows the cluster's state.
-    pub fn plan(mut left: Vec<Left>) -> Result<Self> {
+    pub fn plan(mut left: Vec<SurvivingNode>) -> Result<Self> {
         let meta = match latest(&left, GroupId::META)? {
             Some((position, _)) => left[position].remains.take(GroupId::META)?,
             None => None,
@@ -85,7 +85,8 @@ impl Recovery {
             let message = "none of these nodes has heard what its cluster has agreed on, so no data is there to recover";
             Error::new(Reason::FailedPrecondition, message)
         })?;
-        let find = |shard: ShardId| Ok(Found { shard, from: latest(&left, GroupId(shard.0))? });
+        let find =
+            |shard: ShardId| Ok(RecoverableShard { shard, from: latest(&left, GroupId(shard.0))? });
         let shards = state.serving().map(|(shard, _)| find(shard)).collect::<Result<_>>()?;
         Ok(Self { left, state, users, shards })
     }
@@ -132,7 +133,7 @@ impl Recovery {
     ///
     /// Those of engines and disk.
     pub fn fill(&self, environment: &dyn Environment, scratch: &Path) -> Result<()> {
-        for Found { shard, from } in &self.shards {
+        for RecoverableShard { shard, from } in &self.shards {
             let Some((position, _)) = from else { continue };
             let copy = scratch.join(format!("shard-{}", shard.0));
             self.left[*position].remains.copy(GroupId(shard.0), environment, &copy)?;
@@ -142,8 +143,8 @@ impl Recovery {
 }
 
 /// Returns the node with the latest log of the group.
-fn latest(left: &[Left], id: GroupId) -> Result<Option<(usize, Remaining)>> {
-    let mut latest: Option<(usize, Remaining)> = None;
+fn latest(left: &[SurvivingNode], id: GroupId) -> Result<Option<(usize, StoredReplica)>> {
+    let mut latest: Option<(usize, StoredReplica)> = None;
     for (position, node) in left.iter().enumerate() {
         if let Some(found) = node.remains.find(id)?
             && latest.is_none_or(|(_, known)| found.is_better_than(&known))

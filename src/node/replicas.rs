@@ -33,7 +33,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The first voters, state and users of a cluster that this node founds.
-pub(super) struct Founding {
+pub(super) struct Bootstrap {
     pub(super) voters: Replicas,
     pub(super) state: Box<ClusterState>,
     pub(super) users: Option<Document>,
@@ -41,7 +41,7 @@ pub(super) struct Founding {
 
 /// Notes of the task between two rounds.
 #[derive(Default)]
-struct Work {
+struct ReconcileState {
     /// Groups that are not founded yet, with the time since which they wait.
     new_since: BTreeMap<GroupId, Instant>,
     /// Groups whose replica was erased, and whose engines may still exist. True: they are kept.
@@ -135,7 +135,7 @@ impl Node {
 
     /// Makes and erases replicas until the node stops.
     pub(super) async fn keep_replicas(self: Arc<Self>) {
-        let mut work = Work::default();
+        let mut work = ReconcileState::default();
         loop {
             let version = self.meta.version();
             let outcome = self.arrange(&mut work).await;
@@ -154,7 +154,7 @@ impl Node {
         }
     }
 
-    async fn arrange(&self, work: &mut Work) -> Result<()> {
+    async fn arrange(&self, work: &mut ReconcileState) -> Result<()> {
         self.found_meta(work).await?;
         self.remove_leftovers(work);
         let Some(state) = self.meta.state() else { return Ok(()) };
@@ -203,7 +203,7 @@ impl Node {
         self.open_if_sound(id, replica).await
     }
 
-    async fn erase(&self, work: &mut Work, id: GroupId) -> Result<()> {
+    async fn erase(&self, work: &mut ReconcileState, id: GroupId) -> Result<()> {
         blocking(|| self.table.lock().erase(id)).map_err(disk)?;
         tracing::info!(group = %id, "its replica leaves this node");
         if let Some(route) = self.route(id) {
@@ -223,7 +223,7 @@ impl Node {
     }
 
     /// Removes the engines of erased replicas, unless a read still uses them.
-    fn remove_leftovers(&self, work: &mut Work) {
+    fn remove_leftovers(&self, work: &mut ReconcileState) {
         if !work.leftovers.is_empty() {
             let environment = &*self.environment;
             let gone = |id: &GroupId, keep: bool| {
@@ -245,7 +245,7 @@ impl Node {
     }
 
     /// Founds the meta group and stores the cluster's first state in it.
-    async fn found_meta(&self, work: &mut Work) -> Result<()> {
+    async fn found_meta(&self, work: &mut ReconcileState) -> Result<()> {
         let (Some(founding), Some(replica)) = (&self.founding, self.replica(GroupId::META)) else {
             return Ok(());
         };
@@ -265,7 +265,12 @@ impl Node {
 
     /// Founds the group of a shard. The preferred node does so at once, so that it leads. The
     /// others follow only if it did not.
-    async fn found_shard(&self, work: &mut Work, id: GroupId, state: &ClusterState) -> Result<()> {
+    async fn found_shard(
+        &self,
+        work: &mut ReconcileState,
+        id: GroupId,
+        state: &ClusterState,
+    ) -> Result<()> {
         let Some(replica) = self.replica(id) else { return Ok(()) };
         let Some(shard) = state.shard(ShardId(id.0)) else { return Ok(()) };
         let is_first = shard.as_of == 0 && shard.voters.contains_key(&replica.id());
@@ -280,7 +285,7 @@ impl Node {
         Ok(())
     }
 
-    fn is_due(&self, work: &mut Work, id: GroupId, first: bool) -> bool {
+    fn is_due(&self, work: &mut ReconcileState, id: GroupId, first: bool) -> bool {
         let since = *work.new_since.entry(id).or_insert_with(Instant::now);
         first || since.elapsed() >= self.settings.election_timeout * 2
     }

@@ -18,7 +18,7 @@ use crate::raft::log::{LogOptions, LogStore};
 use crate::raft::replica::StartMode;
 use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, NodeName};
-use crate::raft::{Budget, Committers, Replica, Room, Runs, Settings};
+use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Replica, Settings};
 use crate::storage::Environment;
 use crate::util::fs::{DirLock, File, FileSystem, MemoryFileSystem, Space};
 use crate::util::time::Clock;
@@ -109,9 +109,9 @@ impl TestReplica {
             stale_max: None,
             follower_reads: true,
             budget: Budget::new(BUDGET_BYTES),
-            room: Arc::new(Room::new(Arc::clone(&fs), directory.clone(), FREE_MIN)),
+            room: Arc::new(DiskSpace::new(Arc::clone(&fs), directory.clone(), FREE_MIN)),
             safety,
-            committers: Arc::new(Committers::new(Runs::Threads)),
+            committers: Arc::new(Committers::new(CommitterRuntime::Threads)),
             transport: Arc::new(Nobody),
             metrics: Arc::default(),
             clock,

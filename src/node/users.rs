@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Meta, Node};
 use crate::access::Document;
-use crate::cluster::{NodeName, Refused, list};
+use crate::cluster::{NodeName, TransitionError, list};
 use crate::error::{Error, Reason, Result};
 use crate::util::coding::{Cursor, put_varint};
 
@@ -31,7 +31,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(2);
 
 /// The answer of another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Said {
+enum PeerAcknowledgement {
     Follows,
     KnowsNoUsers,
     /// It is not up, or did not follow in time.
@@ -73,11 +73,14 @@ impl Node {
     /// users: it would let everybody in.
     pub async fn change_users<T>(
         &self,
-        transition: impl FnMut(&mut Document) -> std::result::Result<T, Refused>,
+        transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
     ) -> Result<(T, Vec<NodeName>)> {
         let said = self.ask_about_users(0, KNOWN_WITHIN).await;
-        let earlier: Vec<_> =
-            said.iter().filter(|(_, said)| *said == Said::KnowsNoUsers).map(|(it, _)| it).collect();
+        let earlier: Vec<_> = said
+            .iter()
+            .filter(|(_, said)| *said == PeerAcknowledgement::KnowsNoUsers)
+            .map(|(it, _)| it)
+            .collect();
         if !earlier.is_empty() {
             let message = format!(
                 "{} would not know of the change and let everybody in; upgrade all nodes first",
@@ -87,14 +90,18 @@ impl Node {
         }
         let value = self.meta.change_users(transition).await?;
         let said = self.ask_about_users(self.meta.users_version(), FOLLOWED_WITHIN).await;
-        let late = said
-            .into_iter()
-            .filter(|(node, said)| *said != Said::Follows && self.settings.transport.reaches(node));
+        let late = said.into_iter().filter(|(node, said)| {
+            *said != PeerAcknowledgement::Follows && self.settings.transport.reaches(node)
+        });
         Ok((value, late.map(|(node, _)| node).collect()))
     }
 
     /// Asks all other members that are up whether they follow `version`.
-    async fn ask_about_users(&self, version: u64, limit: Duration) -> Vec<(NodeName, Said)> {
+    async fn ask_about_users(
+        &self,
+        version: u64,
+        limit: Duration,
+    ) -> Vec<(NodeName, PeerAcknowledgement)> {
         let state = self.meta.state();
         let members = state.iter().flat_map(|state| state.members.keys());
         let others = members.filter(|node| *node != self.name());
@@ -102,11 +109,11 @@ impl Node {
         join_all(up.map(async |node| {
             let question = question(version);
             let said = match self.meta.route().ask(node, question.clone(), limit) {
-                Err(_) => Said::Nothing,
+                Err(_) => PeerAcknowledgement::Nothing,
                 Ok(asked) => match asked.await {
-                    Ok(answer) if answer == question => Said::Follows,
-                    Ok(answer) if !answer.is_empty() => Said::KnowsNoUsers,
-                    Ok(_) | Err(_) => Said::Nothing,
+                    Ok(answer) if answer == question => PeerAcknowledgement::Follows,
+                    Ok(answer) if !answer.is_empty() => PeerAcknowledgement::KnowsNoUsers,
+                    Ok(_) | Err(_) => PeerAcknowledgement::Nothing,
                 },
             };
             (node.clone(), said)

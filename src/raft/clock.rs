@@ -46,21 +46,21 @@ pub(super) struct GroupClock(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     /// The group's clock, and the moment since which it is known here.
-    group: Option<Seen>,
-    own: Option<Own>,
+    group: Option<ObservedStamp>,
+    own: Option<LastProposedStamp>,
 }
 
 /// The last stamp of this replica as leader.
 #[derive(Debug, Clone, Copy)]
-struct Own {
+struct LastProposedStamp {
     term: u64,
-    seen: Seen,
+    seen: ObservedStamp,
     /// The amount by which the wall clock may still pull the time.
     pull: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct ObservedStamp {
     time: Timestamp,
     /// The moment, by the steady clock.
     at: Duration,
@@ -68,37 +68,47 @@ struct Seen {
 
 /// The values on which a leader's time depends.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Leads {
+pub(super) struct LeaderClockState {
     pub(super) term: u64,
     pub(super) wall: Timestamp,
 }
 
 impl GroupClock {
     /// The time of the group whose clock is `applied`, when the machine's steady clock is at `at`.
-    pub(super) fn now(&self, at: Duration, applied: Timestamp, leads: Option<Leads>) -> Timestamp {
+    pub(super) fn now(
+        &self,
+        at: Duration,
+        applied: Timestamp,
+        leads: Option<LeaderClockState>,
+    ) -> Timestamp {
         let mut state = self.0.lock();
         let carried = if applied == Timestamp::BEGINNING {
             leads.map_or(applied, |leads| leads.wall)
         } else {
             let known = state.group.filter(|known| known.time == applied);
-            let group = known.unwrap_or(Seen { time: applied, at });
+            let group = known.unwrap_or(ObservedStamp { time: applied, at });
             state.group = Some(group);
             group.time.saturating_add(at.saturating_sub(group.at))
         };
-        let Some(Leads { term, wall }) = leads else {
+        let Some(LeaderClockState { term, wall }) = leads else {
             state.own = None;
             return carried;
         };
-        let begun = Own { term, seen: Seen { time: carried, at }, pull: Duration::ZERO };
-        let Own { seen, pull, .. } = state.own.filter(|own| own.term == term).unwrap_or(begun);
+        let begun = LastProposedStamp {
+            term,
+            seen: ObservedStamp { time: carried, at },
+            pull: Duration::ZERO,
+        };
+        let LastProposedStamp { seen, pull, .. } =
+            state.own.filter(|own| own.term == term).unwrap_or(begun);
         // The rest of a millisecond counts the next time.
         let passed = whole_millis(at.saturating_sub(seen.at));
         let time = seen.time.saturating_add(passed);
         let pull = (pull + passed / PULL).min(wall.saturating_since(time));
         let pulled = whole_millis(pull);
         let time = time.saturating_add(pulled).max(applied);
-        let seen = Seen { time, at: seen.at + passed };
-        state.own = Some(Own { term, seen, pull: pull.saturating_sub(pulled) });
+        let seen = ObservedStamp { time, at: seen.at + passed };
+        state.own = Some(LastProposedStamp { term, seen, pull: pull.saturating_sub(pulled) });
         time
     }
 }
@@ -121,12 +131,12 @@ mod tests {
         at: Duration,
     }
 
-    fn leads(term: u64, wall: u64) -> Leads {
-        Leads { term, wall: Timestamp::from_millis(wall) }
+    fn leads(term: u64, wall: u64) -> LeaderClockState {
+        LeaderClockState { term, wall: Timestamp::from_millis(wall) }
     }
 
     impl World {
-        fn now(&self, applied: u64, leads: Option<Leads>) -> u64 {
+        fn now(&self, applied: u64, leads: Option<LeaderClockState>) -> u64 {
             self.clock.now(self.at, Timestamp::from_millis(applied), leads).as_millis()
         }
 

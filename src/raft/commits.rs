@@ -24,7 +24,7 @@ use super::types::{AppendRequest, LogId};
 /// Longest delay until a follower knows what is committed.
 pub(super) const HOLD_MAX: Duration = Duration::from_millis(5);
 
-struct Held<S> {
+struct DelayedCommits<S> {
     /// Fused, because the stream is asked again after its end while something is held back.
     requests: stream::Fuse<S>,
     /// The end of the log that was sent over this stream.
@@ -41,7 +41,7 @@ pub(super) fn hold_back<S>(
 where
     S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
 {
-    let held = Held { requests: requests.fuse(), sent: None, wanted };
+    let held = DelayedCommits { requests: requests.fuse(), sent: None, wanted };
     stream::unfold(held, |mut held| async move {
         let mut request = held.requests.next().await?;
         let deadline = Instant::now() + HOLD_MAX;
@@ -60,7 +60,7 @@ where
     })
 }
 
-impl<S: Stream> Held<S> {
+impl<S: Stream> DelayedCommits<S> {
     /// True if `request` tells the receiver nothing but what is committed.
     fn says_only_commit(&self, request: &AppendRequest) -> bool {
         request.entries.is_empty() && self.sent.is_some() && request.prev_log_id == self.sent

@@ -34,8 +34,8 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, oneshot};
 use tokio::time::Instant;
 
-use crate::raft::queued::Queued;
-use crate::raft::replica::{Alone, PendingEntry, StandaloneWriter};
+use crate::raft::queued::QueuedCommands;
+use crate::raft::replica::{PendingEntry, StandaloneState, StandaloneWriter};
 
 /// Most committers of a node. More would sync more often for fewer commands each.
 const COMMITTERS_MAX: usize = 4;
@@ -49,7 +49,7 @@ const ROOM_POLL: Duration = Duration::from_millis(500);
 
 /// The committers of a node. They start with the first group that needs one.
 pub struct Committers {
-    runs_on: Runs,
+    runs_on: CommitterRuntime,
     queues: OnceLock<Vec<Arc<Queue>>>,
     /// Each round holds it for reading.
     gate: Arc<RwLock<()>>,
@@ -57,7 +57,7 @@ pub struct Committers {
 
 /// Where committers run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Runs {
+pub enum CommitterRuntime {
     /// On threads of their own, which may block.
     Threads,
     /// On the runtime of the caller, in simulations.
@@ -66,7 +66,7 @@ pub enum Runs {
 
 impl Committers {
     /// Committers that will run there.
-    pub fn new(runs_on: Runs) -> Self {
+    pub fn new(runs_on: CommitterRuntime) -> Self {
         Self { runs_on, queues: OnceLock::new(), gate: Arc::default() }
     }
 
@@ -75,7 +75,8 @@ impl Committers {
     pub(super) fn queue(&self, group: u32) -> Arc<Queue> {
         let queues = self.queues.get_or_init(|| {
             let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-            let count = if self.runs_on == Runs::Tasks { 1 } else { cores.min(COMMITTERS_MAX) };
+            let count =
+                if self.runs_on == CommitterRuntime::Tasks { 1 } else { cores.min(COMMITTERS_MAX) };
             (0..count).map(|number| self.start(number)).collect()
         });
         Arc::clone(&queues[group as usize % queues.len()])
@@ -90,7 +91,7 @@ impl Committers {
         let queue = Arc::<Queue>::default();
         let (taking, gate) = (Arc::clone(&queue), Arc::clone(&self.gate));
         match self.runs_on {
-            Runs::Threads => {
+            CommitterRuntime::Threads => {
                 let work = move || {
                     let _abort = AbortOnPanic;
                     while let Some(round) = taking.take() {
@@ -104,7 +105,7 @@ impl Committers {
                 let named = thread::Builder::new().name(format!("commit-{number}"));
                 named.spawn(work).expect("the system has a thread for each committer");
             }
-            Runs::Tasks => {
+            CommitterRuntime::Tasks => {
                 tokio::spawn(async move {
                     while let Some(round) = taking.taken().await {
                         let _open = gate.read().await;
@@ -147,23 +148,23 @@ impl Drop for AbortOnPanic {
 /// An item in a committer's queue.
 pub(super) enum Item {
     /// Commands of a group.
-    Commands(Arc<StandaloneWriter>, Queued),
+    Commands(Arc<StandaloneWriter>, QueuedCommands),
     /// Commands of a group that wait for a lock may go on.
     Held(Arc<StandaloneWriter>),
     /// Stops a replica at the end of the round, and then notifies the sender.
-    Stop(Arc<Alone>, oneshot::Sender<()>),
+    Stop(Arc<StandaloneState>, oneshot::Sender<()>),
 }
 
 /// Items that wait. Their bytes are bounded by the node's budget (`node/route/queue.rs`).
 #[derive(Default)]
 pub(super) struct Queue {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueueState>,
     arrived: Condvar,
     told: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct QueueState {
     items: VecDeque<Item>,
     closed: bool,
 }
@@ -216,7 +217,7 @@ impl Queue {
     }
 }
 
-impl Waiting {
+impl QueueState {
     fn round(&mut self) -> Vec<Item> {
         let (mut bytes, mut count) = (0, 0);
         for item in &self.items {
@@ -233,15 +234,15 @@ impl Waiting {
 }
 
 /// The commands of one group, in the log, until they are applied.
-struct Part {
+struct GroupEntry {
     replica: Arc<StandaloneWriter>,
     entry: PendingEntry,
 }
 
 /// Commands that are committed together.
 struct Round {
-    parts: VecDeque<Part>,
-    stops: Vec<(Arc<Alone>, oneshot::Sender<()>)>,
+    parts: VecDeque<GroupEntry>,
+    stops: Vec<(Arc<StandaloneState>, oneshot::Sender<()>)>,
     /// The moment at which the log had all parts.
     durable: Instant,
 }
@@ -254,7 +255,7 @@ impl Round {
             match item {
                 // A round can queue work behind a stop, for example a write that hit a lock.
                 Item::Commands(replica, queued) if replica.is_stopped() => {
-                    Alone::reject_stopped(queued);
+                    StandaloneState::reject_stopped(queued);
                 }
                 Item::Held(replica) if replica.is_stopped() => {}
                 // A caller that has left is dropped before its command is logged.
@@ -276,7 +277,7 @@ impl Round {
                 commands.extend(next);
             }
             if let Some(entry) = replica.append(commands) {
-                parts.push_back(Part { replica, entry });
+                parts.push_back(GroupEntry { replica, entry });
             }
         }
         let mut round = Self { parts, stops, durable: Instant::now() };
@@ -288,7 +289,7 @@ impl Round {
     fn sync(&mut self) {
         let Some(last) = self.parts.back() else { return };
         if let Err(error) = last.replica.sync(&last.entry) {
-            for Part { replica, entry } in self.parts.drain(..) {
+            for GroupEntry { replica, entry } in self.parts.drain(..) {
                 replica.lose(entry, &error);
             }
         }
@@ -297,11 +298,11 @@ impl Round {
 
     /// Applies what is durable and answers. Returns false if an engine has no room yet.
     fn apply(&mut self) -> bool {
-        while let Some(Part { replica, entry }) = self.parts.front_mut() {
+        while let Some(GroupEntry { replica, entry }) = self.parts.front_mut() {
             if !replica.apply(entry) {
                 return false;
             }
-            let Some(Part { replica, entry }) = self.parts.pop_front() else { break };
+            let Some(GroupEntry { replica, entry }) = self.parts.pop_front() else { break };
             replica.answer(entry, self.durable);
         }
         for (replica, done) in self.stops.drain(..) {

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::queued::Queued;
+use super::queued::QueuedCommands;
 use super::state::ReplicaState;
 use crate::command::Outcome;
 use crate::state_machine::locks::lock_of;
@@ -29,8 +29,8 @@ use crate::storage::Reader;
 use crate::types::Key;
 
 /// See the [module](self).
-pub(crate) struct Holds {
-    waiting: Mutex<Vec<Queued>>,
+pub(crate) struct LockWaitQueue {
+    waiting: Mutex<Vec<QueuedCommands>>,
     count: AtomicUsize,
     /// Longest wait of a command on which another node or a transaction depends.
     wait_max: Duration,
@@ -38,7 +38,7 @@ pub(crate) struct Holds {
 
 /// The fate of a command that is to be proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum LockVerdict {
     Go,
     Wait,
     /// Its coordinator hears that a key is locked.
@@ -46,7 +46,7 @@ enum Verdict {
 }
 
 /// The keys that commands in front are waiting for.
-struct Claims<'a> {
+struct AwaitedKeys<'a> {
     wait_max: Duration,
     /// Keys of writes.
     written: HashSet<&'a Key>,
@@ -54,7 +54,7 @@ struct Claims<'a> {
     ages: HashMap<&'a Key, u64>,
 }
 
-impl Holds {
+impl LockWaitQueue {
     /// Nothing waits yet. Some commands will wait for `wait_max` at most.
     pub(crate) const fn new(wait_max: Duration) -> Self {
         Self { waiting: Mutex::new(Vec::new()), count: AtomicUsize::new(0), wait_max }
@@ -66,7 +66,11 @@ impl Holds {
     }
 
     /// Returns the commands that can be proposed now, those that have waited included.
-    pub(crate) fn pass(&self, state: &ReplicaState, commands: Vec<Queued>) -> Vec<Queued> {
+    pub(crate) fn pass(
+        &self,
+        state: &ReplicaState,
+        commands: Vec<QueuedCommands>,
+    ) -> Vec<QueuedCommands> {
         if self.is_empty() && !state.has_locks() {
             return commands;
         }
@@ -77,14 +81,14 @@ impl Holds {
         all.sort_by_key(|(_, queued)| queued.since);
         let verdicts = state.with_engine(|engine| {
             let (wait_max, written, ages) = (self.wait_max, HashSet::new(), HashMap::new());
-            let mut claims = Claims { wait_max, written, ages };
+            let mut claims = AwaitedKeys { wait_max, written, ages };
             all.iter().map(|(_, queued)| claims.judge(engine, queued)).collect::<Vec<_>>()
         });
         let mut passed = Vec::new();
         for ((has_waited, queued), verdict) in all.into_iter().zip(verdicts) {
             match verdict {
-                Verdict::Wait if queued.has_left() => {}
-                Verdict::Wait => {
+                LockVerdict::Wait if queued.has_left() => {}
+                LockVerdict::Wait => {
                     if !has_waited {
                         queued.put_back();
                     }
@@ -92,8 +96,8 @@ impl Holds {
                 }
                 // Its caller may have left.
                 _ if has_waited && !queued.take() => {}
-                Verdict::Go => passed.push(queued),
-                Verdict::Refuse => queued.answer(&mut std::iter::once(Outcome::Locked), None),
+                LockVerdict::Go => passed.push(queued),
+                LockVerdict::Refuse => queued.answer(&mut std::iter::once(Outcome::Locked), None),
             }
         }
         self.count.store(waiting.len(), Ordering::Release);
@@ -101,15 +105,15 @@ impl Holds {
     }
 
     /// Returns all commands that wait. Their callers may leave.
-    pub(crate) fn give_up(&self) -> Vec<Queued> {
+    pub(crate) fn give_up(&self) -> Vec<QueuedCommands> {
         let mut waiting = self.waiting.lock();
         self.count.store(0, Ordering::Release);
         std::mem::take(&mut *waiting)
     }
 }
 
-impl<'a> Claims<'a> {
-    fn judge(&mut self, engine: &dyn Reader, queued: &'a Queued) -> Verdict {
+impl<'a> AwaitedKeys<'a> {
+    fn judge(&mut self, engine: &dyn Reader, queued: &'a QueuedCommands) -> LockVerdict {
         let keys: Vec<&Key> =
             queued.commands().iter().flat_map(|command| command.change.keys()).collect();
         // The state machine meets damage as well, and tells.
@@ -118,24 +122,24 @@ impl<'a> Claims<'a> {
         let Some(age) = queued.age() else {
             let waits = keys.iter().any(|key| self.written.contains(key) || lock(key).is_some());
             if !waits || is_late && queued.is_forwarded() {
-                return Verdict::Go;
+                return LockVerdict::Go;
             }
             self.written.extend(keys);
-            return Verdict::Wait;
+            return LockVerdict::Wait;
         };
         let others = keys.iter().flat_map(|key| {
             let waits = self.ages.get(key).copied();
             lock(key).map(|lock| lock.age).into_iter().chain(waits)
         });
         match others.min() {
-            None => Verdict::Go,
-            Some(oldest) if oldest <= age || is_late => Verdict::Refuse,
+            None => LockVerdict::Go,
+            Some(oldest) if oldest <= age || is_late => LockVerdict::Refuse,
             Some(_) => {
                 for key in keys {
                     let known = self.ages.entry(key).or_insert(age);
                     *known = age.min(*known);
                 }
-                Verdict::Wait
+                LockVerdict::Wait
             }
         }
     }

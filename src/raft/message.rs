@@ -19,7 +19,7 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | 1 | kind: `0` refused, `1` append, `2` vote, `3` transferred, `4` applied, `5` read index, `6` installed, `7` told, `8` confirmed, `9` together, `10` applied with stages, `11` awake |
-//! | rest | refused: a [`Refusal`], its tag (1: `1` to `8`), and for `2` the leader's node (slice, empty: not known), for the others a text (slice). append and vote: see `encoding.rs`; transferred: done (1); applied: outcomes; applied with stages: the microseconds in each stage (4 varints), outcomes; read index: a log id, maybe; installed: a vote; told: bytes of the layers above; confirmed: yes (1); together: their number (varint), each reply (slice); awake: their number, each group (varints) |
+//! | rest | refused: a [`Rejection`], its tag (1: `1` to `8`), and for `2` the leader's node (slice, empty: not known), for the others a text (slice). append and vote: see `encoding.rs`; transferred: done (1); applied: outcomes; applied with stages: the microseconds in each stage (4 varints), outcomes; read index: a log id, maybe; installed: a vote; told: bytes of the layers above; confirmed: yes (1); together: their number (varint), each reply (slice); awake: their number, each group (varints) |
 //!
 //! A message that does not name this cluster, group and replica is refused before openraft sees it.
 
@@ -39,6 +39,7 @@ use super::types::{
     VoteReply, VoteRequest,
 };
 use crate::command::{Outcome, Proposal, decode_outcomes, encode_outcomes};
+pub use crate::compat::raft_message::*;
 use crate::error::{Error, Reason};
 use crate::telemetry::Stages;
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -125,12 +126,12 @@ pub enum Request {
     /// Asks the node and not a replica: a question of the layers above, about whatever it has.
     Ask(Bytes),
     /// Lets these replicas of the node sleep, because their leaders are idle.
-    Pulse(Vec<Sleeper>),
+    Pulse(Vec<QuiescedFollower>),
 }
 
 /// A follower that may sleep.
 #[derive(Debug, Clone, Copy)]
-pub struct Sleeper {
+pub struct QuiescedFollower {
     /// Its group.
     pub group: GroupId,
     /// Its number.
@@ -143,7 +144,7 @@ pub struct Sleeper {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// The request was not done, or the outcome is unknown: see the refusal.
-    Refused(Refusal),
+    Refused(Rejection),
     /// To [`Request::Append`].
     Append(AppendReply),
     /// To [`Request::Vote`] and [`Request::PreVote`].
@@ -169,7 +170,7 @@ pub enum Reply {
 
 /// The reason why a request was not done.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// The request names another cluster or group, or a replica that is not on this node: certainly
     /// not done.
     NotHere(String),
@@ -190,15 +191,15 @@ pub enum Refusal {
 }
 
 /// The refusal that tells another node of an error which means "not applied".
-pub(crate) fn refusal(error: &Error) -> Refusal {
+pub(crate) fn refusal(error: &Error) -> Rejection {
     let why = error.message().to_owned();
     match error.reason() {
-        Reason::NoLeader => Refusal::NotLeader(None),
-        Reason::NoQuorum => Refusal::NoQuorum(why),
-        Reason::Overloaded => Refusal::Overloaded(why),
-        Reason::DiskFull => Refusal::DiskFull(why),
-        Reason::FailedPrecondition => Refusal::Precondition(why),
-        _ => Refusal::NotHere(why),
+        Reason::NoLeader => Rejection::NotLeader(None),
+        Reason::NoQuorum => Rejection::NoQuorum(why),
+        Reason::Overloaded => Rejection::Overloaded(why),
+        Reason::DiskFull => Rejection::DiskFull(why),
+        Reason::FailedPrecondition => Rejection::Precondition(why),
+        _ => Rejection::NotHere(why),
     }
 }
 
@@ -261,7 +262,7 @@ impl Request {
             Self::Pulse(sleepers) => {
                 buffer.push(PULSE);
                 put_varint(&mut buffer, sleepers.len() as u64);
-                for Sleeper { group, replica, last } in sleepers {
+                for QuiescedFollower { group, replica, last } in sleepers {
                     put_varint(&mut buffer, group.0.into());
                     put_varint(&mut buffer, *replica);
                     put_log_id(&mut buffer, last);
@@ -373,7 +374,7 @@ impl Reply {
             return None;
         }
         let reply = match cursor.u8()? {
-            REFUSED => Self::Refused(Refusal::read(&mut cursor)?),
+            REFUSED => Self::Refused(Rejection::read(&mut cursor)?),
             APPEND => Self::Append(read_append_reply(&mut cursor)?),
             VOTE => Self::Vote(read_vote_reply(&mut cursor)?),
             TRANSFERRED => Self::Transferred(read_bool(&mut cursor)?),
@@ -431,15 +432,15 @@ fn read_group(cursor: &mut Cursor<'_>) -> Option<GroupId> {
     u32::try_from(cursor.varint()?).ok().map(GroupId)
 }
 
-fn read_sleeper(cursor: &mut Cursor<'_>) -> Option<Sleeper> {
-    Some(Sleeper {
+fn read_sleeper(cursor: &mut Cursor<'_>) -> Option<QuiescedFollower> {
+    Some(QuiescedFollower {
         group: read_group(cursor)?,
         replica: cursor.varint()?,
         last: read_log_id(cursor)?,
     })
 }
 
-impl Refusal {
+impl Rejection {
     fn put(&self, buffer: &mut Vec<u8>) {
         let (tag, text) = match self {
             Self::NotHere(text) => (1, text.as_str()),
@@ -503,7 +504,7 @@ mod tests {
             Request::ReadIndex(None),
             Request::ReadIndex(Some(vote())),
             Request::Confirm(vote()),
-            Request::Pulse(vec![Sleeper {
+            Request::Pulse(vec![QuiescedFollower {
                 group: GroupId(300),
                 replica: 7,
                 last: crate::raft::log::tests::entry(2, 9, 0).log_id,
@@ -537,15 +538,15 @@ mod tests {
             Reply::Awake(vec![GroupId(0), GroupId(300)]),
             Reply::Together(vec![Bytes::from_static(b"a reply")]),
             Reply::Installed(vote()),
-            Reply::Refused(Refusal::NotHere(text())),
-            Reply::Refused(Refusal::NotLeader(None)),
-            Reply::Refused(Refusal::NotLeader(Some(NodeName(text())))),
-            Reply::Refused(Refusal::NoQuorum(text())),
-            Reply::Refused(Refusal::Overloaded(text())),
-            Reply::Refused(Refusal::DiskFull(text())),
-            Reply::Refused(Refusal::Unknown(text())),
-            Reply::Refused(Refusal::Failed(text())),
-            Reply::Refused(Refusal::Precondition(text())),
+            Reply::Refused(Rejection::NotHere(text())),
+            Reply::Refused(Rejection::NotLeader(None)),
+            Reply::Refused(Rejection::NotLeader(Some(NodeName(text())))),
+            Reply::Refused(Rejection::NoQuorum(text())),
+            Reply::Refused(Rejection::Overloaded(text())),
+            Reply::Refused(Rejection::DiskFull(text())),
+            Reply::Refused(Rejection::Unknown(text())),
+            Reply::Refused(Rejection::Failed(text())),
+            Reply::Refused(Rejection::Precondition(text())),
         ];
         for reply in replies {
             let bytes = reply.encode();

@@ -29,8 +29,9 @@ pub mod state;
 pub mod types;
 
 pub use self::clock::clock_is_due;
-pub use self::committer::{Committers, Runs};
+pub use self::committer::{CommitterRuntime, Committers};
 pub use self::queued::Budget;
 pub(crate) use self::replica::{FollowerRead, confirm_all, confirm_followers};
-pub use self::replica::{Lead, Replica, Settings, Status};
-pub use self::room::Room;
+pub use self::replica::{Leadership, Replica, Settings, Status};
+pub use self::room::DiskSpace;
+pub use crate::compat::raft::*;

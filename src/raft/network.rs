@@ -35,7 +35,7 @@ use super::commits::hold_back;
 use super::encoding::entry_bytes;
 use super::files::remove_files;
 use super::guards::{Acknowledgements, drop_later_commit};
-use super::message::{Envelope, Refusal, Reply, Request};
+use super::message::{Envelope, Rejection, Reply, Request};
 use super::state::SnapshotData;
 use super::types::{
     AppendReply, AppendRequest, GroupId, LogId, NodeName, ReplicaId, Snapshot, TransferRequest,
@@ -43,7 +43,7 @@ use super::types::{
 };
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::{Failure, Lane, Transport};
-use crate::peers::{Copied, Progress};
+use crate::peers::{Progress, TransferStatus};
 use crate::util::fs::FileSystem;
 
 /// Most append requests to one replica that wait for their reply. The transport bounds their bytes.
@@ -53,7 +53,7 @@ const WINDOW: usize = 16;
 const ASK_FIRST_BYTES: usize = 64 << 10;
 
 type CallError = RPCError<TypeConfig>;
-type AppendAnswer = Result<StreamAppendResult<TypeConfig>, CallError>;
+type AppendResult = Result<StreamAppendResult<TypeConfig>, CallError>;
 
 /// Makes the clients for one replica.
 #[derive(Clone)]
@@ -70,11 +70,11 @@ pub(super) struct Network {
     /// Wakes when a read on another node waits for committed entries.
     pub(super) commit_wanted: Arc<Notify>,
     /// The commits that other replicas were told of.
-    pub(super) announced: Arc<Announced>,
+    pub(super) announced: Arc<AnnouncedCommit>,
     /// The requests that followers have acknowledged, for lease reads.
     pub(super) acknowledgements: Arc<Acknowledgements>,
     /// Snapshots on their way.
-    pub(super) copies: Arc<Copies>,
+    pub(super) copies: Arc<SnapshotTransfers>,
     /// The directory for checkpoints that are sent, and its file system.
     pub(super) outbox: PathBuf,
     pub(super) fs: Arc<dyn FileSystem>,
@@ -121,9 +121,9 @@ pub(super) struct Peer {
     append_timeout: Duration,
     silent: Arc<AtomicBool>,
     commit_wanted: Arc<Notify>,
-    announced: Arc<Announced>,
+    announced: Arc<AnnouncedCommit>,
     acknowledgements: Arc<Acknowledgements>,
-    copies: Arc<Copies>,
+    copies: Arc<SnapshotTransfers>,
     outbox: PathBuf,
     fs: Arc<dyn FileSystem>,
 }
@@ -170,7 +170,7 @@ impl Peer {
         &self,
         request: AppendRequest,
         timeout: Duration,
-    ) -> impl Future<Output = AppendAnswer> + Send + use<> {
+    ) -> impl Future<Output = AppendResult> + Send + use<> {
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let reply = self.send_append(request, timeout);
@@ -182,7 +182,7 @@ impl Peer {
         &'s self,
         mut requests: BoxStream<'static, AppendRequest>,
         timeout: Duration,
-    ) -> impl Stream<Item = AppendAnswer> + Send + 's {
+    ) -> impl Stream<Item = AppendResult> + Send + 's {
         let answers = async move {
             let Some(first) = requests.next().await else { return stream::empty().boxed() };
             let bytes: usize = first.entries.iter().map(entry_bytes).sum();
@@ -229,7 +229,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendAnswer>, CallError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, CallError>>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
@@ -287,7 +287,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         })
         .map_err(|error| failed(&error))?;
         let header = Request::Snapshot(vote).encode(&self.envelope);
-        let copy = Copying::begin(&self.copies, self.envelope.to);
+        let copy = SnapshotTransfer::begin(&self.copies, self.envelope.to);
         let progress = Arc::clone(&copy.progress);
         let sending = self.transport.send_files(&self.node, header, directory.clone(), progress);
         let sent = tokio::select! {
@@ -331,9 +331,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 /// it may lead no more, and its leader may not have applied the entry. So reads of that leader wait
 /// for all that it has announced (`replica/quorum.rs`).
 #[derive(Debug, Default)]
-pub(super) struct Announced(Mutex<Option<LogId>>);
+pub(super) struct AnnouncedCommit(Mutex<Option<LogId>>);
 
-impl Announced {
+impl AnnouncedCommit {
     fn note(&self, committed: Option<LogId>) {
         let mut last = self.0.lock();
         *last = committed.max(*last);
@@ -347,41 +347,41 @@ impl Announced {
 
 /// Snapshots on their way to replicas.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct SnapshotTransfers {
     running: Mutex<BTreeMap<ReplicaId, Arc<Progress>>>,
     /// Counts those that arrived.
     arrived: Option<IntCounter>,
 }
 
-impl Copies {
+impl SnapshotTransfers {
     /// None yet. `arrived` counts those that arrive.
     pub(super) fn counted(arrived: IntCounter) -> Self {
         Self { arrived: Some(arrived), ..Self::default() }
     }
 
     /// The progress of each.
-    pub(super) fn copied(&self) -> BTreeMap<ReplicaId, Copied> {
+    pub(super) fn copied(&self) -> BTreeMap<ReplicaId, TransferStatus> {
         let copies = self.running.lock();
         copies.iter().filter_map(|(id, copy)| Some((*id, copy.copied()?))).collect()
     }
 }
 
 /// A snapshot on its way. Dropping it takes it out of the list.
-struct Copying<'a> {
-    copies: &'a Copies,
+struct SnapshotTransfer<'a> {
+    copies: &'a SnapshotTransfers,
     to: ReplicaId,
     progress: Arc<Progress>,
 }
 
-impl<'a> Copying<'a> {
-    fn begin(copies: &'a Copies, to: ReplicaId) -> Self {
+impl<'a> SnapshotTransfer<'a> {
+    fn begin(copies: &'a SnapshotTransfers, to: ReplicaId) -> Self {
         let progress = Arc::<Progress>::default();
         copies.running.lock().insert(to, Arc::clone(&progress));
         Self { copies, to, progress }
     }
 }
 
-impl Drop for Copying<'_> {
+impl Drop for SnapshotTransfer<'_> {
     fn drop(&mut self) {
         let mut copies = self.copies.running.lock();
         // A later snapshot may have replaced it.
@@ -399,7 +399,7 @@ fn reply(reply: Result<Bytes, Failure>) -> Result<Reply, CallError> {
         NetworkError::from_string("a reply of no version that this program reads")
     })?;
     match reply {
-        Reply::Refused(Refusal::NotHere(why) | Refusal::Failed(why)) => Err(unreachable(&why)),
+        Reply::Refused(Rejection::NotHere(why) | Rejection::Failed(why)) => Err(unreachable(&why)),
         other => Ok(other),
     }
 }

@@ -13,13 +13,13 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
-use super::message::{Refusal, Reply, refusal};
-use super::room::Room;
+use super::message::{Rejection, Reply, refusal};
+use super::room::DiskSpace;
 use crate::command::{Change, Command, Commit, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::write_too_large;
-use crate::telemetry::traces::{Traced, current};
-use crate::telemetry::{Passage, StageTimings};
+use crate::telemetry::traces::{TraceContext, current};
+use crate::telemetry::{EntryTimings, StageTimings};
 use crate::ticket::Caller;
 
 /// Bytes that a command costs beside its keys and values. So at most 4096 gather in one entry.
@@ -68,11 +68,11 @@ impl Budget {
 
 /// Commands with their caller.
 #[derive(Debug)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedCommands {
     pub(crate) origin: Origin,
     pub(crate) since: Instant,
     /// The call of this node's caller, if it is traced.
-    pub(crate) traced: Option<Arc<Traced>>,
+    pub(crate) traced: Option<Arc<TraceContext>>,
     /// True if the command met a lock at the leader before. Nodes forward it apart from the others,
     /// which it would hold up.
     pub(crate) has_met_lock: bool,
@@ -92,7 +92,7 @@ pub(crate) enum Origin {
     Node { commands: Vec<Command>, reply: oneshot::Sender<Reply> },
 }
 
-impl Queued {
+impl QueuedCommands {
     /// Queues commands at this moment, with their part of the budget.
     pub(crate) fn new(origin: Origin, bytes: OwnedSemaphorePermit) -> Self {
         Self {
@@ -184,7 +184,7 @@ impl Queued {
     pub(crate) fn answer(
         self,
         outcomes: &mut impl Iterator<Item = Outcome>,
-        passage: Option<&Passage>,
+        passage: Option<&EntryTimings>,
     ) {
         let stages = passage.map(|passage| passage.stages_since(self.since));
         match self.origin {
@@ -230,23 +230,28 @@ impl Queued {
         match self.origin {
             Origin::Caller { caller, .. } => caller.answer(Err(unknown(why))),
             Origin::Node { reply, .. } => {
-                let _ = reply.send(Reply::Refused(Refusal::Unknown(why.to_owned())));
+                let _ = reply.send(Reply::Refused(Rejection::Unknown(why.to_owned())));
             }
         }
     }
 }
 
 /// Counts the time that the commands of an entry have spent in each stage.
-pub(crate) fn count_stages(timings: &StageTimings, commands: &[Queued], passage: &Passage) {
+pub(crate) fn count_stages(
+    timings: &StageTimings,
+    commands: &[QueuedCommands],
+    passage: &EntryTimings,
+) {
     let queued = commands.iter().map(|queued| (queued.since, queued.commands().len() as u64));
     timings.count(passage, queued);
 }
 
 /// Returns the commands that the disk has room for, and refuses the others. Deletes always go on,
 /// because they free space.
-pub(crate) fn with_room(room: &Room, commands: Vec<Queued>) -> Vec<Queued> {
+pub(crate) fn with_room(room: &DiskSpace, commands: Vec<QueuedCommands>) -> Vec<QueuedCommands> {
     let Err(full) = room.check() else { return commands };
-    let (deletes, rest): (Vec<_>, Vec<_>) = commands.into_iter().partition(Queued::is_delete);
+    let (deletes, rest): (Vec<_>, Vec<_>) =
+        commands.into_iter().partition(QueuedCommands::is_delete);
     for queued in rest {
         queued.refuse(full.clone());
     }

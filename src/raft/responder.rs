@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::types::{LogId, TypeConfig};
 
 /// The end of an entry.
-pub(crate) struct Told<T> {
+pub(crate) struct EntryResult<T> {
     pub(crate) result: T,
     /// The entry's index with the moment of its commit; `None` if there was none.
     pub(crate) committed: Option<(u64, Instant)>,
@@ -20,13 +20,13 @@ pub(crate) struct Told<T> {
 
 /// See the [module](self).
 pub struct Responder<T> {
-    told: oneshot::Sender<Told<T>>,
+    told: oneshot::Sender<EntryResult<T>>,
     committed: Option<(u64, Instant)>,
 }
 
 impl<T> Responder<T> {
     /// Creates a responder, and the end that waits for it.
-    pub(crate) fn new() -> (Self, oneshot::Receiver<Told<T>>) {
+    pub(crate) fn new() -> (Self, oneshot::Receiver<EntryResult<T>>) {
         let (told, tells) = oneshot::channel();
         (Self { told, committed: None }, tells)
     }
@@ -40,6 +40,6 @@ impl<T: OptionalSend + 'static> responder::Responder<TypeConfig, T> for Responde
     fn on_complete(self, result: T) {
         let Self { told, committed } = self;
         // The leader may have stopped waiting.
-        let _ = told.send(Told { result, committed, ended: Instant::now() });
+        let _ = told.send(EntryResult { result, committed, ended: Instant::now() });
     }
 }

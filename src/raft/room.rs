@@ -19,7 +19,7 @@ const CALM: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 /// The free space on the disk of a node's data.
-pub struct Room {
+pub struct DiskSpace {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
     free_min: u64,
@@ -27,7 +27,7 @@ pub struct Room {
     full: Episode,
 }
 
-impl Room {
+impl DiskSpace {
     /// Keeps `free_min` bytes free in `directory`, for the log, compaction and deletes.
     pub fn new(fs: Arc<dyn FileSystem>, directory: PathBuf, free_min: u64) -> Self {
         Self { fs, directory, free_min, looked: Mutex::new(None), full: Episode::new(CALM) }

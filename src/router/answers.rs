@@ -16,10 +16,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Router;
 use super::gather::ANSWER_BYTES_MAX;
-use super::remote::{Answer, Question, ReadRequest, Step, encode_answer};
+use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_answer};
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
-use crate::peers::Answers;
+use crate::peers::RequestHandler;
 
 /// Most bytes of answers at a time.
 const ANSWERS_BYTES_MAX: usize = 256 << 20;
@@ -43,21 +43,21 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN_MAX: Duration = Duration::from_mins(1);
 
 /// See the [module](self).
-pub struct Answerer(Arc<Inner>);
+pub struct RemoteReadServer(Arc<Inner>);
 
 struct Inner {
     router: Router,
     kibibytes: Semaphore,
 }
 
-impl Answerer {
+impl RemoteReadServer {
     /// Answers from the shards of `router` that are here.
     pub fn new(router: Router) -> Self {
         Self(Arc::new(Inner { router, kibibytes: Semaphore::new(ANSWERS_BYTES_MAX / 1024) }))
     }
 }
 
-impl Answers for Answerer {
+impl RequestHandler for RemoteReadServer {
     fn answer(&self, _: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
@@ -73,12 +73,12 @@ impl Answers for Answerer {
 }
 
 impl Inner {
-    async fn answer(&self, question: &[u8]) -> Result<Answer> {
-        let Some(question) = Question::decode(question) else {
+    async fn answer(&self, question: &[u8]) -> Result<ReadResponse> {
+        let Some(question) = RemoteRead::decode(question) else {
             let message = "a question of a version that this node does not read";
             return Err(Error::new(Reason::NotServing, message));
         };
-        let Question { request, shards, freshness, left } = question;
+        let RemoteRead { request, shards, freshness, left } = question;
         let deadline = Instant::now() + left.min(ANSWER_WITHIN_MAX);
         let kibibytes = size_bytes(&request, shards.len()).min(ANSWERS_BYTES_MAX).div_ceil(1024);
         let room = self.kibibytes.acquire_many(u32::try_from(kibibytes).unwrap_or(u32::MAX));

@@ -10,7 +10,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout_at};
 
-use super::slices::Slices;
+use super::slices::ShardMap;
 use super::{Router, refusal, wait};
 use crate::command::{Change, Command, Outcome, TtlSeconds};
 use crate::error::{Error, Kind, Reason, Result};
@@ -103,7 +103,7 @@ impl Router {
 
     fn propose_batch(
         &self,
-        slices: Slices,
+        slices: ShardMap,
         batch: Batch,
         atomicity: &Atomicity,
         deadline: Instant,
@@ -134,7 +134,7 @@ impl Router {
     /// Proposes one command to each shard that has keys of the batch.
     fn propose_parts(
         &self,
-        slices: Slices,
+        slices: ShardMap,
         batch: Batch,
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<u32>> + use<>> {

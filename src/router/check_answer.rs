@@ -19,8 +19,8 @@ use std::collections::BTreeSet;
 
 use super::merge::Page;
 use super::query::{PageLimits, Query};
-use super::remote::{Answer, ReadRequest, ReadResult, Step};
-use super::slices::Slices;
+use super::remote::{ReadRequest, ReadResponse, ReadResult, Step};
+use super::slices::ShardMap;
 use crate::state_machine::Changes;
 use crate::storage::{Direction, KeyRange};
 use crate::types::{Key, ShardId};
@@ -28,11 +28,11 @@ use crate::types::{Key, ShardId};
 /// Checks the answer to `request` about `shards`, and gives documents the positions that the caller
 /// knows. Fails with the reason if the answer does not fit.
 pub(super) fn check_answer(
-    mut answer: Answer,
+    mut answer: ReadResponse,
     request: &ReadRequest,
     shards: &[ShardId],
-    slices: Slices,
-) -> Result<Answer, &'static str> {
+    slices: ShardMap,
+) -> Result<ReadResponse, &'static str> {
     let mut served: BTreeSet<ShardId> = shards.iter().copied().collect();
     for missing in &answer.missing {
         if !served.remove(&missing.shard) {

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::slices::Slices;
+use super::slices::ShardMap;
 use super::{Freshness, Page, PageLimits, Query, Router, refusal, wait};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
@@ -97,7 +97,12 @@ impl Router {
         }
     }
 
-    async fn delete_part(&self, slices: Slices, part: &mut Part, deadline: Instant) -> Result<()> {
+    async fn delete_part(
+        &self,
+        slices: ShardMap,
+        part: &mut Part,
+        deadline: Instant,
+    ) -> Result<()> {
         loop {
             if Instant::now() >= deadline {
                 return Err(Error::new(Reason::OutcomeUnknown, "the deadline has passed"));

@@ -29,9 +29,10 @@ use super::Router;
 use super::check_answer::check_answer;
 use super::query::PageLimits;
 use super::remote::{
-    Answer, MetLock, Missing, Question, ReadRequest, ReadResult, Step, decode_answer,
+    EncounteredLock, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step, UnservedShard,
+    decode_answer,
 };
-use super::slices::Slices;
+use super::slices::ShardMap;
 use super::snapshot::view_has_gone;
 use super::typed_read::Read;
 use crate::cluster::NodeName;
@@ -50,18 +51,18 @@ pub(super) const ANSWER_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX - (64 << 10);
 pub(super) const PAGE_BYTES_MAX: usize = ANSWER_BYTES_MAX / 2;
 
 /// The outcome of a read over several nodes.
-pub(super) struct Gathered<T> {
+pub(super) struct GatherResult<T> {
     /// The results. Each shard is in one of them, except those in `left`.
     pub(super) result: Vec<T>,
     /// Shards for which no node answered.
     pub(super) left: BTreeSet<ShardId>,
     /// Locks that the reads have met.
-    pub(super) locks: BTreeSet<MetLock>,
+    pub(super) locks: BTreeSet<EncounteredLock>,
     /// The last error about each shard.
     why: BTreeMap<ShardId, Error>,
 }
 
-impl<T> Gathered<T> {
+impl<T> GatherResult<T> {
     /// The results, if they are of all shards.
     ///
     /// # Errors
@@ -84,19 +85,19 @@ pub(super) const fn is_damage(error: &Error) -> bool {
 }
 
 /// The node to ask; `None`: this node.
-type Whom = Option<NodeName>;
+type ReadTarget = Option<NodeName>;
 
 /// A read under way.
-struct Search<'a> {
+struct ScatterGather<'a> {
     router: &'a Router,
-    slices: Slices,
+    slices: ShardMap,
     request: Arc<ReadRequest>,
     freshness: Freshness,
     deadline: Instant,
-    found: Gathered<ReadResult>,
+    found: GatherResult<ReadResult>,
     /// The nodes that have not served a shard since the last pause. True if the node cannot read
     /// its data, or does not have the view.
-    tried: BTreeMap<(ShardId, Whom), bool>,
+    tried: BTreeMap<(ShardId, ReadTarget), bool>,
     round: u32,
 }
 
@@ -111,27 +112,35 @@ impl Router {
     pub(super) async fn gather<T>(
         &self,
         read: &Read<T>,
-        (slices, shards): (Slices, BTreeSet<ShardId>),
+        (slices, shards): (ShardMap, BTreeSet<ShardId>),
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Gathered<T>> {
-        let found = Gathered {
+    ) -> Result<GatherResult<T>> {
+        let found = GatherResult {
             result: Vec::new(),
             left: shards,
             locks: BTreeSet::new(),
             why: BTreeMap::new(),
         };
         let (request, tried) = (read.request(), BTreeMap::new());
-        let search =
-            Search { router: self, slices, request, freshness, deadline, found, tried, round: 0 };
-        let Gathered { result, left, locks, why } = search.run().await?;
+        let search = ScatterGather {
+            router: self,
+            slices,
+            request,
+            freshness,
+            deadline,
+            found,
+            tried,
+            round: 0,
+        };
+        let GatherResult { result, left, locks, why } = search.run().await?;
         let result = result.into_iter().map(|it| read.response(it)).collect::<Result<_>>()?;
-        Ok(Gathered { result, left, locks, why })
+        Ok(GatherResult { result, left, locks, why })
     }
 }
 
-impl Search<'_> {
-    async fn run(mut self) -> Result<Gathered<ReadResult>> {
+impl ScatterGather<'_> {
+    async fn run(mut self) -> Result<GatherResult<ReadResult>> {
         while !self.found.left.is_empty() {
             if self.slices != self.router.slices() {
                 return Err(Error::new(Reason::NotServing, "the shard was split meanwhile"));
@@ -170,11 +179,11 @@ impl Search<'_> {
     }
 
     /// The nodes to ask next, each with its shards. Empty if all have been asked.
-    fn plan(&self) -> Result<BTreeMap<Whom, Vec<ShardId>>> {
-        let mut round = BTreeMap::<Whom, Vec<ShardId>>::new();
+    fn plan(&self) -> Result<BTreeMap<ReadTarget, Vec<ShardId>>> {
+        let mut round = BTreeMap::<ReadTarget, Vec<ShardId>>::new();
         for id in &self.found.left {
             let shard = self.router.shard_of_id(*id)?;
-            let untried = |whom: &Whom| !self.tried.contains_key(&(*id, whom.clone()));
+            let untried = |whom: &ReadTarget| !self.tried.contains_key(&(*id, whom.clone()));
             if untried(&None) && shard.read_handle(self.freshness).is_some() {
                 round.entry(None).or_default().push(*id);
                 continue;
@@ -187,7 +196,7 @@ impl Search<'_> {
         Ok(round)
     }
 
-    async fn ask(&self, whom: Option<&NodeName>, shards: &[ShardId]) -> Result<Answer> {
+    async fn ask(&self, whom: Option<&NodeName>, shards: &[ShardId]) -> Result<ReadResponse> {
         let Some(node) = whom else {
             return self
                 .router
@@ -217,16 +226,21 @@ impl Search<'_> {
                 let bytes = limits.bytes.min(PAGE_BYTES_MAX);
                 let limits = PageLimits { bytes, ..*limits };
                 let request = ReadRequest::Page { query: query.clone(), limits };
-                Question { request: &request, shards, freshness, left }.encode()
+                RemoteRead { request: &request, shards, freshness, left }.encode()
             }
-            request => Question { request, shards, freshness, left }.encode(),
+            request => RemoteRead { request, shards, freshness, left }.encode(),
         }
     }
 
     /// Takes the answer of a node, or its error.
-    fn take(&mut self, whom: &Whom, shards: &[ShardId], answer: Result<Answer>) -> Result<()> {
+    fn take(
+        &mut self,
+        whom: &ReadTarget,
+        shards: &[ShardId],
+        answer: Result<ReadResponse>,
+    ) -> Result<()> {
         match answer {
-            Ok(Answer { result, missing, locks }) => {
+            Ok(ReadResponse { result, missing, locks }) => {
                 self.found.locks.extend(locks);
                 for shard in shards {
                     if missing.iter().all(|missing| missing.shard != *shard) {
@@ -234,7 +248,7 @@ impl Search<'_> {
                     }
                 }
                 self.found.result.push(result);
-                for Missing { shard, leader } in missing {
+                for UnservedShard { shard, leader } in missing {
                     if self.is_of_view() {
                         // Only the node that has taken a view can have it.
                         self.tried.insert((shard, whom.clone()), true);
@@ -265,7 +279,13 @@ impl Search<'_> {
         matches!(step, Decisions(_) | Decide(_) | Page { .. })
     }
 
-    fn not_served(&mut self, shard: ShardId, whom: &Whom, leader: Option<NodeName>, damaged: bool) {
+    fn not_served(
+        &mut self,
+        shard: ShardId,
+        whom: &ReadTarget,
+        leader: Option<NodeName>,
+        damaged: bool,
+    ) {
         self.tried.insert((shard, whom.clone()), damaged);
         if let (Some(node), Ok(shard)) = (whom, self.router.shard_of_id(shard)) {
             shard.route().is_not_served_by(node, leader);

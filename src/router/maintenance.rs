@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Router;
 use crate::cluster::Feature;
-use crate::shard::HistoryLimits;
+use crate::shard::ChangeLogLimits;
 
 /// How often shards look for expired keys. A key is gone well within a second of its time.
 const TICK: Duration = Duration::from_millis(200);
@@ -25,7 +25,7 @@ const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
 pub(crate) async fn keep_histories(
     router: Router,
     allows: impl Fn(Feature) -> bool,
-    limits: HistoryLimits,
+    limits: ChangeLogLimits,
     stopping: CancellationToken,
 ) {
     // A young node begins as soon as it may: its first callers want to watch.

@@ -10,7 +10,7 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
 use super::query::{PageLimits, Query};
-use crate::command::Found;
+use crate::command::FoundValue;
 use crate::error::{Error, Reason, Result};
 use crate::shard::{Document, DocumentScan, ShardReader, key_text};
 use crate::storage::Direction;
@@ -31,8 +31,8 @@ pub struct Item {
 
 impl Item {
     /// A document that a transaction has found.
-    pub fn found(key: Key, found: Found) -> Self {
-        let Found { value, version, lives_ms } = found;
+    pub fn found(key: Key, found: FoundValue) -> Self {
+        let FoundValue { value, version, lives_ms } = found;
         let seconds = |ms: u64| u32::try_from(ms.div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
         Self { key, value: Some(value), version, ttl_seconds: lives_ms.map(seconds) }
     }

@@ -39,14 +39,14 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
 
-pub use self::answers::Answerer;
+pub use self::answers::RemoteReadServer;
 pub(crate) use self::batch::{Atomicity, Batch};
 pub(crate) use self::delete_range::DeleteCommands;
 pub use self::merge::{Item, Page};
 pub use self::query::{PageLimits, Query};
-pub use self::remote::Figures;
+pub use self::remote::ShardStatistics;
 use self::request_ids::RequestIds;
-use self::slices::Slices;
+use self::slices::ShardMap;
 pub use self::snapshot::Snapshot;
 use self::snapshot::Snapshots;
 use self::txn::Transactions;
@@ -54,6 +54,7 @@ use self::watch::Hub;
 pub use self::watch::{Filter, Message, Start, Watcher};
 use crate::cluster::{key_hash, slice_of};
 use crate::command::{Change, Command, Outcome, TtlSeconds};
+pub use crate::compat::router::*;
 use crate::error::{Error, Reason, Result};
 pub use crate::shard::Freshness;
 use crate::shard::Shard;
@@ -129,14 +130,14 @@ impl Router {
 
     /// The shards that have keys, in order of id.
     pub fn shards(&self) -> &[Shard] {
-        let Slices { first, count } = self.slices();
+        let ShardMap { first, count } = self.slices();
         &self.all[first as usize..][..count as usize]
     }
 
-    fn slices(&self) -> Slices {
+    fn slices(&self) -> ShardMap {
         match self.all.get(self.slices as usize) {
-            Some(whole) if !whole.route().was_split() => Slices { first: self.slices, count: 1 },
-            _ => Slices { first: 0, count: self.slices },
+            Some(whole) if !whole.route().was_split() => ShardMap { first: self.slices, count: 1 },
+            _ => ShardMap { first: 0, count: self.slices },
         }
     }
 

@@ -158,7 +158,7 @@ impl Query {
         }
         let bytes =
             URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid("is not one of this server's"))?;
-        let Decoded { fingerprint, snapshot, last } =
+        let TokenFields { fingerprint, snapshot, last } =
             decode(&bytes).ok_or_else(|| invalid("is not one of this server's"))?;
         if fingerprint != self.fingerprint {
             return Err(invalid("belongs to a query with other bounds or another order"));
@@ -185,13 +185,13 @@ impl Query {
 }
 
 /// The fields of a token.
-struct Decoded<'a> {
+struct TokenFields<'a> {
     fingerprint: u64,
     snapshot: Option<Uuid>,
     last: &'a [u8],
 }
 
-fn decode(bytes: &[u8]) -> Option<Decoded<'_>> {
+fn decode(bytes: &[u8]) -> Option<TokenFields<'_>> {
     let (body, check) = bytes.split_last_chunk::<4>()?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*check) {
         return None;
@@ -205,7 +205,7 @@ fn decode(bytes: &[u8]) -> Option<Decoded<'_>> {
         _ => return None,
     };
     let last = cursor.rest();
-    (1..=KEY_BYTES_MAX).contains(&last.len()).then_some(Decoded { fingerprint, snapshot, last })
+    (1..=KEY_BYTES_MAX).contains(&last.len()).then_some(TokenFields { fingerprint, snapshot, last })
 }
 
 #[cfg(test)]

@@ -13,9 +13,10 @@ use super::gather::is_damage;
 use super::merge::{self, Item, Page};
 use super::query::{PageLimits, Query};
 use super::remote::{
-    Answer, Figures, Missing, ReadRequest, ReadResult, ShardChanges, Step, Wanted,
+    KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, ShardStatistics, Step,
+    UnservedShard,
 };
-use super::slices::Slices;
+use super::slices::ShardMap;
 use super::txn::{decisions_of, met_locks};
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
@@ -52,7 +53,7 @@ impl Router {
 
     async fn get_by(
         &self,
-        slices: Slices,
+        slices: ShardMap,
         key: &[u8],
         freshness: Freshness,
         deadline: Instant,
@@ -78,7 +79,7 @@ impl Router {
             return Err(Error::new(Reason::Internal, "a key that was not checked"));
         };
         let positions = vec![(shard.id(), vec![0])];
-        let wanted = Wanted { keys: vec![key], positions, bytes_max: usize::MAX };
+        let wanted = KeyBatch { keys: vec![key], positions, bytes_max: usize::MAX };
         let request = Read::documents(wanted);
         let shards = (slices, BTreeSet::from([shard.id()]));
         // Most reads end above, so they do without its large state.
@@ -88,7 +89,7 @@ impl Router {
 
     /// True if a read has failed because its `slices` are of the past. They change once in the life
     /// of a cluster, and the read then begins anew.
-    pub(super) fn is_overtaken<T>(&self, slices: Slices, outcome: &Result<T>) -> bool {
+    pub(super) fn is_overtaken<T>(&self, slices: ShardMap, outcome: &Result<T>) -> bool {
         outcome.is_err() && slices != self.slices()
     }
 
@@ -143,7 +144,7 @@ impl Router {
     /// in `unread`, for another attempt.
     pub(super) async fn batch_get_by(
         &self,
-        slices: Slices,
+        slices: ShardMap,
         unread: &mut Vec<Key>,
         bytes_max: usize,
         freshness: Freshness,
@@ -155,7 +156,7 @@ impl Router {
         }
         let shards = (slices, positions.keys().copied().collect());
         let (keys, positions) = (std::mem::take(unread), positions.into_iter().collect());
-        let request = Read::documents(Wanted { keys, positions, bytes_max });
+        let request = Read::documents(KeyBatch { keys, positions, bytes_max });
         let result = self.gather_settled(&request, &shards, freshness, deadline).await;
         *unread = request.into_keys();
         let (result, keys) = (result?, unread);
@@ -202,7 +203,7 @@ impl Router {
     /// As [`Self::page`], of some of the shards.
     pub(super) async fn page_of(
         &self,
-        shards: (Slices, BTreeSet<ShardId>),
+        shards: (ShardMap, BTreeSet<ShardId>),
         query: Query,
         limits: PageLimits,
         freshness: Freshness,
@@ -221,7 +222,7 @@ impl Router {
     /// # Errors
     ///
     /// NOT_SERVING before this node has met its cluster.
-    pub async fn figures(&self) -> Result<Vec<Figures>> {
+    pub async fn figures(&self) -> Result<Vec<ShardStatistics>> {
         let deadline = Instant::now() + FIGURES_WITHIN;
         let slices = self.slices();
         let shards = (slices, slices.shards().collect());
@@ -249,7 +250,7 @@ impl Router {
         shards: &[ShardId],
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Answer> {
+    ) -> Result<ReadResponse> {
         if let ReadRequest::Snapshot { id, step } = &**request
             && !matches!(step, Step::Take { .. })
         {
@@ -323,7 +324,7 @@ impl Router {
             }
             Ok(read) => read,
         };
-        Ok(Answer { result, missing, locks })
+        Ok(ReadResponse { result, missing, locks })
     }
 
     /// True unless another node has to take a view, because it holds back the writes.
@@ -400,7 +401,7 @@ impl Router {
 
     fn read_documents(
         &self,
-        wanted: &Wanted,
+        wanted: &KeyBatch,
         handles: &[(ShardId, ReadHandle)],
     ) -> Result<Vec<(usize, Document)>> {
         let mut found = Vec::new();
@@ -423,9 +424,9 @@ impl Router {
         self.shard_of_id(id).is_ok_and(|shard| shard.holds(handle))
     }
 
-    pub(super) fn missing(&self, shard: ShardId) -> Missing {
+    pub(super) fn missing(&self, shard: ShardId) -> UnservedShard {
         let route = self.shard_of_id(shard).ok().map(Shard::route);
-        Missing { shard, leader: route.and_then(|route| route.leader_elsewhere()) }
+        UnservedShard { shard, leader: route.and_then(|route| route.leader_elsewhere()) }
     }
 }
 
@@ -460,9 +461,9 @@ fn is_elsewhere(shard: &Shard, handle: &ReadHandle, error: &Error) -> bool {
     error.reason() == Reason::NotServing || is_damage(error) || !shard.holds(handle)
 }
 
-fn figures_of(shard: &Shard) -> Result<Figures> {
+fn figures_of(shard: &Shard) -> Result<ShardStatistics> {
     let status = shard.status()?;
-    Ok(Figures {
+    Ok(ShardStatistics {
         shard: status.id,
         last_version: status.last_version,
         writes: status.writes,

@@ -45,7 +45,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use uuid::Uuid;
 
-pub(super) use self::locks::{Decisions, MetLock};
+pub(super) use self::locks::{Decisions, EncounteredLock};
 use self::locks::{put_decisions, put_ids, put_locks, read_decisions, read_ids, read_locks};
 pub(super) use self::snapshots::Step;
 use self::snapshots::{put_step, put_taken, read_step, read_taken};
@@ -54,7 +54,7 @@ use super::query::{PageLimits, Query};
 use crate::cluster::NodeName;
 use crate::command::TxnId;
 use crate::error::{Error, Reason, Result};
-use crate::shard::{Document, Freshness, Taken};
+use crate::shard::{Document, Freshness, ViewInfo};
 use crate::state_machine::Changes;
 use crate::storage::Direction;
 use crate::types::{Key, ShardId, Value, Version};
@@ -88,7 +88,7 @@ const FACTS: [&str; 4] = ["limit", "max", "got", "unit"];
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ReadRequest {
     /// The documents under some keys.
-    Documents(Wanted),
+    Documents(KeyBatch),
     /// A page of a range.
     Page {
         /// Which range.
@@ -118,7 +118,7 @@ pub(super) enum ReadRequest {
 
 /// Keys, and in which shards they are.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct KeyBatch {
     /// The keys.
     pub(super) keys: Vec<Key>,
     /// The positions in `keys` of each shard's keys.
@@ -127,7 +127,7 @@ pub(super) struct Wanted {
     pub(super) bytes_max: usize,
 }
 
-impl Wanted {
+impl KeyBatch {
     /// The positions of the keys in these shards, in the order in which a question carries them.
     pub(super) fn positions_in(&self, shards: &[ShardId]) -> Vec<usize> {
         let asked = self.positions.iter().filter(|(shard, _)| shards.contains(shard));
@@ -137,7 +137,7 @@ impl Wanted {
 
 /// A question to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Question<W> {
+pub(super) struct RemoteRead<W> {
     pub(super) request: W,
     /// Which shards it is about.
     pub(super) shards: Vec<ShardId>,
@@ -148,15 +148,15 @@ pub(super) struct Question<W> {
 
 /// The answer of a node, if it is no error.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct ReadResponse {
     pub(super) result: ReadResult,
     /// The shards that it does not serve.
-    pub(super) missing: Vec<Missing>,
+    pub(super) missing: Vec<UnservedShard>,
     /// Locks that the read has met. Their transactions may have committed.
-    pub(super) locks: Vec<MetLock>,
+    pub(super) locks: Vec<EncounteredLock>,
 }
 
-impl Answer {
+impl ReadResponse {
     /// An answer that tells nothing.
     pub(super) const fn nothing() -> Self {
         Self { result: ReadResult::Taken(Vec::new()), missing: Vec::new(), locks: Vec::new() }
@@ -171,13 +171,13 @@ pub(super) enum ReadResult {
     /// A page over these shards.
     Page(Page),
     /// Figures of each.
-    Figures(Vec<Figures>),
+    Figures(Vec<ShardStatistics>),
     /// Changes of each.
     Changes(Vec<ShardChanges>),
     /// Decisions of each.
     Decisions(Vec<Decisions>),
     /// Facts about each view that was taken. Empty if the step takes none.
-    Taken(Vec<(ShardId, Taken)>),
+    Taken(Vec<(ShardId, ViewInfo)>),
 }
 
 /// Changes of one shard.
@@ -192,7 +192,7 @@ pub(super) struct ShardChanges {
 
 /// A shard that a node does not serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Missing {
+pub(super) struct UnservedShard {
     pub(super) shard: ShardId,
     /// The node that leads it, where known.
     pub(super) leader: Option<NodeName>,
@@ -200,7 +200,7 @@ pub(super) struct Missing {
 
 /// Figures of one shard, by the node that has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Figures {
+pub struct ShardStatistics {
     /// Which shard.
     pub shard: ShardId,
     /// The newest version given out.
@@ -219,7 +219,7 @@ pub struct Figures {
     pub replicas: Vec<NodeName>,
 }
 
-impl Question<&ReadRequest> {
+impl RemoteRead<&ReadRequest> {
     /// The bytes that travel.
     pub(super) fn encode(&self) -> Bytes {
         let mut buffer = Vec::with_capacity(64);
@@ -239,7 +239,7 @@ impl Question<&ReadRequest> {
         buffer.extend_from_slice(&[VERSION, kind, freshness]);
         put_varint(&mut buffer, u64::try_from(self.left.as_millis()).unwrap_or(u64::MAX));
         match self.request {
-            ReadRequest::Documents(Wanted { keys, positions, bytes_max }) => {
+            ReadRequest::Documents(KeyBatch { keys, positions, bytes_max }) => {
                 let asked = || positions.iter().filter(|(shard, _)| self.shards.contains(shard));
                 put_count(&mut buffer, asked().count());
                 for (shard, positions) in asked() {
@@ -276,7 +276,7 @@ impl Question<&ReadRequest> {
     }
 }
 
-impl Question<ReadRequest> {
+impl RemoteRead<ReadRequest> {
     /// Reads a question; `None` for bytes that are none of this version.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(bytes);
@@ -327,14 +327,14 @@ impl Question<ReadRequest> {
 }
 
 /// The bytes of an answer that travel.
-pub(super) fn encode_answer(answer: &Result<Answer>) -> Bytes {
+pub(super) fn encode_answer(answer: &Result<ReadResponse>) -> Bytes {
     let mut buffer = vec![VERSION];
     match answer {
         Err(error) => {
             buffer.push(ERROR);
             put_error(&mut buffer, error);
         }
-        Ok(Answer { result, missing, locks }) => {
+        Ok(ReadResponse { result, missing, locks }) => {
             let kind = match result {
                 ReadResult::Documents(_) => DOCUMENTS,
                 ReadResult::Page(_) => PAGE,
@@ -345,7 +345,7 @@ pub(super) fn encode_answer(answer: &Result<Answer>) -> Bytes {
             };
             buffer.push(if locks.is_empty() { kind } else { kind | WITH_LOCKS });
             put_count(&mut buffer, missing.len());
-            for Missing { shard, leader } in missing {
+            for UnservedShard { shard, leader } in missing {
                 put_varint(&mut buffer, shard.0.into());
                 put_node(&mut buffer, leader.as_ref());
             }
@@ -359,7 +359,7 @@ pub(super) fn encode_answer(answer: &Result<Answer>) -> Bytes {
 }
 
 /// Reads an answer; values share its memory. `None` for bytes that are none of this version.
-pub(super) fn decode_answer(bytes: &Bytes) -> Option<Result<Answer>> {
+pub(super) fn decode_answer(bytes: &Bytes) -> Option<Result<ReadResponse>> {
     let mut cursor = Cursor::new(bytes);
     if cursor.u8()? != VERSION {
         return None;
@@ -368,12 +368,12 @@ pub(super) fn decode_answer(bytes: &Bytes) -> Option<Result<Answer>> {
         ERROR => Err(read_error(&mut cursor)?),
         kind => {
             let missing = read_many(&mut cursor, |cursor| {
-                Some(Missing { shard: read_shard(cursor)?, leader: node(read_text(cursor)?) })
+                Some(UnservedShard { shard: read_shard(cursor)?, leader: node(read_text(cursor)?) })
             })?;
             let has_locks = kind & WITH_LOCKS != 0;
             let locks = if has_locks { read_locks(&mut cursor)? } else { Vec::new() };
             let result = read_result(kind & !WITH_LOCKS, bytes, &mut cursor)?;
-            Ok(Answer { result, missing, locks })
+            Ok(ReadResponse { result, missing, locks })
         }
     };
     cursor.is_empty().then_some(answer)
@@ -459,7 +459,7 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             ReadResult::Page(Page { items, more })
         }
         FIGURES => ReadResult::Figures(read_many(cursor, |cursor| {
-            Some(Figures {
+            Some(ShardStatistics {
                 shard: read_shard(cursor)?,
                 last_version: Version(cursor.varint()?),
                 writes: cursor.varint()?,
@@ -541,7 +541,7 @@ fn read_query(cursor: &mut Cursor<'_>) -> Option<Query> {
     Some(Query::of_bounds(start, end, direction, has(KEYS_ONLY)))
 }
 
-fn read_wanted(cursor: &mut Cursor<'_>) -> Option<Wanted> {
+fn read_wanted(cursor: &mut Cursor<'_>) -> Option<KeyBatch> {
     let mut keys = Vec::new();
     let positions = read_many(cursor, |cursor| {
         let shard = read_shard(cursor)?;
@@ -551,7 +551,7 @@ fn read_wanted(cursor: &mut Cursor<'_>) -> Option<Wanted> {
         }
         Some((shard, (first..keys.len()).collect()))
     })?;
-    Some(Wanted { keys, positions, bytes_max: read_count(cursor)? })
+    Some(KeyBatch { keys, positions, bytes_max: read_count(cursor)? })
 }
 
 fn put_value(buffer: &mut Vec<u8>, value: Option<&Value>) {

@@ -33,11 +33,11 @@ pub(super) struct RequestIds {
 /// Ids by their hash. When `recent` is full it becomes `older`, and the older ids are forgotten.
 #[derive(Default)]
 struct Part {
-    recent: HashMap<u64, Taken>,
-    older: HashMap<u64, Taken>,
+    recent: HashMap<u64, ClaimedId>,
+    older: HashMap<u64, ClaimedId>,
 }
 
-struct Taken {
+struct ClaimedId {
     write: Fingerprint,
     at: Instant,
 }
@@ -54,7 +54,7 @@ impl RequestIds {
 
 impl Part {
     fn claim(&mut self, hash: u64, write: Fingerprint, now: Instant) -> bool {
-        let is_kept = |taken: &Taken| now.duration_since(taken.at) < REQUEST_ID_KEPT;
+        let is_kept = |taken: &ClaimedId| now.duration_since(taken.at) < REQUEST_ID_KEPT;
         if let Some(taken) = self.older.get(&hash).filter(|taken| is_kept(taken)) {
             return taken.write == write;
         }
@@ -64,7 +64,7 @@ impl Part {
         match self.recent.entry(hash) {
             Entry::Occupied(taken) if is_kept(taken.get()) => taken.get().write == write,
             entry => {
-                entry.insert_entry(Taken { write, at: now });
+                entry.insert_entry(ClaimedId { write, at: now });
                 true
             }
         }

@@ -8,14 +8,14 @@ use crate::types::{Key, ShardId};
 
 /// The shards that have the keys, one for each slice. See the [module](self).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Slices {
+pub(super) struct ShardMap {
     /// The shard of the first slice.
     pub(super) first: u32,
     /// The number of slices.
     pub(super) count: u32,
 }
 
-impl Slices {
+impl ShardMap {
     /// Returns the position of the slice that has `key`.
     pub(super) fn position(self, key: &[u8]) -> usize {
         self.slice_of(key) as usize

@@ -28,17 +28,17 @@ use super::gather::PAGE_BYTES_MAX;
 use super::merge::{self, Item, Page};
 use super::query::{PageLimits, Query};
 use super::reads::{SHORT_MAX, blocking};
-use super::remote::{Answer, Decisions, Question, ReadRequest, ReadResult, Step};
-use super::slices::Slices;
+use super::remote::{Decisions, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step};
+use super::slices::ShardMap;
 use super::typed_read::Read;
 use super::watch::{Filter, token_before};
 use crate::cluster::NodeName;
 use crate::command::{Operation, OperationResult, Txn, TxnId, TxnOutcome};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::node::{Held, hold};
+use crate::node::{WriteBarrier, hold};
 use crate::raft::types::{random_id, spawn};
-use crate::shard::{Freshness, Taken, decide};
+use crate::shard::{Freshness, ViewInfo, decide};
 use crate::state_machine::locks::decision_of;
 use crate::types::{Key, ShardId};
 
@@ -59,7 +59,7 @@ const END_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Snapshots {
     /// The shards whose writes are held back, by snapshot.
-    held: Mutex<BTreeMap<Uuid, BTreeMap<ShardId, Held>>>,
+    held: Mutex<BTreeMap<Uuid, BTreeMap<ShardId, WriteBarrier>>>,
     /// Held by the call that has writes held back. The time is that from which the next one may.
     turn: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -69,18 +69,18 @@ pub(super) struct Snapshots {
 pub struct Snapshot {
     /// Names it.
     pub id: Uuid,
-    slices: Slices,
+    slices: ShardMap,
     /// The number of the next change of each shard; 0: it does not keep all changes.
     next_changes: Vec<u64>,
 }
 
 /// A snapshot that nobody has got yet. It ends when the try fails, or its caller leaves.
-struct Unclaimed<'a> {
+struct SnapshotGuard<'a> {
     router: &'a Router,
     id: Option<Uuid>,
 }
 
-impl Drop for Unclaimed<'_> {
+impl Drop for SnapshotGuard<'_> {
     fn drop(&mut self) {
         // Without a runtime the node has stopped.
         if let Some(id) = self.id.filter(|_| Handle::try_current().is_ok()) {
@@ -90,12 +90,12 @@ impl Drop for Unclaimed<'_> {
 }
 
 /// The turn to hold back writes. However it ends, writes then have their time.
-struct Turn<'a> {
+struct BarrierTurn<'a> {
     next: MutexGuard<'a, Option<Instant>>,
     began: Instant,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for BarrierTurn<'_> {
     fn drop(&mut self) {
         *self.next = Some(Instant::now() + self.began.elapsed() * REST);
     }
@@ -111,7 +111,7 @@ impl Router {
         let mut pause = FIRST_PAUSE;
         loop {
             let (id, slices) = (new_id(), self.slices());
-            let mut unclaimed = Unclaimed { router: self, id: Some(id) };
+            let mut unclaimed = SnapshotGuard { router: self, id: Some(id) };
             let taken = if slices.count == 1 {
                 self.take_views(id, false, slices, deadline).await
             } else {
@@ -206,7 +206,7 @@ impl Router {
             let others: BTreeSet<NodeName> = holders.flatten().collect();
             let request = ReadRequest::Snapshot { id, step: step.clone() };
             let (freshness, left) = (Freshness::Stale, END_WITHIN);
-            let question = Question { request: &request, shards, freshness, left };
+            let question = RemoteRead { request: &request, shards, freshness, left };
             let (question, shards) = (question.encode(), question.shards);
             let route = router.shards()[0].route();
             let asked =
@@ -226,9 +226,9 @@ impl Router {
         &self,
         id: Uuid,
         held: bool,
-        slices: Slices,
+        slices: ShardMap,
         deadline: Instant,
-    ) -> Result<BTreeMap<ShardId, Taken>> {
+    ) -> Result<BTreeMap<ShardId, ViewInfo>> {
         let (read, all) = (Read::take_views(id, held), (slices, slices.shards().collect()));
         let views = self.gather(&read, all, Freshness::Linearizable, deadline).await?.whole()?;
         Ok(views.into_iter().flatten().collect())
@@ -239,7 +239,7 @@ impl Router {
     async fn read_views<T>(
         &self,
         read: &Read<T>,
-        slices: Slices,
+        slices: ShardMap,
         only: Option<ShardId>,
         deadline: Instant,
     ) -> Result<Vec<T>> {
@@ -251,9 +251,9 @@ impl Router {
     async fn take_together(
         &self,
         id: Uuid,
-        slices: Slices,
+        slices: ShardMap,
         deadline: Instant,
-    ) -> Result<BTreeMap<ShardId, Taken>> {
+    ) -> Result<BTreeMap<ShardId, ViewInfo>> {
         let busy =
             || Error::new(Reason::NoQuorum, "the deadline passed while others took snapshots");
         let turn = timeout_at(deadline, self.snapshots.turn.lock()).await;
@@ -264,7 +264,7 @@ impl Router {
             }
             sleep_until(from).await;
         }
-        let turn = Turn { next, began: Instant::now() };
+        let turn = BarrierTurn { next, began: Instant::now() };
         let until = deadline.min(turn.began + HOLD_MAX);
         let all = (slices, slices.shards().collect());
         self.gather(&Read::pause_writes(id), all, Freshness::Linearizable, until).await?.whole()?;
@@ -279,8 +279,8 @@ impl Router {
     async fn finish_views(
         &self,
         id: Uuid,
-        slices: Slices,
-        taken: &BTreeMap<ShardId, Taken>,
+        slices: ShardMap,
+        taken: &BTreeMap<ShardId, ViewInfo>,
         deadline: Instant,
     ) -> Result<()> {
         let mut homes = BTreeMap::<ShardId, Vec<TxnId>>::new();
@@ -314,7 +314,7 @@ impl Router {
         step: &Step,
         shards: &[ShardId],
         deadline: Instant,
-    ) -> Result<Answer> {
+    ) -> Result<ReadResponse> {
         if *step == Step::Hold {
             return self.hold_here(id, shards, deadline).await;
         }
@@ -323,9 +323,9 @@ impl Router {
             for shard in shards {
                 self.shard_of_id(*shard)?.end_view(id, Duration::from_millis(*after_ms));
             }
-            return Ok(Answer::nothing());
+            return Ok(ReadResponse::nothing());
         }
-        let (mut views, mut answer) = (Vec::new(), Answer::nothing());
+        let (mut views, mut answer) = (Vec::new(), ReadResponse::nothing());
         for shard in shards {
             match self.shard_of_id(*shard)?.view(id) {
                 Some(view) => views.push((*shard, view)),
@@ -373,8 +373,13 @@ impl Router {
     }
 
     /// Holds back the writes of those shards that are led here.
-    async fn hold_here(&self, id: Uuid, shards: &[ShardId], deadline: Instant) -> Result<Answer> {
-        let mut answer = Answer::nothing();
+    async fn hold_here(
+        &self,
+        id: Uuid,
+        shards: &[ShardId],
+        deadline: Instant,
+    ) -> Result<ReadResponse> {
+        let mut answer = ReadResponse::nothing();
         let (mut led, mut routes) = (Vec::new(), Vec::new());
         for shard in shards {
             let route = self.shard_of_id(*shard)?.route();

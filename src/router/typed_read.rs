@@ -9,10 +9,12 @@ use uuid::Uuid;
 
 use super::merge::Page;
 use super::query::{PageLimits, Query};
-use super::remote::{Decisions, Figures, ReadRequest, ReadResult, ShardChanges, Step, Wanted};
+use super::remote::{
+    Decisions, KeyBatch, ReadRequest, ReadResult, ShardChanges, ShardStatistics, Step,
+};
 use crate::command::TxnId;
 use crate::error::{Error, Reason, Result};
-use crate::shard::{Document, Taken};
+use crate::shard::{Document, ViewInfo};
 use crate::types::{Key, ShardId};
 
 /// A read request for which each node that serves some of the shards returns a `T`.
@@ -50,7 +52,7 @@ impl<T> Read<T> {
 
 impl Read<Vec<(usize, Document)>> {
     /// Reads documents. Each is returned with the position of its key.
-    pub(super) fn documents(wanted: Wanted) -> Self {
+    pub(super) fn documents(wanted: KeyBatch) -> Self {
         read!(ReadRequest::Documents(wanted) => Documents)
     }
 
@@ -73,7 +75,7 @@ impl Read<Page> {
     }
 }
 
-impl Read<Vec<Figures>> {
+impl Read<Vec<ShardStatistics>> {
     pub(super) fn statistics() -> Self {
         read!(ReadRequest::Figures => Figures)
     }
@@ -98,7 +100,7 @@ impl Read<Vec<Decisions>> {
     }
 }
 
-impl Read<Vec<(ShardId, Taken)>> {
+impl Read<Vec<(ShardId, ViewInfo)>> {
     /// Pauses the writes of each shard for the snapshot `id`. Returns no views.
     pub(super) fn pause_writes(id: Uuid) -> Self {
         read!(ReadRequest::Snapshot { id, step: Step::Hold } => Taken)

@@ -13,7 +13,9 @@ use super::{Error, Server};
 use crate::access::Access;
 use crate::api::InFlight;
 use crate::config::Config;
-use crate::telemetry::{ComponentHealth, EngineCollector, Health, KeptCounters, Metrics, Status};
+use crate::telemetry::{
+    ComponentHealth, EngineCollector, ExternalCounters, Health, Metrics, Status,
+};
 use crate::util::fs::{FileSystem as _, RealFileSystem, visit_usage};
 use crate::wal;
 
@@ -143,7 +145,8 @@ pub(super) fn watch(
 /// Shows the calls of each user. Nodes without security count none.
 pub(super) fn watch_users(metrics: &Metrics, access: Arc<Access>) {
     let help = "Calls that were let in, and operations of sessions, by user";
-    let calls = KeptCounters::new(("kvstore_calls_total", help), "user", move || access.calls());
+    let calls =
+        ExternalCounters::new(("kvstore_calls_total", help), "user", move || access.calls());
     metrics.register(Box::new(calls)).expect("its metrics have names of their own");
 }
 

@@ -28,18 +28,18 @@ use super::readiness;
 use super::staging;
 use crate::access::Access;
 use crate::api::{Member, Observer};
-use crate::backup::{Agent, Answering};
-use crate::cluster::{self, Backups, Feature, NodeName};
+use crate::backup::{Agent, BackupHandler};
+use crate::cluster::{self, BackupPlan, Feature, NodeName};
 use crate::config::{Config, Engine, SyncMode};
 use crate::error::Reason;
 use crate::net::tls::NodeSecurity;
 use crate::node::{self, Inbound, LogLimits, Node, NodeOptions, ShardRoute};
 use crate::peers::transport::Transport as _;
-use crate::peers::{GrpcTransport, Local, PeerService, Sent};
+use crate::peers::{LocalPeer, PeerService, PeerTransport, SentBytes};
 use crate::raft::log::LogStore;
 use crate::raft::types::GroupId;
-use crate::raft::{self, Budget, Committers, Room, Runs, Settings};
-use crate::router::{Answerer, Router};
+use crate::raft::{self, Budget, CommitterRuntime, Committers, DiskSpace, Settings};
+use crate::router::{RemoteReadServer, Router};
 use crate::shard::Shard;
 use crate::storage::Environment;
 use crate::telemetry::{ComponentHealth, ReplicaMetrics, Status};
@@ -83,8 +83,8 @@ pub(super) struct Cluster {
     fs: Arc<dyn FileSystem>,
     /// Set until the node has met its cluster. Its membership task then holds the directory.
     directory: Mutex<Option<DataDirectory>>,
-    local: Arc<Local>,
-    transport: Arc<GrpcTransport>,
+    local: Arc<LocalPeer>,
+    transport: Arc<PeerTransport>,
     service: PeerService,
     environment: Arc<dyn Environment>,
     log: Arc<LogStore>,
@@ -133,7 +133,8 @@ impl Cluster {
         }
         let directory = take_over(config, &fs, directory, &*environment)?;
         let local = forming::local(&directory.identity, config)?;
-        if let (Some(why), cluster::Standing::Formed(formed)) = (local.closed(), local.standing())
+        if let (Some(why), cluster::MembershipState::Formed(formed)) =
+            (local.closed(), local.standing())
             && formed.members.len() > 1
         {
             return Err(Error::Unsupported(why.to_owned()));
@@ -142,7 +143,7 @@ impl Cluster {
         let age = config.http2.connection_age;
         let service = PeerService::new(Arc::clone(&local), Arc::clone(&fs), age, stopping.clone());
         let rate = config.cluster.move_rate;
-        let transport = Arc::new(GrpcTransport::new(Arc::clone(&local), Arc::clone(&fs), rate));
+        let transport = Arc::new(PeerTransport::new(Arc::clone(&local), Arc::clone(&fs), rate));
         // The last one is that to the shard with which a cluster begins.
         let slices = config.hash_ring.shards;
         let routes: Vec<_> = (0..=slices).map(|id| ShardRoute::new(GroupId(id))).collect();
@@ -260,7 +261,7 @@ impl Cluster {
     }
 
     /// Returns the counts of bytes sent to other nodes.
-    pub(super) fn sent(&self) -> &Sent {
+    pub(super) fn sent(&self) -> &SentBytes {
         self.transport.sent()
     }
 
@@ -291,7 +292,7 @@ impl Cluster {
             stale_max: config.raft.stale_max,
             follower_reads: config.raft.follower_reads,
             budget: Budget::new(config.memory.share(BUDGET_BYTES)),
-            room: Arc::new(Room::new(
+            room: Arc::new(DiskSpace::new(
                 Arc::clone(&self.fs),
                 data.clone(),
                 config.storage.disk_free_min,
@@ -300,7 +301,7 @@ impl Cluster {
                 SyncMode::Always => Level::Sync,
                 SyncMode::Interval | SyncMode::Never => Level::Buffered,
             },
-            committers: Arc::new(Committers::new(Runs::Threads)),
+            committers: Arc::new(Committers::new(CommitterRuntime::Threads)),
             transport: Arc::clone(&self.transport) as _,
             metrics: Arc::clone(&self.metrics),
             clock,
@@ -329,8 +330,8 @@ impl Cluster {
             _ => Error::Storage(error.to_string()),
         })?;
         node.set_check_rate(config.check.rate);
-        let others = Answerer::new(self.router());
-        let others = Answering::new(&self.agent, others);
+        let others = RemoteReadServer::new(self.router());
+        let others = BackupHandler::new(&self.agent, others);
         node.answer_with(Arc::new(self.observer.answering(others)));
         assert!(self.node.set(Arc::clone(&node)).is_ok(), "a node joins once");
         self.service.receive_with(Arc::new(Inbound(Arc::clone(&node))));
@@ -384,7 +385,7 @@ impl Cluster {
 
     /// True if the node is the only one of its cluster, as far as its data directory knows.
     pub(super) fn is_alone(&self) -> bool {
-        matches!(self.local.standing(), cluster::Standing::Formed(formed) if formed.members.len() == 1)
+        matches!(self.local.standing(), cluster::MembershipState::Formed(formed) if formed.members.len() == 1)
     }
 
     /// Syncs the log at intervals. Writes of a node that runs alone may be answered before they are
@@ -433,7 +434,7 @@ impl Cluster {
     }
 
     /// Returns the cluster's schedule of backups and how the last one went.
-    pub(super) fn backups(&self) -> Option<Backups> {
+    pub(super) fn backups(&self) -> Option<BackupPlan> {
         self.node.get()?.meta().state()?.backups.clone()
     }
 
@@ -534,8 +535,8 @@ pub(super) const fn engine_reserve(free_min: u64) -> u64 {
 }
 
 /// True if the node is a member of a cluster with others.
-fn has_others(standing: &cluster::Standing) -> bool {
-    matches!(standing, cluster::Standing::Formed(formed) if formed.members.len() > 1)
+fn has_others(standing: &cluster::MembershipState) -> bool {
+    matches!(standing, cluster::MembershipState::Formed(formed) if formed.members.len() > 1)
 }
 
 /// True if a cluster that this node founds begins with one shard for all keys. Data that already is
@@ -557,7 +558,7 @@ fn take_over(
     mut directory: DataDirectory,
     environment: &dyn Environment,
 ) -> Result<DataDirectory, Error> {
-    if !matches!(directory.identity.place, identity::Place::Alone(_)) {
+    if !matches!(directory.identity.place, identity::ClusterRole::Alone(_)) {
         return Ok(directory);
     }
     let formed = directory.identity.by_itself();

@@ -38,7 +38,7 @@ use tower::util::{Oneshot, ServiceExt as _};
 
 use self::resets::Resets;
 use crate::access::Connection;
-use crate::api::{self, Leaving};
+use crate::api::{self, ConnectionDraining};
 use crate::config::Http2;
 
 /// Time for the first bytes of a connection: all of the preface with HTTP/2.
@@ -145,7 +145,7 @@ where
 {
     let state = Arc::new(State::default());
     let idle = format!("timeout={}", protocol.idle_timeout.as_secs());
-    let service = Served {
+    let service = ConnectionService {
         inner: service,
         caller,
         state: Arc::clone(&state),
@@ -153,7 +153,7 @@ where
     };
     let builder = protocol.builder(&state);
     let resets = Resets::new(protocol.resets());
-    let io = TokioIo::new(Heard { stream, state: Arc::clone(&state), resets });
+    let io = TokioIo::new(CountingStream { stream, state: Arc::clone(&state), resets });
     let mut connection = pin!(builder.serve_connection(io, service));
     let mut stopped = pin!(stopping.cancelled());
     let mut look = pin!(sleep(SILENCE_MAX));
@@ -263,7 +263,7 @@ where
 {
     fn execute(&self, call: F) {
         self.0.calls.fetch_add(1, Ordering::Relaxed);
-        let running = Running(Arc::clone(&self.0));
+        let running = CallGuard(Arc::clone(&self.0));
         // Boxed, the call is not copied at each step into its task.
         let call = Box::pin(call);
         tokio::spawn(async move {
@@ -274,9 +274,9 @@ where
 }
 
 /// A call that counts until it is dropped.
-struct Running(Arc<State>);
+struct CallGuard(Arc<State>);
 
-impl Drop for Running {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         self.0.calls.fetch_sub(1, Ordering::Relaxed);
     }
@@ -344,14 +344,14 @@ impl hyper::rt::Sleep for Head {}
 /// A service whose requests carry their connection, and whose HTTP/1.1 answers tell how long it
 /// stays open.
 #[derive(Clone)]
-struct Served<S> {
+struct ConnectionService<S> {
     inner: S,
     caller: Option<Arc<Connection>>,
     state: Arc<State>,
     keep_alive: HeaderValue,
 }
 
-impl<S> hyper::service::Service<Request<Incoming>> for Served<S>
+impl<S> hyper::service::Service<Request<Incoming>> for ConnectionService<S>
 where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone,
 {
@@ -364,7 +364,7 @@ where
             request.extensions_mut().insert(Arc::clone(caller));
         }
         if request.uri().path() == api::SESSION {
-            request.extensions_mut().insert(Leaving(self.state.old.clone()));
+            request.extensions_mut().insert(ConnectionDraining(self.state.old.clone()));
         }
         let is_awaited = request.headers().contains_key(header::EXPECT);
         let stays = (request.version() < Version::HTTP_2).then(|| {
@@ -376,7 +376,7 @@ where
 }
 
 pin_project! {
-    /// The answer of a [`Served`].
+    /// The answer of a [`ConnectionService`].
     struct Answer<F> {
         #[pin]
         inner: F,
@@ -414,13 +414,13 @@ where
 }
 
 /// A stream that counts received bytes. It fails when they cancel too many calls.
-struct Heard<T> {
+struct CountingStream<T> {
     stream: T,
     state: Arc<State>,
     resets: Resets,
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Heard<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for CountingStream<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -437,7 +437,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Heard<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Heard<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for CountingStream<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -7,9 +7,9 @@ use prometheus::core::Collector;
 use prometheus::{Gauge, IntCounter, IntGauge, Opts};
 
 use super::storage::Storage;
-use crate::cluster::Backups;
+use crate::cluster::BackupPlan;
 use crate::raft;
-use crate::telemetry::{Health, KeptCounters, KeptGauges, Metrics, Status};
+use crate::telemetry::{ExternalCounters, ExternalGauges, Health, Metrics, Status};
 use crate::util::fs::{FileSystem as _, RealFileSystem};
 
 /// Most shards of a cluster whose nodes have metrics for each of them.
@@ -35,7 +35,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     register(metrics, build);
     storage.cluster.metrics().register(metrics).expect(NAMED);
     let (cluster, router) = (Arc::clone(&storage.cluster), storage.router.clone());
-    let shards = KeptGauges::new(OF_SHARD, "shard", move || {
+    let shards = ExternalGauges::new(OF_SHARD, "shard", move || {
         let few = router.shard_count() <= SHARDS_MAX;
         let shards = if few { cluster.shards() } else { Vec::new() };
         shards.iter().map(figures_of).collect()
@@ -44,7 +44,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
 
     let cluster = Arc::clone(&storage.cluster);
     let help = "Shortest time of a message to another node and its reply, of the last seconds";
-    let peers = KeptGauges::new([("kvstore_peer_rtt_seconds", help)], "peer", move || {
+    let peers = ExternalGauges::new([("kvstore_peer_rtt_seconds", help)], "peer", move || {
         let trips = cluster.round_trips().into_iter();
         trips.map(|(node, time)| (node.0, [Some(time.as_secs_f64())])).collect()
     });
@@ -53,7 +53,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     let cluster = Arc::clone(&storage.cluster);
     let help = "Time by which the clock of another node is ahead of this node's";
     let clocks =
-        KeptGauges::new([("kvstore_peer_clock_offset_seconds", help)], "peer", move || {
+        ExternalGauges::new([("kvstore_peer_clock_offset_seconds", help)], "peer", move || {
             let offsets = cluster.clock_offsets().into_iter();
             offsets.map(|(node, seconds)| (node.0, [Some(seconds)])).collect()
         });
@@ -64,7 +64,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     let cache = ("kvstore_cache_lookups_total", help);
     register(
         metrics,
-        KeptCounters::new(cache, "result", move || {
+        ExternalCounters::new(cache, "result", move || {
             let figures = environment.status().figures;
             let result = |(figure, result): (&str, &str)| {
                 Some((Arc::from(result), whole(*figures.get(figure)?)))
@@ -135,7 +135,7 @@ fn watch_backups(metrics: &Metrics, storage: &Storage) {
     let (cluster, counting) = (Arc::clone(&storage.cluster), Mutex::new(()));
     metrics.on_scrape(Box::new(move || {
         let known = cluster.backups().unwrap_or_default();
-        let Backups { made_ms, took_ms, added_bytes, .. } = known;
+        let BackupPlan { made_ms, took_ms, added_bytes, .. } = known;
         ended.set(made_ms.saturating_add(took_ms) as f64 / 1e3);
         took.set(took_ms as f64 / 1e3);
         added.set(added_bytes as f64);

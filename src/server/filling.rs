@@ -26,7 +26,7 @@ const SCRATCH: &str = "recovery";
 
 /// The state of a directory that is to be filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum DirectoryState {
     /// It is absent, empty, or was filled in part.
     Free,
     /// It was filled, and only [`finish`] is left to do.
@@ -36,17 +36,17 @@ pub(super) enum Room {
 }
 
 /// Looks at the data directory `data`.
-pub(super) fn room(data: &Path) -> Result<Room, Error> {
+pub(super) fn room(data: &Path) -> Result<DirectoryState, Error> {
     let names = match RealFileSystem.list(data) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Room::Free),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirectoryState::Free),
         names => names.map_err(|error| Error::file("list", data, error))?,
     };
     let has = |name: &str| names.iter().any(|other| other == name);
     Ok(match (has(SCRATCH), has(identity::FILE)) {
-        (true, true) if contains_only(&data.join(SCRATCH), |_| false) => Room::Filled,
-        (true, false) if names.iter().all(|name| is_leftover(data, name)) => Room::Free,
-        _ if names.iter().all(|name| name == "lost+found") => Room::Free,
-        _ => Room::Taken,
+        (true, true) if contains_only(&data.join(SCRATCH), |_| false) => DirectoryState::Filled,
+        (true, false) if names.iter().all(|name| is_leftover(data, name)) => DirectoryState::Free,
+        _ if names.iter().all(|name| name == "lost+found") => DirectoryState::Free,
+        _ => DirectoryState::Taken,
     })
 }
 
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     /// Classifies a directory with these entries. Names that end with `/` are directories.
-    fn room_with(entries: &[&str]) -> Room {
+    fn room_with(entries: &[&str]) -> DirectoryState {
         let data = tempfile::tempdir().expect("a temporary directory");
         for entry in entries {
             let (parent, file) = entry.rsplit_once('/').unwrap_or(("", entry));
@@ -159,8 +159,8 @@ mod tests {
             "identity.json.copy",
             "lost+found/",
         ];
-        assert_eq!(room_with(&leftovers), Room::Free);
-        assert_eq!(room_with(&["recovery/", "identity.json"]), Room::Filled);
+        assert_eq!(room_with(&leftovers), DirectoryState::Free);
+        assert_eq!(room_with(&["recovery/", "identity.json"]), DirectoryState::Filled);
     }
 
     #[test]
@@ -174,8 +174,8 @@ mod tests {
             "sled/paper.pdf",
             "access.json",
         ] {
-            assert_eq!(room_with(&["recovery/", foreign]), Room::Taken, "{foreign}");
+            assert_eq!(room_with(&["recovery/", foreign]), DirectoryState::Taken, "{foreign}");
         }
-        assert_eq!(room_with(&["recovery/notes.txt", "identity.json"]), Room::Taken);
+        assert_eq!(room_with(&["recovery/notes.txt", "identity.json"]), DirectoryState::Taken);
     }
 }

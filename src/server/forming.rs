@@ -15,11 +15,13 @@
 use std::sync::Arc;
 
 use super::Error;
-use super::identity::{DataDirectory, Identity, Place};
-use crate::cluster::{Formed, NodeName, Program, Standing};
+use super::identity::{ClusterRole, DataDirectory, Identity};
+use crate::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
 use crate::config::{Config, Engine};
 use crate::net::Endpoint;
-use crate::peers::{self, About, Addresses, Joined, Local, Reason, Refusal, Secret, Who};
+use crate::peers::{
+    self, Addresses, JoinInfo, JoinResult, LocalPeer, PeerIdentity, PeerRejection, Reason, Secret,
+};
 use crate::util::fs::FileSystem;
 
 /// Returns the facts that peers see of the node of this directory.
@@ -27,23 +29,23 @@ use crate::util::fs::FileSystem;
 /// # Errors
 ///
 /// When an address in the configuration is malformed.
-pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<Local>, Error> {
+pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPeer>, Error> {
     let standing = match &identity.place {
-        Place::Member(standing) => standing.clone(),
-        Place::Alone(_) => Standing::Formed(identity.by_itself()),
+        ClusterRole::Member(standing) => standing.clone(),
+        ClusterRole::Alone(_) => MembershipState::Formed(identity.by_itself()),
     };
     let mut addresses = Addresses::new();
     for member in &config.cluster.members {
         let endpoint = endpoint("kvstore.cluster.members", &member.address)?;
         addresses.insert(NodeName(member.node.clone()), endpoint);
     }
-    let who = Who {
+    let who = PeerIdentity {
         node: NodeName(identity.node.clone()),
         incarnation: identity.incarnation,
         shards: identity.shards,
     };
     let secret = Secret::new(config.cluster.secret.clone());
-    Ok(Local::new(who, secret, standing, addresses, why_closed(config)))
+    Ok(LocalPeer::new(who, secret, standing, addresses, why_closed(config)))
 }
 
 /// Waits until the cluster of `data` is formed, makes that durable, and then lets peers know.
@@ -62,12 +64,12 @@ pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<Local>, 
 pub(super) async fn form(
     data: DataDirectory,
     fs: &Arc<dyn FileSystem>,
-    local: &Local,
+    local: &LocalPeer,
     rejoins: bool,
-) -> Result<(DataDirectory, Option<Formed>), Error> {
+) -> Result<(DataDirectory, Option<ClusterIdentity>), Error> {
     let formed = match peers::form(local).await {
         Ok(formed) => formed,
-        Err(Refusal { reason, .. })
+        Err(PeerRejection { reason, .. })
             if reason == Reason::AnotherIncarnation || rejoins && reason == Reason::NotAMember =>
         {
             local.set_joining();
@@ -93,10 +95,10 @@ pub(super) async fn form(
 pub(super) async fn join(
     data: DataDirectory,
     fs: &Arc<dyn FileSystem>,
-    local: &Local,
+    local: &LocalPeer,
     seeds: &[Endpoint],
-    about: &About,
-) -> Result<(DataDirectory, Joined), Error> {
+    about: &JoinInfo,
+) -> Result<(DataDirectory, JoinResult), Error> {
     let joined = peers::join(local, seeds, about).await;
     let joined = joined.map_err(|refusal| Error::Foreign(refusal.message))?;
     let data = make_durable(data, fs, &joined.formed).await?;
@@ -116,14 +118,14 @@ pub(super) fn seeds(config: &Config) -> Result<Vec<Endpoint>, Error> {
 }
 
 /// Returns the facts that this node tells other nodes. Its gRPC port is `port`.
-pub(super) fn about(config: &Config, port: u16) -> About {
+pub(super) fn about(config: &Config, port: u16) -> JoinInfo {
     let node = &config.node;
-    About {
+    JoinInfo {
         address: node.address(port),
         weight: node.weight,
         zone: node.zone.clone(),
         lost_meta: None,
-        program: Program::this(config.cluster.version_max),
+        program: Release::this(config.cluster.version_max),
     }
 }
 
@@ -155,7 +157,7 @@ fn why_closed(config: &Config) -> Option<String> {
 async fn make_durable(
     mut data: DataDirectory,
     fs: &Arc<dyn FileSystem>,
-    formed: &Formed,
+    formed: &ClusterIdentity,
 ) -> Result<DataDirectory, Error> {
     let (formed, fs) = (formed.clone(), Arc::clone(fs));
     tokio::task::spawn_blocking(move || data.set_formed(&*fs, formed).map(|()| data))
@@ -178,9 +180,9 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::cluster::{Incarnation, Newcomer, Standing};
+    use crate::cluster::{Incarnation, JoiningNode, MembershipState};
     use crate::config::Member;
-    use crate::peers::{Admits, Admitted, PeerService};
+    use crate::peers::{AdmissionHandler, AdmissionResult, PeerService};
     use crate::util::fs::RealFileSystem;
 
     const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -211,17 +213,21 @@ mod tests {
         answers: watch::Sender<bool>,
     }
 
-    impl Admits for List {
-        fn admit(&self, newcomer: Newcomer) -> BoxFuture<'static, Result<Admitted, Refusal>> {
-            let Newcomer { name: node, incarnation, address, .. } = newcomer;
+    impl AdmissionHandler for List {
+        fn admit(
+            &self,
+            newcomer: JoiningNode,
+        ) -> BoxFuture<'static, Result<AdmissionResult, PeerRejection>> {
+            let JoiningNode { name: node, incarnation, address, .. } = newcomer;
             let mut members = self.members.lock();
             let entry = members.entry(node.clone()).or_insert((incarnation, address));
             if entry.0 != incarnation {
                 self.refused.send_modify(|refused| *refused += 1);
-                let refusal = Refusal::new(Reason::AnotherIncarnation, "it has been here");
+                let refusal = PeerRejection::new(Reason::AnotherIncarnation, "it has been here");
                 return Box::pin(std::future::ready(Err(refusal)));
             }
-            let admitted = Admitted { revision: 1, members: members.clone(), meta_replica: 9 };
+            let admitted =
+                AdmissionResult { revision: 1, members: members.clone(), meta_replica: 9 };
             self.asked.send_modify(|asked| *asked += 1);
             let mut answers = self.answers.subscribe();
             Box::pin(async move {
@@ -232,7 +238,7 @@ mod tests {
     }
 
     /// The answer to a node: its cluster, and its replica if it joined.
-    type Told = (Formed, Option<u64>);
+    type Told = (ClusterIdentity, Option<u64>);
 
     /// A running node of the world.
     struct Running {
@@ -292,7 +298,7 @@ mod tests {
             let address = self.members[index].address.clone();
             let listener = retry(|| TcpListener::bind(&address));
             listener.set_nonblocking(true).expect("a socket");
-            let list = Arc::clone(&self.list) as Arc<dyn Admits>;
+            let list = Arc::clone(&self.list) as Arc<dyn AdmissionHandler>;
             let outcome = runtime.spawn(async move {
                 let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
                 let port = listener.local_addr().expect("it is bound").port();
@@ -326,7 +332,7 @@ mod tests {
         }
 
         /// Starts the founders, which put themselves on the list. Returns them and their cluster.
-        async fn found(&self) -> (Vec<Running>, Formed) {
+        async fn found(&self) -> (Vec<Running>, ClusterIdentity) {
             let mut nodes: Vec<_> = (0..self.founders).map(|index| self.start(index)).collect();
             let mut formed = None;
             for node in &mut nodes {
@@ -343,7 +349,7 @@ mod tests {
     /// Founds the cluster or joins it, as the configuration says.
     async fn settle(
         data: DataDirectory,
-        local: &Local,
+        local: &LocalPeer,
         config: &Config,
         port: u16,
     ) -> Result<(DataDirectory, Told), String> {
@@ -359,7 +365,7 @@ mod tests {
         let seeds = seeds(config).map_err(shown)?;
         let (data, joined) =
             join(data, &fs(), local, &seeds, &about(config, port)).await.map_err(shown)?;
-        assert_eq!(local.standing(), Standing::Formed(joined.formed.clone()));
+        assert_eq!(local.standing(), MembershipState::Formed(joined.formed.clone()));
         assert_eq!(*local.addresses(), joined.addresses);
         Ok((data, (joined.formed, Some(joined.meta_replica))))
     }
@@ -381,7 +387,7 @@ mod tests {
             outcome.expect("in time").expect("it runs")
         }
 
-        async fn formed(&mut self) -> Result<Formed, String> {
+        async fn formed(&mut self) -> Result<ClusterIdentity, String> {
             self.told().await.map(|told| told.0)
         }
 
@@ -494,6 +500,6 @@ mod tests {
         let failed = join(data, &fs(), &local, &seeds, &about(&config, 9)).await;
         let failed = failed.map(|_| ()).expect_err("nothing can be written");
         assert!(matches!(failed, Error::File { .. }), "{failed}");
-        assert_eq!(local.standing(), Standing::Joining);
+        assert_eq!(local.standing(), MembershipState::Joining);
     }
 }

@@ -52,7 +52,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Error, unused};
-use crate::cluster::{Formed, Incarnation, NodeName, Program, Standing, list};
+use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName, Release, list};
 use crate::config::Config;
 use crate::util::fs::{DirLock, FileSystem, LOCK_FILE, read_sealed, write_sealed};
 
@@ -76,7 +76,7 @@ pub(super) struct Identity {
     pub(super) node: String,
     pub(super) engine: String,
     pub(super) shards: u32,
-    pub(super) place: Place,
+    pub(super) place: ClusterRole,
     /// True if nobody gets in without a credential.
     pub(super) is_secured: bool,
     /// The cluster's version, as this node last knew it.
@@ -85,12 +85,12 @@ pub(super) struct Identity {
 
 /// The relation of the node to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ClusterRole {
     /// The directory holds data without a log of groups: a lone node of an older version left it,
     /// or a restored backup. The next start turns it into that of a cluster of one.
     Alone(Uuid),
     /// The node is a member, or about to become one.
-    Member(Standing),
+    Member(MembershipState),
 }
 
 /// [`Identity`] on disk.
@@ -122,12 +122,18 @@ impl Record {
     /// Returns `None` when the fields contradict each other.
     fn into_identity(self) -> Option<Identity> {
         let place = match (self.cluster, self.forming, self.joining, self.members, self.revision) {
-            (Some(cluster), None, false, None, None) => Place::Alone(cluster),
-            (None, Some(names), false, None, None) => Place::Member(Standing::Forming(names)),
-            (None, None, true, None, None) => Place::Member(Standing::Joining),
+            (Some(cluster), None, false, None, None) => ClusterRole::Alone(cluster),
+            (None, Some(names), false, None, None) => {
+                ClusterRole::Member(MembershipState::Forming(names))
+            }
+            (None, None, true, None, None) => ClusterRole::Member(MembershipState::Joining),
             (Some(cluster), None, false, Some(members), revision) => {
                 let revision = revision.unwrap_or_default();
-                Place::Member(Standing::Formed(Formed { cluster, revision, members }))
+                ClusterRole::Member(MembershipState::Formed(ClusterIdentity {
+                    cluster,
+                    revision,
+                    members,
+                }))
             }
             _ => return None,
         };
@@ -159,10 +165,14 @@ impl Record {
             cluster_version: Some(cluster_version).filter(|version| *version > 1),
         };
         match place {
-            Place::Alone(cluster) => record.cluster = Some(cluster),
-            Place::Member(Standing::Forming(names)) => record.forming = Some(names),
-            Place::Member(Standing::Joining) => record.joining = true,
-            Place::Member(Standing::Formed(Formed { cluster, revision, members })) => {
+            ClusterRole::Alone(cluster) => record.cluster = Some(cluster),
+            ClusterRole::Member(MembershipState::Forming(names)) => record.forming = Some(names),
+            ClusterRole::Member(MembershipState::Joining) => record.joining = true,
+            ClusterRole::Member(MembershipState::Formed(ClusterIdentity {
+                cluster,
+                revision,
+                members,
+            })) => {
                 record.cluster = Some(cluster);
                 record.members = Some(members);
                 record.revision = (revision > 0).then_some(revision);
@@ -222,8 +232,12 @@ impl DataDirectory {
     /// Makes durable which cluster the directory belongs to, and its members. The cluster is fixed
     /// once it is set; members may change at any time. Costs nothing without a change, else a small
     /// file that is replaced.
-    pub(super) fn set_formed(&mut self, fs: &dyn FileSystem, formed: Formed) -> Result<(), Error> {
-        let place = Place::Member(Standing::Formed(formed));
+    pub(super) fn set_formed(
+        &mut self,
+        fs: &dyn FileSystem,
+        formed: ClusterIdentity,
+    ) -> Result<(), Error> {
+        let place = ClusterRole::Member(MembershipState::Formed(formed));
         self.change(fs, Identity { place, ..self.identity.clone() })
     }
 
@@ -249,13 +263,14 @@ impl Identity {
         directory: &Path,
         config: &Config,
     ) -> Result<(), Error> {
-        let place = Place::Alone(Uuid::new_v4());
+        let place = ClusterRole::Alone(Uuid::new_v4());
         Self { place, ..Self::fresh(config) }.write(fs, directory)
     }
 
     /// Gives `directory`, which holds data recovered from that of `self`, an identity of its own.
     pub(super) fn recovered(&self, fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
-        let (incarnation, place) = (Incarnation(Uuid::new_v4()), Place::Alone(Uuid::new_v4()));
+        let (incarnation, place) =
+            (Incarnation(Uuid::new_v4()), ClusterRole::Alone(Uuid::new_v4()));
         Self { incarnation, place, ..self.clone() }.write(fs, directory)
     }
 
@@ -269,13 +284,13 @@ impl Identity {
     fn fresh(config: &Config) -> Self {
         let incarnation = Incarnation(Uuid::new_v4());
         let place = if !config.cluster.join.is_empty() {
-            Place::Member(Standing::Joining)
+            ClusterRole::Member(MembershipState::Joining)
         } else if !config.cluster.members.is_empty() {
-            Place::Member(Standing::Forming(member_names(config)))
+            ClusterRole::Member(MembershipState::Forming(member_names(config)))
         } else {
             let own = [(NodeName(config.node.id.clone()), incarnation)];
-            let formed = Formed::new(own.into(), config.hash_ring.shards);
-            Place::Member(Standing::Formed(formed))
+            let formed = ClusterIdentity::new(own.into(), config.hash_ring.shards);
+            ClusterRole::Member(MembershipState::Formed(formed))
         };
         Self {
             incarnation,
@@ -298,17 +313,17 @@ impl Identity {
     }
 
     /// Returns the cluster that this node forms alone.
-    pub(super) fn by_itself(&self) -> Formed {
+    pub(super) fn by_itself(&self) -> ClusterIdentity {
         let own = [(NodeName(self.node.clone()), self.incarnation)];
-        Formed::new(own.into(), self.shards)
+        ClusterIdentity::new(own.into(), self.shards)
     }
 
     /// True if the node has always been alone, and `config` names other nodes for it.
     fn stands_against(&self, config: &Config) -> bool {
         let is_by_itself = match &self.place {
-            Place::Alone(_) => true,
-            Place::Member(Standing::Formed(formed)) => *formed == self.by_itself(),
-            Place::Member(Standing::Forming(_) | Standing::Joining) => false,
+            ClusterRole::Alone(_) => true,
+            ClusterRole::Member(MembershipState::Formed(formed)) => *formed == self.by_itself(),
+            ClusterRole::Member(MembershipState::Forming(_) | MembershipState::Joining) => false,
         };
         let own = NodeName(self.node.clone());
         let names_others = member_names(config).iter().any(|member| *member != own);
@@ -348,7 +363,7 @@ impl Identity {
                 "{directory} is that of a secured node; set kvstore.security.dir. To let everybody in again, start it once with kvstore.security.required: false beside it"
             )));
         }
-        let program = Program::this(config.cluster.version_max);
+        let program = Release::this(config.cluster.version_max);
         if !program.speaks(self.cluster_version) {
             return Err(Error::Foreign(format!(
                 "{directory} is that of a cluster with version {}, this program speaks {} to {}; start it with the program of the other nodes",
@@ -365,15 +380,19 @@ impl Identity {
             |is: &str, todo: &str| Err(Error::Foreign(format!("{directory} {is}; {todo}")));
         let nothing_yet = "or empty the directory: nothing is stored in it yet";
         match &self.place {
-            Place::Member(Standing::Forming(names)) if *names != member_names(config) => refuse(
-                &format!(
-                    "began to form a cluster of {}, kvstore.cluster.members says {}",
-                    list(names),
-                    said(&member_names(config))
-                ),
-                &format!("name the former again, {nothing_yet}"),
-            ),
-            Place::Member(Standing::Joining) if cluster.join.is_empty() => refuse(
+            ClusterRole::Member(MembershipState::Forming(names))
+                if *names != member_names(config) =>
+            {
+                refuse(
+                    &format!(
+                        "began to form a cluster of {}, kvstore.cluster.members says {}",
+                        list(names),
+                        said(&member_names(config))
+                    ),
+                    &format!("name the former again, {nothing_yet}"),
+                )
+            }
+            ClusterRole::Member(MembershipState::Joining) if cluster.join.is_empty() => refuse(
                 "is that of a node which is about to join a cluster, kvstore.cluster.join says nothing",
                 &format!("set kvstore.cluster.join to addresses of its members, {nothing_yet}"),
             ),

@@ -16,7 +16,7 @@ use crate::peers::{GREETING, PeerService};
 
 /// Serves direct lanes.
 #[derive(Clone)]
-pub(super) struct Lanes {
+pub(super) struct PeerStreamAcceptor {
     pub(super) service: PeerService,
     /// The main runtime.
     pub(super) runtime: Handle,
@@ -36,7 +36,7 @@ pub(super) async fn is_lane(stream: &mut Stream, kind: &Kind) -> io::Result<bool
     Ok(first == Some(GREETING[0]))
 }
 
-impl Lanes {
+impl PeerStreamAcceptor {
     /// Serves a lane until it ends.
     pub(super) async fn serve(&self, mut stream: Stream, kind: Kind) {
         let secured = if let Kind::Peer(secured) = kind { Some(secured) } else { None };

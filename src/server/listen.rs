@@ -19,11 +19,11 @@ use tower::Service;
 
 use super::Error;
 use super::connection::{self, End, Protocol};
-use super::lanes::{Lanes, is_lane};
-use super::tls::{Arrived, Stream, Tls};
+use super::lanes::{PeerStreamAcceptor, is_lane};
+use super::tls::{AcceptedStream, Stream, Tls};
 use super::workers::Workers;
 use crate::api::InFlight;
-use crate::telemetry::{Ended, Episode, Held};
+use crate::telemetry::{Episode, EpisodeSummary, OpenResources};
 
 /// Wait after the operating system refused a connection. It does so when files run out, and trying
 /// at once would only burn time.
@@ -51,8 +51,8 @@ pub(super) struct Shared {
     /// `None` on a node without a security directory.
     pub(super) tls: Option<Arc<Tls>>,
     /// Counts connections.
-    pub(super) held: Held,
-    pub(super) lanes: Lanes,
+    pub(super) held: OpenResources,
+    pub(super) lanes: PeerStreamAcceptor,
 }
 
 /// A port that is open but not served yet.
@@ -79,7 +79,7 @@ impl Listener {
         shared: &Shared,
     ) -> JoinHandle<()>
     where
-        M: Fn(&Arrived) -> S + Clone + Send + Sync + 'static,
+        M: Fn(&AcceptedStream) -> S + Clone + Send + Sync + 'static,
         S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible>,
         S: Clone + Send + 'static,
         S::Future: Send + 'static,
@@ -122,18 +122,18 @@ impl Listener {
 
 /// Serves the connections that a worker gets, until no more come and all have ended.
 async fn work<M, S>(
-    mut accepted: mpsc::Receiver<Accepted>,
+    mut accepted: mpsc::Receiver<AcceptedConnection>,
     service: M,
     protocol: Arc<Protocol>,
     shared: Shared,
 ) where
-    M: Fn(&Arrived) -> S + Clone + Send + 'static,
+    M: Fn(&AcceptedStream) -> S + Clone + Send + 'static,
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible>,
     S: Clone + Send + 'static,
     S::Future: Send + 'static,
 {
     let connections = TaskTracker::new();
-    while let Some(Accepted { stream, peer, permit, is_spare }) = accepted.recv().await {
+    while let Some(AcceptedConnection { stream, peer, permit, is_spare }) = accepted.recv().await {
         let stream = match TcpStream::from_std(stream) {
             Ok(stream) => stream,
             Err(error) => {
@@ -179,10 +179,10 @@ async fn greet(
     peer: SocketAddr,
     protocol: &Protocol,
     shared: &Shared,
-) -> Option<(Stream, Arrived)> {
+) -> Option<(Stream, AcceptedStream)> {
     let on_loopback = stream.local_addr().is_ok_and(|address| is_loopback(&address));
     let Some(tls) = &shared.tls else {
-        return Some((Stream::Left(stream), Arrived::open(peer, on_loopback)));
+        return Some((Stream::Left(stream), AcceptedStream::open(peer, on_loopback)));
     };
     let greeting = tls.greet(stream, peer, on_loopback, protocol.http1);
     shared.stopping.run_until_cancelled(greeting).await?
@@ -200,14 +200,14 @@ async fn accept(
     listener: &TcpListener,
     shared: &Shared,
     spare: &Arc<Semaphore>,
-    queues: &[mpsc::Sender<Accepted>],
+    queues: &[mpsc::Sender<AcceptedConnection>],
 ) {
     let (failing, full) = (Episode::new(CALM), Episode::new(CALM));
     loop {
-        if let Some(Ended { times, .. }) = failing.unmet() {
+        if let Some(EpisodeSummary { times, .. }) = failing.unmet() {
             tracing::info!(failures = times, "connections are accepted again");
         }
-        if let Some(Ended { times, .. }) = full.unmet() {
+        if let Some(EpisodeSummary { times, .. }) = full.unmet() {
             tracing::info!(
                 closed = times,
                 "fewer than kvstore.http2.connections-max are open again"
@@ -241,7 +241,7 @@ async fn accept(
             Ok(stream) => {
                 // A worker that takes no more has ended.
                 let _ = queues[shared.workers.next()]
-                    .send(Accepted { stream, peer, permit, is_spare })
+                    .send(AcceptedConnection { stream, peer, permit, is_spare })
                     .await;
             }
             Err(error) => tracing::debug!(%peer, %error, "a connection ended while it began"),
@@ -256,7 +256,7 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 }
 
 /// A connection on its way to the worker that serves it.
-struct Accepted {
+struct AcceptedConnection {
     stream: std::net::TcpStream,
     peer: SocketAddr,
     permit: OwnedSemaphorePermit,

@@ -22,9 +22,9 @@ use crate::cluster::NodeName;
 use crate::config::Config;
 use crate::net::tls::NodeSecurity;
 use crate::storage::Environment;
-use crate::telemetry::alarms::{Figures, Scheduled, Trend};
+use crate::telemetry::alarms::{AlarmInputs, ScheduledBackups, Trend};
 use crate::telemetry::{
-    Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observed, Pace, Status,
+    Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,
 };
 use crate::util::fs::{FileSystem as _, RealFileSystem, Space};
 use crate::util::time::{Clock as _, SystemClock};
@@ -36,7 +36,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 const PACE_LOOKS: usize = 6;
 
 /// See the [module](self).
-pub(super) struct Lookout {
+pub(super) struct Monitor {
     observer: Observer,
     cluster: Arc<Cluster>,
     environment: Arc<dyn Environment>,
@@ -51,7 +51,7 @@ pub(super) struct Lookout {
     counts: VecDeque<(Instant, Counts)>,
 }
 
-impl Lookout {
+impl Monitor {
     /// Creates the lookout of a node, and has `health` and `metrics` show its alarms.
     pub(super) fn new(
         config: &Config,
@@ -114,11 +114,11 @@ impl Lookout {
         let disk = self.data.as_ref().and_then(space);
         let (figures, leads) = self.figures(pace, disk, now);
         let alarms = self.alarms.look(&figures, now);
-        self.observer.note(Observed { alarms, pace, disk, leads });
+        self.observer.note(Observation { alarms, pace, disk, leads });
     }
 
     /// Returns the pace of the last looks.
-    fn pace(&mut self, counts: Counts, now: Instant) -> Pace {
+    fn pace(&mut self, counts: Counts, now: Instant) -> RecentRates {
         let first = self.counts.front();
         let pace = first.map(|(then, before)| counts.pace_since(before, now.duration_since(*then)));
         self.counts.push_back((now, counts));
@@ -129,16 +129,21 @@ impl Lookout {
     }
 
     /// Returns the figures for alarms, and how many shards the node leads.
-    fn figures(&mut self, pace: Pace, disk: Option<Space>, now: Instant) -> (Figures, usize) {
+    fn figures(
+        &mut self,
+        pace: RecentRates,
+        disk: Option<Space>,
+        now: Instant,
+    ) -> (AlarmInputs, usize) {
         let reserve = self.disk_reserve;
-        let backups = self.cluster.backups().map(|backups| Scheduled {
+        let backups = self.cluster.backups().map(|backups| ScheduledBackups {
             every: Duration::from_secs(backups.every_seconds.into()),
             made: backups.made(),
             trouble: backups.trouble,
         });
         let certificates = self.security.as_ref().map(|it| it.current().ends().to_vec());
         let offsets = self.cluster.clock_offsets().into_iter();
-        let mut figures = Figures {
+        let mut figures = AlarmInputs {
             now: SystemClock.now(),
             is_read_only: self.is_read_only(),
             disk,
@@ -150,7 +155,7 @@ impl Lookout {
             clock_offsets: offsets.map(|(node, seconds)| (node.0, seconds)).collect(),
             handles: Handles::now(),
             is_open: self.is_open,
-            ..Figures::default()
+            ..AlarmInputs::default()
         };
         let Some(node) = self.cluster.node() else { return (figures, 0) };
         figures.damaged = node.damage();

@@ -30,14 +30,17 @@ use super::forming::{self, about, form, seeds};
 use super::identity::DataDirectory;
 use super::restore;
 use crate::cluster::{
-    ClusterState, Formed, Incarnation, Newcomer, NodeName, Program, Settings, Standing, Weight,
-    Zone,
+    ClusterIdentity, ClusterState, Incarnation, JoiningNode, MembershipState, NodeName, Release,
+    Settings, Weight, Zone,
 };
 use crate::config::{Config, Renew};
 use crate::error::Reason;
 use crate::net::Endpoint;
 use crate::node::{self, Meta, Node, Origin};
-use crate::peers::{self, About, Addresses, Admits, Admitted, Local, Refusal, join, leads_here};
+use crate::peers::{
+    self, Addresses, AdmissionHandler, AdmissionResult, JoinInfo, LocalPeer, PeerRejection, join,
+    leads_here,
+};
 use crate::util::fs::FileSystem;
 
 /// How long a member waits for the cluster's state before it asks its seeds. Also the pause between
@@ -48,11 +51,11 @@ const PAUSE: Duration = Duration::from_secs(3);
 pub(super) struct Membership {
     config: Config,
     fs: Arc<dyn FileSystem>,
-    about: About,
+    about: JoinInfo,
     /// Further addresses at which others may reach this node, if the one in `about` fails.
     elsewhere: Vec<String>,
     seeds: Vec<Endpoint>,
-    local: Arc<Local>,
+    local: Arc<LocalPeer>,
     /// True if a cluster that this node founds begins with one shard.
     begins_whole: bool,
 }
@@ -68,7 +71,7 @@ impl Membership {
         config: &Config,
         fs: &Arc<dyn FileSystem>,
         grpc_port: u16,
-        local: &Arc<Local>,
+        local: &Arc<LocalPeer>,
         begins_whole: bool,
     ) -> Result<Self, Error> {
         let mut about = about(config, grpc_port);
@@ -94,11 +97,11 @@ impl Membership {
     pub(super) async fn found_or_join(
         &self,
         directory: DataDirectory,
-    ) -> Result<(DataDirectory, Formed, Origin), Error> {
+    ) -> Result<(DataDirectory, ClusterIdentity, Origin), Error> {
         let (mut directory, mut formed) = (directory, None);
         let lost_meta = node::lost_meta(&self.fs, &self.config.storage.data_dir);
         let lost_meta = lost_meta.map_err(|error| Error::Foreign(error.to_string()))?;
-        if self.local.standing() != Standing::Joining {
+        if self.local.standing() != MembershipState::Joining {
             let rejoins = self.config.cluster.renew == Renew::Auto;
             (directory, formed) = form(directory, &self.fs, &self.local, rejoins).await?;
         }
@@ -112,14 +115,14 @@ impl Membership {
             }
         }
         // An earlier start may have ended in between. The cluster then gives the same answer.
-        let about = About { lost_meta, ..self.about.clone() };
+        let about = JoinInfo { lost_meta, ..self.about.clone() };
         let (directory, joined) =
             forming::join(directory, &self.fs, &self.local, &self.seeds, &about).await?;
         Ok((directory, joined.formed, Origin::Newcomer { meta: joined.meta_replica }))
     }
 
     /// Returns this node's part in founding the cluster; `None` if that is certainly done.
-    fn founder(&self, formed: &Formed) -> Result<Option<Origin>, Error> {
+    fn founder(&self, formed: &ClusterIdentity) -> Result<Option<Origin>, Error> {
         let (own, founders) = (NodeName(self.config.node.id.clone()), formed.members.keys());
         let Some(meta) = ClusterState::first_meta_replica(founders.clone(), &own) else {
             return Ok(None);
@@ -190,14 +193,14 @@ impl Membership {
     ) -> DataDirectory {
         let members = state.members.iter();
         let members = members.map(|(name, node)| (name.clone(), node.incarnation)).collect();
-        let formed = Formed { cluster, revision: state.revision, members };
+        let formed = ClusterIdentity { cluster, revision: state.revision, members };
         let addresses = addresses(state);
         if *self.local.addresses() != addresses {
             self.local.set_addresses(addresses);
         }
         let is_newer = match self.local.standing() {
-            Standing::Formed(known) => known.revision < formed.revision,
-            Standing::Forming(_) | Standing::Joining => true,
+            MembershipState::Formed(known) => known.revision < formed.revision,
+            MembershipState::Forming(_) | MembershipState::Joining => true,
         };
         if is_newer || state.version > directory.identity.cluster_version {
             let (durable, fs) = (is_newer.then(|| formed.clone()), Arc::clone(&self.fs));
@@ -223,7 +226,7 @@ impl Membership {
     /// Returns the facts that this node tells of itself, once it knows where others reach it. That
     /// is the address in `kvstore.cluster.members`, unless no node or another node listens there.
     /// The node has then moved, and the right address is the one at which it reaches itself.
-    async fn about_now(&self) -> About {
+    async fn about_now(&self) -> JoinInfo {
         let mut about = self.about.clone();
         let leads_here = async |address: &String| match address.parse() {
             Ok(endpoint) => leads_here(&self.local, &endpoint).await,
@@ -294,10 +297,10 @@ impl Membership {
         }
     }
 
-    fn newcomer(&self, about: &About) -> Newcomer {
+    fn newcomer(&self, about: &JoinInfo) -> JoiningNode {
         let who = self.local.who();
         let address = about.address.parse::<Endpoint>();
-        Newcomer {
+        JoiningNode {
             name: who.node.clone(),
             incarnation: who.incarnation,
             // The form in which the cluster stores addresses.
@@ -315,7 +318,7 @@ impl Membership {
 /// node is reached at `address`, unless `kvstore.cluster.members` says otherwise.
 pub(super) fn first_state(
     config: &Config,
-    formed: &Formed,
+    formed: &ClusterIdentity,
     address: &str,
     whole: bool,
 ) -> ClusterState {
@@ -324,13 +327,13 @@ pub(super) fn first_state(
         let own = if config.node.id == name.0 { address } else { "" };
         member.map_or(own, |member| &member.address).to_owned()
     };
-    let founder = |(name, incarnation): (&NodeName, &Incarnation)| Newcomer {
+    let founder = |(name, incarnation): (&NodeName, &Incarnation)| JoiningNode {
         name: name.clone(),
         incarnation: *incarnation,
         address: address_of(name),
         weight: Weight::USUAL,
         zone: None,
-        program: (config.node.id == name.0).then(|| Program::this(config.cluster.version_max)),
+        program: (config.node.id == name.0).then(|| Release::this(config.cluster.version_max)),
         lost_meta: None,
         returns: false,
     };
@@ -377,18 +380,21 @@ async fn is_led_here(meta: &Meta) {
 /// Admits nodes that ask this one.
 pub(super) struct Admission {
     pub(super) node: Arc<Node>,
-    pub(super) local: Arc<Local>,
+    pub(super) local: Arc<LocalPeer>,
     /// Says if nodes with wiped data directories get their names back unasked.
     pub(super) renew: Renew,
 }
 
-impl Admits for Admission {
-    fn admit(&self, newcomer: Newcomer) -> BoxFuture<'static, Result<Admitted, Refusal>> {
+impl AdmissionHandler for Admission {
+    fn admit(
+        &self,
+        newcomer: JoiningNode,
+    ) -> BoxFuture<'static, Result<AdmissionResult, PeerRejection>> {
         let node = Arc::clone(&self.node);
         let name = newcomer.name.clone();
         // Without a majority the list cannot follow a member that has moved. A majority may need
         // this address.
-        if let Standing::Formed(formed) = self.local.standing()
+        if let MembershipState::Formed(formed) = self.local.standing()
             && formed.members.get(&name) == Some(&newcomer.incarnation)
             && let Ok(endpoint) = newcomer.address.parse()
         {
@@ -409,7 +415,7 @@ impl Admits for Admission {
                     .map(|(name, node)| (name.clone(), (node.incarnation, node.address.clone())));
                 let meta_replica = state.members.get(&name).map_or(0, |node| node.meta);
                 let members: BTreeMap<_, _> = members.collect();
-                Ok(Admitted { revision: state.revision, members, meta_replica })
+                Ok(AdmissionResult { revision: state.revision, members, meta_replica })
             });
             admitted.await.map_err(|error| {
                 let reason = match error.reason() {
@@ -426,7 +432,7 @@ impl Admits for Admission {
                 {
                     message = format!("{message} --endpoint {}", here.address);
                 }
-                Refusal { reason, message }
+                PeerRejection { reason, message }
             })
         })
     }

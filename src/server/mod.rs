@@ -52,22 +52,24 @@ use tower::util::Either;
 
 use self::connection::Protocol;
 pub(crate) use self::identity::FILE as IDENTITY;
-use self::lanes::Lanes;
+use self::lanes::PeerStreamAcceptor;
 use self::listen::{Listener, Shared};
-use self::lookout::Lookout;
+use self::lookout::Monitor;
 pub(crate) use self::process::{FILES_BESIDE_TABLES, raise_open_files};
 pub use self::process::{NO_RESTART_HELPS, run};
-pub use self::recover::{Left, recover};
+pub use self::recover::{SurvivingCluster, recover};
 pub use self::restore::restore;
 use self::storage::Storage;
-use self::tls::{Arrived, Kind, Tls};
+use self::tls::{AcceptedStream, Kind, Tls};
 use self::traces::Exporter;
 use self::workers::{Threads, Workers};
 use crate::access::Secrets;
 use crate::api::{
-    self, AdminApi, Admission, AdmissionLayer, Api, InFlight, Node, Operations, TraceLayer, Web,
+    self, AdminApi, Admission, AdmissionLayer, Api, InFlight, NodeContext, Operations, TraceLayer,
+    Web,
 };
-use crate::config::{Config, Loaded};
+pub use crate::compat::server::*;
+use crate::config::{Config, LoadedConfig};
 use crate::peers::PeerService;
 use crate::proto::admin::ConfigValue;
 use crate::telemetry::{Health, Metrics};
@@ -153,7 +155,7 @@ impl Server {
     /// # Errors
     ///
     /// See [`enum@Error`]. Nothing is left running.
-    pub async fn start(loaded: &Loaded, metrics: Arc<Metrics>) -> Result<Self, Error> {
+    pub async fn start(loaded: &LoadedConfig, metrics: Arc<Metrics>) -> Result<Self, Error> {
         let config = loaded.config.clone();
         // Check before anything is written: a failed start leaves no directory behind.
         ports::check(&config)?;
@@ -184,7 +186,7 @@ impl Server {
         let in_flight =
             InFlight::new(most.in_flight_requests, most.in_flight_size, stopping.clone());
         checks::watch(&metrics, &health, &storage, &in_flight, &config);
-        let lookout = Lookout::new(&config, &storage, tls.as_ref(), &health, &metrics);
+        let lookout = Monitor::new(&config, &storage, tls.as_ref(), &health, &metrics);
         figures::watch(&metrics, &health, &storage);
         let held = metrics.held.clone();
         let grpc_port = grpc.as_ref().map_or(http.address.port(), |grpc| grpc.address.port());
@@ -216,7 +218,10 @@ impl Server {
             stopping: stopping.clone(),
             tls: tls.clone(),
             held,
-            lanes: Lanes { service: storage.cluster.service(), runtime: Handle::current() },
+            lanes: PeerStreamAcceptor {
+                service: storage.cluster.service(),
+                runtime: Handle::current(),
+            },
         };
         let (http_address, grpc_address) = (http.address, grpc.as_ref().map(|grpc| grpc.address));
         let protocol = |http1| Protocol {
@@ -225,7 +230,7 @@ impl Server {
             http2: config.http2.clone(),
         };
         let gate = Stack::new(api.gate(), traced.clone());
-        let web = move |arrived: &Arrived| traced.layer(web.connection(arrived.on_loopback));
+        let web = move |arrived: &AcceptedStream| traced.layer(web.connection(arrived.on_loopback));
         let mut ports = vec![http.serve(web, protocol(true), &shared)];
         let routes = grpc_service(&gate, routes, storage.cluster.service(), &shared.in_flight);
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
@@ -367,7 +372,7 @@ fn grpc_service<G>(
     callers: Routes,
     peers: PeerService,
     in_flight: &Arc<InFlight>,
-) -> impl Fn(&Arrived) -> Either<G::Service, Admission<Routes>> + Clone + Send + Sync + use<G>
+) -> impl Fn(&AcceptedStream) -> Either<G::Service, Admission<Routes>> + Clone + Send + Sync + use<G>
 where
     G: Layer<Admission<Routes>>,
     G::Service: Clone + Send + Sync,
@@ -387,8 +392,8 @@ where
 }
 
 /// The node as the API tells it.
-fn node(config: &Config, storage: &Storage) -> Node {
-    Node {
+fn node(config: &Config, storage: &Storage) -> NodeContext {
+    NodeContext {
         id: config.node.id.clone(),
         started: Instant::now(),
         environment: Arc::clone(&storage.environment),
@@ -418,7 +423,7 @@ fn limits(config: &Config) -> RequestLimits {
     }
 }
 
-fn settings(loaded: &Loaded) -> Vec<ConfigValue> {
+fn settings(loaded: &LoadedConfig) -> Vec<ConfigValue> {
     let value = |setting: &crate::config::Setting| ConfigValue {
         key: setting.key.clone(),
         value: setting.value.clone(),

@@ -15,7 +15,7 @@ use tracing::level_filters::LevelFilter;
 
 use super::workers::Threads;
 use super::{Error, Server};
-use crate::config::{Loaded, LogFormat, LogLevel, Logging, SyncMode};
+use crate::config::{LoadedConfig, LogFormat, LogLevel, Logging, SyncMode};
 use crate::telemetry::{LogOptions, Metrics, logs};
 use crate::types::ShardId;
 
@@ -39,7 +39,7 @@ const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 /// # Errors
 ///
 /// See [`enum@Error`].
-pub fn run(loaded: &Loaded) -> Result<(), Error> {
+pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
     let log = logs::init(&log_options(&loaded.config.logging)).map_err(Error::Log)?;
     // The unsplit shard has the id after those of its future children.
     ShardId(loaded.config.hash_ring.shards).declare_unsplit();
@@ -103,7 +103,7 @@ fn allow_open_files(tables: u64) {
 }
 
 async fn serve(
-    loaded: &Loaded,
+    loaded: &LoadedConfig,
     metrics: Arc<Metrics>,
     mut stop: watch::Receiver<bool>,
 ) -> Result<(), Error> {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::cluster::{ClusterState, NodeName, Shard as ShardPlaces};
 use crate::node::Node;
 use crate::raft::types::GroupId;
-use crate::raft::{self, Lead, Replica};
+use crate::raft::{self, Leadership, Replica};
 use crate::telemetry::{ComponentHealth, Status};
 use crate::types::ShardId;
 
@@ -73,8 +73,8 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
 /// Summarises the shards that vote on `node`. A node without any counts the meta group, which every
 /// node has. A node that lost its replicas is not ready until the new ones vote: so whoever
 /// restarts one node after the other waits for it.
-pub(super) fn standing(node: &Node, state: &ClusterState) -> Standing {
-    let mut standing = Standing::default();
+pub(super) fn standing(node: &Node, state: &ClusterState) -> LeaderCounts {
+    let mut standing = LeaderCounts::default();
     let votes =
         |(_, shard): &(_, &ShardPlaces)| shard.voters.values().any(|voter| voter == node.name());
     for (id, shard) in state.numbered().filter(votes) {
@@ -87,7 +87,7 @@ pub(super) fn standing(node: &Node, state: &ClusterState) -> Standing {
             standing.add(node.replica(group).as_deref());
         }
     }
-    if standing == Standing::default() {
+    if standing == LeaderCounts::default() {
         standing.add(node.replica(GroupId::META).as_deref());
     }
     standing
@@ -97,9 +97,9 @@ pub(super) fn standing(node: &Node, state: &ClusterState) -> Standing {
 fn replica_health(replica: &Replica) -> ComponentHealth {
     let health = shard_health(replica.status());
     match replica.lead() {
-        Lead::Missing(nodes) => health.detail("reason", no_majority(&nodes)),
-        Lead::Electing => health.detail("reason", "no leader at the moment"),
-        Lead::Led => health,
+        Leadership::Missing(nodes) => health.detail("reason", no_majority(&nodes)),
+        Leadership::Electing => health.detail("reason", "no leader at the moment"),
+        Leadership::Led => health,
     }
 }
 
@@ -148,7 +148,7 @@ fn shard_health(status: raft::Status) -> ComponentHealth {
 /// * a shard that no node can serve takes no node out that serves others;
 /// * a node that is cut off is taken out.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct LeaderCounts {
     led: usize,
     /// Groups without a leader that can elect one.
     electing: usize,
@@ -163,13 +163,13 @@ pub(super) struct Standing {
     damaged: usize,
 }
 
-impl Standing {
+impl LeaderCounts {
     fn add(&mut self, replica: Option<&Replica>) {
         match replica.map(Replica::lead) {
             None => self.coming += 1,
-            Some(Lead::Led) => self.led += 1,
-            Some(Lead::Electing) => self.electing += 1,
-            Some(Lead::Missing(nodes)) => {
+            Some(Leadership::Led) => self.led += 1,
+            Some(Leadership::Electing) => self.electing += 1,
+            Some(Leadership::Missing(nodes)) => {
                 self.leaderless += 1;
                 self.missing.extend(nodes);
             }
@@ -206,12 +206,12 @@ mod tests {
         let serves = AtomicBool::new(false);
         let standing = |led, electing, leaderless| {
             let missing = ["n3", "n2"].into_iter().take(2 * leaderless).map(NodeName::from);
-            Standing {
+            LeaderCounts {
                 led,
                 electing,
                 leaderless,
                 missing: missing.collect(),
-                ..Standing::default()
+                ..LeaderCounts::default()
             }
         };
         let why = |led, electing, leaderless| {
@@ -226,7 +226,7 @@ mod tests {
         assert_eq!(why(3, 1, 0), "1 of 4 shards that are here have no leader yet", "it comes back");
         assert_eq!(why(4, 0, 0), "");
         serves.store(false, Ordering::Release);
-        let renewed = Standing { copying: 1, ..standing(3, 0, 0) };
+        let renewed = LeaderCounts { copying: 1, ..standing(3, 0, 0) };
         let why = renewed.why_not_ready(&serves).unwrap_or_default();
         assert_eq!(why, "1 of 4 shards that are here get their data from other nodes");
     }

@@ -10,17 +10,17 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::Error;
-use super::filling::{self, Room};
-use super::identity::{self, Identity, Place};
+use super::filling::{self, DirectoryState};
+use super::identity::{self, ClusterRole, Identity};
 use super::log::LOG;
-use crate::cluster::{NodeName, Standing};
+use crate::cluster::{MembershipState, NodeName};
 use crate::config::{Config, Engine};
 use crate::node::{self, Recovery};
 use crate::util::fs::{FileSystem, RealFileSystem};
 
 /// The part of a cluster that is left.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Left {
+pub struct SurvivingCluster {
     /// The nodes whose directories were given.
     pub nodes: Vec<NodeName>,
     /// The members of the cluster.
@@ -47,11 +47,11 @@ pub fn recover(
     directories: &[PathBuf],
     config: &Config,
     is_confirmed: bool,
-) -> Result<Left, Error> {
+) -> Result<SurvivingCluster, Error> {
     let failed = |error: crate::error::Error| Error::Foreign(error.to_string());
     let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let mut first: Option<(Uuid, &Path, Identity)> = None;
-    let mut nodes: Vec<node::Left> = Vec::new();
+    let mut nodes: Vec<node::SurvivingNode> = Vec::new();
     for directory in directories {
         let (cluster, identity) = member(directory)?;
         let name = NodeName(identity.node.clone());
@@ -64,13 +64,13 @@ pub fn recover(
             )));
         }
         let parts = (directory.join(Engine::Lsm.as_str()), directory.join(LOG));
-        nodes.push(node::Left::open(&fs, directory, parts, name).map_err(failed)?);
+        nodes.push(node::SurvivingNode::open(&fs, directory, parts, name).map_err(failed)?);
     }
     let Some((_, _, identity)) = first else {
         return Err(Error::Unsupported("no directory is named".to_owned()));
     };
     let recovery = Recovery::plan(nodes).map_err(failed)?;
-    let left = Left {
+    let left = SurvivingCluster {
         nodes: recovery.nodes().cloned().collect(),
         members: recovery.members().cloned().collect(),
         shards: recovery.count(),
@@ -80,14 +80,14 @@ pub fn recover(
     };
     let data = &config.storage.data_dir;
     let room = filling::room(data)?;
-    if room == Room::Taken {
+    if room == DirectoryState::Taken {
         return Err(Error::Foreign(format!(
             "{} is not empty; a cluster is recovered into an empty data directory: set another kvstore.storage.data-dir",
             data.display()
         )));
     }
     if is_confirmed {
-        if room == Room::Free {
+        if room == DirectoryState::Free {
             fill(&recovery, &identity, config)?;
         }
         filling::finish(data)?;
@@ -102,7 +102,7 @@ fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
         let message = format!("{shown} is no data directory: it has no {}", identity::FILE);
         return Err(Error::Foreign(message));
     };
-    let Place::Member(Standing::Formed(formed)) = &identity.place else {
+    let ClusterRole::Member(MembershipState::Formed(formed)) = &identity.place else {
         return Err(Error::Foreign(format!("{shown} is that of a node without a cluster")));
     };
     if formed.members.len() == 1 {

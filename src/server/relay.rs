@@ -39,18 +39,18 @@ pub(super) async fn run() {
 pub(super) async fn relayed<F: Future>(mut call: Pin<Box<F>>) -> F::Output {
     let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let waker = match RELAY.with(|relay| relay.get().cloned()) {
-        Some(relay) => Arc::new(Relayed { task, relay }).into(),
+        Some(relay) => Arc::new(RelayedCall { task, relay }).into(),
         None => task,
     };
     poll_fn(|_| call.as_mut().poll(&mut Context::from_waker(&waker))).await
 }
 
-struct Relayed {
+struct RelayedCall {
     task: Waker,
     relay: Arc<Relay>,
 }
 
-impl Wake for Relayed {
+impl Wake for RelayedCall {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::Error;
-use super::filling::{self, Room};
+use super::filling::{self, DirectoryState};
 use super::identity::Identity;
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
@@ -60,7 +60,7 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
             manifest.shards, manifest.shards
         )));
     }
-    if filling::room(directory)? != Room::Free {
+    if filling::room(directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(
             "{} is not empty; a backup goes into an empty data directory",
             directory.display()

@@ -15,7 +15,7 @@ use crate::config::{Config, Engine, SyncMode};
 use crate::error::Reason;
 use crate::router::Router;
 use crate::router::maintenance::{end_transactions, keep_histories, move_clocks};
-use crate::shard::HistoryLimits;
+use crate::shard::ChangeLogLimits;
 use crate::storage::Environment;
 use crate::storage::lsm::{LsmEnvironment, LsmOptions};
 use crate::storage::memory::MemoryEnvironment;
@@ -55,7 +55,7 @@ impl Storage {
         stopping: &CancellationToken,
     ) -> Vec<JoinHandle<()>> {
         let limits =
-            HistoryLimits { time: config.watch.history_time, bytes: config.watch.history_size };
+            ChangeLogLimits { time: config.watch.history_time, bytes: config.watch.history_size };
         let (cluster, router) = (Arc::clone(&self.cluster), self.router.clone());
         let allows = move |feature| cluster.allows(feature);
         let history = keep_histories(router, allows, limits, stopping.clone());

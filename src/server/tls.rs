@@ -38,10 +38,10 @@ use super::Error;
 use crate::access::{Certificate, Connection, Issuer, IssuerKeys, LastToken};
 use crate::config::{Config, Jwt};
 use crate::net::tls::{
-    CERTIFICATE, Expected, Files, ISSUER_KEYS, KEY, NodeFiles, NodeSecurity, PEER_PROTOCOL, SECRET,
-    Unfit, channel_key, facts,
+    CERTIFICATE, Files, ISSUER_KEYS, KEY, NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL,
+    SECRET, SecurityDirError, channel_key, facts,
 };
-use crate::peers::Secured;
+use crate::peers::TlsInfo;
 use crate::telemetry::Metrics;
 use crate::util::time::{Clock, SystemClock, Timestamp};
 
@@ -80,7 +80,7 @@ pub(super) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// A connection that may be served.
 #[derive(Debug, Clone)]
-pub(super) struct Arrived {
+pub(super) struct AcceptedStream {
     /// True if it came in on a loopback address.
     pub(super) on_loopback: bool,
     pub(super) connection: Arc<Connection>,
@@ -95,7 +95,7 @@ pub(super) enum Kind {
     /// A caller or a node, without TLS.
     Anybody,
     /// A node over TLS.
-    Peer(Secured),
+    Peer(TlsInfo),
 }
 
 /// The ports' TLS.
@@ -104,7 +104,7 @@ pub(super) struct Tls {
     directory: PathBuf,
     jwt: Jwt,
     ports: ArcSwap<Ports>,
-    watched: Mutex<Watched>,
+    watched: Mutex<DirectoryWatch>,
     gauges: Gauges,
 }
 
@@ -124,11 +124,11 @@ impl Ports {
 }
 
 /// The last looks at the directory.
-struct Watched {
+struct DirectoryWatch {
     /// The files in use.
     used: Files,
     /// The reason why the files of the last look could not be used.
-    unfit: Option<Unfit>,
+    unfit: Option<SecurityDirError>,
     is_reported: bool,
     /// The end of each certificate that was warned of, with the days that were left.
     warned: BTreeMap<&'static str, u64>,
@@ -153,7 +153,7 @@ impl Gauges {
     }
 }
 
-impl Arrived {
+impl AcceptedStream {
     /// A connection to a node without security.
     pub(super) fn open(address: SocketAddr, on_loopback: bool) -> Self {
         let connection = Connection {
@@ -176,7 +176,7 @@ impl Tls {
     /// Reads the directory of `config`; `None` if there is none. Blocks.
     pub(super) fn open(config: &Config, metrics: &Metrics) -> Result<Option<Arc<Self>>, Error> {
         let Some(directory) = config.security.dir.clone() else { return Ok(None) };
-        let expected = Expected {
+        let expected = NodeRequirements {
             node: config.node.id.clone(),
             host: config.node.host.clone(),
             is_required: config.security.required,
@@ -191,7 +191,7 @@ impl Tls {
         issuer
             .map_err(|why| refuse(format!("{}: {why}", directory.join(ISSUER_KEYS).display())))?;
         let watched =
-            Watched { used, unfit: None, is_reported: false, warned: BTreeMap::default() };
+            DirectoryWatch { used, unfit: None, is_reported: false, warned: BTreeMap::default() };
         let tls = Self {
             security: Arc::new(security),
             directory,
@@ -217,7 +217,7 @@ impl Tls {
         address: SocketAddr,
         on_loopback: bool,
         http1: bool,
-    ) -> Option<(Stream, Arrived)> {
+    ) -> Option<(Stream, AcceptedStream)> {
         let greeted = timeout(HANDSHAKE_MAX, self.shake(stream, address, on_loopback, http1)).await;
         match greeted {
             Ok(Ok(arrived)) => arrived,
@@ -238,7 +238,7 @@ impl Tls {
         address: SocketAddr,
         on_loopback: bool,
         http1: bool,
-    ) -> io::Result<Option<(Stream, Arrived)>> {
+    ) -> io::Result<Option<(Stream, AcceptedStream)>> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
             return Ok(None);
@@ -259,7 +259,7 @@ impl Tls {
                 return Ok(None);
             }
             let kind = if is_required { Kind::Caller } else { Kind::Anybody };
-            let arrived = Arrived { on_loopback, connection: connection(None, None), kind };
+            let arrived = AcceptedStream { on_loopback, connection: connection(None, None), kind };
             return Ok(Some((Either::Left(stream), arrived)));
         }
         let ports = self.ports.load_full();
@@ -272,7 +272,7 @@ impl Tls {
         let kind = if session.alpn_protocol() == Some(PEER_PROTOCOL) {
             let key = channel.ok_or_else(|| io::Error::other("nodes speak TLS 1.3"))?;
             let names = shown.as_ref().map(|facts| facts.names.clone()).unwrap_or_default();
-            Kind::Peer(Secured { key, names })
+            Kind::Peer(TlsInfo { key, names })
         } else {
             Kind::Caller
         };
@@ -281,7 +281,8 @@ impl Tls {
             ends: facts.ends,
             names: facts.names,
         });
-        let arrived = Arrived { on_loopback, connection: connection(channel, certificate), kind };
+        let arrived =
+            AcceptedStream { on_loopback, connection: connection(channel, certificate), kind };
         Ok(Some((Either::Right(Box::new(stream)), arrived)))
     }
 
@@ -345,15 +346,23 @@ impl Tls {
     }
 
     /// Checks `files` and uses them, unless they are in use.
-    fn take(&self, files: &Files, now: Timestamp, watched: &Watched) -> Result<(), Unfit> {
+    fn take(
+        &self,
+        files: &Files,
+        now: Timestamp,
+        watched: &DirectoryWatch,
+    ) -> Result<(), SecurityDirError> {
         if *files == watched.used {
             return Ok(());
         }
         let checked = NodeFiles::check(files, self.security.expected())?;
         let facts = checked.facts();
         let issuer = issuer_keys(&self.jwt, &checked);
-        issuer.map_err(|why| Unfit { path: self.directory.join(ISSUER_KEYS), why })?;
-        let unfit = |why: &str| Unfit { path: self.directory.join(CERTIFICATE), why: why.into() };
+        issuer.map_err(|why| SecurityDirError { path: self.directory.join(ISSUER_KEYS), why })?;
+        let unfit = |why: &str| SecurityDirError {
+            path: self.directory.join(CERTIFICATE),
+            why: why.into(),
+        };
         if *facts != *self.security.current().facts() {
             if facts.ends <= now {
                 return Err(unfit("has ended"));

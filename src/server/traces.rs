@@ -33,8 +33,8 @@ use crate::proto::otlp::{
     AnyValue, ExportRequest, KeyValue, Resource, ResourceSpans, Scope, ScopeSpans, Span, SpanKind,
     SpanStatus, StatusCode,
 };
-use crate::telemetry::traces::{self, Fact};
-use crate::telemetry::{Ended, Episode, Metrics, Tracer};
+use crate::telemetry::traces::{self, AttributeValue};
+use crate::telemetry::{Episode, EpisodeSummary, Metrics, Tracer};
 
 /// Time between two looks into the queue. It takes the spans of some thousand calls.
 const EVERY: Duration = Duration::from_millis(200);
@@ -132,7 +132,7 @@ impl Collector {
                 match timeout(SEND_MAX, self.send(spans)).await {
                     Ok(Ok(rejected)) => {
                         self.dropped.inc_by(rejected);
-                        if let Some(Ended { lasted, .. }) = self.away.unmet() {
+                        if let Some(EpisodeSummary { lasted, .. }) = self.away.unmet() {
                             let endpoint = &self.endpoint;
                             tracing::info!(
                                 ?lasted,
@@ -233,7 +233,7 @@ fn read_header(header: &str) -> Option<(AsciiMetadataKey, AsciiMetadataValue)> {
 
 /// Describes this node to the collector.
 fn resource(traces: &Traces, node: &str) -> Resource {
-    let text = |key: &str, text: &str| fact(key, Fact::Text(text.to_owned()));
+    let text = |key: &str, text: &str| fact(key, AttributeValue::Text(text.to_owned()));
     let attributes = vec![
         text("service.name", &traces.service),
         text("service.instance.id", node),
@@ -261,10 +261,10 @@ fn encode(span: traces::Span, nanos: impl Fn(Instant) -> u64) -> Span {
     }
 }
 
-fn fact(name: &str, fact: Fact) -> KeyValue {
+fn fact(name: &str, fact: AttributeValue) -> KeyValue {
     let value = match fact {
-        Fact::Text(text) => Value::StringValue(text),
-        Fact::Number(number) => Value::IntValue(number),
+        AttributeValue::Text(text) => Value::StringValue(text),
+        AttributeValue::Number(number) => Value::IntValue(number),
     };
     KeyValue { key: name.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }

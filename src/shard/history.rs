@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use super::{Shard, key_text};
-use crate::command::{Change, Command, History};
+use crate::command::{Change, ChangeLogUpdate, Command};
 use crate::error::{Error, Reason, Result};
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
-use crate::state_machine::Marks;
+use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::record::{DOCUMENTS_END, document_key};
 use crate::storage::{Direction, KeyRange, StorageEngine};
 use crate::types::Key;
@@ -27,7 +27,7 @@ const SLACK: u32 = 8;
 
 /// The changes that a shard keeps.
 #[derive(Debug, Clone, Copy)]
-pub struct HistoryLimits {
+pub struct ChangeLogLimits {
     /// Older ones go. With zero no history begins.
     pub time: Duration,
     /// Most bytes of them.
@@ -40,13 +40,13 @@ impl Shard {
     /// # Errors
     ///
     /// Those of reads and writes. The next call goes on.
-    pub async fn keep_history(&self, limits: HistoryLimits) -> Result<()> {
+    pub async fn keep_history(&self, limits: ChangeLogLimits) -> Result<()> {
         let replica = self.route.local_replica().filter(|replica| replica.is_leader());
         let Some(replica) = replica else { return Ok(()) };
         match replica.state().history() {
             None if limits.time.is_zero() => Ok(()),
             None => {
-                self.change_history(History::default()).await?;
+                self.change_history(ChangeLogUpdate::default()).await?;
                 self.name_expiring_keys(&replica).await
             }
             Some(marks) if !marks.is_whole => self.name_expiring_keys(&replica).await,
@@ -55,7 +55,8 @@ impl Shard {
                 let cut = replica.state().with_engine(|engine| cut(engine, &marks, oldest, limits));
                 match cut? {
                     Some(from) => {
-                        let step = History { from, is_whole: true, ..History::default() };
+                        let step =
+                            ChangeLogUpdate { from, is_whole: true, ..ChangeLogUpdate::default() };
                         self.change_history(step).await
                     }
                     None => Ok(()),
@@ -64,7 +65,7 @@ impl Shard {
         }
     }
 
-    async fn change_history(&self, step: History) -> Result<()> {
+    async fn change_history(&self, step: ChangeLogUpdate) -> Result<()> {
         let command = Command { change: Change::History(step), request_id: None };
         self.propose(command)?.await.map(drop)
     }
@@ -85,7 +86,7 @@ impl Shard {
                 found.map_err(|error| Error::new(Reason::Internal, error.to_string()))??;
             let is_whole = next.is_none();
             if is_whole || !expiring.is_empty() {
-                self.change_history(History { from: 0, expiring, is_whole }).await?;
+                self.change_history(ChangeLogUpdate { from: 0, expiring, is_whole }).await?;
             }
             match next {
                 Some(next) => start = next,
@@ -98,9 +99,9 @@ impl Shard {
 /// Returns the number of the oldest change to keep, if it is time to remove some.
 fn cut(
     engine: &dyn StorageEngine,
-    marks: &Marks,
+    marks: &ChangeLogBounds,
     now: Timestamp,
-    limits: HistoryLimits,
+    limits: ChangeLogLimits,
 ) -> Result<Option<u64>> {
     let before = |age: Duration| {
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);

@@ -8,7 +8,7 @@ use crate::command::TxnId;
 use crate::error::Result;
 use crate::raft::Replica;
 use crate::state_machine::locks::{
-    Decision, Held, Lock, decided_before, decision_of, held_before, lock_of, locks_in,
+    Decision, Lock, PreparedTxn, decided_before, decision_of, held_before, lock_of, locks_in,
 };
 use crate::storage::{KeyRange, Reader};
 use crate::util::time::Timestamp;
@@ -88,7 +88,7 @@ impl Shard {
     /// # Errors
     ///
     /// As [`ReadHandle::locks_on`].
-    pub(crate) fn overdue(&self) -> Result<Vec<(TxnId, Held)>> {
+    pub(crate) fn overdue(&self) -> Result<Vec<(TxnId, PreparedTxn)>> {
         self.left(|replica| {
             let has_any = replica.state().unfinished().held > 0;
             has_any.then(|| overdue(replica, self.route.wall_clock()?))
@@ -117,7 +117,7 @@ impl Shard {
     }
 }
 
-fn overdue(replica: &Replica, wall: Timestamp) -> Result<Vec<(TxnId, Held)>> {
+fn overdue(replica: &Replica, wall: Timestamp) -> Result<Vec<(TxnId, PreparedTxn)>> {
     let (engine, now) = (replica.state().engine(), replica.now());
     let mut overdue = Vec::new();
     for (id, held) in held_before(&*engine, before(replica, PATIENCE_MIN), LEFT_MAX)? {

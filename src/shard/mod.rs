@@ -24,16 +24,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use self::history::HistoryLimits;
-pub(crate) use self::views::{Taken, decide};
+pub use self::history::ChangeLogLimits;
+pub(crate) use self::views::{ViewInfo, decide};
 use crate::command::{Change, Command};
+pub use crate::compat::shard::*;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::ShardRoute;
 use crate::raft::state::views::View;
 use crate::raft::{self, Replica};
-use crate::state_machine::locks::Fate;
-use crate::state_machine::record::{self, RowKey, Stored};
+use crate::state_machine::locks::ResolvedIntent;
+use crate::state_machine::record::{self, RowKey, StoredDocument};
 use crate::state_machine::{Changes, read_changes};
 use crate::storage::{self, Direction, EntryRef, KeyRange, StorageEngine};
 use crate::ticket::Ticket;
@@ -386,7 +387,7 @@ impl ShardReader {
 pub struct DocumentScan<'a> {
     rows: Box<dyn storage::Scan + 'a>,
     now: Timestamp,
-    fates: Option<&'a BTreeMap<String, Fate>>,
+    fates: Option<&'a BTreeMap<String, ResolvedIntent>>,
 }
 
 /// A document of a scan, borrowed from it.
@@ -397,7 +398,7 @@ pub struct ScannedDocument<'a> {
     pub ttl_seconds: Option<u32>,
     /// True if it has gone, and only its row is there still.
     pub is_gone: bool,
-    stored: Stored<'a>,
+    stored: StoredDocument<'a>,
 }
 
 impl ScannedDocument<'_> {
@@ -432,18 +433,18 @@ impl DocumentScan<'_> {
         let (expires_at, is_gone) = match fate {
             None => (entry.expires_at, false),
             // A locked key does not expire, so later reads may still find it.
-            Some(Fate::Expires(at)) => {
+            Some(ResolvedIntent::Expires(at)) => {
                 (Some(*at), *at <= self.now && injected_bugs::is(Bug::LockedKeyExpiresInSnapshot))
             }
-            Some(Fate::Stored { .. } | Fate::Removed) => (None, true),
+            Some(ResolvedIntent::Stored { .. } | ResolvedIntent::Removed) => (None, true),
         };
         let ttl_seconds = expires_at.map(|expires_at| seconds_left(expires_at, self.now));
         Ok(Some(ScannedDocument { key, ttl_seconds, is_gone, stored }))
     }
 }
 
-fn decode(entry: EntryRef<'_>) -> Result<Stored<'_>> {
-    Stored::decode(entry.value)
+fn decode(entry: EntryRef<'_>) -> Result<StoredDocument<'_>> {
+    StoredDocument::decode(entry.value)
         .ok_or_else(|| Error::new(Reason::Corruption, "a stored row is not a document"))
 }
 

@@ -7,22 +7,22 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{Document, ReadHandle, Shard, ShardReader, Source, seconds_left};
-use crate::command::{TxnId, Vote};
+use crate::command::{PrepareNumber, TxnId};
 use crate::error::{Error, Reason, Result};
 use crate::raft::state::views::View;
-use crate::state_machine::Marks;
-use crate::state_machine::locks::{Fate, held_before, locked_rows};
+use crate::state_machine::ChangeLogBounds;
+use crate::state_machine::locks::{ResolvedIntent, held_before, locked_rows};
 use crate::storage::{Direction, EntryRef, KeyRange};
 use crate::types::{Key, ShardId};
 use crate::util::time::Timestamp;
 
 /// Facts about a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Taken {
+pub(crate) struct ViewInfo {
     /// The number that the next change gets; 0 if the shard does not keep all changes.
     pub(crate) next_change: u64,
     /// The transactions over several shards that hold keys, each with its home.
-    pub(crate) held: Vec<(TxnId, ShardId, Vote)>,
+    pub(crate) held: Vec<(TxnId, ShardId, PrepareNumber)>,
 }
 
 impl ReadHandle {
@@ -31,14 +31,14 @@ impl ReadHandle {
     /// # Errors
     ///
     /// Those of the engine's reads.
-    pub(crate) fn keep_view(&self, id: Uuid) -> Result<Taken> {
+    pub(crate) fn keep_view(&self, id: Uuid) -> Result<ViewInfo> {
         let state = self.0.state();
         let view = View::new(state.engine().view()?, self.0.now());
-        let marks = Marks::read(view.reader())?.filter(|marks| marks.is_whole);
+        let marks = ChangeLogBounds::read(view.reader())?.filter(|marks| marks.is_whole);
         let held = held_before(view.reader(), Timestamp::NEVER, usize::MAX)?;
         let held = held.into_iter().map(|(id, held)| (id, held.home, held.vote)).collect();
         state.views().keep(id, view);
-        Ok(Taken { next_change: marks.map_or(0, |marks| marks.next), held })
+        Ok(ViewInfo { next_change: marks.map_or(0, |marks| marks.next), held })
     }
 }
 
@@ -80,7 +80,9 @@ pub(crate) fn decide(view: &View, committed: &[(TxnId, bool)]) -> Result<()> {
     let mut rows = view.reader().scan(locked_rows(), Direction::Forward)?;
     while let Some(EntryRef { key, value, .. }) = rows.next()? {
         let decided = |id| committed.iter().find(|(other, _)| *other == id);
-        Fate::read(key, value, &mut fates, |_, id, _| decided(id).map(|(_, picked)| *picked))?;
+        ResolvedIntent::read(key, value, &mut fates, |_, id, _| {
+            decided(id).map(|(_, picked)| *picked)
+        })?;
     }
     drop(rows);
     view.decide(fates);
@@ -105,7 +107,7 @@ impl ShardReader {
     ) -> Result<Vec<(Key, Document)>> {
         let mut found = Vec::new();
         for (key, fate) in self.fates().into_iter().flatten() {
-            let Fate::Stored { value, version, expires_at } = fate else { continue };
+            let ResolvedIntent::Stored { value, version, expires_at } = fate else { continue };
             // Even a value whose ttl is over appears once the shard applies the decision.
             if !range.contains(key.as_bytes()) {
                 continue;
@@ -120,7 +122,7 @@ impl ShardReader {
         Ok(found)
     }
 
-    pub(super) fn fates(&self) -> Option<&BTreeMap<String, Fate>> {
+    pub(super) fn fates(&self) -> Option<&BTreeMap<String, ResolvedIntent>> {
         match &self.source {
             Source::Engine(_) => None,
             Source::View(view) => view.fates(),

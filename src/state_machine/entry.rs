@@ -15,7 +15,7 @@
 //! The commands after it are deferred too. The limit equals the batch size above which replicas of
 //! cluster version 2 stop, so every entry that they can apply has the same result here.
 
-use super::{CommandBatch, Head};
+use super::{CommandBatch, ShardHeader};
 use crate::command::{Change, Command, Outcome, TxnStep};
 use crate::error::{Error, Reason};
 use crate::injected_bugs::{self, Bug};
@@ -29,7 +29,7 @@ pub(crate) const ENTRY_WRITE_BYTES_MAX: usize = BATCH_BYTES_MAX;
 pub(crate) struct EntryEffect {
     pub(crate) batch: WriteBatch,
     /// The shard's head after the entry.
-    pub(crate) head: Head,
+    pub(crate) head: ShardHeader,
     /// One outcome for each command.
     pub(crate) outcomes: Vec<Outcome>,
 }
@@ -50,7 +50,7 @@ impl From<ReadFailure> for Error {
 
 impl EntryEffect {
     /// The effect of an entry without commands.
-    pub(crate) fn empty(head: Head) -> Self {
+    pub(crate) fn empty(head: ShardHeader) -> Self {
         Self { batch: WriteBatch::new(), head, outcomes: Vec::new() }
     }
 }
@@ -58,7 +58,7 @@ impl EntryEffect {
 /// Computes the effect of the entry with `stamp` and `commands` on `engine`, whose head is `head`.
 pub(crate) fn apply_entry<'c>(
     engine: &dyn Reader,
-    head: Head,
+    head: ShardHeader,
     stamp: Timestamp,
     commands: impl Iterator<Item = &'c Command> + Clone,
 ) -> Result<EntryEffect, ReadFailure> {

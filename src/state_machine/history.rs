@@ -1,6 +1,6 @@
 //! The history of a shard: a row for each change, in the same batch as the change.
 //!
-//! A shard has none until its log says so ([`History`]). So all replicas begin it with the same
+//! A shard has none until its log says so ([`ChangeLogUpdate`]). So all replicas begin it with the same
 //! entry. Changes are numbered from 1, without a gap. The leader has old ones removed through the
 //! log.
 //!
@@ -8,7 +8,7 @@
 //! clock. Many that are due together are spread over several entries, and the clock goes no further
 //! than they do. So they hold up nobody.
 //!
-//! The row `00 68` keeps [`Marks`]: next number (8), number of the oldest row (8), bytes of all
+//! The row `00 68` keeps [`ChangeLogBounds`]: next number (8), number of the oldest row (8), bytes of all
 //! rows that were ever written (8), whole (1): the index knows keys from before the history.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::CommandBatch;
 use super::events::{Header, put_gone, put_stored};
 use super::record::{CHANGES_END, EXPIRIES_END, EXPIRY, HISTORY, RowKey};
-use crate::command::History;
+use crate::command::ChangeLogUpdate;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange, Reader};
 use crate::types::{Key, Value, Version};
@@ -33,7 +33,7 @@ const ROW_BYTES_MAX: usize = 24 << 20;
 
 /// The extent of a shard's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Marks {
+pub struct ChangeLogBounds {
     /// The number that the next change gets.
     pub next: u64,
     /// The number of the oldest change that is kept.
@@ -47,7 +47,7 @@ pub struct Marks {
 }
 
 /// The history that a batch writes.
-pub(super) struct Writing {
+pub(super) struct ChangeLogWriter {
     /// The events of the present command.
     events: Vec<u8>,
     /// Keys that will expire, as rows of the index: those of the batch, and those that were read.
@@ -56,7 +56,7 @@ pub(super) struct Writing {
     unread: Timestamp,
 }
 
-impl Marks {
+impl ChangeLogBounds {
     /// Reads the extent of the history in `engine`; `None`: there is none.
     pub(crate) fn read(engine: &dyn Reader) -> Result<Option<Self>> {
         let Some(row) = engine.get(&HISTORY)? else { return Ok(None) };
@@ -131,8 +131,8 @@ impl Marks {
     }
 }
 
-impl Writing {
-    pub(super) fn new(marks: Option<Marks>) -> Self {
+impl ChangeLogWriter {
+    pub(super) fn new(marks: Option<ChangeLogBounds>) -> Self {
         let unread = marks.map_or(Timestamp::NEVER, |marks| marks.due);
         Self { events: Vec::new(), expiring: BTreeMap::new(), unread }
     }
@@ -236,8 +236,8 @@ impl CommandBatch<'_> {
     }
 
     /// Changes what is kept of the past. Begins the history if there is none.
-    pub(super) fn keep(&mut self, step: &History) -> Result<()> {
-        let marks = self.head.history.get_or_insert_with(Marks::new);
+    pub(super) fn keep(&mut self, step: &ChangeLogUpdate) -> Result<()> {
+        let marks = self.head.history.get_or_insert_with(ChangeLogBounds::new);
         marks.is_whole |= step.is_whole;
         let from = step.from.clamp(marks.first, marks.next);
         if from > marks.first {
@@ -291,7 +291,7 @@ impl CommandBatch<'_> {
 
     /// Reads rows of keys that expire until `upto`, as many as may expire now.
     fn read_expiries(&mut self, upto: Timestamp) -> Result<()> {
-        let Writing { expiring, unread, .. } = &mut self.writing;
+        let ChangeLogWriter { expiring, unread, .. } = &mut self.writing;
         if *unread > upto {
             return Ok(());
         }
@@ -339,7 +339,7 @@ pub(crate) fn read_changes(
     bytes_max: usize,
 ) -> Result<Option<Changes>> {
     let Some(row) = engine.get(&HISTORY)? else { return Ok(None) };
-    let marks = Marks::decode(&row.value).ok_or_else(malformed)?;
+    let marks = ChangeLogBounds::decode(&row.value).ok_or_else(malformed)?;
     if !(marks.first..=marks.next).contains(&from) {
         return Ok(None);
     }
@@ -359,7 +359,7 @@ pub(crate) fn read_changes(
 }
 
 /// Adds the extent of a history to a batch.
-pub(super) fn put_marks(batch: &mut crate::storage::WriteBatch, marks: &Marks) {
+pub(super) fn put_marks(batch: &mut crate::storage::WriteBatch, marks: &ChangeLogBounds) {
     batch.put(&[&HISTORY], &[&marks.encode()], None);
 }
 

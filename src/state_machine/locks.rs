@@ -13,8 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::{RowKey, Stored, document_header};
-use crate::command::{TxnId, TxnOutcome, Vote, Votes, put_votes, read_votes};
+use super::record::{RowKey, StoredDocument, document_header};
+use crate::command::{PrepareNumber, PrepareNumbers, TxnId, TxnOutcome, put_votes, read_votes};
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange, RESERVED_PREFIX, Reader};
 use crate::types::{Key, ShardId, Value, Version};
@@ -38,7 +38,7 @@ const COMMITTED: u8 = 1;
 
 /// The number of transactions over several shards that are not over in this one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Unfinished {
+pub(crate) struct UnresolvedCounts {
     /// Those that hold locks.
     pub(crate) held: u64,
     /// Those that were committed here, and that other shards may have yet to follow.
@@ -49,7 +49,7 @@ pub(crate) struct Unfinished {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Lock {
     pub(crate) id: TxnId,
-    pub(crate) vote: Vote,
+    pub(crate) vote: PrepareNumber,
     pub(crate) age: u64,
     pub(crate) not_after: Timestamp,
     pub(crate) home: ShardId,
@@ -61,8 +61,8 @@ pub(crate) struct Lock {
 
 /// A transaction that holds locks here.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Held {
-    pub(crate) vote: Vote,
+pub(crate) struct PreparedTxn {
+    pub(crate) vote: PrepareNumber,
     pub(crate) since: Timestamp,
     pub(crate) not_after: Timestamp,
     pub(crate) home: ShardId,
@@ -86,12 +86,12 @@ pub(super) struct Write {
 pub(crate) struct Decision {
     pub(crate) since: Timestamp,
     pub(super) not_after: Timestamp,
-    pub(crate) votes: Votes,
+    pub(crate) votes: PrepareNumbers,
     /// The outcome without documents that were read.
     pub(crate) outcome: TxnOutcome,
 }
 
-impl Unfinished {
+impl UnresolvedCounts {
     /// Counts the rows in `engine`.
     pub(super) fn read(engine: &dyn Reader) -> Result<Self> {
         let (mut held, mut decided) = (0, 0);
@@ -141,7 +141,7 @@ impl Lock {
     }
 }
 
-impl Held {
+impl PreparedTxn {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut row = self.vote.to_le_bytes().to_vec();
         row.extend_from_slice(&self.since.as_millis().to_le_bytes());
@@ -182,7 +182,7 @@ impl Held {
                 let expires_at = expiry(cursor.varint()?);
                 let value = match cursor.slice()? {
                     [] => None,
-                    document => Some(Stored::decode(document)?.value()),
+                    document => Some(StoredDocument::decode(document)?.value()),
                 };
                 writes.push(Write { key, version, expires_at, value });
             }
@@ -247,7 +247,7 @@ impl Decision {
 
 /// The fate of a document under a lock, in a copy of its shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ResolvedIntent {
     /// A transaction that has committed stores it.
     Stored { value: Value, version: Version, expires_at: Option<Timestamp> },
     /// Such a transaction removes it.
@@ -256,7 +256,7 @@ pub(crate) enum Fate {
     Expires(Timestamp),
 }
 
-impl Fate {
+impl ResolvedIntent {
     /// Adds the fates that a row of [`locked_rows`] tells to those of the rows before it. `decide`
     /// returns the list that was picked, if the home of a transaction has committed it with this
     /// vote.
@@ -268,7 +268,7 @@ impl Fate {
         key: &[u8],
         row: &[u8],
         fates: &mut BTreeMap<String, Self>,
-        decide: impl Fn(ShardId, TxnId, Vote) -> Option<bool>,
+        decide: impl Fn(ShardId, TxnId, PrepareNumber) -> Option<bool>,
     ) -> Result<()> {
         if let Some(key) = key.strip_prefix(&LOCK) {
             let lock = Lock::decode(row).ok_or_else(malformed)?;
@@ -279,7 +279,7 @@ impl Fate {
             return Ok(());
         }
         let id = id_of(key).ok_or_else(malformed)?;
-        let held = Held::decode(row).ok_or_else(malformed)?;
+        let held = PreparedTxn::decode(row).ok_or_else(malformed)?;
         let Some(succeeded) = decide(held.home, id, held.vote) else { return Ok(()) };
         let [operations, otherwise] = held.writes;
         for write in if succeeded { operations } else { otherwise } {
@@ -342,14 +342,14 @@ pub(crate) fn held_before(
     engine: &dyn Reader,
     upto: Timestamp,
     count: usize,
-) -> Result<Vec<(TxnId, Held)>> {
+) -> Result<Vec<(TxnId, PreparedTxn)>> {
     let mut found = Vec::new();
     let mut rows = engine.scan(KeyRange::new(&HELD, Some(&HELD_END)), Direction::Forward)?;
     while found.len() < count
         && let Some(row) = rows.next()?
     {
         let id = id_of(row.key).ok_or_else(malformed)?;
-        let held = Held::decode(row.value).ok_or_else(malformed)?;
+        let held = PreparedTxn::decode(row.value).ok_or_else(malformed)?;
         if held.since <= upto {
             found.push((id, held));
         }
@@ -466,7 +466,7 @@ mod tests {
             let (version, expires_at) = (Version(300), Some(TIME));
             Write { key: key(name), version, expires_at, value }
         };
-        let held = Held {
+        let held = PreparedTxn {
             vote: 300,
             since: TIME,
             not_after: Timestamp::NEVER,
@@ -477,7 +477,7 @@ mod tests {
                 vec![write("a", Some(Value::Raw("".into())))],
             ],
         };
-        check(held.clone(), &held.encode(), Held::decode);
+        check(held.clone(), &held.encode(), PreparedTxn::decode);
         let outcome = TxnOutcome::Done {
             succeeded: false,
             failed: vec![1],
@@ -497,7 +497,7 @@ mod tests {
         let (id, vote, home, version) = (TxnId(7), 9, ShardId(3), Version(5));
         let value = Value::Json("1".into());
         let write = |name, value| Write { key: key(name), version, expires_at: None, value };
-        let held = Held {
+        let held = PreparedTxn {
             vote,
             since: TIME,
             not_after: TIME,
@@ -521,15 +521,18 @@ mod tests {
                     assert_eq!((at, of, with), (home, id, vote));
                     decided
                 };
-                Fate::read(key, row, &mut fates, decide).expect("rows of transactions");
+                ResolvedIntent::read(key, row, &mut fates, decide).expect("rows of transactions");
             }
             fates.into_iter().collect::<Vec<_>>()
         };
         let fate = |name: &str, fate| (name.to_owned(), fate);
-        let expires = || Fate::Expires(TIME);
-        let stored = Fate::Stored { value, version, expires_at: None };
-        let committed =
-            [fate("checked", expires()), fate("gone", Fate::Removed), fate("stored", stored)];
+        let expires = || ResolvedIntent::Expires(TIME);
+        let stored = ResolvedIntent::Stored { value, version, expires_at: None };
+        let committed = [
+            fate("checked", expires()),
+            fate("gone", ResolvedIntent::Removed),
+            fate("stored", stored),
+        ];
         assert_eq!(fates(Some(true)), committed);
         for decided in [None, Some(false)] {
             assert_eq!(fates(decided), [fate("checked", expires()), fate("gone", expires())]);

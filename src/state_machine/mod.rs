@@ -23,20 +23,21 @@ pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, write_too_la
 pub use self::events::{Event, EventKind, decode_events};
 pub(crate) use self::fingerprint::Fingerprint;
 pub(crate) use self::history::read_changes;
-pub use self::history::{Changes, Marks};
+pub use self::history::{ChangeLogBounds, Changes};
 pub use self::record::StoredRow;
-pub(crate) use self::split::{Copying, Head};
+pub(crate) use self::split::{CopyProgress, ShardHeader};
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::history::Writing;
-use self::locks::Unfinished;
-use self::record::{Answered, RowKey, Stored};
-use self::split::Mark;
+use self::history::ChangeLogWriter;
+use self::locks::UnresolvedCounts;
+use self::record::{RecordedOutcome, RowKey, StoredDocument};
+use self::split::SplitState;
 use crate::command::{Change, Command, CopiedRow, Outcome, Split, TtlSeconds};
+pub use crate::compat::state_machine::*;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Reader, WriteBatch};
 use crate::types::{Key, REQUEST_ID_KEPT, RequestId, Value, Version};
@@ -57,7 +58,7 @@ pub(crate) fn last_version(engine: &dyn Reader) -> Result<Version> {
 }
 
 /// A row that the commands so far have changed, over that of the engine.
-struct Pending {
+struct RowOverlay {
     /// `None` if the row was removed.
     row: Option<PendingRow>,
 }
@@ -66,7 +67,7 @@ struct PendingRow {
     version: Version,
     /// The value of a document.
     value: Option<Value>,
-    answered: Option<Answered>,
+    answered: Option<RecordedOutcome>,
     expires_at: Option<Timestamp>,
 }
 
@@ -75,21 +76,21 @@ struct PendingRow {
 struct CommandBatch<'a> {
     engine: &'a dyn Reader,
     batch: WriteBatch,
-    pending: HashMap<RowKey, Pending>,
+    pending: HashMap<RowKey, RowOverlay>,
     /// Rows of transactions over several shards that the batch has changed, with their expiry.
     rows: HashMap<RowKey, Option<(Bytes, Option<Timestamp>)>>,
     clock: Timestamp,
     /// The stamp of the present entry, or the clock if that is later.
     now: Timestamp,
-    head: Head,
-    writing: Writing,
+    head: ShardHeader,
+    writing: ChangeLogWriter,
     /// True if the batch removes all documents and answers that `engine` has.
     forgets: bool,
 }
 
 impl<'a> CommandBatch<'a> {
     /// An empty batch on the rows of `engine`, which say `head`.
-    fn new(engine: &'a dyn Reader, head: Head) -> Self {
+    fn new(engine: &'a dyn Reader, head: ShardHeader) -> Self {
         Self {
             engine,
             batch: WriteBatch::new(),
@@ -98,7 +99,7 @@ impl<'a> CommandBatch<'a> {
             clock: engine.clock(),
             now: engine.clock(),
             head,
-            writing: Writing::new(head.history),
+            writing: ChangeLogWriter::new(head.history),
             forgets: false,
         }
     }
@@ -154,25 +155,25 @@ impl<'a> CommandBatch<'a> {
             });
         }
         let outcome = self.change(&command.change)?;
-        self.note_answer(id, Answered::new(outcome.clone(), &command.change));
+        self.note_answer(id, RecordedOutcome::new(outcome.clone(), &command.change));
         Ok(outcome)
     }
 
     /// Keeps an answer for repeats.
-    fn note_answer(&mut self, id: &RequestId, answered: Answered) {
+    fn note_answer(&mut self, id: &RequestId, answered: RecordedOutcome) {
         if let Some(row) = answered.encode() {
             let key = record::request_key(id);
             let expires_at = Some(self.clock.saturating_add(REQUEST_ID_KEPT));
             self.batch.put(&[&key], &[&row], expires_at);
             let (version, answered) = (Version::ABSENT, Some(answered));
             let row = PendingRow { version, value: None, answered, expires_at };
-            self.pending.insert(key, Pending { row: Some(row) });
+            self.pending.insert(key, RowOverlay { row: Some(row) });
         }
     }
 
     /// The batch of all commands, and the facts after them. `before` has those of [`Self::new`].
-    fn finish(mut self, before: Head) -> (WriteBatch, Head) {
-        let Head { last_version, mark, history, .. } = self.head;
+    fn finish(mut self, before: ShardHeader) -> (WriteBatch, ShardHeader) {
+        let ShardHeader { last_version, mark, history, .. } = self.head;
         if last_version > before.last_version {
             self.batch.put(&[&record::LAST_VERSION], &[&last_version.0.to_le_bytes()], None);
         }
@@ -187,7 +188,7 @@ impl<'a> CommandBatch<'a> {
 
     /// Takes a step of a split. Returns false if a later attempt has begun.
     fn split(&mut self, step: &Split) -> bool {
-        let Some(mut mark) = Mark::after(self.head.mark, step) else { return false };
+        let Some(mut mark) = SplitState::after(self.head.mark, step) else { return false };
         if let Split::AlignClock { elapsed_ms, .. } = step {
             let origin = *mark.origin.get_or_insert(self.now);
             self.skip_to(origin.saturating_add(Duration::from_millis(*elapsed_ms)));
@@ -203,7 +204,7 @@ impl<'a> CommandBatch<'a> {
                 self.batch.delete_range(&locks::LOCK, &locks::HELD_END);
                 self.pending.clear();
                 self.rows.clear();
-                self.head.unfinished = Unfinished::default();
+                self.head.unfinished = UnresolvedCounts::default();
                 self.forgets = true;
                 self.forget_expiries();
                 self.break_history();
@@ -231,10 +232,10 @@ impl<'a> CommandBatch<'a> {
             let expires_at = lives.map(|lives| origin.saturating_add(lives));
             self.batch.put(&[&key], &[value], expires_at);
             let is_document = key.first() == Some(&record::DOCUMENT);
-            let stored = Stored::decode(value).filter(|_| is_document);
+            let stored = StoredDocument::decode(value).filter(|_| is_document);
             let version = stored.map_or(Version::ABSENT, |stored| stored.version);
             let content = stored.map(|stored| stored.value());
-            let answered = Answered::decode(value).filter(|_| !is_document);
+            let answered = RecordedOutcome::decode(value).filter(|_| !is_document);
             if let (true, Some(expires_at)) = (is_document, expires_at) {
                 self.note_expiry(&key[1..], version, expires_at);
             }
@@ -243,7 +244,7 @@ impl<'a> CommandBatch<'a> {
             self.batch.delete(&[&key]);
             None
         };
-        self.pending.insert(key, Pending { row });
+        self.pending.insert(key, RowOverlay { row });
     }
 
     fn change(&mut self, change: &Change) -> Result<Outcome> {
@@ -318,7 +319,7 @@ impl<'a> CommandBatch<'a> {
         let header = record::document_header(value, version);
         self.batch.put(&[&row_key], &[&header, value.bytes()], expires_at);
         let row = PendingRow { version, value: Some(value.clone()), answered: None, expires_at };
-        self.pending.insert(row_key, Pending { row: Some(row) });
+        self.pending.insert(row_key, RowOverlay { row: Some(row) });
     }
 
     fn next_version(&mut self) -> Version {
@@ -346,7 +347,7 @@ impl<'a> CommandBatch<'a> {
     fn delete_as(&mut self, key: &Key, version: Version) {
         let row_key = record::document_key(key.as_bytes());
         self.batch.delete(&[&row_key]);
-        self.pending.insert(row_key, Pending { row: None });
+        self.pending.insert(row_key, RowOverlay { row: None });
         self.note_deleted(key, version);
     }
 
@@ -374,7 +375,7 @@ impl<'a> CommandBatch<'a> {
     fn in_engine<T>(
         &self,
         key: &Key,
-        read: impl Fn(Stored<'_>, Option<Timestamp>) -> T,
+        read: impl Fn(StoredDocument<'_>, Option<Timestamp>) -> T,
     ) -> Result<Option<T>> {
         if self.forgets {
             return Ok(None);
@@ -382,7 +383,7 @@ impl<'a> CommandBatch<'a> {
         let mut found = Ok(None);
         self.engine.get_with(&record::document_key(key.as_bytes()), &mut |entry| {
             if self.is_live(entry.expires_at) {
-                found = Stored::decode(entry.value)
+                found = StoredDocument::decode(entry.value)
                     .map(|stored| Some(read(stored, entry.expires_at)))
                     .ok_or_else(|| malformed(key));
             }
@@ -390,7 +391,7 @@ impl<'a> CommandBatch<'a> {
         found
     }
 
-    fn earlier_answer(&self, id: &RequestId) -> Result<Option<Answered>> {
+    fn earlier_answer(&self, id: &RequestId) -> Result<Option<RecordedOutcome>> {
         let row_key = record::request_key(id);
         if let Some(pending) = self.pending.get(&row_key) {
             return Ok(self.live(pending).and_then(|row| row.answered.clone()));
@@ -401,7 +402,7 @@ impl<'a> CommandBatch<'a> {
         let mut answered = Ok(None);
         self.engine.get_with(&row_key, &mut |entry| {
             if self.is_live(entry.expires_at) {
-                answered = Answered::decode(entry.value)
+                answered = RecordedOutcome::decode(entry.value)
                     .map(Some)
                     .ok_or_else(|| Error::new(Reason::Corruption, "a request row is malformed"));
             }
@@ -409,7 +410,7 @@ impl<'a> CommandBatch<'a> {
         answered
     }
 
-    fn live<'p>(&self, pending: &'p Pending) -> Option<&'p PendingRow> {
+    fn live<'p>(&self, pending: &'p RowOverlay) -> Option<&'p PendingRow> {
         pending.row.as_ref().filter(|row| self.is_live(row.expires_at))
     }
 

@@ -105,13 +105,13 @@ pub(crate) fn document_header(value: &Value, version: Version) -> [u8; HEADER_BY
 
 /// A document as it lies in the engine.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stored<'a> {
+pub(crate) struct StoredDocument<'a> {
     pub(crate) version: Version,
     json: bool,
     content: &'a [u8],
 }
 
-impl<'a> Stored<'a> {
+impl<'a> StoredDocument<'a> {
     /// Reads a document's row; `None` if it is not one.
     pub(crate) fn decode(value: &'a [u8]) -> Option<Self> {
         let mut cursor = Cursor::new(value);
@@ -159,7 +159,7 @@ impl<'a> StoredRow<'a> {
         match key.split_first()? {
             (&RESERVED_PREFIX, _) => Some(Self::Bookkeeping),
             (&DOCUMENT, key) => {
-                let stored = Stored::decode(value)?;
+                let stored = StoredDocument::decode(value)?;
                 let (value, version) = (stored.value(), stored.version);
                 Some(Self::Document { key: std::str::from_utf8(key).ok()?, value, version })
             }
@@ -170,7 +170,7 @@ impl<'a> StoredRow<'a> {
 
 /// The answer to a write with a request id. A row keeps it for repeats.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answered {
+pub(crate) struct RecordedOutcome {
     pub(crate) outcome: Outcome,
     /// The fingerprint of the write; `None` in rows of programs that did not keep it.
     pub(crate) fingerprint: Option<Fingerprint>,
@@ -178,7 +178,7 @@ pub(crate) struct Answered {
     pub(crate) key_hash: Option<u64>,
 }
 
-impl Answered {
+impl RecordedOutcome {
     /// The answer `outcome` to `change`.
     pub(crate) fn new(outcome: Outcome, change: &Change) -> Self {
         let key_hash = match change {
@@ -325,16 +325,16 @@ mod tests {
         for value in [Value::Json("{}".into()), Value::Raw(Bytes::new())] {
             let header = document_header(&value, Version(7));
             let row = [&header[..], value.bytes()].concat();
-            let stored = Stored::decode(&row).expect("just encoded");
+            let stored = StoredDocument::decode(&row).expect("just encoded");
             assert_eq!((stored.version, stored.value()), (Version(7), value.clone()));
             let (key, version) = (document_key(b"k"), Version(7));
             let expected = StoredRow::Document { key: "k", value, version };
             assert_eq!(StoredRow::read(&key, &row), Some(expected));
         }
-        assert!(Stored::decode(&[9; 20]).is_none());
+        assert!(StoredDocument::decode(&[9; 20]).is_none());
         assert_eq!(StoredRow::read(&LAST_VERSION, &[]), Some(StoredRow::Bookkeeping));
         assert!(StoredRow::read(b"other", &[]).is_none() && StoredRow::read(b"", &[]).is_none());
-        assert!(Stored::decode(&[KIND_JSON; 8]).is_none());
+        assert!(StoredDocument::decode(&[KIND_JSON; 8]).is_none());
     }
 
     #[test]
@@ -353,10 +353,10 @@ mod tests {
                 results: vec![OperationResult::Put(Version(8)), OperationResult::Get(None)],
             })),
         ] {
-            let answered = Answered::new(outcome, &change);
+            let answered = RecordedOutcome::new(outcome, &change);
             let row = answered.encode().expect("leaves a row");
-            let of_batch = Answered { key_hash: None, ..answered.clone() };
-            let older = Answered { fingerprint: None, ..of_batch.clone() };
+            let of_batch = RecordedOutcome { key_hash: None, ..answered.clone() };
+            let older = RecordedOutcome { fingerprint: None, ..of_batch.clone() };
             let kept = [
                 (row.len(), answered),
                 (row.len() - KEY_HASH_BYTES, of_batch),
@@ -367,10 +367,10 @@ mod tests {
             }
             for cut in 0..=row.len() {
                 let expected = kept.iter().find(|(end, _)| *end == cut).map(|(_, it)| it.clone());
-                assert_eq!(Answered::decode(&row[..cut]), expected, "{cut}");
+                assert_eq!(RecordedOutcome::decode(&row[..cut]), expected, "{cut}");
             }
-            assert_eq!(Answered::decode(&[&row[..], b"0"].concat()), None);
+            assert_eq!(RecordedOutcome::decode(&[&row[..], b"0"].concat()), None);
         }
-        assert_eq!(Answered::new(Outcome::Tick, &Change::Tick).encode(), None);
+        assert_eq!(RecordedOutcome::new(Outcome::Tick, &Change::Tick).encode(), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::record::{Answered, REQUEST, REQUESTS_END, request_key};
+use super::record::{REQUEST, REQUESTS_END, RecordedOutcome, request_key};
 use crate::command::CopiedRow;
 use crate::storage::KeyRange;
 use crate::types::RequestId;
@@ -20,6 +20,6 @@ pub(crate) fn id_of(key: &[u8]) -> Option<&str> {
 /// Builds the row that records `result` for `id`. Returns `None` if either is malformed.
 pub(crate) fn restored(id: &str, result: Bytes, lives_ms: u64) -> Option<CopiedRow> {
     let key = Bytes::copy_from_slice(&request_key(&RequestId::new(id)?));
-    Answered::decode(&result)?;
+    RecordedOutcome::decode(&result)?;
     Some(CopiedRow { key, value: Some(result), lives_ms: Some(lives_ms) })
 }

@@ -1,14 +1,14 @@
 //! The part of a shard in a split, and the rows that go to other shards.
 //!
-//! A row under `00 73` keeps the [`Mark`]: stage (1), attempt (8), parts received (8), and the
+//! A row under `00 73` keeps the [`SplitState`]: stage (1), attempt (8), parts received (8), and the
 //! clock origin (8) if there is one. Stages: `1` open, `2` closed, `3` receiving. A shard without
 //! the row was in no split, and is open.
 
 use bytes::Bytes;
 
-use super::history::Marks;
-use super::locks::Unfinished;
-use super::record::{Answered, DOCUMENT, REQUEST, SPLIT, Stored};
+use super::history::ChangeLogBounds;
+use super::locks::UnresolvedCounts;
+use super::record::{DOCUMENT, REQUEST, RecordedOutcome, SPLIT, StoredDocument};
 use crate::cluster::key_hash;
 use crate::command::{Outcome, Split};
 use crate::error::{Error, Reason, Result};
@@ -23,20 +23,20 @@ const RECEIVING: u8 = 3;
 
 /// The facts of a shard on which every command depends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct ShardHeader {
     /// The last version that was given out.
     pub(crate) last_version: Version,
     /// The part in a split; `None`: there was none.
-    pub(super) mark: Option<Mark>,
+    pub(super) mark: Option<SplitState>,
     /// The extent of the history; `None`: there is none.
-    pub(crate) history: Option<Marks>,
+    pub(crate) history: Option<ChangeLogBounds>,
     /// Transactions over several shards that are not over.
-    pub(crate) unfinished: Unfinished,
+    pub(crate) unfinished: UnresolvedCounts,
 }
 
 /// The last step of a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct SplitState {
     stage: u8,
     attempt: u64,
     /// Parts that a new shard has received.
@@ -47,14 +47,14 @@ pub(super) struct Mark {
 
 /// The last step that copied rows from or to a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Copying {
+pub(crate) struct CopyProgress {
     /// The attempt.
     pub(crate) attempt: u64,
     /// The parts that the shard has, if it waits for more.
     pub(crate) parts: Option<u64>,
 }
 
-impl Head {
+impl ShardHeader {
     /// Reads the facts from the rows of `engine`.
     ///
     /// # Errors
@@ -62,11 +62,12 @@ impl Head {
     /// Those of its reads; CORRUPTION if a row is malformed.
     pub(crate) fn read(engine: &dyn Reader) -> Result<Self> {
         let last_version = super::last_version(engine)?;
-        let (history, unfinished) = (Marks::read(engine)?, Unfinished::read(engine)?);
+        let (history, unfinished) =
+            (ChangeLogBounds::read(engine)?, UnresolvedCounts::read(engine)?);
         let Some(row) = engine.get(&SPLIT)? else {
             return Ok(Self { last_version, mark: None, history, unfinished });
         };
-        let mark = Mark::decode(&row.value)
+        let mark = SplitState::decode(&row.value)
             .ok_or_else(|| Error::new(Reason::Corruption, "the row of a split is malformed"))?;
         Ok(Self { last_version, mark: Some(mark), history, unfinished })
     }
@@ -78,9 +79,9 @@ impl Head {
     }
 
     /// Returns the last step that copied rows; `None`: there was none.
-    pub(crate) fn copying(&self) -> Option<Copying> {
-        let Mark { stage, attempt, parts, .. } = self.mark?;
-        Some(Copying { attempt, parts: (stage == RECEIVING).then_some(parts) })
+    pub(crate) fn copying(&self) -> Option<CopyProgress> {
+        let SplitState { stage, attempt, parts, .. } = self.mark?;
+        Some(CopyProgress { attempt, parts: (stage == RECEIVING).then_some(parts) })
     }
 
     /// True if the shard takes writes and answers reads.
@@ -94,7 +95,7 @@ pub(crate) fn forget(batch: &mut WriteBatch) {
     batch.delete(&[&SPLIT]);
 }
 
-impl Mark {
+impl SplitState {
     pub(super) fn encode(self) -> Vec<u8> {
         let numbers = [self.attempt, self.parts].into_iter();
         let numbers = numbers.chain(self.origin.map(Timestamp::as_millis));
@@ -142,7 +143,7 @@ impl Mark {
 
 /// The shards that need a row of the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Needed {
+pub(crate) enum RowDestination {
     /// The shard that has this place in the hash space.
     At(u64),
     /// Every shard.
@@ -156,37 +157,37 @@ pub(crate) enum Needed {
 /// # Errors
 ///
 /// CORRUPTION if the row is malformed.
-pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(Needed, Bytes)> {
+pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(RowDestination, Bytes)> {
     let malformed = || Error::new(Reason::Corruption, "a row to copy is malformed");
     let mut value = Bytes::copy_from_slice(value);
     let needed = match needed_by_key(key) {
-        Needed::At(hash) => {
-            Stored::decode(&value).ok_or_else(malformed)?;
-            Needed::At(hash)
+        RowDestination::At(hash) => {
+            StoredDocument::decode(&value).ok_or_else(malformed)?;
+            RowDestination::At(hash)
         }
         _ if key.starts_with(&REQUEST) => {
-            let answered = Answered::decode(&value).ok_or_else(malformed)?;
+            let answered = RecordedOutcome::decode(&value).ok_or_else(malformed)?;
             if let Some(hash) = answered.key_hash {
-                Needed::At(hash)
+                RowDestination::At(hash)
             } else if matches!(answered.outcome, Outcome::Txn(_)) {
-                Needed::Everywhere
+                RowDestination::Everywhere
             } else {
                 // A repeat of a batch comes in parts, which have other fingerprints.
-                let plain = Answered { fingerprint: None, ..answered };
+                let plain = RecordedOutcome { fingerprint: None, ..answered };
                 value = Bytes::copy_from_slice(&plain.encode().ok_or_else(malformed)?);
-                Needed::Everywhere
+                RowDestination::Everywhere
             }
         }
-        _ => Needed::Nowhere,
+        _ => RowDestination::Nowhere,
     };
     Ok((needed, value))
 }
 
 /// Returns the shard that needs to know that the source has no row under `key`.
-pub(crate) fn needed_by_key(key: &[u8]) -> Needed {
+pub(crate) fn needed_by_key(key: &[u8]) -> RowDestination {
     match key.split_first() {
-        Some((&DOCUMENT, name)) => Needed::At(key_hash(name)),
-        _ => Needed::Nowhere,
+        Some((&DOCUMENT, name)) => RowDestination::At(key_hash(name)),
+        _ => RowDestination::Nowhere,
     }
 }
 
@@ -199,13 +200,13 @@ pub(crate) fn is_copied(key: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn walk(steps: &[(Split, bool)]) -> Option<Mark> {
+    fn walk(steps: &[(Split, bool)]) -> Option<SplitState> {
         let mut known = None;
         for (step, expected) in steps {
-            let next = Mark::after(known, step);
+            let next = SplitState::after(known, step);
             assert_eq!(next.is_some(), *expected, "{step:?} after {known:?}");
             known = next.or(known);
-            let again = known.map(Mark::encode).and_then(|row| Mark::decode(&row));
+            let again = known.map(SplitState::encode).and_then(|row| SplitState::decode(&row));
             assert_eq!(again, known);
         }
         known
@@ -226,7 +227,7 @@ mod tests {
             (close(1), false),
             (begin(1), false),
         ]);
-        assert!(Head { mark: end, ..Head::default() }.is_open());
+        assert!(ShardHeader { mark: end, ..ShardHeader::default() }.is_open());
     }
 
     #[test]
@@ -252,8 +253,11 @@ mod tests {
             (rows(2, 1), false),
             (receive(2), false),
         ]);
-        assert!(Head { mark: end, ..Head::default() }.is_open());
-        let (first, again) = (Mark::after(end, &receive(3)), Mark::after(end, &rows(2, 0)));
-        assert!(!Head { mark: first, ..Head::default() }.is_open() && again.is_none());
+        assert!(ShardHeader { mark: end, ..ShardHeader::default() }.is_open());
+        let (first, again) =
+            (SplitState::after(end, &receive(3)), SplitState::after(end, &rows(2, 0)));
+        assert!(
+            !ShardHeader { mark: first, ..ShardHeader::default() }.is_open() && again.is_none()
+        );
     }
 }

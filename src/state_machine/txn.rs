@@ -6,7 +6,7 @@
 
 use super::{CommandBatch, record};
 use crate::command::{
-    Condition, Found, Obstacle, Operation, OperationResult, Test, Txn, TxnOutcome,
+    Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
 };
 use crate::error::Result;
 use crate::types::{Key, Value, Version};
@@ -17,16 +17,16 @@ use crate::util::time::Timestamp;
 const RETRY_FOUND_BYTES: u64 = 16 << 20;
 
 /// A live document, as the commands before have left it.
-pub(super) struct Current {
+pub(super) struct LiveDocument {
     pub(super) value: Value,
     pub(super) version: Version,
     pub(super) expires_at: Option<Timestamp>,
 }
 
 /// An operation that is certain to work.
-pub(super) enum Ready<'t> {
+pub(super) enum ValidatedOperation<'t> {
     Write(&'t Operation),
-    Get(Option<Found>),
+    Get(Option<FoundValue>),
     Add { key: &'t Key, sum: i64, expires_at: Option<Timestamp> },
 }
 
@@ -74,7 +74,9 @@ impl CommandBatch<'_> {
                 if let (Some(get @ Operation::Get { .. }), OperationResult::Get(found)) =
                     (operation, result)
                 {
-                    let Ok(Ready::Get(now)) = self.ready(get, &mut room)? else { return Ok(None) };
+                    let Ok(ValidatedOperation::Get(now)) = self.ready(get, &mut room)? else {
+                        return Ok(None);
+                    };
                     *found = now;
                 }
             }
@@ -95,11 +97,11 @@ impl CommandBatch<'_> {
 
     fn holds(&self, condition: &Condition) -> Result<bool> {
         Ok(match &condition.test {
-            Test::Version(version) => self.version_of(&condition.key)? == *version,
-            Test::Exists(exists) => {
+            Predicate::Version(version) => self.version_of(&condition.key)? == *version,
+            Predicate::Exists(exists) => {
                 (self.version_of(&condition.key)? != Version::ABSENT) == *exists
             }
-            Test::Value(value) => {
+            Predicate::Value(value) => {
                 self.current(&condition.key)?.is_some_and(|current| current.value == *value)
             }
         })
@@ -110,18 +112,20 @@ impl CommandBatch<'_> {
         &self,
         operation: &'t Operation,
         room: &mut u64,
-    ) -> Result<std::result::Result<Ready<'t>, Obstacle>> {
+    ) -> Result<std::result::Result<ValidatedOperation<'t>, OperationError>> {
         Ok(match operation {
-            Operation::Put { .. } | Operation::Delete { .. } => Ok(Ready::Write(operation)),
+            Operation::Put { .. } | Operation::Delete { .. } => {
+                Ok(ValidatedOperation::Write(operation))
+            }
             Operation::Get { key } => {
                 let found = self.found(key)?;
                 let bytes = found.as_ref().map_or(0, |found| found.value.bytes().len());
                 match room.checked_sub((key.as_bytes().len() + bytes) as u64) {
                     Some(left) => {
                         *room = left;
-                        Ok(Ready::Get(found))
+                        Ok(ValidatedOperation::Get(found))
                     }
-                    None => Err(Obstacle::TooLarge),
+                    None => Err(OperationError::TooLarge),
                 }
             }
             Operation::Add { key, by } => {
@@ -129,51 +133,54 @@ impl CommandBatch<'_> {
                 let before = current.as_ref().map_or(Some(0), |current| integer(&current.value));
                 let expires_at = current.and_then(|current| current.expires_at);
                 match before.map(|before| before.checked_add(*by)) {
-                    Some(Some(sum)) => Ok(Ready::Add { key, sum, expires_at }),
-                    Some(None) => Err(Obstacle::Overflow),
-                    None => Err(Obstacle::NoInteger),
+                    Some(Some(sum)) => Ok(ValidatedOperation::Add { key, sum, expires_at }),
+                    Some(None) => Err(OperationError::Overflow),
+                    None => Err(OperationError::NoInteger),
                 }
             }
         })
     }
 
     /// Does an operation.
-    pub(super) fn carry_out(&mut self, operation: Ready<'_>) -> Result<OperationResult> {
+    pub(super) fn carry_out(
+        &mut self,
+        operation: ValidatedOperation<'_>,
+    ) -> Result<OperationResult> {
         Ok(match operation {
-            Ready::Get(found) => OperationResult::Get(found),
-            Ready::Add { key, sum, expires_at } => {
+            ValidatedOperation::Get(found) => OperationResult::Get(found),
+            ValidatedOperation::Add { key, sum, expires_at } => {
                 let value = Value::Json(sum.to_string().into());
                 OperationResult::Add { sum, version: self.store(key, &value, expires_at) }
             }
-            Ready::Write(Operation::Put { key, value, ttl }) => {
+            ValidatedOperation::Write(Operation::Put { key, value, ttl }) => {
                 OperationResult::Put(self.put(key, value, *ttl))
             }
-            Ready::Write(operation) => {
+            ValidatedOperation::Write(operation) => {
                 OperationResult::Delete(self.delete_if_there(operation.key())?)
             }
         })
     }
 
     /// Returns the document under `key` as a get finds it.
-    pub(super) fn found(&self, key: &Key) -> Result<Option<Found>> {
-        let found = |Current { value, version, expires_at }| {
+    pub(super) fn found(&self, key: &Key) -> Result<Option<FoundValue>> {
+        let found = |LiveDocument { value, version, expires_at }| {
             let lives = expires_at.map(|at| at.saturating_since(self.clock).as_millis());
             let lives_ms = lives.map(|lives| u64::try_from(lives).unwrap_or(u64::MAX));
-            Found { value, version, lives_ms }
+            FoundValue { value, version, lives_ms }
         };
         Ok(self.current(key)?.map(found))
     }
 
     /// Returns a document, unless it is absent or has expired.
-    pub(super) fn current(&self, key: &Key) -> Result<Option<Current>> {
+    pub(super) fn current(&self, key: &Key) -> Result<Option<LiveDocument>> {
         let row_key = record::document_key(key.as_bytes());
         if let Some(pending) = self.pending.get(&row_key) {
             return Ok(self.live(pending).and_then(|row| {
                 let (version, expires_at) = (row.version, row.expires_at);
-                row.value.clone().map(|value| Current { value, version, expires_at })
+                row.value.clone().map(|value| LiveDocument { value, version, expires_at })
             }));
         }
-        self.in_engine(key, |stored, expires_at| Current {
+        self.in_engine(key, |stored, expires_at| LiveDocument {
             value: stored.value(),
             version: stored.version,
             expires_at,

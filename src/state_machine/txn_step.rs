@@ -13,13 +13,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::locks::{Decision, Held, Lock, Write, decision_key, held_key, lock_key, malformed};
-use super::record::{Answered, RowKey};
-use super::txn::{Current, Ready};
-use super::{CommandBatch, Pending, record};
+use super::locks::{
+    Decision, Lock, PreparedTxn, Write, decision_key, held_key, lock_key, malformed,
+};
+use super::record::{RecordedOutcome, RowKey};
+use super::txn::{LiveDocument, ValidatedOperation};
+use super::{CommandBatch, RowOverlay, record};
 use crate::command::{
-    Change, Command, Commit, Decided, Operation, OperationResult, Outcome, Prepare, TxnAnswer,
-    TxnId, TxnOutcome, TxnStep, Votes,
+    Change, Command, Commit, CommitDecision, Operation, OperationResult, Outcome, Prepare,
+    PrepareNumbers, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
@@ -98,46 +100,51 @@ impl CommandBatch<'_> {
         }
         let (since, not_after, home) = (self.now, *not_after, *home);
         let keys = keys.into_iter().cloned().collect();
-        let held = Held { vote, since, not_after, home, keys, writes };
+        let held = PreparedTxn { vote, since, not_after, home, keys, writes };
         self.put_row(held_key(*id), held.encode(), None);
         self.head.unfinished.held += 1;
-        Ok(answered(TxnAnswer::Prepared { vote, failed, lists }))
+        Ok(answered(TxnStepResult::Prepared { vote, failed, lists }))
     }
 
     /// Gives an operation its result before it is done. Returns the write that is left to do.
-    fn plan(&mut self, operation: Ready<'_>) -> Result<(OperationResult, Option<Write>)> {
+    fn plan(
+        &mut self,
+        operation: ValidatedOperation<'_>,
+    ) -> Result<(OperationResult, Option<Write>)> {
         let write = |key: &Key, version, value, expires_at| {
             Some(Write { key: key.clone(), version, expires_at, value })
         };
         Ok(match operation {
-            Ready::Get(found) => (OperationResult::Get(found), None),
-            Ready::Add { key, sum, expires_at } => {
+            ValidatedOperation::Get(found) => (OperationResult::Get(found), None),
+            ValidatedOperation::Add { key, sum, expires_at } => {
                 let version = self.next_version();
                 let value = Value::Json(sum.to_string().into());
                 let write = write(key, version, Some(value), expires_at);
                 (OperationResult::Add { sum, version }, write)
             }
-            Ready::Write(Operation::Put { key, value, ttl }) => {
+            ValidatedOperation::Write(Operation::Put { key, value, ttl }) => {
                 let version = self.next_version();
                 let write = write(key, version, Some(value.clone()), self.end_of(*ttl));
                 (OperationResult::Put(version), write)
             }
-            Ready::Write(operation) if self.version_of(operation.key())? == Version::ABSENT => {
+            ValidatedOperation::Write(operation)
+                if self.version_of(operation.key())? == Version::ABSENT =>
+            {
                 (OperationResult::Delete(false), None)
             }
-            Ready::Write(operation) => {
+            ValidatedOperation::Write(operation) => {
                 let version = self.next_version();
                 (OperationResult::Delete(true), write(operation.key(), version, None, None))
             }
         })
     }
 
-    fn finish_txn(&mut self, id: TxnId, decided: Option<Decided>) -> Result<TxnAnswer> {
-        let Some(row) = self.row(&held_key(id))? else { return Ok(TxnAnswer::Done) };
-        let held = Held::decode(&row).ok_or_else(malformed)?;
+    fn finish_txn(&mut self, id: TxnId, decided: Option<CommitDecision>) -> Result<TxnStepResult> {
+        let Some(row) = self.row(&held_key(id))? else { return Ok(TxnStepResult::Done) };
+        let held = PreparedTxn::decode(&row).ok_or_else(malformed)?;
         let mut written = BTreeSet::new();
         let is_named =
-            |it: &Decided| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
+            |it: &CommitDecision| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
         if let Some(decided) = decided.filter(is_named) {
             for write in &held.writes[usize::from(!decided.succeeded)] {
                 let Write { key, version, expires_at, value } = write;
@@ -165,7 +172,7 @@ impl CommandBatch<'_> {
         }
         self.delete_row(held_key(id));
         self.head.unfinished.held = self.head.unfinished.held.saturating_sub(1);
-        Ok(TxnAnswer::Done)
+        Ok(TxnStepResult::Done)
     }
 
     fn commit_txn(&mut self, command: &Command, commit: &Commit) -> Result<Outcome> {
@@ -173,7 +180,7 @@ impl CommandBatch<'_> {
             return Ok(match Decision::read(&row)? {
                 // The coordinator did not hear the first answer.
                 Some(decision) => self.repeat_commit(commit, true, decision.outcome)?,
-                None => answered(TxnAnswer::Over),
+                None => answered(TxnStepResult::Over),
             });
         }
         if let Some(id) = &command.request_id
@@ -193,7 +200,7 @@ impl CommandBatch<'_> {
         }
         let latest = self.now.saturating_add(AHEAD_MAX);
         if !(self.now..=latest).contains(&commit.not_after) && !injected_bugs::is(Bug::LateCommit) {
-            return Ok(answered(TxnAnswer::Late { clock: self.now }));
+            return Ok(answered(TxnStepResult::Late { clock: self.now }));
         }
         if self.is_locked(&command.change)? {
             return Ok(Outcome::Locked);
@@ -209,9 +216,9 @@ impl CommandBatch<'_> {
         }
         if let Some(id) = &command.request_id {
             let outcome = Outcome::Txn(Box::new(outcome.clone()));
-            self.note_answer(id, Answered::new(outcome, &command.change));
+            self.note_answer(id, RecordedOutcome::new(outcome, &command.change));
         }
-        Ok(answered(TxnAnswer::Answered { committed, outcome }))
+        Ok(answered(TxnStepResult::Answered { committed, outcome }))
     }
 
     /// Picks a list, and does the home's part of it if the whole list is possible.
@@ -265,12 +272,12 @@ impl CommandBatch<'_> {
         let list = commit.rest.lists[usize::from(!succeeded)].iter();
         let operations = list.map(|other| if other.is_none() { own.next() } else { None });
         Ok(match self.read_again(operations, part.found_bytes_max, outcome)? {
-            Some(outcome) => answered(TxnAnswer::Answered { committed, outcome }),
+            Some(outcome) => answered(TxnStepResult::Answered { committed, outcome }),
             None => Outcome::RetryTooLarge,
         })
     }
 
-    fn settle_txn(&mut self, id: TxnId, not_after: Timestamp) -> Result<TxnAnswer> {
+    fn settle_txn(&mut self, id: TxnId, not_after: Timestamp) -> Result<TxnStepResult> {
         let key = decision_key(id);
         let decision = if let Some(row) = self.row(&key)? {
             Decision::read(&row)?
@@ -283,11 +290,11 @@ impl CommandBatch<'_> {
             None
         };
         let succeeded = decision.as_ref().map(Decision::succeeded);
-        let votes = decision.map_or_else(Votes::new, |decision| decision.votes);
-        Ok(TxnAnswer::Settled { succeeded, votes })
+        let votes = decision.map_or_else(PrepareNumbers::new, |decision| decision.votes);
+        Ok(TxnStepResult::Settled { succeeded, votes })
     }
 
-    fn forget_txns(&mut self, ids: &[TxnId]) -> Result<TxnAnswer> {
+    fn forget_txns(&mut self, ids: &[TxnId]) -> Result<TxnStepResult> {
         for id in ids {
             let key = decision_key(*id);
             if let Some((row, None)) = self.row_with_expiry(&key)?
@@ -304,13 +311,13 @@ impl CommandBatch<'_> {
                 unfinished.decided = unfinished.decided.saturating_sub(1);
             }
         }
-        Ok(TxnAnswer::Done)
+        Ok(TxnStepResult::Done)
     }
 
     /// Keeps the document under `key` from expiring. Returns the time when it was to expire.
     fn suspend_expiry(&mut self, key: &Key) -> Result<Option<Timestamp>> {
         let Some((version, Some(expires_at))) = self.life_of(key)? else { return Ok(None) };
-        if let Some(Current { value, .. }) = self.current(key)?
+        if let Some(LiveDocument { value, .. }) = self.current(key)?
             && !injected_bugs::is(Bug::CheckedKeyExpires)
         {
             self.put_document(key, &value, None, version);
@@ -320,14 +327,14 @@ impl CommandBatch<'_> {
 
     /// Lets the document under `key` expire at that time, or at once.
     fn resume_expiry(&mut self, key: &Key, at: Timestamp) -> Result<()> {
-        let Some(Current { value, version, .. }) = self.current(key)? else { return Ok(()) };
+        let Some(LiveDocument { value, version, .. }) = self.current(key)? else { return Ok(()) };
         if at > self.clock {
             self.put_document(key, &value, Some(at), version);
             self.note_expiry(key.as_bytes(), version, at);
         } else {
             let row_key = record::document_key(key.as_bytes());
             self.batch.delete(&[&row_key]);
-            self.pending.insert(row_key, Pending { row: None });
+            self.pending.insert(row_key, RowOverlay { row: None });
             self.note_expired(key, version);
         }
         Ok(())
@@ -358,6 +365,6 @@ impl CommandBatch<'_> {
     }
 }
 
-fn answered(answer: TxnAnswer) -> Outcome {
+fn answered(answer: TxnStepResult) -> Outcome {
     Outcome::TxnStep(Box::new(answer))
 }

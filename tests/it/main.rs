@@ -29,6 +29,7 @@ mod library;
 mod metrics;
 mod node;
 mod process;
+mod public_paths;
 mod rest;
 mod restore;
 mod session;

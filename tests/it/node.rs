@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvstore::config::{self, Loaded, Sources};
+use kvstore::config::{self, LoadedConfig, Sources};
 use kvstore::proto::admin::admin_service_client::AdminServiceClient;
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::proto::v1::{GetRequest, PutRequest, get_response, put_request};
@@ -22,7 +22,7 @@ pub(crate) struct TestNode {
     settings: Vec<String>,
 }
 
-pub(crate) fn load(directory: &TempDir, settings: &[String]) -> Loaded {
+pub(crate) fn load(directory: &TempDir, settings: &[String]) -> LoadedConfig {
     let set = ["server.port=0", "kvstore.grpc.port=0", "logging.file.name="].map(str::to_owned);
     let sources = Sources {
         working_dir: directory.path().to_owned(),

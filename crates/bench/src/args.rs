@@ -198,7 +198,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 /// The addresses of the servers.
 #[derive(Debug, Clone)]
-pub(super) struct Where {
+pub(super) struct ServerAddresses {
     pub(super) grpc: Vec<Endpoint>,
     pub(super) http: Vec<Endpoint>,
 }
@@ -207,7 +207,7 @@ pub(super) struct Where {
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "switches of a command line")]
 pub(super) struct Plan {
-    pub(super) place: Where,
+    pub(super) place: ServerAddresses,
     /// Settings of the server to start; `None` if the server runs already.
     pub(super) own_server: Option<Vec<String>>,
     pub(super) transport: Transport,
@@ -282,7 +282,10 @@ impl Args {
             )));
         }
         Ok(Plan {
-            place: Where { grpc: self.endpoint.clone(), http: self.http_endpoint.clone() },
+            place: ServerAddresses {
+                grpc: self.endpoint.clone(),
+                http: self.http_endpoint.clone(),
+            },
             own_server: self.own_server.then(|| self.set.clone()),
             transport: self.transport,
             workload: self.workload,

@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 
 use super::schedule::Timer;
 use super::tally::{Failure, Tally};
-use super::wire::Ask;
+use super::wire::BenchOp;
 use super::workload::{Job, Next, Source};
 
 /// Time for answers after the end of a round.
@@ -22,7 +22,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(10);
 /// Carries calls over a connection, many at a time.
 pub(super) trait Caller {
     /// Makes one call and checks its answer. Returns the version in it, or 0 without one.
-    fn call(&self, ask: Ask) -> impl Future<Output = Result<u64, Failure>>;
+    fn call(&self, ask: BenchOp) -> impl Future<Output = Result<u64, Failure>>;
 }
 
 /// Runs a lane until its schedule ends and every call is answered.
@@ -135,7 +135,7 @@ mod tests {
     }
 
     impl Caller for Server {
-        async fn call(&self, _: Ask) -> Result<u64, Failure> {
+        async fn call(&self, _: BenchOp) -> Result<u64, Failure> {
             self.now.set(self.now.get() + 1);
             self.most.set(self.most.get().max(self.now.get()));
             let now = Instant::now();

@@ -47,10 +47,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::args::{Args, Distribution, Output, Transport, Workload};
-use self::args::{Plan, Where};
+use self::args::{Plan, ServerAddresses};
 use self::process::{OwnServer, ServerCpu};
 use self::report::Report;
-use self::round::{Bench, Measured, Rival};
+use self::round::{Bench, Contestant, RoundResult};
 
 /// The reason why there are no figures, or why they do not count.
 #[derive(Debug, thiserror::Error)]
@@ -105,7 +105,7 @@ pub fn run(args: &Args, out: &mut impl Write) -> Result<(), Error> {
         .transpose()?;
     if let Some(own) = &own {
         interrupt.owned.store(own.pid(), Ordering::Relaxed);
-        plan.place = Where { grpc: vec![own.grpc.clone()], http: vec![own.http.clone()] };
+        plan.place = ServerAddresses { grpc: vec![own.grpc.clone()], http: vec![own.http.clone()] };
         plan.security.clone_from(&own.security);
     }
     let pid = own.as_ref().map(OwnServer::pid).or(args.server_pid);
@@ -129,10 +129,10 @@ fn measure(plan: &Plan, server: Option<ServerCpu>, stop: &AtomicBool) -> Result<
     if plan.preload {
         preload::run(plan, bench.messages(), stop)?;
     }
-    let rivals: &[Rival] = match (plan.echo, plan.secure) {
-        (true, _) => &[Rival::Product, Rival::Echo],
-        (_, true) => &[Rival::Product, Rival::Plain],
-        _ => &[Rival::Product],
+    let rivals: &[Contestant] = match (plan.echo, plan.secure) {
+        (true, _) => &[Contestant::Product, Contestant::Echo],
+        (_, true) => &[Contestant::Product, Contestant::Plain],
+        _ => &[Contestant::Product],
     };
     if !plan.warmup.is_zero() {
         for &rival in rivals {
@@ -142,9 +142,9 @@ fn measure(plan: &Plan, server: Option<ServerCpu>, stop: &AtomicBool) -> Result<
     let mut report = Report::new(plan);
     for round in 1..=plan.rounds {
         // They take turns to go first, so that a drift of the machine favours neither.
-        let mut measured: Vec<(Rival, Measured)> = Vec::new();
+        let mut measured: Vec<(Contestant, RoundResult)> = Vec::new();
         let order = rivals.iter().copied();
-        let order: Vec<Rival> =
+        let order: Vec<Contestant> =
             if round % 2 == 0 { order.rev().collect() } else { order.collect() };
         for rival in order {
             if !stop.load(Ordering::Relaxed) {

@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use super::args::{Plan, Transport};
 use super::http2::{Connection, Method};
 use super::tally::Failure;
-use super::wire::{self, Frames, Messages, Wrong};
+use super::wire::{self, Frames, InvalidResponse, Messages};
 use super::{Error, system};
 
 /// Entries and bytes of a batch: well below the server's defaults of 10,000 and 8 MiB.
@@ -84,13 +84,13 @@ async fn put(
     let mut frame = BytesMut::new();
     wire::write_frame_head(entries.len(), &mut frame);
     frame.unsplit(entries);
-    let mut count = Err(Wrong("the answer to a batch has no message"));
+    let mut count = Err(InvalidResponse("the answer to a batch has no message"));
     Frames::default().feed(&method.call(Bytes::from(frame)).await?, |message| {
         count = wire::read_count(message);
         Ok(())
     })?;
     match count? {
         count if count == expected => Ok(count),
-        _ => Err(Failure::Wrong(Wrong("a batch stored another number of entries"))),
+        _ => Err(Failure::Wrong(InvalidResponse("a batch stored another number of entries"))),
     }
 }

@@ -9,8 +9,8 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::args::{Plan, name};
-use super::round::{Measured, Rival};
-use super::tally::{Failed, Tally};
+use super::round::{Contestant, RoundResult};
+use super::tally::{FailureCount, Tally};
 
 /// Everything that a run has measured.
 #[derive(Debug, Clone, Serialize)]
@@ -50,7 +50,7 @@ struct Settings {
 #[derive(Debug, Clone, Default, Serialize)]
 struct Side {
     operations: u64,
-    errors: BTreeMap<String, Failed>,
+    errors: BTreeMap<String, FailureCount>,
     conflicts: u64,
     /// Operations that were due and never sent. Their wait counts as latency, but they are no
     /// operations.
@@ -140,12 +140,12 @@ impl Report {
     }
 
     /// Adds the figures of one round, for each target.
-    pub(super) fn add(&mut self, measured: Vec<(Rival, Measured)>) {
+    pub(super) fn add(&mut self, measured: Vec<(Contestant, RoundResult)>) {
         for (rival, measured) in measured {
             match rival {
-                Rival::Product => self.product.add(measured),
-                Rival::Echo => self.echo.get_or_insert_default().add(measured),
-                Rival::Plain => self.plain.get_or_insert_default().add(measured),
+                Contestant::Product => self.product.add(measured),
+                Contestant::Echo => self.echo.get_or_insert_default().add(measured),
+                Contestant::Plain => self.plain.get_or_insert_default().add(measured),
             }
         }
         self.ratio = self.other().and_then(|(_, other)| Ratios::of(&self.product, other));
@@ -260,7 +260,7 @@ fn write_latencies(out: &mut String, name: &str, side: &Side) {
 }
 
 fn write_failures(out: &mut String, name: &str, side: &Side) {
-    for (failure, Failed { count, example }) in &side.errors {
+    for (failure, FailureCount { count, example }) in &side.errors {
         let _ = writeln!(out, "\n{name}: {count} failed with {failure}, for example: {example}");
     }
     if side.conflicts > 0 {
@@ -289,8 +289,8 @@ fn whole(number: f64) -> String {
 }
 
 impl Side {
-    fn add(&mut self, measured: Measured) {
-        let Measured { tally, time, client_cpu, server_cpu } = measured;
+    fn add(&mut self, measured: RoundResult) {
+        let RoundResult { tally, time, client_cpu, server_cpu } = measured;
         let operations = tally.operations();
         #[expect(clippy::cast_precision_loss, reason = "far below 2^53")]
         let count = operations.max(1) as f64;
@@ -403,12 +403,12 @@ mod tests {
         program.args.plan().expect("legal")
     }
 
-    fn measured(operations: u64, server_micros: u64) -> Measured {
+    fn measured(operations: u64, server_micros: u64) -> RoundResult {
         let mut tally = Tally::default();
         for number in 0..operations {
             tally.record(Kind::Get, Duration::from_micros(100 + number % 10), Ok(()));
         }
-        Measured {
+        RoundResult {
             tally,
             time: Duration::from_secs(1),
             client_cpu: Duration::from_micros(3 * operations),
@@ -420,8 +420,8 @@ mod tests {
         let mut report = Report::new(&plan());
         for (product, echo) in [(800, 1_000), (900, 1_000), (450, 500)] {
             report.add(vec![
-                (Rival::Product, measured(product, 10)),
-                (Rival::Echo, measured(echo, 8)),
+                (Contestant::Product, measured(product, 10)),
+                (Contestant::Echo, measured(echo, 8)),
             ]);
         }
         report
@@ -440,7 +440,7 @@ mod tests {
         let mut report = report();
         let mut failed = measured(10, 1);
         failed.tally.fail(&Failure::Status(5, "not there".to_owned()));
-        report.add(vec![(Rival::Product, failed)]);
+        report.add(vec![(Contestant::Product, failed)]);
         let json: serde_json::Value = serde_json::from_str(&report.to_json()).expect("JSON");
         assert_eq!(json["seed"], 7);
         assert_eq!(json["interrupted"], false);
@@ -479,7 +479,10 @@ mod tests {
     #[test]
     fn a_run_without_a_single_operation_is_a_report_too() {
         let mut report = Report::new(&plan());
-        report.add(vec![(Rival::Product, Measured::default()), (Rival::Echo, Measured::default())]);
+        report.add(vec![
+            (Contestant::Product, RoundResult::default()),
+            (Contestant::Echo, RoundResult::default()),
+        ]);
         assert!(report.ratio.is_none());
         assert!(report.to_text().contains("operations/s"));
         assert!(serde_json::from_str::<serde_json::Value>(&report.to_json()).is_ok());

@@ -15,17 +15,17 @@ use serde::Deserialize;
 use super::Error;
 use super::lanes::Caller;
 use super::tally::Failure;
-use super::wire::{Ask, KEY_PREFIX, Messages, Wrong, check_count};
+use super::wire::{BenchOp, InvalidResponse, KEY_PREFIX, Messages, check_count};
 use crate::net::{self, Endpoint};
 
 /// A pool of connections.
 pub(super) struct Rest<'a> {
     messages: &'a Messages,
     /// Connections that no call uses.
-    idle: RefCell<Vec<Pooled>>,
+    idle: RefCell<Vec<PooledConnection>>,
 }
 
-struct Pooled {
+struct PooledConnection {
     endpoint: Endpoint,
     host: HeaderValue,
     sender: SendRequest<Full<Bytes>>,
@@ -49,14 +49,14 @@ struct Page<'a> {
 }
 
 #[derive(Deserialize)]
-struct Written<'a> {
+struct PutResponse<'a> {
     #[serde(borrow)]
     version: Cow<'a, str>,
 }
 
 /// The answer to a refused call.
 #[derive(Deserialize)]
-struct Refusal {
+struct ErrorResponse {
     message: String,
 }
 
@@ -90,25 +90,25 @@ impl<'a> Rest<'a> {
             let sender = open(endpoint).await.map_err(|error| failed(&error))?;
             let host =
                 HeaderValue::try_from(endpoint.to_string()).map_err(|error| failed(&error))?;
-            idle.push(Pooled { endpoint: endpoint.clone(), host, sender });
+            idle.push(PooledConnection { endpoint: endpoint.clone(), host, sender });
         }
         Ok(Self { messages, idle: RefCell::new(idle) })
     }
 
-    fn request(&self, ask: &Ask, host: &HeaderValue) -> Request<Full<Bytes>> {
+    fn request(&self, ask: &BenchOp, host: &HeaderValue) -> Request<Full<Bytes>> {
         let mut path = BytesMut::with_capacity(128);
         let (method, body) = match *ask {
-            Ask::Get { key } => {
+            BenchOp::Get { key } => {
                 path.extend_from_slice(b"/api/v1/kv/");
                 self.messages.write_key(key, &mut path);
                 (Method::GET, Bytes::new())
             }
-            Ask::Put { key, revision, if_version } => {
+            BenchOp::Put { key, revision, if_version } => {
                 path.extend_from_slice(b"/api/v1/kv/");
                 self.messages.write_key(key, &mut path);
                 (Method::PUT, self.put_body(key, revision, if_version))
             }
-            Ask::Range { first, limit, .. } => {
+            BenchOp::Range { first, limit, .. } => {
                 path.extend_from_slice(b"/api/v1/kv/range?startKey=");
                 self.messages.write_key(first, &mut path);
                 path.extend_from_slice(format!("&prefix={KEY_PREFIX}&limit={limit}").as_bytes());
@@ -146,15 +146,15 @@ impl<'a> Rest<'a> {
         body.freeze()
     }
 
-    fn check(&self, ask: &Ask, body: &[u8]) -> Result<u64, Wrong> {
+    fn check(&self, ask: &BenchOp, body: &[u8]) -> Result<u64, InvalidResponse> {
         match *ask {
-            Ask::Get { key } => {
+            BenchOp::Get { key } => {
                 let item: Item<'_> = parse(body)?;
                 self.messages.check_text(key, &item.key, &item.value)?;
                 version(&item.version)
             }
-            Ask::Put { .. } => version(&parse::<Written<'_>>(body)?.version),
-            Ask::Range { first, limit, least } => {
+            BenchOp::Put { .. } => version(&parse::<PutResponse<'_>>(body)?.version),
+            BenchOp::Range { first, limit, least } => {
                 let page: Page<'_> = parse(body)?;
                 if let Some(item) = page.items.first() {
                     self.messages.check_text(first, &item.key, &item.value)?;
@@ -165,7 +165,7 @@ impl<'a> Rest<'a> {
         }
     }
 
-    async fn exchange(&self, pooled: &mut Pooled, ask: &Ask) -> Result<u64, Failure> {
+    async fn exchange(&self, pooled: &mut PooledConnection, ask: &BenchOp) -> Result<u64, Failure> {
         let broken = |error: &dyn std::fmt::Display| Failure::Transport(error.to_string());
         // A server may close a connection between two calls. That breaks none of them.
         if pooled.sender.is_closed() {
@@ -177,23 +177,28 @@ impl<'a> Rest<'a> {
         let status = response.status();
         let body = response.into_body().collect().await.map_err(|error| broken(&error))?.to_bytes();
         if status != http::StatusCode::OK {
-            let refusal = serde_json::from_slice::<Refusal>(&body).map(|refusal| refusal.message);
+            let refusal =
+                serde_json::from_slice::<ErrorResponse>(&body).map(|refusal| refusal.message);
             return Err(Failure::Http(status.as_u16(), refusal.unwrap_or_default()));
         }
         Ok(self.check(ask, &body)?)
     }
 }
 
-fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Wrong> {
-    serde_json::from_slice(body).map_err(|_| Wrong("the answer is not the JSON of the API"))
+fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, InvalidResponse> {
+    serde_json::from_slice(body)
+        .map_err(|_| InvalidResponse("the answer is not the JSON of the API"))
 }
 
-fn version(text: &str) -> Result<u64, Wrong> {
-    text.parse().ok().filter(|&version| version > 0).ok_or(Wrong("the answer has no version"))
+fn version(text: &str) -> Result<u64, InvalidResponse> {
+    text.parse()
+        .ok()
+        .filter(|&version| version > 0)
+        .ok_or(InvalidResponse("the answer has no version"))
 }
 
 impl Caller for Rest<'_> {
-    async fn call(&self, ask: Ask) -> Result<u64, Failure> {
+    async fn call(&self, ask: BenchOp) -> Result<u64, Failure> {
         let idle = self.idle.borrow_mut().pop();
         let mut pooled = idle.expect("a lane has as many connections as calls in flight");
         let outcome = self.exchange(&mut pooled, &ask).await;
@@ -215,9 +220,9 @@ mod tests {
         let messages = Messages::new(16, 100);
         let rest = rest(&messages);
         let host = HeaderValue::from_static("h:1");
-        let get = rest.request(&Ask::Get { key: 7 }, &host);
+        let get = rest.request(&BenchOp::Get { key: 7 }, &host);
         assert_eq!((get.method(), get.uri().path()), (&Method::GET, "/api/v1/kv/bench00000000007"));
-        let range = rest.request(&Ask::Range { first: 7, limit: 9, least: 1 }, &host);
+        let range = rest.request(&BenchOp::Range { first: 7, limit: 9, least: 1 }, &host);
         let query = "startKey=bench00000000007&prefix=bench&limit=9";
         assert_eq!(range.uri().query(), Some(query));
         let body = rest.put_body(7, 1, Some(3));
@@ -235,17 +240,17 @@ mod tests {
         messages.write_value(7, 0, &mut value);
         let value = String::from_utf8(value.to_vec()).expect("text");
         let item = |key: &str| serde_json::json!({"key": key, "value": value, "version": "5"});
-        let check = |ask: Ask, body: serde_json::Value| {
+        let check = |ask: BenchOp, body: serde_json::Value| {
             rest.check(&ask, body.to_string().as_bytes()).map_err(|wrong| wrong.0)
         };
-        let get = Ask::Get { key: 7 };
+        let get = BenchOp::Get { key: 7 };
         assert_eq!(check(get, item("bench00000000007")), Ok(5));
         assert!(check(get, item("bench00000000008")).is_err());
         assert!(check(get, serde_json::json!({})).is_err());
-        let put = Ask::Put { key: 7, revision: 0, if_version: None };
+        let put = BenchOp::Put { key: 7, revision: 0, if_version: None };
         assert_eq!(check(put, serde_json::json!({"version": "6"})), Ok(6));
         assert!(check(put, serde_json::json!({"version": "0"})).is_err());
-        let range = Ask::Range { first: 7, limit: 2, least: 1 };
+        let range = BenchOp::Range { first: 7, limit: 2, least: 1 };
         let page = |count: usize| serde_json::json!({"items": vec![item("bench00000000007"); count], "nextPageToken": ""});
         assert!(check(range, page(1)).is_ok() && check(range, page(2)).is_ok());
         assert!(check(range, page(0)).is_err() && check(range, page(3)).is_err());

@@ -34,7 +34,7 @@ pub(super) struct Bench<'a> {
 
 /// The sides of a comparison, whose rounds take turns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rival {
+pub(super) enum Contestant {
     /// The operations of the load.
     Product,
     /// A no-op on the same stack.
@@ -43,7 +43,7 @@ pub(super) enum Rival {
     Plain,
 }
 
-impl Rival {
+impl Contestant {
     const fn target(self) -> Target {
         match self {
             Self::Product | Self::Plain => Target::Product,
@@ -54,7 +54,7 @@ impl Rival {
 
 /// The figures of a round.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Measured {
+pub(super) struct RoundResult {
     pub(super) tally: Tally,
     /// From the start to the last answer.
     pub(super) time: Duration,
@@ -63,7 +63,7 @@ pub(super) struct Measured {
 }
 
 /// The points where the threads of a round wait for each other.
-struct Meeting {
+struct RoundBarrier {
     /// Every thread is connected, or has failed.
     ready: Barrier,
     /// The clocks have been read.
@@ -75,21 +75,21 @@ struct Meeting {
 /// A round as its threads see it.
 #[derive(Clone, Copy)]
 struct Round<'a> {
-    rival: Rival,
+    rival: Contestant,
     duration: Duration,
     number: u32,
-    meeting: &'a Meeting,
+    meeting: &'a RoundBarrier,
 }
 
 /// An open lane.
-struct Lane<'a> {
-    carrier: Carrier<'a>,
+struct Worker<'a> {
+    carrier: WorkerTransport<'a>,
     number: usize,
     window: usize,
     timer: Timer,
 }
 
-enum Carrier<'a> {
+enum WorkerTransport<'a> {
     Unary(Box<Unary<'a>>),
     Session(Session<'a>),
     Rest(Rest<'a>),
@@ -113,12 +113,12 @@ impl<'a> Bench<'a> {
     /// Runs one round of `duration` for `rival`.
     pub(super) fn round(
         &self,
-        rival: Rival,
+        rival: Contestant,
         duration: Duration,
         number: u32,
-    ) -> Result<Measured, Error> {
+    ) -> Result<RoundResult, Error> {
         let threads = self.plan.threads;
-        let meeting = Meeting {
+        let meeting = RoundBarrier {
             ready: Barrier::new(threads + 1),
             go: Barrier::new(threads + 1),
             began: OnceLock::new(),
@@ -134,7 +134,7 @@ impl<'a> Bench<'a> {
             let client_before = process::own_cpu();
             let began = *meeting.began.get_or_init(Instant::now);
             meeting.go.wait();
-            let mut measured = Measured::default();
+            let mut measured = RoundResult::default();
             for thread in running {
                 let (tally, ended) =
                     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -170,7 +170,7 @@ impl<'a> Bench<'a> {
     }
 
     /// Returns a runtime with the lanes of thread `thread`.
-    fn open(&self, thread: usize, rival: Rival) -> Result<(Runtime, Vec<Lane<'_>>), Error> {
+    fn open(&self, thread: usize, rival: Contestant) -> Result<(Runtime, Vec<Worker<'_>>), Error> {
         let runtime =
             Builder::new_current_thread().enable_all().build().map_err(system("an event loop"))?;
         let mine = (thread..self.plan.connections).step_by(self.plan.threads);
@@ -180,8 +180,8 @@ impl<'a> Bench<'a> {
                 let places = &self.plan.place.http;
                 let endpoints: Vec<_> =
                     mine.map(|number| places[number % places.len()].clone()).collect();
-                let carrier = Carrier::Rest(Rest::new(&endpoints, &self.messages).await?);
-                opened.push(Lane::new(carrier, thread, endpoints.len())?);
+                let carrier = WorkerTransport::Rest(Rest::new(&endpoints, &self.messages).await?);
+                opened.push(Worker::new(carrier, thread, endpoints.len())?);
             } else {
                 for number in mine {
                     opened.push(self.open_lane(number, rival).await?);
@@ -192,13 +192,13 @@ impl<'a> Bench<'a> {
         opened.map(|opened| (runtime, opened))
     }
 
-    async fn open_lane(&self, number: usize, rival: Rival) -> Result<Lane<'_>, Error> {
+    async fn open_lane(&self, number: usize, rival: Contestant) -> Result<Worker<'_>, Error> {
         let (plan, messages) = (self.plan, &self.messages);
         let places = &plan.place.grpc;
         let mut endpoint = places[number % places.len()].clone();
         // A plain connection has neither TLS nor a credential: the ratio is the price of both.
-        let security = plan.security.as_ref().filter(|_| rival != Rival::Plain);
-        if plan.secure && rival != Rival::Plain {
+        let security = plan.security.as_ref().filter(|_| rival != Contestant::Plain);
+        if plan.secure && rival != Contestant::Plain {
             endpoint = endpoint.secured();
         }
         let connection = Connection::open(&endpoint, security).await?;
@@ -206,14 +206,16 @@ impl<'a> Bench<'a> {
         let window = plan.in_flight / plan.connections
             + usize::from(number < plan.in_flight % plan.connections);
         let carrier = if plan.transport == Transport::Session {
-            Carrier::Session(Session::new(&connection, target, messages).await?)
+            WorkerTransport::Session(Session::new(&connection, target, messages).await?)
         } else {
-            Carrier::Unary(Box::new(Unary::new(&connection, target, messages, window).await?))
+            WorkerTransport::Unary(Box::new(
+                Unary::new(&connection, target, messages, window).await?,
+            ))
         };
-        Lane::new(carrier, number, window)
+        Worker::new(carrier, number, window)
     }
 
-    async fn drive(&self, lane: Lane<'_>, round: Round<'_>, tally: &RefCell<Tally>) {
+    async fn drive(&self, lane: Worker<'_>, round: Round<'_>, tally: &RefCell<Tally>) {
         let plan = self.plan;
         let rest = plan.transport == Transport::Rest;
         let lanes = if rest { plan.threads } else { plan.connections } as u64;
@@ -223,21 +225,21 @@ impl<'a> Bench<'a> {
         let schedule = Schedule::new(began, round.duration, pace, self.stop);
         let source = Source::new(plan, &self.known, schedule, round.number, number, lanes);
         match lane.carrier {
-            Carrier::Unary(unary) => {
+            WorkerTransport::Unary(unary) => {
                 lanes::drive(&*unary, source, lane.window, &lane.timer, tally).await;
             }
-            Carrier::Rest(rest) => {
+            WorkerTransport::Rest(rest) => {
                 lanes::drive(&rest, source, lane.window, &lane.timer, tally).await;
             }
-            Carrier::Session(session) => {
+            WorkerTransport::Session(session) => {
                 session.drive(source, lane.window, &lane.timer, tally).await;
             }
         }
     }
 }
 
-impl<'a> Lane<'a> {
-    fn new(carrier: Carrier<'a>, number: usize, window: usize) -> Result<Self, Error> {
+impl<'a> Worker<'a> {
+    fn new(carrier: WorkerTransport<'a>, number: usize, window: usize) -> Result<Self, Error> {
         let timer = Timer::new().map_err(system("a timer"))?;
         Ok(Self { carrier, number, window, timer })
     }

@@ -17,7 +17,7 @@ const OVERDUE_GROUPS_MAX: u64 = 10_000;
 
 /// The next step of a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum NextStep {
     /// Start an operation that was due at this time.
     Since(Instant),
     /// Start nothing before this time.
@@ -73,17 +73,17 @@ impl<'a> Schedule<'a> {
     }
 
     /// Returns the step at `now`. A due operation counts as issued.
-    pub(super) fn next(&mut self, now: Instant) -> Due {
+    pub(super) fn next(&mut self, now: Instant) -> NextStep {
         if now >= self.ends || self.stop.load(Ordering::Relaxed) {
-            return Due::Over;
+            return NextStep::Over;
         }
-        let Some(pace) = self.pace else { return Due::Since(now) };
+        let Some(pace) = self.pace else { return NextStep::Since(now) };
         let due = self.began + pace.offset(self.issued);
         if due > now {
-            return Due::At(due.min(self.ends).min(now + LOOK_UP));
+            return NextStep::At(due.min(self.ends).min(now + LOOK_UP));
         }
         self.issued += 1;
-        Due::Since(due)
+        NextStep::Since(due)
     }
 
     /// Returns the waits of the operations that were due before `now` and never issued, each with
@@ -177,9 +177,9 @@ mod tests {
         let stop = AtomicBool::new(false);
         let began = Instant::now();
         let mut schedule = Schedule::new(began, SECOND, None, &stop);
-        assert_eq!(schedule.next(began), Due::Since(began));
-        assert_eq!(schedule.next(began + SECOND / 2), Due::Since(began + SECOND / 2));
-        assert_eq!(schedule.next(began + SECOND), Due::Over);
+        assert_eq!(schedule.next(began), NextStep::Since(began));
+        assert_eq!(schedule.next(began + SECOND / 2), NextStep::Since(began + SECOND / 2));
+        assert_eq!(schedule.next(began + SECOND), NextStep::Over);
         assert_eq!(schedule.overdue(began + SECOND), []);
     }
 
@@ -190,15 +190,15 @@ mod tests {
         let pace = |lane| Some(Pace { rate: 100.0, lane, lanes: 2 });
         let mut schedule = Schedule::new(began, SECOND, pace(0), &stop);
         let mut second = Schedule::new(began, SECOND, pace(1), &stop);
-        assert_eq!(schedule.next(began), Due::Since(began));
-        assert_eq!(schedule.next(began), Due::At(began + Duration::from_millis(20)));
-        assert_eq!(second.next(began), Due::At(began + Duration::from_millis(10)));
+        assert_eq!(schedule.next(began), NextStep::Since(began));
+        assert_eq!(schedule.next(began), NextStep::At(began + Duration::from_millis(20)));
+        assert_eq!(second.next(began), NextStep::At(began + Duration::from_millis(10)));
         // The server stalls for 100 ms. Operations that were due meanwhile keep their due times.
         let now = began + Duration::from_millis(100);
         for millis in [20, 40, 60, 80, 100] {
-            assert_eq!(schedule.next(now), Due::Since(began + Duration::from_millis(millis)));
+            assert_eq!(schedule.next(now), NextStep::Since(began + Duration::from_millis(millis)));
         }
-        assert_eq!(schedule.next(now), Due::At(began + Duration::from_millis(120)));
+        assert_eq!(schedule.next(now), NextStep::At(began + Duration::from_millis(120)));
     }
 
     #[test]
@@ -207,7 +207,7 @@ mod tests {
         let began = Instant::now();
         let pace = Some(Pace { rate: 10.0, lane: 0, lanes: 1 });
         let mut schedule = Schedule::new(began, SECOND, pace, &stop);
-        assert!(matches!(schedule.next(began), Due::Since(_)));
+        assert!(matches!(schedule.next(began), NextStep::Since(_)));
         let overdue = schedule.overdue(began + SECOND * 3);
         let waits: Vec<u128> = overdue.iter().map(|(wait, _)| wait.as_millis()).collect();
         assert_eq!(waits, [900, 800, 700, 600, 500, 400, 300, 200, 100]);
@@ -224,7 +224,7 @@ mod tests {
     fn an_interrupt_ends_a_lane() {
         let stop = AtomicBool::new(true);
         let mut schedule = Schedule::new(Instant::now(), SECOND, None, &stop);
-        assert_eq!(schedule.next(Instant::now()), Due::Over);
+        assert_eq!(schedule.next(Instant::now()), NextStep::Over);
     }
 
     #[tokio::test]

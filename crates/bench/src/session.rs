@@ -14,7 +14,7 @@ use super::http2::{self, Connection};
 use super::lanes::{GRACE, record_unsent};
 use super::schedule::Timer;
 use super::tally::{Failure, Tally};
-use super::wire::{AnswerBody, Frames, Messages, Target, Wrong, read_answer};
+use super::wire::{Frames, InvalidResponse, Messages, SessionOutcome, Target, read_answer};
 use super::workload::{Job, Next, Source};
 
 /// An open stream.
@@ -170,18 +170,18 @@ impl<'a> Slots<'a> {
         now: Instant,
         out: &mut BytesMut,
         tally: &mut Tally,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), InvalidResponse> {
         let answer = read_answer(target, message)?;
         let slot = usize::try_from(answer.id).unwrap_or(usize::MAX);
         let Some(place @ Some(_)) = self.jobs.get_mut(slot) else {
-            return Err(Wrong("an answer to an operation that is not in flight"));
+            return Err(InvalidResponse("an answer to an operation that is not in flight"));
         };
         let mut job = place.take().expect("it was just seen");
         let outcome = match answer.body {
-            AnswerBody::Status(code, text) => {
+            SessionOutcome::Status(code, text) => {
                 Err(Failure::Status(code, String::from_utf8_lossy(text).into_owned()))
             }
-            AnswerBody::Message(content) => {
+            SessionOutcome::Message(content) => {
                 let checked = messages.check_operation(target, &job.ask, content);
                 match (checked, job.then.take()) {
                     (Ok(version), Some(then)) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::wire::Wrong;
+use super::wire::InvalidResponse;
 use super::workload::Kind;
 
 /// Shortest latency that is distinguished, in nanoseconds.
@@ -32,15 +32,15 @@ pub(super) enum Failure {
     /// The server answered with another HTTP status than 200.
     Http(u16, String),
     /// The answer is wrong.
-    Wrong(Wrong),
+    Wrong(InvalidResponse),
     /// The connection broke, or could not be opened.
     Transport(String),
     /// No answer came in time.
     Unanswered,
 }
 
-impl From<Wrong> for Failure {
-    fn from(wrong: Wrong) -> Self {
+impl From<InvalidResponse> for Failure {
+    fn from(wrong: InvalidResponse) -> Self {
         Self::Wrong(wrong)
     }
 }
@@ -78,7 +78,7 @@ impl Failure {
     fn example(&self) -> String {
         let text = match self {
             Self::Status(_, text) | Self::Http(_, text) | Self::Transport(text) => text,
-            Self::Wrong(Wrong(text)) => *text,
+            Self::Wrong(InvalidResponse(text)) => *text,
             Self::Unanswered => "no answer after the end of the round",
         };
         text.chars().take(EXAMPLE_CHARS).collect()
@@ -100,7 +100,7 @@ fn code_name(code: i32) -> String {
 
 /// The number of failures of one kind, and the first example.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-pub(super) struct Failed {
+pub(super) struct FailureCount {
     pub(super) count: u64,
     pub(super) example: String,
 }
@@ -109,7 +109,7 @@ pub(super) struct Failed {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tally {
     latencies: [Option<Histogram<u64>>; Kind::ALL.len()],
-    pub(super) failures: BTreeMap<String, Failed>,
+    pub(super) failures: BTreeMap<String, FailureCount>,
     /// Conditions that did not hold. Their operations count.
     pub(super) conflicts: u64,
     /// Operations that were due and never sent. Their wait until the end counts as latency, but
@@ -156,7 +156,7 @@ impl Tally {
         let failed = self
             .failures
             .entry(name)
-            .or_insert_with(|| Failed { count: 0, example: failure.example() });
+            .or_insert_with(|| FailureCount { count: 0, example: failure.example() });
         failed.count += 1;
     }
 
@@ -175,7 +175,7 @@ impl Tally {
             let mine = self
                 .failures
                 .entry(name)
-                .or_insert_with(|| Failed { count: 0, example: failed.example });
+                .or_insert_with(|| FailureCount { count: 0, example: failed.example });
             mine.count += failed.count;
         }
         self.conflicts += other.conflicts;
@@ -252,7 +252,7 @@ mod tests {
             Failure::Status(5, "another".to_owned()),
             Failure::Status(4, "x".repeat(1_000)),
             Failure::Http(429, String::new()),
-            Failure::Wrong(Wrong("the answer has another key")),
+            Failure::Wrong(InvalidResponse("the answer has another key")),
             Failure::Unanswered,
         ] {
             tally.record(Kind::Get, MILLI, Err(failure));

@@ -8,7 +8,7 @@ use super::Error;
 use super::http2::{Connection, Method};
 use super::lanes::Caller;
 use super::tally::Failure;
-use super::wire::{Ask, Frames, Messages, Target, Wrong};
+use super::wire::{BenchOp, Frames, InvalidResponse, Messages, Target};
 
 /// Makes calls over one connection.
 pub(super) struct Unary<'a> {
@@ -40,7 +40,7 @@ impl<'a> Unary<'a> {
             buffer: RefCell::new(BytesMut::new()),
         };
         // The first answer, whatever it is, proves that the server's settings have arrived.
-        match unary.call(Ask::Get { key: 0 }).await {
+        match unary.call(BenchOp::Get { key: 0 }).await {
             Err(failure @ (Failure::Transport(_) | Failure::Http(..))) => {
                 return Err(Error::Server(format!("the first call failed: {failure:?}")));
             }
@@ -51,12 +51,12 @@ impl<'a> Unary<'a> {
 }
 
 impl Caller for Unary<'_> {
-    async fn call(&self, ask: Ask) -> Result<u64, Failure> {
+    async fn call(&self, ask: BenchOp) -> Result<u64, Failure> {
         let method = match (self.target, &ask) {
             (Target::Echo, _) => &self.echo,
-            (_, Ask::Get { .. }) => &self.get,
-            (_, Ask::Put { .. }) => &self.put,
-            (_, Ask::Range { .. }) => &self.range,
+            (_, BenchOp::Get { .. }) => &self.get,
+            (_, BenchOp::Put { .. }) => &self.put,
+            (_, BenchOp::Range { .. }) => &self.range,
         };
         let frame = {
             let mut buffer = self.buffer.borrow_mut();
@@ -65,7 +65,7 @@ impl Caller for Unary<'_> {
         };
         let answer = method.call(frame).await?;
         let mut frames = Frames::default();
-        let mut version = Err(Wrong("an answer without a message"));
+        let mut version = Err(InvalidResponse("an answer without a message"));
         frames.feed(&answer, |message| {
             version = Ok(self.messages.check(self.target, &ask, message)?);
             Ok(())

@@ -9,8 +9,8 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::args::{Distribution, Plan, Workload};
 use super::keys::Chooser;
-use super::schedule::{Due, Pace, Schedule};
-use super::wire::Ask;
+use super::schedule::{NextStep, Pace, Schedule};
+use super::wire::BenchOp;
 
 /// Kinds of operations. The report distinguishes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,26 +82,26 @@ impl Mix {
 pub(super) struct Job {
     pub(super) kind: Kind,
     /// The first request.
-    pub(super) ask: Ask,
+    pub(super) ask: BenchOp,
     /// The second request of a read-modify-write.
-    pub(super) then: Option<Then>,
+    pub(super) then: Option<FollowUpWrite>,
     /// The time at which it was due. Its latency counts from then.
     pub(super) due: Instant,
 }
 
 /// The write of a read-modify-write.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Then {
+pub(super) struct FollowUpWrite {
     key: u64,
     revision: u64,
     conditional: bool,
 }
 
-impl Then {
+impl FollowUpWrite {
     /// Returns the write, after `version` was read.
-    pub(super) fn ask(self, version: u64) -> Ask {
+    pub(super) fn ask(self, version: u64) -> BenchOp {
         let if_version = self.conditional.then_some(version);
-        Ask::Put { key: self.key, revision: self.revision, if_version }
+        BenchOp::Put { key: self.key, revision: self.revision, if_version }
     }
 }
 
@@ -109,12 +109,12 @@ impl Then {
 /// yet. No operation then asks for a key that is still being stored.
 #[derive(Debug)]
 pub(super) struct KnownKeys {
-    inner: Mutex<Known>,
+    inner: Mutex<KeyCounts>,
     max: u64,
 }
 
 #[derive(Debug)]
-struct Known {
+struct KeyCounts {
     /// All keys below this exist.
     known: u64,
     /// The keys from `known` on: true if stored. At most as long as the operations in flight.
@@ -123,7 +123,7 @@ struct Known {
 
 impl KnownKeys {
     pub(super) fn new(keys: u64, max: u64) -> Self {
-        Self { inner: Mutex::new(Known { known: keys, pending: VecDeque::new() }), max }
+        Self { inner: Mutex::new(KeyCounts { known: keys, pending: VecDeque::new() }), max }
     }
 
     fn count(&self) -> u64 {
@@ -211,9 +211,9 @@ impl<'a> Source<'a> {
 
     pub(super) fn next(&mut self, now: Instant) -> Next {
         match self.schedule.next(now) {
-            Due::Since(due) => Next::Job(self.job(due)),
-            Due::At(at) => Next::At(at),
-            Due::Over => Next::Over,
+            NextStep::Since(due) => Next::Job(self.job(due)),
+            NextStep::At(at) => Next::At(at),
+            NextStep::Over => Next::Over,
         }
     }
 
@@ -225,7 +225,7 @@ impl<'a> Source<'a> {
             let key = self.known.begin();
             return Job {
                 kind,
-                ask: Ask::Put { key, revision, if_version: None },
+                ask: BenchOp::Put { key, revision, if_version: None },
                 then: None,
                 due,
             };
@@ -233,16 +233,16 @@ impl<'a> Source<'a> {
         let known = self.fixed.unwrap_or_else(|| self.known.count());
         let key = self.chooser.next(&mut self.random, known);
         let (ask, then) = match kind {
-            Kind::Get => (Ask::Get { key }, None),
-            Kind::Put | Kind::Insert => (Ask::Put { key, revision, if_version: None }, None),
+            Kind::Get => (BenchOp::Get { key }, None),
+            Kind::Put | Kind::Insert => (BenchOp::Put { key, revision, if_version: None }, None),
             Kind::Range => {
                 let limit = self.random.random_range(1..=self.range_max);
                 let least = u32::try_from(known - key).unwrap_or(u32::MAX).min(limit);
-                (Ask::Range { first: key, limit, least }, None)
+                (BenchOp::Range { first: key, limit, least }, None)
             }
             Kind::ReadModifyWrite => {
-                let then = Then { key, revision, conditional: self.conditional };
-                (Ask::Get { key }, Some(then))
+                let then = FollowUpWrite { key, revision, conditional: self.conditional };
+                (BenchOp::Get { key }, Some(then))
             }
         };
         Job { kind, ask, then, due }
@@ -255,7 +255,7 @@ impl<'a> Source<'a> {
 
     /// Notes that a job has ended. Called for each job.
     pub(super) fn ended(&self, job: &Job) {
-        if let (Kind::Insert, Ask::Put { key, .. }) = (job.kind, job.ask) {
+        if let (Kind::Insert, BenchOp::Put { key, .. }) = (job.kind, job.ask) {
             self.known.end(key);
         }
     }
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_seed_repeats_the_operations_and_rounds_differ() {
-        let of = |round| -> Vec<Ask> {
+        let of = |round| -> Vec<BenchOp> {
             jobs(&["--workload", "ycsb-a"], round, 500).iter().map(|job| job.ask).collect()
         };
         assert_eq!(of(1), of(1));
@@ -329,15 +329,15 @@ mod tests {
     fn read_modify_write_is_conditional_only_with_if_version() {
         let then = |words| jobs(words, 1, 100).iter().find_map(|job| job.then).expect("some");
         let plain = then(&["--workload", "ycsb-f"]).ask(7);
-        assert!(matches!(plain, Ask::Put { if_version: None, .. }));
+        assert!(matches!(plain, BenchOp::Put { if_version: None, .. }));
         let conditional = then(&["--workload", "ycsb-f", "--if-version"]).ask(7);
-        assert!(matches!(conditional, Ask::Put { if_version: Some(7), .. }));
+        assert!(matches!(conditional, BenchOp::Put { if_version: Some(7), .. }));
     }
 
     #[test]
     fn a_range_expects_what_must_be_there() {
         for job in jobs(&["--workload", "range", "--range-max", "50"], 1, 2_000) {
-            let Ask::Range { first, limit, least } = job.ask else { panic!("a range") };
+            let BenchOp::Range { first, limit, least } = job.ask else { panic!("a range") };
             assert!((1..=50).contains(&limit) && first < 1_000);
             assert_eq!(u64::from(least), u64::from(limit).min(1_000 - first));
         }

@@ -6,30 +6,30 @@
 
 use std::borrow::Cow;
 
-use super::yaml::Unreadable;
-use crate::util::text::{self, NotText};
+use super::yaml::YamlError;
+use crate::util::text::{self, DecodeError};
 
 /// Text, and what a reader should know about its encoding.
-pub(super) struct Decoded {
+pub(super) struct DecodedText {
     pub text: String,
     pub note: Option<&'static str>,
 }
 
 /// Decodes a file. `latin` says that ISO-8859-1 is allowed where the bytes are not UTF-8.
-pub(super) fn decode(bytes: &[u8], latin: bool) -> Result<Decoded, Unreadable> {
+pub(super) fn decode(bytes: &[u8], latin: bool) -> Result<DecodedText, YamlError> {
     match text::decode(bytes.to_vec()) {
         Ok(text) => {
             let note = "its letters outside of ASCII are read as UTF-8, where Spring Boot reads ISO-8859-1; \\uXXXX is the same for both";
             let note = (latin && !text.is_ascii()).then_some(note);
-            Ok(Decoded { text, note })
+            Ok(DecodedText { text, note })
         }
-        Err((_, NotText::Byte(_))) if latin => {
+        Err((_, DecodeError::Byte(_))) if latin => {
             let text = bytes.iter().copied().map(char::from).collect();
-            Ok(Decoded { text, note: Some("it is not UTF-8 and is read as ISO-8859-1") })
+            Ok(DecodedText { text, note: Some("it is not UTF-8 and is read as ISO-8859-1") })
         }
         Err((at, wrong)) => {
             let line = bytes[..at].split(|byte| *byte == b'\n').count() as u64;
-            Err(Unreadable { line, why: wrong.to_string() })
+            Err(YamlError { line, why: wrong.to_string() })
         }
     }
 }

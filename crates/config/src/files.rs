@@ -12,11 +12,11 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use super::decode::decode;
-use super::layers::{Item, Layers, Said, Target, line_of};
-use super::locations::{self, Place};
+use super::layers::{Item, Layers, SpringProperties, Target, line_of};
+use super::locations::{self, Location};
 use super::names::{canonical, shown};
 use super::problem::Origin;
-use super::yaml::{Entry, Unreadable};
+use super::yaml::{Entry, YamlError};
 use super::{meant, placeholder, profiles, properties, value, yaml};
 
 /// Largest configuration file.
@@ -67,19 +67,19 @@ impl Document {
 }
 
 /// The facts that decide which files and documents count.
-struct Choice<'a> {
-    said: &'a Said<'a>,
+struct FileSelection<'a> {
+    said: &'a SpringProperties<'a>,
     names: Vec<String>,
     profiles: Vec<String>,
 }
 
 impl Layers {
     /// Reads all files.
-    pub(super) fn files(&mut self, said: &Said<'_>) {
+    pub(super) fn files(&mut self, said: &SpringProperties<'_>) {
         let groups = self.places(said);
         let names = said.get("spring.config.name").map(|(_, text)| value::list(&text));
         let names = names.unwrap_or_else(|| vec!["application".to_owned()]);
-        let mut choice = Choice { said, names, profiles: Vec::new() };
+        let mut choice = FileSelection { said, names, profiles: Vec::new() };
         let plain: Vec<Vec<Document>> =
             groups.iter().map(|group| self.documents(&choice, group, None)).collect();
         if plain.iter().all(Vec::is_empty) && self.problems.is_empty() {
@@ -109,7 +109,7 @@ impl Layers {
     }
 
     /// Returns the places to look at, the weakest first.
-    fn places(&mut self, said: &Said<'_>) -> Vec<Vec<Place>> {
+    fn places(&mut self, said: &SpringProperties<'_>) -> Vec<Vec<Location>> {
         let working_dir = &said.sources.working_dir;
         let location = said.get("spring.config.location");
         let mut groups = if let Some(file) = &said.sources.file {
@@ -120,8 +120,8 @@ impl Layers {
             let text = file.to_string_lossy();
             let exists = working_dir.join(file).exists();
             match meant::path(&text, home).ok().filter(|_| !exists) {
-                Some(path) => vec![vec![Place::Chosen(path.into())]],
-                None => vec![vec![Place::Chosen(file.clone())]],
+                Some(path) => vec![vec![Location::Chosen(path.into())]],
+                None => vec![vec![Location::Chosen(file.clone())]],
             }
         } else {
             match location {
@@ -145,7 +145,7 @@ impl Layers {
         origin: &Origin,
         key: &str,
         text: &str,
-    ) -> Vec<Vec<Place>> {
+    ) -> Vec<Vec<Location>> {
         let mut skipped = Vec::new();
         let groups = locations::groups(text, directory, &mut |why| skipped.push(why));
         self.warnings.extend(skipped.into_iter().map(|why| format!("{origin}: {why}")));
@@ -156,7 +156,7 @@ impl Layers {
     }
 
     /// Returns the active profiles, the weakest first.
-    fn profiles(&mut self, said: &Said<'_>, plain: &[Vec<Document>]) -> Vec<String> {
+    fn profiles(&mut self, said: &SpringProperties<'_>, plain: &[Vec<Document>]) -> Vec<String> {
         // A document that depends on profiles cannot choose them.
         let free = || plain.iter().flatten().filter(|document| document.condition().is_none());
         let items: Vec<Item> = free()
@@ -229,8 +229,8 @@ impl Layers {
     /// Reads the documents of a group of places: the plain ones, or those of a profile.
     fn documents(
         &mut self,
-        choice: &Choice<'_>,
-        group: &[Place],
+        choice: &FileSelection<'_>,
+        group: &[Location],
         profile: Option<&str>,
     ) -> Vec<Document> {
         let files = group.iter().flat_map(|place| place.files(&choice.names, profile));
@@ -262,7 +262,7 @@ impl Layers {
                     |entries| Document { file: path.to_owned(), entries: elements(entries) };
                 documents.into_iter().map(document).collect()
             }
-            Err(Unreadable { line, why }) => {
+            Err(YamlError { line, why }) => {
                 self.problem(Some(line_of(path)(line)), "", shown_long(&why));
                 Vec::new()
             }
@@ -274,7 +274,7 @@ impl Layers {
         path: &Path,
         bytes: &[u8],
         is_properties: bool,
-    ) -> Result<Vec<Vec<Entry>>, Unreadable> {
+    ) -> Result<Vec<Vec<Entry>>, YamlError> {
         let decoded = decode(bytes, is_properties)?;
         if let Some(note) = decoded.note {
             self.warnings.push(format!("{}: {note}", path.display()));
@@ -283,7 +283,7 @@ impl Layers {
     }
 
     /// Adds the documents that count.
-    fn take(&mut self, choice: &Choice<'_>, documents: Vec<Document>, depth: usize) {
+    fn take(&mut self, choice: &FileSelection<'_>, documents: Vec<Document>, depth: usize) {
         for mut document in documents {
             let origin = line_of(&document.file);
             if !self.counts(choice, &document, &origin) {
@@ -312,7 +312,7 @@ impl Layers {
     /// True if the document's conditions on profiles and platform hold.
     fn counts(
         &mut self,
-        choice: &Choice<'_>,
+        choice: &FileSelection<'_>,
         document: &Document,
         origin: &dyn Fn(u64) -> Origin,
     ) -> bool {
@@ -341,7 +341,7 @@ impl Layers {
     /// Reads the files that a document imports. Paths are relative to the document's file.
     fn import(
         &mut self,
-        choice: &Choice<'_>,
+        choice: &FileSelection<'_>,
         file: &Path,
         origin: &Origin,
         import: &str,
@@ -362,12 +362,14 @@ impl Layers {
             "spring.config.import",
             &import,
         ) {
-            let near = |place: Place| match place {
-                Place::File { path, must } => Place::File { path: directory.join(path), must },
-                Place::Directory(path) => Place::Directory(directory.join(path)),
-                chosen @ Place::Chosen(_) => chosen,
+            let near = |place: Location| match place {
+                Location::File { path, must } => {
+                    Location::File { path: directory.join(path), must }
+                }
+                Location::Directory(path) => Location::Directory(directory.join(path)),
+                chosen @ Location::Chosen(_) => chosen,
             };
-            let group: Vec<Place> = group.into_iter().map(near).collect();
+            let group: Vec<Location> = group.into_iter().map(near).collect();
             for profile in
                 std::iter::once(None).chain(choice.profiles.iter().map(|name| Some(name.as_str())))
             {
@@ -400,7 +402,7 @@ fn elements(entries: Vec<Entry>) -> Vec<Entry> {
         match numbered(&entry.path).filter(|(head, _)| lists.contains_key(head)) {
             Some((path, 0)) => {
                 let items = lists.get(&path).into_iter().flatten().map(|(_, text)| text.clone());
-                let value = yaml::Given::List(items.collect());
+                let value = yaml::RawValue::List(items.collect());
                 gathered.push(Entry { path, line: entry.line, value });
             }
             Some(_) => {}

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::yaml::{Entry, Given};
+use super::yaml::{Entry, RawValue};
 
 /// Reads an object. An error says why the text is none.
 pub(super) fn parse(text: &str) -> Result<Vec<Entry>, String> {
@@ -26,12 +26,12 @@ fn flatten(value: &Value, path: &str, entries: &mut Vec<Entry>) {
             }
             return;
         }
-        Value::Null | Value::Object(_) => Given::Nothing,
+        Value::Null | Value::Object(_) => RawValue::Nothing,
         Value::Array(items) if items.iter().any(|item| item.is_array() || item.is_object()) => {
-            Given::Nested
+            RawValue::Nested
         }
-        Value::Array(items) => Given::List(items.iter().map(plain).collect()),
-        other => Given::Text(plain(other)),
+        Value::Array(items) => RawValue::List(items.iter().map(plain).collect()),
+        other => RawValue::Text(plain(other)),
     };
     entries.push(Entry { path: path.to_owned(), line: 1, value: given });
 }

@@ -14,7 +14,7 @@ use super::placeholder;
 use super::problem::{Origin, Problem};
 use super::table::{FOREIGN, KEYS, REFUSED};
 use super::value;
-use super::yaml::{Entry, Given};
+use super::yaml::{Entry, RawValue};
 
 /// The sections whose keys are this program's. An unknown key below them stops the start.
 const SECTIONS: [&str; 3] = ["kvstore", "server", "logging"];
@@ -67,7 +67,7 @@ pub(super) struct Layers {
 }
 
 /// The meaning of a path.
-enum Meaning {
+enum PathKind {
     Target(Target, Option<&'static str>),
     /// The beginning of some keys.
     Section,
@@ -78,12 +78,12 @@ enum Meaning {
 }
 
 /// Spring's own properties from outside of files. They choose the files.
-pub(super) struct Said<'a> {
+pub(super) struct SpringProperties<'a> {
     pub sources: &'a Sources,
     json: Vec<Entry>,
 }
 
-impl Said<'_> {
+impl SpringProperties<'_> {
     /// Returns the strongest value of `path` that is not empty.
     pub(super) fn get(&self, path: &str) -> Option<(Origin, String)> {
         let name = canonical(path);
@@ -111,14 +111,14 @@ pub(super) fn row(path: &str) -> Option<usize> {
     KEYS.iter().position(|key| key.path == path)
 }
 
-fn meaning(path: &str) -> Meaning {
+fn meaning(path: &str) -> PathKind {
     let name = canonical(path);
     let below = |head: &str| {
         name.strip_prefix(&canonical(head))
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     };
     if let Some(index) = KEYS.iter().position(|key| canonical(key.path) == name) {
-        return Meaning::Target(Target::Key(index), None);
+        return PathKind::Target(Target::Key(index), None);
     }
     if let Some(logger) = path.splitn(3, '.').nth(2).filter(|_| name.starts_with("logging.level."))
     {
@@ -127,32 +127,32 @@ fn meaning(path: &str) -> Meaning {
             Some(index) => Target::Key(index),
             None => Target::Logger(logger.replace('.', "::")),
         };
-        return Meaning::Target(target, None);
+        return PathKind::Target(target, None);
     }
     if let Some((_, why)) = REFUSED.iter().find(|(head, _)| below(head)) {
-        return Meaning::Refused(why);
+        return PathKind::Refused(why);
     }
     if let Some((_, why)) = FOREIGN.iter().find(|(head, _)| below(head)) {
-        return Meaning::Target(Target::Foreign(name), Some(why));
+        return PathKind::Target(Target::Foreign(name), Some(why));
     }
     let head = format!("{name}.");
     if KEYS.iter().any(|key| canonical(key.path).starts_with(&head)) {
-        return Meaning::Section;
+        return PathKind::Section;
     }
     own_or_unknown(path, &name)
 }
 
 /// Tells a key of another program from a misspelled one of this program.
-fn own_or_unknown(path: &str, name: &str) -> Meaning {
+fn own_or_unknown(path: &str, name: &str) -> PathKind {
     let root = name.split('.').next().unwrap_or_default();
     let near = nearest(root, SECTIONS.into_iter());
     let meant = nearest(&path.to_ascii_lowercase(), KEYS.iter().map(|key| key.path));
     let misspelled = near == Some("kvstore") || (near.is_some() && meant.is_some());
     if SECTIONS.contains(&root) || misspelled {
-        return Meaning::Unknown;
+        return PathKind::Unknown;
     }
     let tail = format!(".{}", path.to_ascii_lowercase());
-    Meaning::Own(meant.filter(|key| key.ends_with(&tail)))
+    PathKind::Own(meant.filter(|key| key.ends_with(&tail)))
 }
 
 impl Layers {
@@ -160,7 +160,7 @@ impl Layers {
     pub(super) fn read(sources: &Sources) -> Self {
         let mut layers = Self::default();
         let json = layers.json(sources);
-        let said = Said { sources, json };
+        let said = SpringProperties { sources, json };
         layers.files(&said);
         layers.environment(&sources.environment);
         // These values have chosen the files already.
@@ -218,8 +218,8 @@ impl Layers {
         for Entry { path, line, value } in entries {
             let origin = origin(line);
             let (target, ignored) = match meaning(&path) {
-                Meaning::Section if value == Given::Nothing => continue,
-                Meaning::Own(meant) => {
+                PathKind::Section if value == RawValue::Nothing => continue,
+                PathKind::Own(meant) => {
                     if let Some(meant) = meant {
                         let path = shown(&path);
                         self.warnings
@@ -243,11 +243,11 @@ impl Layers {
                 Target::Foreign(_) => true,
             };
             let text = match value {
-                Given::Nothing => String::new(),
-                Given::Text(text) => text,
-                Given::List(items) if is_list => items.join(","),
-                Given::Nested if ignored.is_some() => "[...]".to_owned(),
-                Given::List(_) | Given::Nested => {
+                RawValue::Nothing => String::new(),
+                RawValue::Text(text) => text,
+                RawValue::List(items) if is_list => items.join(","),
+                RawValue::Nested if ignored.is_some() => "[...]".to_owned(),
+                RawValue::List(_) | RawValue::Nested => {
                     let wanted = if let Target::Key(index) = target {
                         KEYS[index].allowed()
                     } else {
@@ -269,15 +269,15 @@ impl Layers {
     /// Returns the target of `path`. Reports a problem when there is none.
     fn known(
         &mut self,
-        meaning: Meaning,
+        meaning: PathKind,
         path: &str,
         origin: &Origin,
     ) -> Option<(Target, Option<&'static str>)> {
         let message = match meaning {
-            Meaning::Target(target, ignored) => return Some((target, ignored)),
-            Meaning::Refused(why) => format!("is not supported: {why}"),
-            Meaning::Section => "is a section and takes no value".to_owned(),
-            Meaning::Own(_) | Meaning::Unknown => {
+            PathKind::Target(target, ignored) => return Some((target, ignored)),
+            PathKind::Refused(why) => format!("is not supported: {why}"),
+            PathKind::Section => "is a section and takes no value".to_owned(),
+            PathKind::Own(_) | PathKind::Unknown => {
                 let names = KEYS.iter().map(|key| key.path);
                 no_such("key", nearest(&path.to_ascii_lowercase(), names))
             }

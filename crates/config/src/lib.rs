@@ -14,6 +14,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 
 mod check;
+mod compat;
 mod decode;
 mod environment;
 mod files;
@@ -39,7 +40,7 @@ use kvstore_core::cluster;
 use kvstore_storage::util;
 
 pub use keys::Key;
-pub use memory::{Found, Memory, memory};
+pub use memory::{DetectedMemory, Memory, memory};
 pub use names::environment_name;
 pub use problem::{ConfigError, Origin, Problem};
 pub use settings::{
@@ -50,8 +51,9 @@ pub use settings::{
 pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};
 
+pub use crate::compat::root::*;
 use layers::{Item, Layers, Target, row};
-use memory::Fitted;
+use memory::DerivedSetting;
 
 /// Variables that begin as the server's do, but belong to the command line and the clients.
 pub const CLIENT_ENVIRONMENT: &[&str] = &[
@@ -89,7 +91,7 @@ pub struct Sources {
     /// The environment, such as [`environment()`] gives it.
     pub environment: Vec<(String, String)>,
     /// The memory of this machine, such as [`memory()`] finds it. `None`: as much as a node takes.
-    pub memory: Option<Found>,
+    pub memory: Option<DetectedMemory>,
 }
 
 impl Sources {
@@ -115,7 +117,7 @@ pub struct Setting {
 
 /// A valid configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Loaded {
+pub struct LoadedConfig {
     /// The values.
     pub config: Config,
     /// All values with their origin: the keys in the order of [`KEYS`], then loggers, then ignored
@@ -139,7 +141,7 @@ pub fn environment() -> Vec<(String, String)> {
 }
 
 /// Reads all layers. Returns all problems at once.
-pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
+pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
     let Layers { items, mut problems, notes, mut warnings } = Layers::read(sources);
     let mut config = Config::default();
     let mut bad: HashSet<Target> = HashSet::new();
@@ -174,7 +176,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     }
 
     let is_set = |key: &str| row(key).is_some_and(|index| last.contains_key(&Target::Key(index)));
-    for Fitted { key, text, origin } in memory::fit(&config, sources.memory, is_set) {
+    for DerivedSetting { key, text, origin } in memory::fit(&config, sources.memory, is_set) {
         let index = row(key).expect("the table has the key");
         KEYS[index].apply(&mut config, &text).expect("budgets are within the bounds of their keys");
         let setting = Setting { key: key.to_owned(), value: text, origin, ignored: None };
@@ -198,7 +200,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     if config.logging.file.is_none() {
         config.logging.file = config.logging.directory.as_ref().map(|path| path.join(LOG_FILE));
     }
-    Ok(Loaded { config, settings: listing(values), notes, warnings })
+    Ok(LoadedConfig { config, settings: listing(values), notes, warnings })
 }
 
 /// Returns the text of a placeholder's name: a variable, else a key of any layer, else a key's

@@ -16,7 +16,7 @@ pub(super) const DEFAULT: &str = "optional:./;optional:./config/;optional:./conf
 
 /// A place for configuration files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Location {
     /// All files of the configured names in a directory.
     Directory(PathBuf),
     /// One file, and those of profiles beside it: `kv.yml`, `kv-prod.yml`.
@@ -25,7 +25,7 @@ pub(super) enum Place {
     Chosen(PathBuf),
 }
 
-impl Place {
+impl Location {
     /// Returns the files to look for, the weakest first, and whether they have to exist.
     pub(super) fn files(&self, names: &[String], profile: Option<&str>) -> Vec<(PathBuf, bool)> {
         let within = |directory: &Path, names: &[String]| {
@@ -59,7 +59,7 @@ pub(super) fn groups(
     text: &str,
     working_dir: &Path,
     skipped: &mut dyn FnMut(String),
-) -> Result<Vec<Vec<Place>>, String> {
+) -> Result<Vec<Vec<Location>>, String> {
     let mut groups = Vec::new();
     for group in text.split(',') {
         let mut places = Vec::new();
@@ -75,7 +75,7 @@ fn places_of(
     location: &str,
     working_dir: &Path,
     skipped: &mut dyn FnMut(String),
-) -> Result<Vec<Place>, String> {
+) -> Result<Vec<Location>, String> {
     let (must, rest) = match location.strip_prefix("optional:") {
         Some(rest) => (false, rest.trim()),
         None => (true, location),
@@ -107,9 +107,9 @@ fn places_of(
             .into_iter()
             .map(|directory| {
                 if tail.is_empty() {
-                    Place::Directory(directory)
+                    Location::Directory(directory)
                 } else {
-                    Place::File { path: directory.join(tail), must: false }
+                    Location::File { path: directory.join(tail), must: false }
                 }
             })
             .collect());
@@ -122,9 +122,9 @@ fn places_of(
                 "there is no directory {name}; write optional:{name} if it may be absent"
             ));
         }
-        return Ok(vec![Place::Directory(path)]);
+        return Ok(vec![Location::Directory(path)]);
     }
-    Ok(vec![Place::File { path, must }])
+    Ok(vec![Location::File { path, must }])
 }
 
 /// Returns the directories directly below `path`, by name. Skips names that begin with `..`, in
@@ -147,14 +147,14 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Result<Vec<Vec<Place>>, String> {
+    fn read(text: &str) -> Result<Vec<Vec<Location>>, String> {
         groups(text, Path::new("/nowhere"), &mut |_| {})
     }
 
     #[test]
     fn locations_are_files_or_directories_in_groups() {
-        let directory = |path: &str| Place::Directory(path.into());
-        let file = |path: &str, must| Place::File { path: path.into(), must };
+        let directory = |path: &str| Location::Directory(path.into());
+        let file = |path: &str, must| Location::File { path: path.into(), must };
         assert_eq!(
             read("optional:file:./a/;optional:b/,file:/c.yml, optional:file:///d.properties"),
             Ok(vec![
@@ -176,13 +176,13 @@ mod tests {
 
     #[test]
     fn files_of_a_profile_stand_beside_the_plain_ones() {
-        let files = |place: Place, profile| {
+        let files = |place: Location, profile| {
             let found = place.files(&["kv".to_owned()], profile).into_iter();
             found.map(|(path, _)| path.display().to_string()).collect::<Vec<_>>()
         };
-        let directory = Place::Directory("d".into());
+        let directory = Location::Directory("d".into());
         assert_eq!(files(directory, Some("p")), ["d/kv-p.yaml", "d/kv-p.yml", "d/kv-p.properties"]);
-        let file = Place::File { path: "d/a.b.yml".into(), must: true };
+        let file = Location::File { path: "d/a.b.yml".into(), must: true };
         assert_eq!(files(file, Some("p")), ["d/a.b-p.yml"]);
     }
 

@@ -16,7 +16,7 @@ pub struct Memory(pub u64);
 
 /// The memory that this process can have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Found {
+pub struct DetectedMemory {
     /// Its bytes.
     pub bytes: u64,
     /// True if a limit of a container or service is lower than what the machine has.
@@ -60,7 +60,7 @@ impl Memory {
 }
 
 /// A value that follows from the memory.
-pub(super) struct Fitted {
+pub(super) struct DerivedSetting {
     pub(super) key: &'static str,
     pub(super) text: String,
     pub(super) origin: Origin,
@@ -70,16 +70,16 @@ pub(super) struct Fitted {
 /// `config`.
 pub(super) fn fit(
     config: &Config,
-    found: Option<Found>,
+    found: Option<DetectedMemory>,
     is_set: impl Fn(&'static str) -> bool,
-) -> Vec<Fitted> {
+) -> Vec<DerivedSetting> {
     let mut fitted = Vec::new();
     let mut memory = config.memory;
     if let Some(found) = found.filter(|found| found.bytes < memory.0 && !is_set(KEY)) {
         memory = Memory(found.bytes.max(Memory::LEAST));
         let origin =
             Origin::Found(if found.is_limited { "limit of the container" } else { "machine" });
-        fitted.push(Fitted { key: KEY, text: show_size(memory.0), origin });
+        fitted.push(DerivedSetting { key: KEY, text: show_size(memory.0), origin });
     }
     let (storage, limits) = (&config.storage, &config.limits);
     let in_flight = memory.share(limits.in_flight_size).max(limits.request_size);
@@ -89,7 +89,7 @@ pub(super) fn fit(
         (IN_FLIGHT, limits.in_flight_size, in_flight),
     ];
     let changed = budgets.into_iter().filter(|&(key, usual, now)| now != usual && !is_set(key));
-    fitted.extend(changed.map(|(key, _, now)| Fitted {
+    fitted.extend(changed.map(|(key, _, now)| DerivedSetting {
         key,
         text: show_size(now as u64),
         origin: Origin::Found(KEY),
@@ -98,7 +98,7 @@ pub(super) fn fit(
 }
 
 /// Returns a warning if budgets that were set do not fit into the memory that there is.
-pub(super) fn warn(config: &Config, found: Option<Found>) -> Option<String> {
+pub(super) fn warn(config: &Config, found: Option<DetectedMemory>) -> Option<String> {
     let bytes = found?.bytes;
     let storage = &config.storage;
     let budgets = 4 * storage.memtable_max_size as u64 + storage.block_cache_max_size as u64;
@@ -117,11 +117,11 @@ pub(super) fn warn(config: &Config, found: Option<Found>) -> Option<String> {
 
 /// Finds the memory that this process can have: that of the machine, or the lowest limit of the
 /// control groups that the process is in. Returns `None` if the system does not say.
-pub fn memory() -> Option<Found> {
+pub fn memory() -> Option<DetectedMemory> {
     memory_below(Path::new("/"))
 }
 
-fn memory_below(root: &Path) -> Option<Found> {
+fn memory_below(root: &Path) -> Option<DetectedMemory> {
     let read = |path: &str| fs::read_to_string(root.join(path)).ok();
     let text = read("proc/meminfo")?;
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
@@ -131,7 +131,7 @@ fn memory_below(root: &Path) -> Option<Found> {
     let hierarchies = mounts.lines().filter_map(|mount| Hierarchy::of(mount, &groups));
     let limit = hierarchies.filter_map(|hierarchy| hierarchy.limit(root)).min();
     let bytes = limit.map_or(machine, |limit| limit.min(machine));
-    Some(Found { bytes, is_limited: bytes < machine })
+    Some(DetectedMemory { bytes, is_limited: bytes < machine })
 }
 
 /// A mounted hierarchy of control groups that may limit memory.

@@ -6,13 +6,13 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-use super::yaml::{Entry, Given, Unreadable};
+use super::yaml::{Entry, RawValue, YamlError};
 
 /// Characters that the Java library treats as space within a line.
 const SPACES: [char; 3] = [' ', '\t', '\u{c}'];
 
 /// Reads the documents of a file.
-pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, Unreadable> {
+pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, YamlError> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let lines: Vec<&str> = text.split('\n').collect();
     let mut documents = vec![Vec::new()];
@@ -36,7 +36,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, Unreadable> {
         if line.is_empty() {
             continue;
         }
-        let entry = entry(&line, number).map_err(|why| Unreadable { line: number, why })?;
+        let entry = entry(&line, number).map_err(|why| YamlError { line: number, why })?;
         let Some(document) = documents.last_mut() else { break };
         document.retain(|known: &Entry| known.path != entry.path);
         document.push(entry);
@@ -67,7 +67,7 @@ fn entry(line: &str, number: u64) -> Result<Entry, String> {
     if rest.next_if(|c| matches!(c, '=' | ':')).is_some() {
         while rest.next_if(|c| SPACES.contains(c)).is_some() {}
     }
-    let value = Given::Text(unescaped(&mut rest, |_| false)?);
+    let value = RawValue::Text(unescaped(&mut rest, |_| false)?);
     Ok(Entry { path: path.trim().to_owned(), line: number, value })
 }
 
@@ -108,7 +108,7 @@ mod tests {
     fn pairs(text: &str) -> Vec<(String, u64, String)> {
         let documents = parse(text).expect("the text is a properties file");
         let shown = |entry: Entry| match entry.value {
-            Given::Text(value) => (entry.path, entry.line, value),
+            RawValue::Text(value) => (entry.path, entry.line, value),
             other => panic!("{other:?}"),
         };
         documents.into_iter().flatten().map(shown).collect()

@@ -56,7 +56,7 @@ impl World {
         self
     }
 
-    fn load(&self) -> Loaded {
+    fn load(&self) -> LoadedConfig {
         match load(&self.sources) {
             Ok(loaded) => loaded,
             Err(error) => panic!("refused:\n{error}"),
@@ -68,7 +68,7 @@ impl World {
     }
 }
 
-fn shown(loaded: &Loaded, key: &str) -> (String, String) {
+fn shown(loaded: &LoadedConfig, key: &str) -> (String, String) {
     let found = loaded.settings.iter().find(|setting| setting.key == key);
     let setting = found.unwrap_or_else(|| panic!("{key} is not listed"));
     (setting.value.clone(), setting.origin.to_string())
@@ -430,7 +430,8 @@ fn secrets_are_never_shown() {
 
 #[test]
 fn budgets_follow_from_the_memory_unless_they_are_set() {
-    let found = |mebibytes: u64, is_limited| Some(Found { bytes: mebibytes << 20, is_limited });
+    let found =
+        |mebibytes: u64, is_limited| Some(DetectedMemory { bytes: mebibytes << 20, is_limited });
     let with = |memory, assignments: &[&str]| {
         let mut world = World::new();
         world.sources.memory = memory;

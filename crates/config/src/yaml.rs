@@ -24,12 +24,12 @@ pub(super) struct Entry {
     pub path: String,
     /// The line on which the value begins, from 1.
     pub line: u64,
-    pub value: Given,
+    pub value: RawValue,
 }
 
 /// A value as it stands in the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Given {
+pub(super) enum RawValue {
     /// Nothing, `~`, `null` or `{}`.
     Nothing,
     Text(String),
@@ -38,7 +38,7 @@ pub(super) enum Given {
     Nested,
 }
 
-impl Given {
+impl RawValue {
     /// Returns the value as one text, with commas between the items of a list. `None` for nested
     /// lists.
     pub(super) fn text(&self) -> Option<String> {
@@ -53,13 +53,13 @@ impl Given {
 
 /// The text cannot be read. Holds the line, from 1, and the reason.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unreadable {
+pub(super) struct YamlError {
     pub line: u64,
     pub why: String,
 }
 
 #[derive(Debug, Clone)]
-struct Node {
+struct YamlNode {
     line: u64,
     /// Number of nodes in this subtree, this one included.
     size: usize,
@@ -72,22 +72,22 @@ struct Node {
 enum Content {
     Null,
     Text(String),
-    List(Vec<Node>),
-    Map(Vec<(Node, Node)>),
+    List(Vec<YamlNode>),
+    Map(Vec<(YamlNode, YamlNode)>),
 }
 
 /// A list or mapping whose end has not come yet. Keys and values of a mapping alternate in `items`.
-struct Open {
+struct OpenCollection {
     line: u64,
     anchor: usize,
     is_map: bool,
-    items: Vec<Node>,
+    items: Vec<YamlNode>,
 }
 
 /// Reads all documents of a file.
-pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, Unreadable> {
+pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, YamlError> {
     let text = super::decode::plain_spaces(text);
-    let document = |root: Node| {
+    let document = |root: YamlNode| {
         let mut entries = Vec::new();
         match root.content {
             Content::Null => {}
@@ -101,15 +101,15 @@ pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, Unreadable> {
     trees(&text)?.into_iter().map(document).collect()
 }
 
-fn unreadable<T>(line: u64, why: impl Into<String>) -> Result<T, Unreadable> {
-    Err(Unreadable { line, why: why.into() })
+fn unreadable<T>(line: u64, why: impl Into<String>) -> Result<T, YamlError> {
+    Err(YamlError { line, why: why.into() })
 }
 
 /// Returns the documents as trees.
-fn trees(text: &str) -> Result<Vec<Node>, Unreadable> {
+fn trees(text: &str) -> Result<Vec<YamlNode>, YamlError> {
     let mut builder = Builder::default();
     for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| Unreadable {
+        let (event, span) = event.map_err(|error| YamlError {
             line: u64::try_from(error.marker().line()).unwrap_or(0),
             why: format!("not YAML: {}", error.info()),
         })?;
@@ -120,20 +120,20 @@ fn trees(text: &str) -> Result<Vec<Node>, Unreadable> {
 
 #[derive(Default)]
 struct Builder {
-    open: Vec<Open>,
-    anchors: HashMap<usize, Node>,
+    open: Vec<OpenCollection>,
+    anchors: HashMap<usize, YamlNode>,
     nodes: usize,
-    documents: Vec<Node>,
+    documents: Vec<YamlNode>,
 }
 
 impl Builder {
-    fn event(&mut self, event: Event<'_>, line: u64) -> Result<(), Unreadable> {
+    fn event(&mut self, event: Event<'_>, line: u64) -> Result<(), YamlError> {
         match event {
             Event::Scalar(text, style, anchor, _) => {
                 let null = style == ScalarStyle::Plain
                     && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let content = if null { Content::Null } else { Content::Text(text.into_owned()) };
-                self.node(Node { line, size: 1, depth: 1, content }, anchor)
+                self.node(YamlNode { line, size: 1, depth: 1, content }, anchor)
             }
             Event::SequenceStart(_, anchor, _) => self.begin(line, anchor, false),
             Event::MappingStart(_, anchor, _) => self.begin(line, anchor, true),
@@ -153,16 +153,16 @@ impl Builder {
         }
     }
 
-    fn begin(&mut self, line: u64, anchor: usize, is_map: bool) -> Result<(), Unreadable> {
+    fn begin(&mut self, line: u64, anchor: usize, is_map: bool) -> Result<(), YamlError> {
         if self.open.len() >= DEPTH_MAX {
             return unreadable(line, format!("nested deeper than {DEPTH_MAX} levels"));
         }
-        self.open.push(Open { line, anchor, is_map, items: Vec::new() });
+        self.open.push(OpenCollection { line, anchor, is_map, items: Vec::new() });
         Ok(())
     }
 
     /// Adds a complete node to the list or mapping around it.
-    fn node(&mut self, node: Node, anchor: usize) -> Result<(), Unreadable> {
+    fn node(&mut self, node: YamlNode, anchor: usize) -> Result<(), YamlError> {
         // Inner nodes are counted again in each node around them, at most once for each level.
         self.nodes = self.nodes.saturating_add(node.size);
         if self.nodes > NODES_MAX * DEPTH_MAX || node.size > NODES_MAX {
@@ -183,15 +183,15 @@ impl Builder {
 }
 
 /// Builds the node of a list or mapping that has ended.
-fn closed(open: Open) -> Result<Node, Unreadable> {
+fn closed(open: OpenCollection) -> Result<YamlNode, YamlError> {
     let size = 1 + open.items.iter().map(|item| item.size).sum::<usize>();
     let depth = 1 + open.items.iter().map(|item| item.depth).max().unwrap_or(0);
     let content = if open.is_map { mapping(open.items)? } else { Content::List(open.items) };
-    Ok(Node { line: open.line, size, depth, content })
+    Ok(YamlNode { line: open.line, size, depth, content })
 }
 
 /// Pairs keys with values, and adds the pairs of merge keys (`<<: *base`).
-fn mapping(items: Vec<Node>) -> Result<Content, Unreadable> {
+fn mapping(items: Vec<YamlNode>) -> Result<Content, YamlError> {
     let mut pairs = Vec::with_capacity(items.len() / 2);
     let mut merged = Vec::new();
     let mut items = items.into_iter();
@@ -209,7 +209,7 @@ fn mapping(items: Vec<Node>) -> Result<Content, Unreadable> {
                 return unreadable(line, "a merge key takes a mapping or a list of mappings");
             };
             for (key, value) in inherited {
-                let known = |pair: &(Node, Node)| key_text(&pair.0) == key_text(&key);
+                let known = |pair: &(YamlNode, YamlNode)| key_text(&pair.0) == key_text(&key);
                 if !pairs.iter().any(known) {
                     pairs.push((key, value));
                 }
@@ -220,14 +220,14 @@ fn mapping(items: Vec<Node>) -> Result<Content, Unreadable> {
 }
 
 /// Returns the text of a key, without Spring's brackets around keys with special characters.
-fn key_text(node: &Node) -> Option<&str> {
+fn key_text(node: &YamlNode) -> Option<&str> {
     let Content::Text(text) = &node.content else { return None };
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     Some(bare.trim())
 }
 
 /// Appends the values below `node`. The recursion ends at [`DEPTH_MAX`].
-fn flatten(node: &Node, prefix: &str, entries: &mut Vec<Entry>) -> Result<(), Unreadable> {
+fn flatten(node: &YamlNode, prefix: &str, entries: &mut Vec<Entry>) -> Result<(), YamlError> {
     let value = match &node.content {
         Content::Map(pairs) if !pairs.is_empty() => {
             for (key, value) in pairs {
@@ -240,22 +240,22 @@ fn flatten(node: &Node, prefix: &str, entries: &mut Vec<Entry>) -> Result<(), Un
             }
             return Ok(());
         }
-        Content::Null | Content::Map(_) => Given::Nothing,
-        Content::Text(text) => Given::Text(text.clone()),
+        Content::Null | Content::Map(_) => RawValue::Nothing,
+        Content::Text(text) => RawValue::Text(text.clone()),
         Content::List(items) => list(items),
     };
     entries.push(Entry { path: prefix.to_owned(), line: node.line, value });
     Ok(())
 }
 
-/// Returns a list of plain values, or [`Given::Nested`].
-fn list(items: &[Node]) -> Given {
+/// Returns a list of plain values, or [`RawValue::Nested`].
+fn list(items: &[YamlNode]) -> RawValue {
     let texts = items.iter().map(|item| match &item.content {
         Content::Text(text) => Some(text.clone()),
         Content::Null => Some(String::new()),
         _ => None,
     });
-    texts.collect::<Option<Vec<_>>>().map_or(Given::Nested, Given::List)
+    texts.collect::<Option<Vec<_>>>().map_or(RawValue::Nested, RawValue::List)
 }
 
 #[cfg(test)]
@@ -267,10 +267,10 @@ mod tests {
     fn lines(text: &str) -> Vec<(String, u64, String)> {
         let entries = parse(text).expect("the text is YAML").into_iter().flatten();
         let show = |value| match value {
-            Given::Nothing => "-".to_owned(),
-            Given::Text(text) => text,
-            Given::List(items) => items.join("|"),
-            Given::Nested => "nested".to_owned(),
+            RawValue::Nothing => "-".to_owned(),
+            RawValue::Text(text) => text,
+            RawValue::List(items) => items.join("|"),
+            RawValue::Nested => "nested".to_owned(),
         };
         entries.map(|entry| (entry.path, entry.line, show(entry.value))).collect()
     }

@@ -6,6 +6,7 @@
 pub mod access;
 pub mod cluster;
 pub mod command;
+mod compat;
 pub mod error;
 pub mod telemetry;
 pub mod ticket;

@@ -2,6 +2,7 @@
 //!
 //! This crate is internal. Programs use these modules through the `kvstore` crate.
 
+mod compat;
 pub mod net;
 pub mod proto;
 

@@ -2,7 +2,7 @@
 //! with a new address.
 //!
 //! The handshake has proven the name of the node. This module checks what the node says of itself.
-//! [`Admits`] decides if the cluster takes it, and keeps the list of members.
+//! [`AdmissionHandler`] decides if the cluster takes it, and keeps the list of members.
 //!
 //! Callers: `service`. The side that asks is `join`.
 
@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 
 use super::handshake::{MEMBERS_MAX, write_member};
-use super::refusal::{Reason, Refusal};
+use super::refusal::{PeerRejection, Reason};
 use super::sessions::Session;
 use crate::cluster::{
-    Incarnation, NAME_BYTES_MAX, Newcomer, NodeName, Program, Standing, Weight, Zone, is_name,
+    Incarnation, JoiningNode, MembershipState, NAME_BYTES_MAX, NodeName, Release, Weight, Zone,
+    is_name,
 };
 use crate::net::Endpoint;
 use crate::proto::raft::{JoinRequest, JoinResponse, MemberAddress};
@@ -24,7 +25,7 @@ const ADDRESS_BYTES_MAX: usize = 253 + 6;
 
 /// The cluster with a newcomer in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Admitted {
+pub struct AdmissionResult {
     /// The number of this list of members: see [`revision`](crate::cluster::Formed::revision). It
     /// is larger than that of the last list without the newcomer.
     pub revision: u64,
@@ -46,24 +47,27 @@ pub struct Admitted {
 ///   again, here or elsewhere. [`Reason::AnotherIncarnation`] means that a member has its name.
 /// * It is called on a runtime, and dropped when the caller leaves or time is up. Work that it has
 ///   begun may still be finished.
-pub trait Admits: Send + Sync + 'static {
+pub trait AdmissionHandler: Send + Sync + 'static {
     /// Puts `newcomer` on the list, or says why not.
-    fn admit(&self, newcomer: Newcomer) -> BoxFuture<'static, Result<Admitted, Refusal>>;
+    fn admit(
+        &self,
+        newcomer: JoiningNode,
+    ) -> BoxFuture<'static, Result<AdmissionResult, PeerRejection>>;
 }
 
 /// The node behind `session`, which describes itself in `request`. Fails if it may not be a member,
 /// as far as this node knows.
 pub(super) fn newcomer(
     session: Session,
-    standing: &Standing,
+    standing: &MembershipState,
     request: JoinRequest,
-) -> Result<Newcomer, Refusal> {
+) -> Result<JoiningNode, PeerRejection> {
     session.check(standing)?;
     let refuse = |why: String| {
         let message = format!("node {} is not taken in: {why}", session.node);
-        Err(Refusal::new(Reason::NotAdmitted, message))
+        Err(PeerRejection::new(Reason::NotAdmitted, message))
     };
-    if let Standing::Formed(ours) = standing
+    if let MembershipState::Formed(ours) = standing
         && ours.members.len() >= MEMBERS_MAX
         && !ours.members.contains_key(&session.node)
     {
@@ -94,7 +98,7 @@ pub(super) fn newcomer(
         ));
     }
     let zone = (!zone.is_empty()).then_some(Zone(zone));
-    let program = program.map_or_else(Program::unknown, |program| Program {
+    let program = program.map_or_else(Release::unknown, |program| Release {
         release: program.release,
         oldest: program.oldest,
         newest: program.newest,
@@ -106,10 +110,10 @@ pub(super) fn newcomer(
     let Session { node: name, incarnation, .. } = session;
     let lost_meta = (lost_meta_replica > 0).then_some(lost_meta_replica);
     let weight = Weight(weight);
-    Ok(Newcomer { name, incarnation, address, weight, zone, program, lost_meta, returns })
+    Ok(JoiningNode { name, incarnation, address, weight, zone, program, lost_meta, returns })
 }
 
-impl Admitted {
+impl AdmissionResult {
     pub(super) fn into_response(self) -> JoinResponse {
         let members = self.members.into_iter().map(|(name, (incarnation, address))| {
             MemberAddress { member: Some(write_member(&name, incarnation)), address }

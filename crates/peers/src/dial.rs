@@ -14,10 +14,10 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-use super::handshake::{Calling, Peer};
-use super::local::Local;
-use super::refusal::{Refusal, describe};
-use super::secured::Secured;
+use super::handshake::{ClientHandshake, Peer};
+use super::local::LocalPeer;
+use super::refusal::{PeerRejection, describe};
+use super::secured::TlsInfo;
 use super::wire::{Io, Reader, Writer, greet};
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
 use crate::cluster::NodeName;
@@ -42,13 +42,13 @@ const KEEP_ALIVE: KeepAlive = KeepAlive {
 };
 
 /// A node that was reached.
-pub(super) struct Dialled {
+pub(super) struct PeerConnection {
     pub(super) client: RaftServiceClient<Channel>,
     pub(super) peer: Peer,
 }
 
 /// A direct lane whose stream is open.
-pub(super) struct Direct {
+pub(super) struct DirectStream {
     pub(super) reader: Reader,
     pub(super) writer: Writer,
     pub(super) peer: Peer,
@@ -62,7 +62,7 @@ pub(super) enum DialError {
     /// The node did not answer in time.
     Late,
     /// One of the two nodes refused the other.
-    Refused(Refusal),
+    Refused(PeerRejection),
 }
 
 impl fmt::Display for DialError {
@@ -75,15 +75,15 @@ impl fmt::Display for DialError {
     }
 }
 
-impl From<Refusal> for DialError {
-    fn from(refusal: Refusal) -> Self {
+impl From<PeerRejection> for DialError {
+    fn from(refusal: PeerRejection) -> Self {
         Self::Refused(refusal)
     }
 }
 
 impl From<Status> for DialError {
     fn from(status: Status) -> Self {
-        Refusal::of_status(&status)
+        PeerRejection::of_status(&status)
             .map_or_else(|| Self::Unreachable(describe(&status)), Self::Refused)
     }
 }
@@ -91,10 +91,10 @@ impl From<Status> for DialError {
 /// Connects to `node`, or to whichever node answers at `endpoint`, by gRPC. Both prove who they
 /// are.
 pub(super) async fn dial(
-    local: &Local,
+    local: &LocalPeer,
     node: Option<&NodeName>,
     endpoint: &Endpoint,
-) -> Result<Dialled, DialError> {
+) -> Result<PeerConnection, DialError> {
     within(async {
         let (io, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
         let channel = open_over(endpoint, KEEP_ALIVE, io).await.map_err(DialError::Unreachable)?;
@@ -105,7 +105,7 @@ pub(super) async fn dial(
         };
         let mut steps = GrpcSteps::new(client(HANDSHAKE_BYTES_MAX));
         let peer = handshake(local, node, secured.as_ref(), &mut steps).await?;
-        Ok(Dialled { client: client(MESSAGE_BYTES_MAX), peer })
+        Ok(PeerConnection { client: client(MESSAGE_BYTES_MAX), peer })
     })
     .await
 }
@@ -113,10 +113,10 @@ pub(super) async fn dial(
 /// Opens a direct lane to `node`. Both prove who they are. Returns `None` if the server at
 /// `endpoint` knows no direct lanes.
 pub(super) async fn dial_direct(
-    local: &Local,
+    local: &LocalPeer,
     node: &NodeName,
     endpoint: &Endpoint,
-) -> Result<Option<Direct>, DialError> {
+) -> Result<Option<DirectStream>, DialError> {
     let greeted = within(async {
         let (io, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
         Ok((greet(io, SILENCE_MAX).await, secured))
@@ -127,21 +127,21 @@ pub(super) async fn dial_direct(
         let (mut reader, writer) = halves;
         reader.trust();
         let opened = reader.messages::<ExchangeResponse>().next().await;
-        opened.ok_or_else(|| Refusal::malformed("the first reply"))??;
-        Ok(Some(Direct { reader, writer, peer }))
+        opened.ok_or_else(|| PeerRejection::malformed("the first reply"))??;
+        Ok(Some(DirectStream { reader, writer, peer }))
     })
     .await
 }
 
 /// Opens a connection to a node, over TLS if both have it.
 async fn open(
-    local: &Local,
+    local: &LocalPeer,
     endpoint: &Endpoint,
-) -> Result<(Box<dyn Io>, Option<Secured>), String> {
+) -> Result<(Box<dyn Io>, Option<TlsInfo>), String> {
     if let Some(security) = local.security() {
         match connect_secured(endpoint, &security.peer_client()).await {
             Ok(stream) => {
-                let secured = Secured::of(&stream)?;
+                let secured = TlsInfo::of(&stream)?;
                 return Ok((stream, Some(secured)));
             }
             Err(error) if !speaks_no_tls(&error) => return Err(error.to_string()),
@@ -204,13 +204,13 @@ impl Steps for GrpcSteps {
 }
 
 async fn handshake(
-    local: &Local,
+    local: &LocalPeer,
     node: Option<&NodeName>,
-    secured: Option<&Secured>,
+    secured: Option<&TlsInfo>,
     steps: &mut impl Steps,
 ) -> Result<Peer, DialError> {
     let standing = local.standing();
-    let calling = Calling::new(&local.who, &standing, node);
+    let calling = ClientHandshake::new(&local.who, &standing, node);
     let calling = if secured.is_some() { calling.over_tls() } else { calling };
     let secret = &local.secrets(secured)[0];
     let request = |step| HandshakeRequest { step: Some(step) };
@@ -219,12 +219,12 @@ async fn handshake(
     };
     let answer = steps.ask(request(handshake_request::Step::Hello(calling.hello()))).await;
     let Some(handshake_response::Step::Challenge(challenge)) = step(answer)? else {
-        return Err(Refusal::malformed("the handshake").into());
+        return Err(PeerRejection::malformed("the handshake").into());
     };
     let proof = calling.prove(secret, &challenge)?;
     let answer = steps.ask(request(handshake_request::Step::Proof(proof))).await;
     let Some(handshake_response::Step::Welcome(welcome)) = step(answer)? else {
-        return Err(Refusal::malformed("the handshake").into());
+        return Err(PeerRejection::malformed("the handshake").into());
     };
     let peer = calling.check(secret, &standing, &challenge, &welcome)?;
     local.check_certificate(&peer.node, secured)?;
@@ -233,7 +233,7 @@ async fn handshake(
 
 /// Takes the other node's error. Only the other node can tell that this one was removed: a refusal
 /// by this one says the same of the other.
-fn refused(local: &Local, status: Status) -> DialError {
+fn refused(local: &LocalPeer, status: Status) -> DialError {
     let error = DialError::from(status);
     if let DialError::Refused(refusal) = &error {
         local.heed(refusal);
@@ -241,7 +241,7 @@ fn refused(local: &Local, status: Status) -> DialError {
     error
 }
 
-impl Dialled {
+impl PeerConnection {
     /// A request that opens the stream or makes the call that the handshake allowed.
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);

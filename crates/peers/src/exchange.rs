@@ -25,7 +25,7 @@ use futures::{Stream, StreamExt as _};
 use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
-use super::refusal::Refusal;
+use super::refusal::PeerRejection;
 use super::traced::work_for;
 use crate::cluster::NodeName;
 use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
@@ -40,34 +40,34 @@ pub struct Exchange<M> {
     messages: M,
     /// Messages that have arrived and are not begun yet.
     arrived: vec::IntoIter<Frame>,
-    working: FuturesUnordered<Working>,
+    working: FuturesUnordered<PendingRequest>,
     working_bytes: usize,
     /// Ends when the peer must not be served further.
-    over: BoxFuture<'static, Refusal>,
+    over: BoxFuture<'static, PeerRejection>,
     end: Option<Result<(), Status>>,
 }
 
 /// A message that is being worked on.
-struct Working {
+struct PendingRequest {
     id: u64,
     bytes: usize,
     reply: BoxFuture<'static, Bytes>,
 }
 
-struct Finished {
+struct CompletedRequest {
     bytes: usize,
     frame: Frame,
 }
 
-impl Future for Working {
-    type Output = Finished;
+impl Future for PendingRequest {
+    type Output = CompletedRequest;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Finished> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CompletedRequest> {
         let (id, bytes) = (self.id, self.bytes);
-        self.reply
-            .as_mut()
-            .poll(context)
-            .map(|message| Finished { bytes, frame: Frame { id, message, traced: Bytes::new() } })
+        self.reply.as_mut().poll(context).map(|message| CompletedRequest {
+            bytes,
+            frame: Frame { id, message, traced: Bytes::new() },
+        })
     }
 }
 
@@ -76,7 +76,7 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
         from: NodeName,
         (receiver, tracer): (Arc<dyn Receiver>, Tracer),
         messages: M,
-        over: BoxFuture<'static, Refusal>,
+        over: BoxFuture<'static, PeerRejection>,
     ) -> Self {
         Self {
             from,
@@ -117,7 +117,7 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
         let bytes = frame.message.len() + FRAME_OVERHEAD_BYTES;
         let work = || self.receiver.receive(&self.from, frame.message);
         let reply = work_for(&frame.traced, &self.tracer, &self.from, work);
-        let mut working = Working { id: frame.id, bytes, reply };
+        let mut working = PendingRequest { id: frame.id, bytes, reply };
         match Pin::new(&mut working).poll(context) {
             Poll::Ready(finished) => Some(finished.frame),
             Poll::Pending => {

@@ -11,7 +11,7 @@
 //!   down.
 //! * A node ends if another data directory has its name, or if the lists of members differ.
 //!
-//! The result has to be durable before [`Local::set_formed`] tells others, because they will not
+//! The result has to be durable before [`LocalPeer::set_formed`] tells others, because they will not
 //! forget it. A node that ends earlier just begins again, even the one that decides.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,9 +22,9 @@ use tokio::time::sleep;
 
 use super::dial::{DialError, dial};
 use super::handshake::{Claim, Peer, check};
-use super::local::Local;
-use super::refusal::{Reason, Refusal};
-use crate::cluster::{Formed, NodeName, Standing};
+use super::local::LocalPeer;
+use super::refusal::{PeerRejection, Reason};
+use crate::cluster::{ClusterIdentity, MembershipState, NodeName};
 
 /// Longest wait between two rounds. The shortest is half of it.
 const ROUND_WAIT: Duration = Duration::from_millis(300);
@@ -35,13 +35,13 @@ const ROUND_WAIT: Duration = Duration::from_millis(300);
 /// # Errors
 ///
 /// The refusal of another node, if this one cannot become a member as it is set up.
-pub async fn form(local: &Local) -> Result<Formed, Refusal> {
+pub async fn form(local: &LocalPeer) -> Result<ClusterIdentity, PeerRejection> {
     let members = match local.standing() {
-        Standing::Forming(members) => members,
-        Standing::Formed(formed) => return Ok(formed),
-        Standing::Joining => {
+        MembershipState::Forming(members) => members,
+        MembershipState::Formed(formed) => return Ok(formed),
+        MembershipState::Joining => {
             let message = format!("node {} joins a cluster and founds none", local.who.node);
-            return Err(Refusal::new(Reason::NotReady, message));
+            return Err(PeerRejection::new(Reason::NotReady, message));
         }
     };
     let mut told = String::new();
@@ -62,7 +62,7 @@ pub async fn form(local: &Local) -> Result<Formed, Refusal> {
 /// The answers of the other members.
 type Round = BTreeMap<NodeName, Result<Peer, DialError>>;
 
-async fn meet(local: &Local, members: &BTreeSet<NodeName>) -> Round {
+async fn meet(local: &LocalPeer, members: &BTreeSet<NodeName>) -> Round {
     let others = members.iter().filter(|member| **member != local.who.node);
     join_all(others.map(async |node| {
         let answer = match local.places(node).into_iter().next() {
@@ -78,12 +78,12 @@ async fn meet(local: &Local, members: &BTreeSet<NodeName>) -> Round {
 
 /// The cluster, if the round decides it.
 fn conclude(
-    local: &Local,
+    local: &LocalPeer,
     members: &BTreeSet<NodeName>,
     round: &Round,
-) -> Result<Option<Formed>, Refusal> {
+) -> Result<Option<ClusterIdentity>, PeerRejection> {
     let mut met = BTreeMap::from([(local.who.node.clone(), local.who.incarnation)]);
-    let mut found: Option<(&NodeName, &Formed)> = None;
+    let mut found: Option<(&NodeName, &ClusterIdentity)> = None;
     for (node, answer) in round {
         match answer {
             Err(DialError::Refused(refusal)) if refusal.reason.is_final() => {
@@ -98,7 +98,7 @@ fn conclude(
                 if let Some((other, first)) = found
                     && first.cluster != formed.cluster
                 {
-                    return Err(Refusal::new(
+                    return Err(PeerRejection::new(
                         Reason::AnotherCluster,
                         format!(
                             "node {other} belongs to cluster {}, node {node} to cluster {}; correct kvstore.cluster.members",
@@ -115,7 +115,7 @@ fn conclude(
     }
     let decides = members.first() == Some(&local.who.node);
     let all_met = met.len() == members.len();
-    Ok((decides && all_met).then(|| Formed::new(met, local.who.shards)))
+    Ok((decides && all_met).then(|| ClusterIdentity::new(met, local.who.shards)))
 }
 
 /// The nodes that the cluster still waits for, and why.

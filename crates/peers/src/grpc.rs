@@ -13,9 +13,9 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::files::Sending;
+use super::files::OutgoingTransfers;
 use super::link::Link;
-use super::local::Local;
+use super::local::LocalPeer;
 use super::progress::Progress;
 use crate::cluster::NodeName;
 use crate::transport::{Failure, Lane, Transport};
@@ -25,23 +25,23 @@ use crate::util::fs::FileSystem;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends to the other nodes of the cluster.
-pub struct GrpcTransport {
-    local: Arc<Local>,
+pub struct PeerTransport {
+    local: Arc<LocalPeer>,
     runtime: Handle,
     links: Mutex<HashMap<(NodeName, Lane), Link>>,
-    sending: Arc<Sending>,
-    sent: Arc<Sent>,
+    sending: Arc<OutgoingTransfers>,
+    sent: Arc<SentBytes>,
 }
 
 /// Bytes that were sent to other nodes since this one started, including those that never arrived.
 /// Any thread may read and count them.
 #[derive(Debug, Default)]
-pub struct Sent {
+pub struct SentBytes {
     messages: AtomicU64,
     files: AtomicU64,
 }
 
-impl Sent {
+impl SentBytes {
     /// Bytes of messages and their frames: entries, heartbeats, forwarded requests.
     pub fn messages(&self) -> u64 {
         self.messages.load(Ordering::Relaxed)
@@ -61,12 +61,16 @@ impl Sent {
     }
 }
 
-impl GrpcTransport {
+impl PeerTransport {
     /// Sends as the node `local`. Files come from `fs`, at most `files_rate` bytes a second for
     /// each transfer. Connections live on the runtime of this thread and end when this is dropped.
-    pub fn new(local: Arc<Local>, fs: Arc<dyn FileSystem>, files_rate: Option<NonZeroU64>) -> Self {
-        let sent = Arc::<Sent>::default();
-        let sending = Sending::new(fs, files_rate, Arc::clone(&sent));
+    pub fn new(
+        local: Arc<LocalPeer>,
+        fs: Arc<dyn FileSystem>,
+        files_rate: Option<NonZeroU64>,
+    ) -> Self {
+        let sent = Arc::<SentBytes>::default();
+        let sending = OutgoingTransfers::new(fs, files_rate, Arc::clone(&sent));
         Self { local, runtime: Handle::current(), links: Mutex::default(), sending, sent }
     }
 
@@ -76,7 +80,7 @@ impl GrpcTransport {
     }
 
     /// The bytes that were sent so far.
-    pub fn sent(&self) -> &Sent {
+    pub fn sent(&self) -> &SentBytes {
         &self.sent
     }
 
@@ -123,7 +127,7 @@ impl GrpcTransport {
     }
 }
 
-impl Transport for GrpcTransport {
+impl Transport for PeerTransport {
     /// Opens a stream if none is open or being made.
     fn reaches(&self, node: &NodeName) -> bool {
         let (idle, open, down) = {

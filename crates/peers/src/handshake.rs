@@ -1,4 +1,4 @@
-//! The handshake: both sides prove who they are. Pure: messages in, messages or a [`Refusal`] out.
+//! The handshake: both sides prove who they are. Pure: messages in, messages or a [`PeerRejection`] out.
 //!
 //! ```text
 //! caller                                            callee
@@ -47,8 +47,10 @@ use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 use uuid::Uuid;
 
-use super::refusal::{Reason, Refusal};
-use crate::cluster::{Formed, Incarnation, NAME_BYTES_MAX, NodeName, Standing, is_name, list};
+use super::refusal::{PeerRejection, Reason};
+use crate::cluster::{
+    ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, is_name, list,
+};
 use crate::proto::raft::{Challenge, Hello, Member, Proof, Welcome};
 use crate::util::coding::{put_slice, put_varint};
 
@@ -70,7 +72,7 @@ const CALLEE: [&[u8]; 2] = [b"kvstore peer 2 callee", b"kvstore peer 3 callee"];
 
 /// The identity of a node. It is fixed for as long as the node runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Who {
+pub struct PeerIdentity {
     /// Its name.
     pub node: NodeName,
     /// Its data directory.
@@ -144,7 +146,7 @@ impl Secret {
     }
 
     /// The refusal of a node that has proven another secret.
-    fn differs(&self) -> Refusal {
+    fn differs(&self) -> PeerRejection {
         if self.channel.is_none() {
             return secrets_differ();
         }
@@ -152,7 +154,7 @@ impl Secret {
             "the cluster secrets differ, or something between the two nodes ends TLS; have one line of {} in kvstore.security.dir in common on all nodes, and let them reach each other directly",
             crate::net::tls::SECRET
         );
-        Refusal::new(Reason::SecretsDiffer, message)
+        PeerRejection::new(Reason::SecretsDiffer, message)
     }
 }
 
@@ -163,7 +165,7 @@ impl std::fmt::Debug for Secret {
 }
 
 /// The caller's side of one handshake.
-pub(super) struct Calling {
+pub(super) struct ClientHandshake {
     hello: Hello,
 }
 
@@ -173,16 +175,20 @@ pub(super) struct Peer {
     pub(super) node: NodeName,
     pub(super) incarnation: Incarnation,
     /// Its cluster, once that is formed.
-    pub(super) formed: Option<Formed>,
+    pub(super) formed: Option<ClusterIdentity>,
     /// Opens one stream, or allows one call.
     pub(super) token: Bytes,
     /// How long the stream may last.
     pub(super) stream_age: Option<Duration>,
 }
 
-impl Calling {
+impl ClientHandshake {
     /// `who`, in `standing`, calls the node `to`, or whichever node answers.
-    pub(super) fn new(who: &Who, standing: &Standing, to: Option<&NodeName>) -> Self {
+    pub(super) fn new(
+        who: &PeerIdentity,
+        standing: &MembershipState,
+        to: Option<&NodeName>,
+    ) -> Self {
         let mut hello = Hello {
             version: PLAIN,
             node: who.node.0.clone(),
@@ -193,11 +199,11 @@ impl Calling {
             ..Hello::default()
         };
         match standing {
-            Standing::Forming(members) => {
+            MembershipState::Forming(members) => {
                 hello.members = members.iter().map(|member| member.0.clone()).collect();
             }
-            Standing::Joining => {}
-            Standing::Formed(formed) => {
+            MembershipState::Joining => {}
+            MembershipState::Formed(formed) => {
                 hello.cluster = uuid_bytes(formed.cluster);
                 hello.revision = formed.revision;
             }
@@ -216,9 +222,13 @@ impl Calling {
     }
 
     /// Makes the second step.
-    pub(super) fn prove(&self, secret: &Secret, challenge: &Challenge) -> Result<Proof, Refusal> {
+    pub(super) fn prove(
+        &self,
+        secret: &Secret,
+        challenge: &Challenge,
+    ) -> Result<Proof, PeerRejection> {
         if challenge.nonce.len() != RANDOM_BYTES {
-            return Err(Refusal::malformed("the challenge"));
+            return Err(PeerRejection::malformed("the challenge"));
         }
         let proof = secret.caller(&self.hello, challenge).finalize().into_bytes();
         Ok(Proof { proof: Bytes::copy_from_slice(&proof) })
@@ -228,13 +238,13 @@ impl Calling {
     pub(super) fn check(
         &self,
         secret: &Secret,
-        standing: &Standing,
+        standing: &MembershipState,
         challenge: &Challenge,
         welcome: &Welcome,
-    ) -> Result<Peer, Refusal> {
+    ) -> Result<Peer, PeerRejection> {
         let mac = secret.callee(&self.hello, challenge, welcome);
         mac.verify_slice(&welcome.proof).map_err(|_| secret.differs())?;
-        let malformed = || Refusal::malformed("the welcome");
+        let malformed = || PeerRejection::malformed("the welcome");
         let node = read_name(&welcome.node).ok_or_else(malformed)?;
         if !self.hello.to.is_empty() && welcome.node != self.hello.to {
             return Err(another_node(&node, &NodeName(self.hello.to.clone())));
@@ -242,9 +252,11 @@ impl Calling {
         let incarnation = Incarnation(read_uuid(&welcome.incarnation).ok_or_else(malformed)?);
         let formed = read_formed(welcome).ok_or_else(malformed)?;
         match (standing, &formed) {
-            (Standing::Forming(_), _) | (Standing::Joining, Some(_)) => {}
-            (Standing::Joining | Standing::Formed(_), None) => return Err(not_formed(&node)),
-            (Standing::Formed(ours), Some(theirs)) => {
+            (MembershipState::Forming(_), _) | (MembershipState::Joining, Some(_)) => {}
+            (MembershipState::Joining | MembershipState::Formed(_), None) => {
+                return Err(not_formed(&node));
+            }
+            (MembershipState::Formed(ours), Some(theirs)) => {
                 if theirs.cluster != ours.cluster {
                     let this = NodeName(self.hello.node.clone());
                     return Err(another_cluster(&node, theirs.cluster, &this, ours.cluster));
@@ -265,7 +277,7 @@ impl Calling {
 
 /// The callee's side of one handshake.
 #[derive(Debug)]
-pub(super) struct Called {
+pub(super) struct ServerHandshake {
     hello: Hello,
     challenge: Challenge,
     pub(super) node: NodeName,
@@ -295,10 +307,10 @@ pub(super) enum Claim {
     },
 }
 
-impl Called {
+impl ServerHandshake {
     /// Reads the first step, which came over TLS if `is_secured`.
-    pub(super) fn new(hello: Hello, is_secured: bool) -> Result<Self, Refusal> {
-        let malformed = || Refusal::malformed("the hello");
+    pub(super) fn new(hello: Hello, is_secured: bool) -> Result<Self, PeerRejection> {
+        let malformed = || PeerRejection::malformed("the hello");
         let version = if is_secured { SECURED } else { PLAIN };
         if hello.version != version || hello.nonce.len() != RANDOM_BYTES {
             return Err(malformed());
@@ -343,10 +355,10 @@ impl Called {
     pub(super) fn check(
         &self,
         secret: &Secret,
-        who: &Who,
-        standing: &Standing,
+        who: &PeerIdentity,
+        standing: &MembershipState,
         proof: &Proof,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PeerRejection> {
         if !self.proves(secret, proof) {
             return Err(secret.differs());
         }
@@ -354,12 +366,12 @@ impl Called {
             return Err(another_node(&who.node, &NodeName(self.hello.to.clone())));
         }
         let ours = match (standing, &self.claims) {
-            (Standing::Formed(ours), _) => ours,
-            (Standing::Forming(ours), Claims::Forming(theirs)) => {
+            (MembershipState::Formed(ours), _) => ours,
+            (MembershipState::Forming(ours), Claims::Forming(theirs)) => {
                 return self.check_founders(who, ours, theirs);
             }
-            (Standing::Forming(_), _) => return Err(not_formed(&who.node)),
-            (Standing::Joining, _) => return Err(joins(&who.node)),
+            (MembershipState::Forming(_), _) => return Err(not_formed(&who.node)),
+            (MembershipState::Joining, _) => return Err(joins(&who.node)),
         };
         match self.claims {
             Claims::Formed { cluster, .. } if cluster != ours.cluster => {
@@ -376,14 +388,14 @@ impl Called {
     /// Checks that the two found the same cluster.
     fn check_founders(
         &self,
-        who: &Who,
+        who: &PeerIdentity,
         ours: &BTreeSet<NodeName>,
         theirs: &BTreeSet<NodeName>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PeerRejection> {
         if theirs == ours && self.hello.shards == who.shards {
             return Ok(());
         }
-        Err(Refusal::new(
+        Err(PeerRejection::new(
             Reason::MembersDiffer,
             format!(
                 "node {} wants to form a cluster of {} with {} shards, node {} one of {} with {} shards; set the same kvstore.cluster.members and kvstore.hash-ring.shards on all nodes",
@@ -415,14 +427,14 @@ impl Called {
     pub(super) fn welcome(
         &self,
         secret: &Secret,
-        who: &Who,
-        standing: &Standing,
+        who: &PeerIdentity,
+        standing: &MembershipState,
         token: Bytes,
         stream_age: Option<Duration>,
     ) -> Welcome {
         let (cluster, members, revision) = match standing {
-            Standing::Forming(_) | Standing::Joining => (Bytes::new(), Vec::new(), 0),
-            Standing::Formed(formed) => {
+            MembershipState::Forming(_) | MembershipState::Joining => (Bytes::new(), Vec::new(), 0),
+            MembershipState::Formed(formed) => {
                 let members = formed.members.iter();
                 let members = members.map(|(name, it)| write_member(name, *it)).collect();
                 (uuid_bytes(formed.cluster), members, formed.revision)
@@ -449,14 +461,15 @@ impl Called {
 /// Checks that `node`, with this data directory, may have the role that it claims, according to
 /// `ours`.
 pub(super) fn check(
-    ours: &Formed,
+    ours: &ClusterIdentity,
     node: &NodeName,
     incarnation: Incarnation,
     claim: Claim,
-) -> Result<(), Refusal> {
+) -> Result<(), PeerRejection> {
     let members = || list(ours.members.keys());
-    let not_a_member = |message| Err(Refusal::new(Reason::NotAMember, message));
-    let another_incarnation = |message| Err(Refusal::new(Reason::AnotherIncarnation, message));
+    let not_a_member = |message| Err(PeerRejection::new(Reason::NotAMember, message));
+    let another_incarnation =
+        |message| Err(PeerRejection::new(Reason::AnotherIncarnation, message));
     match (ours.members.get(node), claim) {
         (Some(known), _) if *known == incarnation => Ok(()),
         // This node has yet to learn the list on which it is.
@@ -479,51 +492,51 @@ pub(super) fn check(
     }
 }
 
-fn secrets_differ() -> Refusal {
+fn secrets_differ() -> PeerRejection {
     let message = "the cluster secrets differ; set the same kvstore.cluster.secret on all nodes";
-    Refusal::new(Reason::SecretsDiffer, message)
+    PeerRejection::new(Reason::SecretsDiffer, message)
 }
 
-fn another_node(reached: &NodeName, meant: &NodeName) -> Refusal {
+fn another_node(reached: &NodeName, meant: &NodeName) -> PeerRejection {
     let message = format!(
         "this is node {reached}, not {meant}; correct the address of {meant} in kvstore.cluster.members"
     );
-    Refusal::new(Reason::AnotherNode, message)
+    PeerRejection::new(Reason::AnotherNode, message)
 }
 
-fn another_cluster(node: &NodeName, its: Uuid, this: &NodeName, ours: Uuid) -> Refusal {
+fn another_cluster(node: &NodeName, its: Uuid, this: &NodeName, ours: Uuid) -> PeerRejection {
     let message = format!(
         "node {node} belongs to cluster {its}, node {this} to cluster {ours}; correct kvstore.cluster.members, or kvstore.storage.data-dir of the node that is wrong here"
     );
-    Refusal::new(Reason::AnotherCluster, message)
+    PeerRejection::new(Reason::AnotherCluster, message)
 }
 
-fn shards_differ(node: &NodeName, its: u32, ours: u32) -> Refusal {
+fn shards_differ(node: &NodeName, its: u32, ours: u32) -> PeerRejection {
     let message = format!(
         "node {node} asks for {its} shards, this cluster has {ours}; empty its data directory and set kvstore.hash-ring.shards: {ours}"
     );
-    Refusal::new(Reason::ShardsDiffer, message)
+    PeerRejection::new(Reason::ShardsDiffer, message)
 }
 
-fn not_formed(node: &NodeName) -> Refusal {
+fn not_formed(node: &NodeName) -> PeerRejection {
     let message = format!("node {node} has not formed its cluster yet");
-    Refusal::new(Reason::NotReady, message)
+    PeerRejection::new(Reason::NotReady, message)
 }
 
-fn joins(node: &NodeName) -> Refusal {
-    Refusal::new(Reason::NotReady, format!("node {node} is about to join a cluster itself"))
+fn joins(node: &NodeName) -> PeerRejection {
+    PeerRejection::new(Reason::NotReady, format!("node {node} is about to join a cluster itself"))
 }
 
 /// The cluster of the node that answered, if it is formed. The outer `None` means that the message
 /// is malformed.
 #[expect(clippy::option_option, reason = "malformed, absent, there")]
-fn read_formed(welcome: &Welcome) -> Option<Option<Formed>> {
+fn read_formed(welcome: &Welcome) -> Option<Option<ClusterIdentity>> {
     if welcome.cluster.is_empty() {
         return welcome.members.is_empty().then_some(None);
     }
     let members = welcome.members.iter().map(read_member).collect::<Option<BTreeMap<_, _>>>()?;
     let cluster = read_uuid(&welcome.cluster)?;
-    Some(Some(Formed { cluster, revision: welcome.revision, members }))
+    Some(Some(ClusterIdentity { cluster, revision: welcome.revision, members }))
 }
 
 /// Reads a member; `None` if the message is malformed.

@@ -10,7 +10,7 @@
 //! * A member asks in the same way when its address has changed, or when it has forgotten the
 //!   answer.
 //!
-//! The result has to be durable before [`Local::set_formed`], as with `form`.
+//! The result has to be durable before [`LocalPeer::set_formed`], as with `form`.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::dial::{DialError, dial};
-use super::handshake::{MEMBERS_MAX, Who, read_member};
-use super::local::{Addresses, Local};
-use super::refusal::{Reason, Refusal};
+use super::handshake::{MEMBERS_MAX, PeerIdentity, read_member};
+use super::local::{Addresses, LocalPeer};
+use super::refusal::{PeerRejection, Reason};
 use super::service::ADMIT_TIMEOUT;
-use crate::cluster::{Formed, NodeName, Program, Standing};
+use crate::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
 use crate::net::Endpoint;
 use crate::proto::raft::{self, JoinRequest, JoinResponse};
 
@@ -34,7 +34,7 @@ const ANSWER_TIMEOUT: Duration = ADMIT_TIMEOUT.saturating_add(Duration::from_sec
 
 /// The details that a node tells of itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct About {
+pub struct JoinInfo {
     /// Where others reach it, `host:port`.
     pub address: String,
     /// Its share of the load compared with others: 1 to 1000.
@@ -42,16 +42,16 @@ pub struct About {
     /// The zone: nodes of one zone may fail together.
     pub zone: Option<String>,
     /// Its program.
-    pub program: Program,
+    pub program: Release,
     /// Its replica of the group that keeps the list of members, if that has lost its data.
     pub lost_meta: Option<u64>,
 }
 
 /// The answer to a node that is a member now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinResult {
     /// The cluster and its members, including this node.
-    pub formed: Formed,
+    pub formed: ClusterIdentity,
     /// Their addresses.
     pub addresses: Addresses,
     /// The number of this node's replica in the group that keeps the list of members.
@@ -68,7 +68,11 @@ pub struct Joined {
 /// # Errors
 ///
 /// The refusal of another node, if this one cannot be a member as it is set up.
-pub async fn join(local: &Local, seeds: &[Endpoint], about: &About) -> Result<Joined, Refusal> {
+pub async fn join(
+    local: &LocalPeer,
+    seeds: &[Endpoint],
+    about: &JoinInfo,
+) -> Result<JoinResult, PeerRejection> {
     let mut told = String::new();
     // True once a member knows this node's name with another data directory.
     let mut returns = false;
@@ -95,7 +99,7 @@ pub async fn join(local: &Local, seeds: &[Endpoint], about: &About) -> Result<Jo
         }
         let waits = waits.join("; ");
         if waits != told && !waits.is_empty() {
-            if matches!(local.standing(), Standing::Formed(_)) {
+            if matches!(local.standing(), MembershipState::Formed(_)) {
                 tracing::info!("no member knows yet where this one is reached now: {waits}");
             } else {
                 tracing::info!("this node has not joined the cluster yet: {waits}");
@@ -107,7 +111,7 @@ pub async fn join(local: &Local, seeds: &[Endpoint], about: &About) -> Result<Jo
 }
 
 /// The nodes to ask, each once.
-fn endpoints(local: &Local, seeds: &[Endpoint]) -> Vec<Endpoint> {
+fn endpoints(local: &LocalPeer, seeds: &[Endpoint]) -> Vec<Endpoint> {
     let addresses = local.addresses();
     let others = addresses.keys().filter(|node| **node != local.who.node);
     let mut endpoints = Vec::new();
@@ -120,8 +124,8 @@ fn endpoints(local: &Local, seeds: &[Endpoint]) -> Vec<Endpoint> {
 }
 
 /// True if there is no use in asking again.
-fn ends(local: &Local, refusal: &Refusal) -> bool {
-    let is_member = matches!(local.standing(), Standing::Formed(_));
+fn ends(local: &LocalPeer, refusal: &PeerRejection) -> bool {
+    let is_member = matches!(local.standing(), MembershipState::Formed(_));
     match refusal.reason {
         // A seed that leads a member to another cluster is wrong itself.
         Reason::AnotherCluster => !is_member,
@@ -132,12 +136,12 @@ fn ends(local: &Local, refusal: &Refusal) -> bool {
 }
 
 /// True if the cluster knows this node's name with another data directory.
-fn is_wiped(refusal: &Refusal) -> bool {
+fn is_wiped(refusal: &PeerRejection) -> bool {
     refusal.reason == Reason::AnotherIncarnation
 }
 
 /// Calls `endpoint`, and returns true if this node answers there. `None` if no answer came in time.
-pub async fn leads_here(local: &Local, endpoint: &Endpoint) -> Option<bool> {
+pub async fn leads_here(local: &LocalPeer, endpoint: &Endpoint) -> Option<bool> {
     match dial(local, Some(&local.who.node), endpoint).await {
         Ok(_) => Some(true),
         Err(DialError::Late) => None,
@@ -147,11 +151,11 @@ pub async fn leads_here(local: &Local, endpoint: &Endpoint) -> Option<bool> {
 
 /// Asks the node at `endpoint`. A node that `returns` gets its name back or nothing.
 async fn ask(
-    local: &Local,
+    local: &LocalPeer,
     endpoint: &Endpoint,
-    about: &About,
+    about: &JoinInfo,
     returns: bool,
-) -> Result<Joined, DialError> {
+) -> Result<JoinResult, DialError> {
     let dialled = dial(local, None, endpoint).await?;
     let request = dialled.request(JoinRequest {
         address: about.address.clone(),
@@ -169,26 +173,31 @@ async fn ask(
     let answer = timeout(ANSWER_TIMEOUT, client.join(request)).await.map_err(|_| {
         DialError::Unreachable(format!("node {} did not answer in {ANSWER_TIMEOUT:?}", peer.node))
     })?;
-    let malformed = || Refusal::malformed("the list of members");
+    let malformed = || PeerRejection::malformed("the list of members");
     let cluster = peer.formed.ok_or_else(malformed)?.cluster;
     let joined = read(&local.who, cluster, peer.node, answer?.into_inner());
     Ok(joined.ok_or_else(malformed)?)
 }
 
 /// Reads the answer of `via` to `who`; `None` if it is no list with `who` on it.
-fn read(who: &Who, cluster: Uuid, via: NodeName, response: JoinResponse) -> Option<Joined> {
+fn read(
+    who: &PeerIdentity,
+    cluster: Uuid,
+    via: NodeName,
+    response: JoinResponse,
+) -> Option<JoinResult> {
     let JoinResponse { members, revision, meta_replica } = response;
     if members.len() > MEMBERS_MAX {
         return None;
     }
-    let mut formed = Formed { cluster, revision, members: [].into() };
+    let mut formed = ClusterIdentity { cluster, revision, members: [].into() };
     let mut addresses = Addresses::new();
     for one in members {
         let (name, incarnation) = read_member(&one.member?)?;
         addresses.insert(name.clone(), one.address.parse().ok()?);
         formed.members.insert(name, incarnation);
     }
-    (formed.members.get(&who.node) == Some(&who.incarnation)).then_some(Joined {
+    (formed.members.get(&who.node) == Some(&who.incarnation)).then_some(JoinResult {
         formed,
         addresses,
         meta_replica,
@@ -214,7 +223,7 @@ mod tests {
 
     #[test]
     fn incomplete_list_of_members_is_refused() {
-        let who = Who { node: "n2".into(), incarnation: incarnation(2), shards: 4 };
+        let who = PeerIdentity { node: "n2".into(), incarnation: incarnation(2), shards: 4 };
         let read = |members| {
             let response = JoinResponse { members, revision: 5, meta_replica: 9 };
             read(&who, Uuid::nil(), "n1".into(), response)

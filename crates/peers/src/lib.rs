@@ -8,13 +8,13 @@
 //! | `refusal` | the reasons for which a node does not speak to another |
 //! | `secured` | the facts of a TLS connection, which the proofs cover |
 //! | `local` | this node: its name, its cluster, the addresses of the others |
-//! | `dial`, `link`, `grpc` | the side that sends: [`GrpcTransport`] |
+//! | `dial`, `link`, `grpc` | the side that sends: [`PeerTransport`] |
 //! | `sessions`, `exchange`, `service` | the side that is called: [`PeerService`] |
 //! | `wire` | the bytes of a direct lane |
 //! | `files/` | files from one node to another |
 //! | `form` | the first meeting of a cluster's members: [`form()`] |
 //! | `join` | a node that becomes a member of an existing cluster: [`join()`] |
-//! | `admit` | the side that is asked to let it in: [`Admits`] |
+//! | `admit` | the side that is asked to let it in: [`AdmissionHandler`] |
 //! | `batch` | frames that travel together |
 //! | `progress` | the progress of a transfer of files |
 //! | `round_trip` | how far away a node is |
@@ -33,18 +33,19 @@
 //!
 //! # Wiring
 //!
-//! 1. [`Local`] is made from the data directory's identity and the configuration.
+//! 1. [`LocalPeer`] is made from the data directory's identity and the configuration.
 //! 2. [`PeerService`] answers on the gRPC port.
 //! 3. If the node belongs to no cluster yet, [`form()`] or [`join()`] finds one. The result goes to
-//!    disk first, then to [`Local::set_formed`].
-//! 4. The replicas start with a [`GrpcTransport`], [`PeerService::receive_with`] and
+//!    disk first, then to [`LocalPeer::set_formed`].
+//! 4. The replicas start with a [`PeerTransport`], [`PeerService::receive_with`] and
 //!    [`PeerService::admit_with`].
 //!
-//! Whenever the list of members changes, it goes to disk first, then to [`Local::set_formed`] and
-//! [`Local::set_addresses`].
+//! Whenever the list of members changes, it goes to disk first, then to [`LocalPeer::set_formed`] and
+//! [`LocalPeer::set_addresses`].
 
 mod admit;
 mod batch;
+mod compat;
 mod dial;
 mod exchange;
 mod files;
@@ -68,19 +69,20 @@ use kvstore_core::{cluster, telemetry};
 use kvstore_net::{net, proto};
 use kvstore_storage::util;
 
-pub use self::admit::{Admits, Admitted};
+pub use self::admit::{AdmissionHandler, AdmissionResult};
 pub use self::form::form;
-pub use self::grpc::{GrpcTransport, Sent};
-pub use self::handshake::{Secret, Who};
-pub use self::join::{About, Joined, join, leads_here};
-pub use self::local::{Addresses, Local};
-pub use self::progress::{Copied, Progress};
-pub use self::refusal::{Reason, Refusal};
-pub use self::secured::Secured;
+pub use self::grpc::{PeerTransport, SentBytes};
+pub use self::handshake::{PeerIdentity, Secret};
+pub use self::join::{JoinInfo, JoinResult, join, leads_here};
+pub use self::local::{Addresses, LocalPeer};
+pub use self::progress::{Progress, TransferStatus};
+pub use self::refusal::{PeerRejection, Reason};
+pub use self::secured::TlsInfo;
 pub use self::service::{PeerServer, PeerService};
-pub use self::transport::Answers;
 use self::transport::IN_FLIGHT_BYTES_MAX;
+pub use self::transport::RequestHandler;
 pub use self::wire::{GREETING, Io};
+pub use crate::compat::root::*;
 
 /// Largest message on the wire: the bytes that may be in flight, and what is around them.
 const MESSAGE_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX + (1 << 20);

@@ -37,9 +37,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
-use super::dial::{DialError, Direct, dial, dial_direct, within};
-use super::grpc::Sent;
-use super::local::Local;
+use super::dial::{DialError, DirectStream, dial, dial_direct, within};
+use super::grpc::SentBytes;
+use super::local::LocalPeer;
 use super::refusal::describe;
 use super::round_trip::RoundTrip;
 use crate::cluster::NodeName;
@@ -68,10 +68,10 @@ pub(super) struct Link {
 }
 
 struct Shared {
-    local: Arc<Local>,
+    local: Arc<LocalPeer>,
     node: NodeName,
     lane: Lane,
-    sent: Arc<Sent>,
+    sent: Arc<SentBytes>,
     state: Mutex<State>,
     /// Wakes when a call waits.
     wanted: Notify,
@@ -135,10 +135,10 @@ impl Call {
 impl Link {
     /// The lane `lane` to `node`. Its task runs on `runtime`, and `sent` counts its bytes.
     pub(super) fn new(
-        local: Arc<Local>,
+        local: Arc<LocalPeer>,
         node: NodeName,
         lane: Lane,
-        sent: Arc<Sent>,
+        sent: Arc<SentBytes>,
         runtime: &Handle,
     ) -> Self {
         let state = State {
@@ -454,7 +454,7 @@ impl Stream for Outgoing {
 }
 
 /// The end of a stream.
-enum Ended {
+enum StreamEnd {
     /// The stream was drained. A new one may follow at once.
     Drained,
     /// The stream broke, for this reason. True if it had ever brought a reply.
@@ -488,8 +488,8 @@ async fn run(shared: Arc<Shared>) {
                     tracing::info!(node = %shared.node, lane = ?shared.lane, "reached again");
                 }
                 match serve(&shared, &endpoint, replies).await {
-                    Ended::Drained => continue,
-                    Ended::Broken(why, replied) => {
+                    StreamEnd::Drained => continue,
+                    StreamEnd::Broken(why, replied) => {
                         if replied {
                             wait = WAIT_FIRST;
                             broke = true;
@@ -529,7 +529,7 @@ async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, D
         gathered: false,
     };
     if let Some(direct) = dial_direct(&shared.local, &shared.node, endpoint).await? {
-        let Direct { mut reader, mut writer, peer } = direct;
+        let DirectStream { mut reader, mut writer, peer } = direct;
         let (calls, noting) = (outgoing(peer.stream_age).map(Ok), Arc::clone(shared));
         reader.tell_clock(move |theirs| noting.note_clock(theirs));
         // The task that reads replies writes the calls, too.
@@ -545,7 +545,7 @@ async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, D
 }
 
 /// Hands out replies until the stream ends.
-async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) -> Ended {
+async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) -> StreamEnd {
     shared.open();
     let mut moved = pin!(shared.local.left(&shared.node, endpoint));
     let mut replied = false;
@@ -556,7 +556,7 @@ async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) 
                     replied = true;
                     shared.complete(response.frames);
                 }
-                Ok(None) if shared.drained() => return Ended::Drained,
+                Ok(None) if shared.drained() => return StreamEnd::Drained,
                 Ok(None) => break "it ended the stream".to_owned(),
                 Err(status) => break describe(&status),
             },
@@ -569,7 +569,7 @@ async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) 
             () = &mut moved => break "its address has changed".to_owned(),
         }
     };
-    Ended::Broken(why, replied)
+    StreamEnd::Broken(why, replied)
 }
 
 #[cfg(test)]

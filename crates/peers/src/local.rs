@@ -11,10 +11,10 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::handshake::{Secret, Who};
-use super::refusal::{Reason, Refusal};
-use super::secured::Secured;
-use crate::cluster::{Formed, Incarnation, NodeName, Standing};
+use super::handshake::{PeerIdentity, Secret};
+use super::refusal::{PeerRejection, Reason};
+use super::secured::TlsInfo;
+use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use crate::net::Endpoint;
 use crate::net::tls::NodeSecurity;
 
@@ -23,7 +23,7 @@ pub type Addresses = BTreeMap<NodeName, Endpoint>;
 
 /// All addresses at which nodes may be reached.
 #[derive(Debug, Clone, Default)]
-struct Places {
+struct KnownAddresses {
     /// Those of the cluster's list.
     listed: Arc<Addresses>,
     /// Those that the nodes named themselves.
@@ -32,7 +32,7 @@ struct Places {
     configured: Addresses,
 }
 
-impl Places {
+impl KnownAddresses {
     /// The addresses of `node`, the most likely first.
     fn of(&self, node: &NodeName) -> Vec<Endpoint> {
         let mut places: Vec<Endpoint> = Vec::new();
@@ -50,13 +50,13 @@ impl Places {
 
 /// This node among its peers.
 #[derive(Debug)]
-pub struct Local {
-    pub(super) who: Who,
+pub struct LocalPeer {
+    pub(super) who: PeerIdentity,
     pub(super) secret: Secret,
     /// The reason for which this node lets no other one in.
     pub(super) closed: Option<String>,
-    standing: watch::Sender<Standing>,
-    places: watch::Sender<Places>,
+    standing: watch::Sender<MembershipState>,
+    places: watch::Sender<KnownAddresses>,
     /// The address at which each node answered last.
     answered: Mutex<Addresses>,
     expelled: watch::Sender<Option<Reason>>,
@@ -68,13 +68,13 @@ pub struct Local {
     security: OnceLock<Arc<NodeSecurity>>,
 }
 
-impl Local {
+impl LocalPeer {
     /// The node `who`. Its configuration has the addresses `addresses`. `closed` tells why it lets
     /// no other node in, if it does not.
     pub fn new(
-        who: Who,
+        who: PeerIdentity,
         secret: Secret,
-        standing: Standing,
+        standing: MembershipState,
         addresses: Addresses,
         closed: Option<String>,
     ) -> Arc<Self> {
@@ -83,7 +83,7 @@ impl Local {
             secret,
             closed,
             standing: watch::Sender::new(standing),
-            places: watch::Sender::new(Places {
+            places: watch::Sender::new(KnownAddresses {
                 listed: Arc::new(addresses.clone()),
                 named: Addresses::new(),
                 configured: addresses,
@@ -109,7 +109,7 @@ impl Local {
 
     /// The secrets that nodes may prove over a connection: this node proves the first. A plain
     /// connection has one of its own, so that the two may differ while a cluster changes over.
-    pub(super) fn secrets(&self, secured: Option<&Secured>) -> Vec<Secret> {
+    pub(super) fn secrets(&self, secured: Option<&TlsInfo>) -> Vec<Secret> {
         match (self.security.get(), secured) {
             (Some(security), Some(secured)) => {
                 let current = security.current();
@@ -124,14 +124,14 @@ impl Local {
     pub(super) fn check_certificate(
         &self,
         node: &NodeName,
-        secured: Option<&Secured>,
-    ) -> Result<(), Refusal> {
+        secured: Option<&TlsInfo>,
+    ) -> Result<(), PeerRejection> {
         let asks = self.security.get().is_some_and(|it| it.expected().peer_certificates);
         secured.filter(|_| asks).map_or(Ok(()), |secured| secured.check(node))
     }
 
     /// The name and data directory of this node.
-    pub fn who(&self) -> &Who {
+    pub fn who(&self) -> &PeerIdentity {
         &self.who
     }
 
@@ -141,22 +141,22 @@ impl Local {
     }
 
     /// The state of its membership.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> MembershipState {
         self.standing.borrow().clone()
     }
 
     /// Sets the cluster, or its new members. From now on its members are told, and may open
     /// streams. Call it once this is durable.
-    pub fn set_formed(&self, formed: Formed) {
-        self.standing.send_replace(Standing::Formed(formed));
+    pub fn set_formed(&self, formed: ClusterIdentity) {
+        self.standing.send_replace(MembershipState::Formed(formed));
     }
 
     /// Asks an existing cluster for admission from now on, instead of founding one.
     pub fn set_joining(&self) {
         self.standing.send_if_modified(|standing| {
-            let founds = matches!(standing, Standing::Forming(_));
+            let founds = matches!(standing, MembershipState::Forming(_));
             if founds {
-                *standing = Standing::Joining;
+                *standing = MembershipState::Joining;
             }
             founds
         });
@@ -223,7 +223,7 @@ impl Local {
     /// is one with another directory, that was wiped.
     pub(super) fn note_directory(&self, node: &NodeName, incarnation: Incarnation) {
         // Only members are noted, so they are few.
-        if let Standing::Formed(formed) = &*self.standing.borrow()
+        if let MembershipState::Formed(formed) = &*self.standing.borrow()
             && formed.members.get(node).is_some_and(|known| *known != incarnation)
         {
             self.wiped.lock().insert(node.clone());
@@ -232,9 +232,9 @@ impl Local {
 
     /// Notes that a peer refused this node. A peer with an older list of members would let it in.
     /// So a peer that does not know this member has a newer list, without it.
-    pub(super) fn heed(&self, refusal: &Refusal) {
+    pub(super) fn heed(&self, refusal: &PeerRejection) {
         let removed = matches!(refusal.reason, Reason::NotAMember | Reason::AnotherIncarnation);
-        if removed && matches!(&*self.standing.borrow(), Standing::Formed(_)) {
+        if removed && matches!(&*self.standing.borrow(), MembershipState::Formed(_)) {
             self.expelled.send_if_modified(|expelled| {
                 let is_first = expelled.is_none();
                 expelled.get_or_insert(refusal.reason);
@@ -269,7 +269,7 @@ impl Local {
     /// Returns once `node` has other addresses than `known`, in any order.
     pub(super) async fn moved(&self, node: &NodeName, known: &[Endpoint]) {
         let mut places = self.places.subscribe();
-        let differ = |now: &Places| {
+        let differ = |now: &KnownAddresses| {
             let now = now.of(node);
             now.len() != known.len() || now.iter().any(|place| !known.contains(place))
         };
@@ -277,7 +277,7 @@ impl Local {
         let _ = places.wait_for(differ).await;
     }
 
-    pub(super) fn watch_standing(&self) -> watch::Receiver<Standing> {
+    pub(super) fn watch_standing(&self) -> watch::Receiver<MembershipState> {
         self.standing.subscribe()
     }
 }
@@ -293,9 +293,16 @@ mod tests {
         let place = |text: &str| -> Endpoint { text.parse().expect("an address") };
         let node = NodeName::from("n2");
         let at = |text: &str| Addresses::from([(NodeName::from("n2"), place(text))]);
-        let who = Who { node: "n1".into(), incarnation: Incarnation(Uuid::nil()), shards: 4 };
-        let local = Local::new(who, Secret::new(""), Standing::Joining, at("configured:1"), None);
-        let places = |local: &Local| -> Vec<String> {
+        let who =
+            PeerIdentity { node: "n1".into(), incarnation: Incarnation(Uuid::nil()), shards: 4 };
+        let local = LocalPeer::new(
+            who,
+            Secret::new(""),
+            MembershipState::Joining,
+            at("configured:1"),
+            None,
+        );
+        let places = |local: &LocalPeer| -> Vec<String> {
             local.places(&node).iter().map(Endpoint::to_string).collect()
         };
         assert_eq!(places(&local), ["configured:1"]);

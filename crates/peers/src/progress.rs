@@ -23,7 +23,7 @@ pub struct Progress {
 
 /// The progress at some moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Copied {
+pub struct TransferStatus {
     /// Bytes that the receiver has.
     pub bytes: u64,
     /// Bytes that the receiver will have at the end.
@@ -51,7 +51,7 @@ impl Progress {
     }
 
     /// The progress; `None` before the transfer has begun.
-    pub fn copied(&self) -> Option<Copied> {
+    pub fn copied(&self) -> Option<TransferStatus> {
         let begun = self.begun.get()?;
         let [bytes, of, sent] =
             [&self.there, &self.total, &self.sent].map(|count| count.load(Ordering::Relaxed));
@@ -59,7 +59,7 @@ impl Progress {
         let times = of.saturating_sub(bytes) as f64 / sent as f64;
         let left = (sent > 0)
             .then(|| Duration::try_from_secs_f64(begun.elapsed().as_secs_f64() * times).ok());
-        Some(Copied { bytes, of, left: left.flatten() })
+        Some(TransferStatus { bytes, of, left: left.flatten() })
     }
 }
 
@@ -74,11 +74,11 @@ mod tests {
         let progress = Progress::default();
         assert_eq!(progress.copied(), None);
         progress.begin(1_000);
-        assert_eq!(progress.copied(), Some(Copied { bytes: 0, of: 1_000, left: None }));
+        assert_eq!(progress.copied(), Some(TransferStatus { bytes: 0, of: 1_000, left: None }));
         advance(Duration::from_secs(2)).await;
         progress.send(200);
         let left = Some(Duration::from_secs(8));
-        assert_eq!(progress.copied(), Some(Copied { bytes: 200, of: 1_000, left }));
+        assert_eq!(progress.copied(), Some(TransferStatus { bytes: 200, of: 1_000, left }));
     }
 
     #[tokio::test(start_paused = true)]
@@ -89,6 +89,6 @@ mod tests {
         advance(Duration::from_secs(1)).await;
         progress.send(100);
         let left = Some(Duration::from_secs(3));
-        assert_eq!(progress.copied(), Some(Copied { bytes: 700, of: 1_000, left }));
+        assert_eq!(progress.copied(), Some(TransferStatus { bytes: 700, of: 1_000, left }));
     }
 }

@@ -124,14 +124,14 @@ impl Reason {
 /// A refusal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Refusal {
+pub struct PeerRejection {
     /// The reason.
     pub reason: Reason,
     /// The sentence.
     pub message: String,
 }
 
-impl Refusal {
+impl PeerRejection {
     /// A refusal for `reason`; `message` says what to do.
     pub fn new(reason: Reason, message: impl fmt::Display) -> Self {
         Self { reason, message: message.to_string() }
@@ -169,8 +169,8 @@ impl Refusal {
     }
 }
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Self {
+impl From<PeerRejection> for Status {
+    fn from(refusal: PeerRejection) -> Self {
         refusal.to_status()
     }
 }
@@ -197,10 +197,10 @@ mod tests {
     #[test]
     fn refusal_is_the_same_on_the_other_side() {
         for reason in Reason::ALL {
-            let refusal = Refusal::new(reason, "no: try n2");
-            assert_eq!(Refusal::decode(refusal.encode().as_bytes()).as_ref(), Some(&refusal));
-            assert_eq!(Refusal::of_status(&refusal.to_status()), Some(refusal));
+            let refusal = PeerRejection::new(reason, "no: try n2");
+            assert_eq!(PeerRejection::decode(refusal.encode().as_bytes()).as_ref(), Some(&refusal));
+            assert_eq!(PeerRejection::of_status(&refusal.to_status()), Some(refusal));
         }
-        assert_eq!(Refusal::of_status(&Status::unavailable("broken pipe")), None);
+        assert_eq!(PeerRejection::of_status(&Status::unavailable("broken pipe")), None);
     }
 }

@@ -2,24 +2,24 @@
 
 use crate::cluster::NodeName;
 use crate::net::tls::{Stream, facts, is_of_node, key_of};
-use crate::refusal::{Reason, Refusal};
+use crate::refusal::{PeerRejection, Reason};
 
 /// The facts of a TLS connection to or from a node.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secured {
+pub struct TlsInfo {
     /// The key of the channel. Proofs cover it, so nobody can stand between the two nodes.
     pub key: [u8; 32],
     /// The names in the certificate that the other side has shown.
     pub names: Vec<String>,
 }
 
-impl std::fmt::Debug for Secured {
+impl std::fmt::Debug for TlsInfo {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Secured").field("names", &self.names).finish_non_exhaustive()
     }
 }
 
-impl Secured {
+impl TlsInfo {
     /// The facts of a connection that this node opened.
     ///
     /// # Errors
@@ -35,13 +35,13 @@ impl Secured {
     }
 
     /// Checks that the certificate of the other side is that of `node`.
-    pub(super) fn check(&self, node: &NodeName) -> Result<(), Refusal> {
+    pub(super) fn check(&self, node: &NodeName) -> Result<(), PeerRejection> {
         if is_of_node(&self.names, &node.0) {
             return Ok(());
         }
         let message = format!(
             "node {node} has shown no certificate with the name URI:kvstore:node:{node}, which kvstore.security.peer-certificates asks for"
         );
-        Err(Refusal::new(Reason::NoCertificate, message))
+        Err(PeerRejection::new(Reason::NoCertificate, message))
     }
 }

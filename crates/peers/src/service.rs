@@ -31,12 +31,12 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::Service;
 
 use self::handshakes::{HANDSHAKES_MAX, Handshake};
-use super::admit::{Admits, newcomer};
+use super::admit::{AdmissionHandler, newcomer};
 use super::exchange::Exchange;
-use super::files::{Receiving, Transfer};
-use super::local::Local;
-use super::refusal::{Reason, Refusal};
-use super::secured::Secured;
+use super::files::{IncomingTransfers, Transfer};
+use super::local::LocalPeer;
+use super::refusal::{PeerRejection, Reason};
+use super::secured::TlsInfo;
 use super::sessions::{Session, Sessions};
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
 use crate::proto::raft::raft_service_server::{RaftService, RaftServiceServer};
@@ -65,14 +65,14 @@ const REFUSALS_MAX: usize = 64;
 pub struct PeerService(Arc<Inner>);
 
 struct Inner {
-    local: Arc<Local>,
+    local: Arc<LocalPeer>,
     receiver: OnceLock<Arc<dyn Receiver>>,
-    admits: OnceLock<Arc<dyn Admits>>,
+    admits: OnceLock<Arc<dyn AdmissionHandler>>,
     tracer: OnceLock<Tracer>,
     sessions: Sessions,
     handshakes: Arc<Semaphore>,
     admissions: Semaphore,
-    receiving: Arc<Receiving>,
+    receiving: Arc<IncomingTransfers>,
     /// Time for which callers should keep a stream.
     stream_age: Option<Duration>,
     stopping: CancellationToken,
@@ -87,7 +87,7 @@ impl PeerService {
     /// connections at the age `connection_age`. Streams are made again well before, so nothing is
     /// lost.
     pub fn new(
-        local: Arc<Local>,
+        local: Arc<LocalPeer>,
         fs: Arc<dyn FileSystem>,
         connection_age: Option<Duration>,
         stopping: CancellationToken,
@@ -100,7 +100,7 @@ impl PeerService {
             sessions: Sessions::default(),
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             admissions: Semaphore::new(ADMISSIONS_MAX),
-            receiving: Receiving::new(fs),
+            receiving: IncomingTransfers::new(fs),
             stream_age: connection_age.map(|age| age / 2),
             stopping,
             logged: Mutex::default(),
@@ -114,7 +114,7 @@ impl PeerService {
     }
 
     /// Asks `admits` from now on about nodes that want to be members. To be called once.
-    pub fn admit_with(&self, admits: Arc<dyn Admits>) {
+    pub fn admit_with(&self, admits: Arc<dyn AdmissionHandler>) {
         let first = self.0.admits.set(admits).is_ok();
         assert!(first, "a node has one list of members");
     }
@@ -137,12 +137,12 @@ impl PeerService {
     }
 
     /// The service for the node at the other end of one TLS connection.
-    pub fn into_secured(self, secured: Secured) -> PeerServer {
+    pub fn into_secured(self, secured: TlsInfo) -> PeerServer {
         PeerServer { secured: Some(secured), ..self.into_server() }
     }
 
     /// The sender of a stream and the receiver of its messages, if the stream is allowed.
-    fn enter(&self, token: &[u8]) -> Result<(Session, Arc<dyn Receiver>), Refusal> {
+    fn enter(&self, token: &[u8]) -> Result<(Session, Arc<dyn Receiver>), PeerRejection> {
         let session = self.0.sessions.open(token)?;
         let receiver = self.0.receiver.get().ok_or_else(|| self.0.starts())?;
         session.check(&self.0.local.standing())?;
@@ -150,7 +150,7 @@ impl PeerService {
     }
 
     /// Returns the replies to `messages`, if `token` allows the stream.
-    fn replies<M>(&self, token: &[u8], messages: M) -> Result<Exchange<M>, Refusal>
+    fn replies<M>(&self, token: &[u8], messages: M) -> Result<Exchange<M>, PeerRejection>
     where
         M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin,
     {
@@ -173,7 +173,7 @@ fn token(metadata: &MetadataMap) -> Bytes {
 pub struct PeerServer {
     calls: RaftServiceServer<PeerService>,
     streams: RaftServiceServer<PeerService>,
-    secured: Option<Secured>,
+    secured: Option<TlsInfo>,
 }
 
 impl NamedService for PeerServer {
@@ -208,7 +208,7 @@ where
 
 impl Inner {
     /// Ends when `session` must not be served further.
-    fn over(self: &Arc<Self>, session: Session) -> BoxFuture<'static, Refusal> {
+    fn over(self: &Arc<Self>, session: Session) -> BoxFuture<'static, PeerRejection> {
         let this = Arc::clone(self);
         Box::pin(async move {
             let mut standing = this.local.watch_standing();
@@ -222,14 +222,18 @@ impl Inner {
     }
 
     /// Puts the node of `session` on the list of members.
-    async fn admit(&self, session: Session, request: JoinRequest) -> Result<JoinResponse, Refusal> {
+    async fn admit(
+        &self,
+        session: Session,
+        request: JoinRequest,
+    ) -> Result<JoinResponse, PeerRejection> {
         let Ok(_permit) = self.admissions.try_acquire() else {
             let message = format!("{ADMISSIONS_MAX} nodes are joining at the moment");
-            return Err(Refusal::new(Reason::Busy, message));
+            return Err(PeerRejection::new(Reason::Busy, message));
         };
         let admits = self.admits.get().ok_or_else(|| self.starts())?;
         let newcomer = newcomer(session, &self.local.standing(), request)?;
-        let late = Refusal::new(
+        let late = PeerRejection::new(
             Reason::NotReady,
             format!(
                 "within {ADMIT_TIMEOUT:?} the cluster did not decide about node {}",
@@ -244,16 +248,16 @@ impl Inner {
         }
     }
 
-    fn starts(&self) -> Refusal {
-        Refusal::new(Reason::NotReady, format!("node {} is starting", self.local.who.node))
+    fn starts(&self) -> PeerRejection {
+        PeerRejection::new(Reason::NotReady, format!("node {} is starting", self.local.who.node))
     }
 
-    fn stops(&self) -> Refusal {
-        Refusal::new(Reason::NotReady, format!("node {} is stopping", self.local.who.node))
+    fn stops(&self) -> PeerRejection {
+        PeerRejection::new(Reason::NotReady, format!("node {} is stopping", self.local.who.node))
     }
 
     /// Logs a refusal, unless it was logged lately: refused nodes come again.
-    fn log(&self, refusal: &Refusal) {
+    fn log(&self, refusal: &PeerRejection) {
         let now = Instant::now();
         let mut logged = self.logged.lock();
         logged.retain(|_, at| now - *at < REFUSAL_LOG_INTERVAL);
@@ -340,10 +344,10 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::cluster::{Formed, Incarnation, Newcomer, NodeName, Standing};
+    use crate::cluster::{ClusterIdentity, Incarnation, JoiningNode, MembershipState, NodeName};
     use crate::handshake::{Claim, MEMBERS_MAX};
     use crate::util::fs::RealFileSystem;
-    use crate::{Admitted, Secret, Who};
+    use crate::{AdmissionResult, PeerIdentity, Secret};
 
     /// Decides about no node until the test lets it.
     #[derive(Default)]
@@ -359,14 +363,17 @@ mod tests {
         }
     }
 
-    impl Admits for Slow {
-        fn admit(&self, newcomer: Newcomer) -> BoxFuture<'static, Result<Admitted, Refusal>> {
+    impl AdmissionHandler for Slow {
+        fn admit(
+            &self,
+            newcomer: JoiningNode,
+        ) -> BoxFuture<'static, Result<AdmissionResult, PeerRejection>> {
             self.asked.send_modify(|asked| *asked += 1);
             let mut go = self.go.subscribe();
             Box::pin(async move {
                 go.wait_for(|now| *now).await.expect("the test lets it go");
                 let members = [(newcomer.name, (newcomer.incarnation, newcomer.address))].into();
-                Ok(Admitted { revision: 1, members, meta_replica: 7 })
+                Ok(AdmissionResult { revision: 1, members, meta_replica: 7 })
             })
         }
     }
@@ -377,10 +384,10 @@ mod tests {
 
     /// The service of node m0 in a cluster of `members`.
     fn service(members: u128) -> PeerService {
-        let who = Who { node: "m0".into(), incarnation: incarnation(0), shards: 4 };
+        let who = PeerIdentity { node: "m0".into(), incarnation: incarnation(0), shards: 4 };
         let members = (0..members).map(|it| (NodeName(format!("m{it}")), incarnation(it)));
-        let standing = Standing::Formed(Formed::new(members.collect(), 4));
-        let local = Local::new(who, Secret::new(""), standing, BTreeMap::new(), None);
+        let standing = MembershipState::Formed(ClusterIdentity::new(members.collect(), 4));
+        let local = LocalPeer::new(who, Secret::new(""), standing, BTreeMap::new(), None);
         PeerService::new(local, Arc::new(RealFileSystem), None, CancellationToken::new())
     }
 
@@ -404,13 +411,13 @@ mod tests {
             let inner = Arc::clone(&service.0);
             tokio::spawn(async move { inner.admit(joins("n9", 9), request()).await })
         };
-        let refusal = async |task: JoinHandle<Result<JoinResponse, Refusal>>| {
+        let refusal = async |task: JoinHandle<Result<JoinResponse, PeerRejection>>| {
             let refusal = task.await.expect("it lives").expect_err("nobody decides");
             (refusal.reason, refusal.message)
         };
         let starting = (Reason::NotReady, "node m0 is starting".to_owned());
         assert_eq!(refusal(admit()).await, starting);
-        service.admit_with(Arc::clone(&slow) as Arc<dyn Admits>);
+        service.admit_with(Arc::clone(&slow) as Arc<dyn AdmissionHandler>);
         let waiting: Vec<_> = (0..ADMISSIONS_MAX).map(|_| admit()).collect();
         slow.came(ADMISSIONS_MAX).await;
         let busy = (Reason::Busy, "8 nodes are joining at the moment".to_owned());
@@ -438,7 +445,7 @@ mod tests {
     #[tokio::test]
     async fn details_of_a_joining_node_are_checked() {
         let (service, slow) = (service(3), Arc::new(Slow::default()));
-        service.admit_with(Arc::clone(&slow) as Arc<dyn Admits>);
+        service.admit_with(Arc::clone(&slow) as Arc<dyn AdmissionHandler>);
         let long = format!("{}:9090", "n".repeat(255));
         let zone = "1 to 64 characters of A-Z a-z 0-9 . _ -";
         for (change, why) in [
@@ -482,7 +489,7 @@ mod tests {
     #[tokio::test]
     async fn number_of_members_is_limited() {
         let (service, slow) = (service(MEMBERS_MAX as u128), Arc::new(Slow::default()));
-        service.admit_with(Arc::clone(&slow) as Arc<dyn Admits>);
+        service.admit_with(Arc::clone(&slow) as Arc<dyn AdmissionHandler>);
         slow.go.send_replace(true);
         let full = service.0.admit(joins("n9", 9), request()).await.expect_err("it is full");
         assert_eq!(full.reason, Reason::NotAdmitted);

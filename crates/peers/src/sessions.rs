@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::handshake::{Claim, check, random_bytes};
-use super::refusal::{Reason, Refusal};
-use crate::cluster::{Incarnation, NodeName, Standing};
+use super::refusal::{PeerRejection, Reason};
+use crate::cluster::{Incarnation, MembershipState, NodeName};
 
 /// Most unused tokens. The oldest is dropped. Only nodes that know the secret get any.
 const TOKENS_MAX: usize = 256;
@@ -32,12 +32,12 @@ pub(super) struct Session {
 
 impl Session {
     /// Fails if the caller has lost the role that it claims.
-    pub(super) fn check(&self, standing: &Standing) -> Result<(), Refusal> {
+    pub(super) fn check(&self, standing: &MembershipState) -> Result<(), PeerRejection> {
         match standing {
-            Standing::Formed(ours) => check(ours, &self.node, self.incarnation, self.claim),
+            MembershipState::Formed(ours) => check(ours, &self.node, self.incarnation, self.claim),
             // Sessions begin when the cluster is formed, and a formed cluster stays formed.
-            Standing::Forming(_) | Standing::Joining => {
-                Err(Refusal::new(Reason::NotReady, "no cluster is formed"))
+            MembershipState::Forming(_) | MembershipState::Joining => {
+                Err(PeerRejection::new(Reason::NotReady, "no cluster is formed"))
             }
         }
     }
@@ -65,14 +65,14 @@ impl Sessions {
     }
 
     /// Uses `token` for a stream, and returns its session. It opens no other.
-    pub(super) fn open(&self, token: &[u8]) -> Result<Session, Refusal> {
+    pub(super) fn open(&self, token: &[u8]) -> Result<Session, PeerRejection> {
         self.take(token)
             .filter(|session| session.addressed)
             .ok_or_else(|| no_session("no handshake allowed this stream"))
     }
 
     /// Uses `token` to ask for a place on the list of members. It allows nothing else.
-    pub(super) fn admit(&self, token: &[u8]) -> Result<Session, Refusal> {
+    pub(super) fn admit(&self, token: &[u8]) -> Result<Session, PeerRejection> {
         self.take(token).ok_or_else(|| no_session("no handshake allowed this call"))
     }
 
@@ -82,8 +82,8 @@ impl Sessions {
     }
 }
 
-fn no_session(why: &str) -> Refusal {
-    Refusal::new(Reason::NoSession, format!("only peers are served here: {why}"))
+fn no_session(why: &str) -> PeerRejection {
+    PeerRejection::new(Reason::NoSession, format!("only peers are served here: {why}"))
 }
 
 #[cfg(test)]

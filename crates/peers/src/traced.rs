@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use crate::cluster::NodeName;
 use crate::telemetry::Tracer;
 use crate::telemetry::traces::current::Call;
-use crate::telemetry::traces::{Fact, Running, SpanId, Traced};
+use crate::telemetry::traces::{ActiveSpan, AttributeValue, SpanId, TraceContext};
 
 /// Does `work` for a message of the node `from`. It is a span of each call in `traced`. A message
 /// for no traced call costs one comparison.
@@ -19,13 +19,13 @@ pub(super) fn work_for(
     if traced.is_empty() {
         return work();
     }
-    let begin = |call: &Traced| -> Running {
-        let place = Traced { span: SpanId::random(), ..call.clone() };
+    let begin = |call: &TraceContext| -> ActiveSpan {
+        let place = TraceContext { span: SpanId::random(), ..call.clone() };
         let mut running = tracer.begin(place, Some(call.span), "kvstore.passed_on");
-        running.tell("kvstore.passed_on_by", Fact::Text(from.0.clone()));
+        running.tell("kvstore.passed_on_by", AttributeValue::Text(from.0.clone()));
         running
     };
-    let calls = Traced::read(traced);
+    let calls = TraceContext::read(traced);
     let running: Vec<_> = calls.iter().map(begin).collect();
     // Work for several calls at a time is about none of them.
     let reply: BoxFuture<'static, Bytes> = if let [call] = &calls[..] {
@@ -49,8 +49,8 @@ mod tests {
     use super::*;
     use crate::telemetry::traces::{TraceId, current};
 
-    fn call() -> Traced {
-        Traced { trace: TraceId::random(), span: SpanId::random(), state: "a=1".to_owned() }
+    fn call() -> TraceContext {
+        TraceContext { trace: TraceId::random(), span: SpanId::random(), state: "a=1".to_owned() }
     }
 
     /// Answers with the id under which it runs.
@@ -67,7 +67,7 @@ mod tests {
         let (tracer, mut queue) = Tracer::new(0, dropped);
         let from = NodeName::from("n1");
         for calls in [vec![], vec![call()], vec![call(), call()]] {
-            let traced = Traced::write(calls.iter());
+            let traced = TraceContext::write(calls.iter());
             let reply = work_for(&traced, &tracer, &from, answer).await;
             let one = if let [call] = &calls[..] { call.trace.to_string() } else { String::new() };
             assert_eq!(reply, one);
@@ -80,7 +80,7 @@ mod tests {
             assert!(queue.try_recv().is_err());
         }
         // A node that sends no traces answers all the same.
-        let traced = Traced::write([&call()].into_iter());
+        let traced = TraceContext::write([&call()].into_iter());
         assert_eq!(work_for(&traced, &Tracer::default(), &from, answer).await.len(), 32);
     }
 }

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::cluster::NodeName;
+pub use crate::compat::transport::*;
 use crate::progress::Progress;
 
 /// Most bytes of requests to one node on one lane that wait for their reply.
@@ -97,7 +98,7 @@ pub trait Transport: Send + Sync + 'static {
 }
 
 /// Answers questions of other nodes. Only the layers above understand them.
-pub trait Answers: Send + Sync + 'static {
+pub trait RequestHandler: Send + Sync + 'static {
     /// Answers `from`, whose name is proven. It must not ask another node: a question goes one hop.
     fn answer(&self, from: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes>;
 }

@@ -9,7 +9,7 @@
 //! | 0, message | a protobuf message: first those of `Handshake`, then those of `Exchange` |
 //! | 1, sign of life | the sender's time of day in milliseconds (8 bytes, big-endian) |
 //! | 2, end | none; the sender has no more messages |
-//! | 3, refusal | see [`Refusal::encode`]; nothing follows |
+//! | 3, refusal | see [`PeerRejection::encode`]; nothing follows |
 //!
 //! After the handshake a reader passes over other kinds, so later versions may add some. Before, it
 //! takes no sign of life either: a stranger must not keep the runtime of the replicas busy.
@@ -31,7 +31,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use tonic::Status;
 
-use super::refusal::Refusal;
+use super::refusal::PeerRejection;
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
@@ -124,14 +124,14 @@ impl Reader {
     ) -> Poll<Option<Result<M, Status>>> {
         loop {
             let mut body = ready!(self.poll_packet(context))?;
-            let malformed = || Refusal::malformed("a message");
+            let malformed = || PeerRejection::malformed("a message");
             match body.try_get_u8().map_err(|_| Status::from(malformed()))? {
                 MESSAGE => {
                     return Poll::Ready(Some(M::decode(body).map_err(|_| malformed().into())));
                 }
                 END => return Poll::Ready(None),
                 REFUSAL => {
-                    let refusal = Refusal::decode(&body).unwrap_or_else(malformed);
+                    let refusal = PeerRejection::decode(&body).unwrap_or_else(malformed);
                     return Poll::Ready(Some(Err(refusal.into())));
                 }
                 _ if !self.is_trusted => return Poll::Ready(Some(Err(malformed().into()))),
@@ -207,7 +207,7 @@ impl Writer {
 
     /// Tells the refusal in `status`. Returns any other error: that of a broken connection.
     pub(super) async fn refuse(&mut self, status: Status) -> Result<(), Status> {
-        let refusal = Refusal::of_status(&status).ok_or(status)?;
+        let refusal = PeerRejection::of_status(&status).ok_or(status)?;
         self.send_packet(REFUSAL, refusal.encode().as_bytes()).await
     }
 

@@ -11,6 +11,7 @@
 //! The feature `testing` adds helpers for tests of other crates: the simulated file system, an
 //! engine whose syncs wait or fail, and the fuzz targets. No program that is shipped has it.
 
+mod compat;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -7,7 +7,7 @@ use http::Uri;
 use serde_json::{Value, json};
 
 use super::Answer;
-use crate::telemetry::{Measurements, Metrics, Reading, Refusal};
+use crate::telemetry::{Measurements, Metrics, Reading, ReadingError};
 
 const TEXT: &str = "text/plain;version=0.0.4;charset=utf-8";
 
@@ -47,10 +47,10 @@ pub(super) fn one(metrics: &Metrics, name: &str, query: &Query) -> Answer {
     }
     match metrics.reading(name, &tags) {
         Ok(reading) => Answer::ok(&document(&reading)),
-        Err(Refusal::UnknownName) => {
+        Err(ReadingError::UnknownName) => {
             Answer::not_found("there is no such metric; GET /actuator/metrics lists them")
         }
-        Err(Refusal::UnknownTag) => {
+        Err(ReadingError::UnknownTag) => {
             let message = "no series has these tags; without tags the answer lists them";
             Answer::not_found(message)
         }

@@ -48,7 +48,7 @@ pub use self::info::Info;
 use self::metrics::Query;
 use super::call;
 use super::rest::body;
-use crate::access::{Need, allow};
+use crate::access::{Permission, allow};
 use crate::telemetry::{Health, Metrics, Status};
 use crate::util::time::{Clock, SystemClock};
 
@@ -174,7 +174,9 @@ fn encode(value: &impl Serialize) -> Bytes {
 async fn answer(actuator: Arc<Actuator>, request: Request) -> Response {
     let (Parts { uri, headers, version, extensions, .. }, _) = request.into_parts();
     let answer = match Endpoint::parse(uri.path()) {
-        Some(Endpoint::Health) if allow(&call::caller(&extensions), Need::Observe).is_err() => {
+        Some(Endpoint::Health)
+            if allow(&call::caller(&extensions), Permission::Observe).is_err() =>
+        {
             actuator.ask(|_, health| health::state(health.overall().status)).await
         }
         Some(endpoint) => actuator.answer(endpoint, &uri, &headers).await,

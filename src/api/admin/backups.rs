@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::access::Document;
 use crate::api::kv::validate;
 use crate::api::status;
-use crate::backup::{Agent, FilePart, LoadRow, Loading, PART_BYTES, TakenShard};
+use crate::backup::{Agent, FilePart, LoadRow, PART_BYTES, RestoreProgress, ShardCheckpoint};
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
@@ -49,7 +49,7 @@ pub(in crate::api) async fn begin(
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
-fn shard(taken: TakenShard) -> BackupShard {
+fn shard(taken: ShardCheckpoint) -> BackupShard {
     let files = taken.files.into_iter();
     BackupShard {
         shard: taken.shard,
@@ -99,7 +99,7 @@ pub(in crate::api) async fn end(agent: &Agent, request: EndBackupRequest) -> Res
     Ok(())
 }
 
-pub(in crate::api) fn begun(loading: Loading) -> BeginRestoreResponse {
+pub(in crate::api) fn begun(loading: RestoreProgress) -> BeginRestoreResponse {
     let slice = |parts: Option<u64>| RestoredSlice {
         next: parts.unwrap_or_default(),
         done: parts.is_none(),

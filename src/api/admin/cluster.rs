@@ -1,6 +1,6 @@
 //! Lets clients and operators see and change a cluster from any of its nodes.
 //!
-//! [`Operate`] is the contract. The public API and the operators' service know no more of a cluster
+//! [`ClusterAdmin`] is the contract. The public API and the operators' service know no more of a cluster
 //! than it says. [`crate::api::admin::member`] implements it for a node, and tests use a fake.
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 
 use crate::access::Document;
-use crate::cluster::{Backups, Feature, Refused};
+use crate::cluster::{BackupPlan, Feature, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
     ClusterSettings, GetCheckResponse, ListNodesResponse, Shard, StartCheckResponse,
@@ -19,21 +19,21 @@ use crate::proto::v1::GetRingResponse;
 use crate::raft::types::NodeName;
 use crate::types::ShardId;
 
-/// The error of an [`Operate`] that does not implement consistency checks.
+/// The error of an [`ClusterAdmin`] that does not implement consistency checks.
 const NO_CHECKS: &str = "this server does not support consistency checks";
 
 /// A change that the cluster was asked for. The future is ready once the change is decided. The
 /// cluster then carries it out by itself.
-pub type Asked<T> = BoxFuture<'static, Result<T>>;
+pub type ClusterFuture<T> = BoxFuture<'static, Result<T>>;
 
 /// A change of the cluster's users. It may be tried again on newer ones. Returns false if there was
 /// nothing to change.
-pub type ChangeUsers =
-    Box<dyn FnMut(&mut Document) -> std::result::Result<bool, Refused> + Send + 'static>;
+pub type UserMutation =
+    Box<dyn FnMut(&mut Document) -> std::result::Result<bool, TransitionError> + Send + 'static>;
 
 /// The result of a change of the cluster's users.
 #[derive(Debug, Default)]
-pub struct UsersChanged {
+pub struct UserChangeResult {
     /// False if there was nothing to change.
     pub done: bool,
     /// Nodes that are up and do not follow the change yet.
@@ -54,7 +54,7 @@ pub struct UsersChanged {
 ///
 /// The caller has checked names, addresses and settings as far as that is possible without the
 /// cluster.
-pub trait Operate: Send + Sync + 'static {
+pub trait ClusterAdmin: Send + Sync + 'static {
     /// Returns the place of every shard. The ring is kept at hand, not made for each call. Its
     /// epoch is at least 1. Nodes that know the same have the same epoch. Two rings with one epoch
     /// differ only in which nodes are up and which lead.
@@ -73,15 +73,15 @@ pub trait Operate: Send + Sync + 'static {
     fn shards(&self) -> Vec<Shard>;
 
     /// Makes `node` the leader of `shard`. Ready when it leads.
-    fn move_leader(&self, shard: ShardId, node: NodeName) -> Asked<()>;
+    fn move_leader(&self, shard: ShardId, node: NodeName) -> ClusterFuture<()>;
 
     /// Expects `node`, which then joins by itself, and returns the command that starts it. For a
     /// member, ends its drain and returns an empty command.
-    fn add(&self, node: NodeName, address: String) -> Asked<String>;
+    fn add(&self, node: NodeName, address: String) -> ClusterFuture<String>;
 
     /// Removes `node` for good once its replicas are elsewhere. With `force` nothing is copied from
     /// it.
-    fn remove(&self, node: NodeName, force: bool) -> Asked<()>;
+    fn remove(&self, node: NodeName, force: bool) -> ClusterFuture<()>;
 
     /// Describes the damaged files of this node.
     fn damage(&self) -> Vec<String> {
@@ -89,18 +89,18 @@ pub trait Operate: Send + Sync + 'static {
     }
 
     /// Returns the cluster's schedule of backups and how the last one went.
-    fn backups(&self) -> Option<Backups> {
+    fn backups(&self) -> Option<BackupPlan> {
         None
     }
 
     /// Moves all replicas away from `node`, which stays a member.
-    fn drain(&self, node: NodeName) -> Asked<()>;
+    fn drain(&self, node: NodeName) -> ClusterFuture<()>;
 
     /// Gives all replicas of `node` to `by`. `node` then leaves for good.
-    fn replace(&self, node: NodeName, by: NodeName) -> Asked<()>;
+    fn replace(&self, node: NodeName, by: NodeName) -> ClusterFuture<()>;
 
     /// Gives the name of `node`, whose data directory was wiped, to the next one that asks for it.
-    fn renew(&self, node: NodeName) -> Asked<()>;
+    fn renew(&self, node: NodeName) -> ClusterFuture<()>;
 
     /// Returns the settings that all nodes share.
     ///
@@ -110,7 +110,10 @@ pub trait Operate: Send + Sync + 'static {
     fn settings(&self) -> Result<ClusterSettings>;
 
     /// Changes the settings that `change` names, and returns the settings that then hold.
-    fn change_settings(&self, change: UpdateClusterSettingsRequest) -> Asked<ClusterSettings>;
+    fn change_settings(
+        &self,
+        change: UpdateClusterSettingsRequest,
+    ) -> ClusterFuture<ClusterSettings>;
 
     /// Returns an error that tells what to do if not all nodes understand `feature`.
     ///
@@ -122,7 +125,7 @@ pub trait Operate: Send + Sync + 'static {
 
     /// Returns whether the current cluster version has `feature`, as confirmed by a quorum. Use it
     /// before falling back to a weaker guarantee. Fails if the version cannot be confirmed.
-    fn confirm_feature(&self, feature: Feature) -> Asked<bool> {
+    fn confirm_feature(&self, feature: Feature) -> ClusterFuture<bool> {
         ready(match self.check_feature(feature) {
             Err(error) if error.reason() == Reason::FailedPrecondition => Ok(false),
             checked => checked.map(|()| true),
@@ -131,15 +134,20 @@ pub trait Operate: Send + Sync + 'static {
     }
 
     /// Gives the cluster the newest version that all nodes speak, and returns it.
-    fn finish_upgrade(&self) -> Asked<u32>;
+    fn finish_upgrade(&self) -> ClusterFuture<u32>;
 
     /// Starts a consistency check of one shard, or of all groups.
-    fn start_check(&self, _shard: Option<ShardId>) -> Asked<StartCheckResponse> {
+    fn start_check(&self, _shard: Option<ShardId>) -> ClusterFuture<StartCheckResponse> {
         refused(NO_CHECKS)
     }
 
     /// Returns the results of the check `id` that `node` coordinates, from `offset` on.
-    fn check_report(&self, _node: NodeName, _id: u64, _offset: u32) -> Asked<GetCheckResponse> {
+    fn check_report(
+        &self,
+        _node: NodeName,
+        _id: u64,
+        _offset: u32,
+    ) -> ClusterFuture<GetCheckResponse> {
         refused(NO_CHECKS)
     }
 
@@ -152,10 +160,10 @@ pub trait Operate: Send + Sync + 'static {
 
     /// Changes roles, users and tokens. Ready when all nodes that are up follow the change, or take
     /// too long for that.
-    fn change_users(&self, change: ChangeUsers) -> Asked<UsersChanged>;
+    fn change_users(&self, change: UserMutation) -> ClusterFuture<UserChangeResult>;
 }
 
 /// Returns a refusal for a request that the state of the cluster does not allow.
-pub(in crate::api) fn refused<T: Send + 'static>(message: impl Into<String>) -> Asked<T> {
+pub(in crate::api) fn refused<T: Send + 'static>(message: impl Into<String>) -> ClusterFuture<T> {
     ready(Err(Error::new(Reason::FailedPrecondition, message))).boxed()
 }

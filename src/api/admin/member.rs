@@ -1,4 +1,4 @@
-//! Implements [`Operate`] for a member of a cluster. It reads the agreed state (`cluster/state`)
+//! Implements [`ClusterAdmin`] for a member of a cluster. It reads the agreed state (`cluster/state`)
 //! and this node's view of its groups.
 //!
 //! A request becomes a transition of the state, and is decided once the meta group has committed
@@ -13,8 +13,13 @@ use futures::future::ready;
 use parking_lot::Mutex;
 
 use crate::access::Document;
-use crate::api::admin::cluster::{Asked, ChangeUsers, Operate, UsersChanged, refused};
-use crate::cluster::{Backups, Change, ClusterState, Feature, Keep, Life, Refused, Shard, list};
+use crate::api::admin::cluster::{
+    ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused,
+};
+use crate::cluster::{
+    BackupPlan, ClusterState, Feature, NodeLifecycle, ReplicaChange, RetentionPolicy, Shard,
+    TransitionError, list,
+};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::proto::admin::{
@@ -37,16 +42,17 @@ pub struct Member {
     own: NodeName,
     /// The node; set once it has met its cluster.
     node: Arc<OnceLock<Arc<Node>>>,
-    reaches: About,
-    is_wiped: About,
+    reaches: PeerLookup,
+    is_wiped: PeerLookup,
     kept: Mutex<Option<(Instant, Arc<GetRingResponse>)>>,
 }
 
 /// Tells something about another node.
-type About = Box<dyn Fn(&NodeName) -> bool + Send + Sync>;
+type PeerLookup = Box<dyn Fn(&NodeName) -> bool + Send + Sync>;
 
 /// A change of the cluster's state.
-type Transition = Box<dyn FnMut(&mut ClusterState) -> std::result::Result<(), Refused> + Send>;
+type Transition =
+    Box<dyn FnMut(&mut ClusterState) -> std::result::Result<(), TransitionError> + Send>;
 
 impl Member {
     /// Creates the member `own`. `node` is set once the node has met its cluster. `reaches` tells
@@ -75,7 +81,7 @@ impl Member {
     }
 
     /// Proposes `transition` to the cluster.
-    fn ask(&self, transition: Transition) -> Asked<()> {
+    fn ask(&self, transition: Transition) -> ClusterFuture<()> {
         match self.node() {
             Ok(node) => {
                 let meta = Arc::clone(node.meta());
@@ -178,14 +184,20 @@ impl Member {
         let moving = state.numbered().filter(moves).count();
         let up = self.is_up(name);
         let (word, detail) = match member.life {
-            Life::Member if up => match state.numbered().filter(|it| it.1.renews(name)).count() {
-                0 => ("up", String::new()),
-                renewed => ("up", format!("{renewed} replicas get their data from other nodes")),
-            },
-            Life::Member => ("down", self.without(name, state)),
-            Life::Draining => ("draining", format!("{moving} replicas have yet to leave")),
-            Life::Leaving => ("leaving", format!("{moving} replicas have yet to leave")),
-            Life::Lost => ("lost", format!("{moving} replicas are made anew on other nodes")),
+            NodeLifecycle::Member if up => {
+                match state.numbered().filter(|it| it.1.renews(name)).count() {
+                    0 => ("up", String::new()),
+                    renewed => {
+                        ("up", format!("{renewed} replicas get their data from other nodes"))
+                    }
+                }
+            }
+            NodeLifecycle::Member => ("down", self.without(name, state)),
+            NodeLifecycle::Draining => ("draining", format!("{moving} replicas have yet to leave")),
+            NodeLifecycle::Leaving => ("leaving", format!("{moving} replicas have yet to leave")),
+            NodeLifecycle::Lost => {
+                ("lost", format!("{moving} replicas are made anew on other nodes"))
+            }
         };
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         admin::Node {
@@ -205,7 +217,7 @@ impl Member {
     }
 }
 
-impl Operate for Member {
+impl ClusterAdmin for Member {
     fn ring(&self) -> Arc<GetRingResponse> {
         let version = self.node().map_or(0, |node| node.meta().version());
         let mut kept = self.kept.lock();
@@ -278,11 +290,11 @@ impl Operate for Member {
         self.node().map(|node| node.damage()).unwrap_or_default()
     }
 
-    fn backups(&self) -> Option<Backups> {
+    fn backups(&self) -> Option<BackupPlan> {
         self.state().ok()?.backups.clone()
     }
 
-    fn move_leader(&self, shard: ShardId, to: NodeName) -> Asked<()> {
+    fn move_leader(&self, shard: ShardId, to: NodeName) -> ClusterFuture<()> {
         let (node, state) = match (self.node(), self.state()) {
             (Ok(node), Ok(state)) => (node, state),
             (Err(error), _) | (_, Err(error)) => return ready(Err(error)).boxed(),
@@ -301,7 +313,7 @@ impl Operate for Member {
         async move { route.move_leader(&to).await }.boxed()
     }
 
-    fn add(&self, name: NodeName, address: String) -> Asked<String> {
+    fn add(&self, name: NodeName, address: String) -> ClusterFuture<String> {
         let state = match self.state() {
             Ok(state) => state,
             Err(error) => return ready(Err(error)).boxed(),
@@ -318,11 +330,11 @@ impl Operate for Member {
         ready(Ok(command)).boxed()
     }
 
-    fn remove(&self, name: NodeName, force: bool) -> Asked<()> {
+    fn remove(&self, name: NodeName, force: bool) -> ClusterFuture<()> {
         let state = self.state().ok().filter(|state| state.members.contains_key(&name));
         if let Some(state) = state.filter(|_| !self.is_up(&name)) {
             // The other nodes may be too few to hold its replicas.
-            if let Err(Refused(why)) = (*state).clone().remove(&name) {
+            if let Err(TransitionError(why)) = (*state).clone().remove(&name) {
                 return refused(format!(
                     "{why}. If only the data of {name} is lost, start it with an empty data directory, and give it its name back: kvstore node renew {name}"
                 ));
@@ -336,15 +348,15 @@ impl Operate for Member {
         self.ask(Box::new(move |state| state.remove(&name)))
     }
 
-    fn drain(&self, name: NodeName) -> Asked<()> {
+    fn drain(&self, name: NodeName) -> ClusterFuture<()> {
         self.ask(Box::new(move |state| state.drain(&name)))
     }
 
-    fn replace(&self, name: NodeName, by: NodeName) -> Asked<()> {
+    fn replace(&self, name: NodeName, by: NodeName) -> ClusterFuture<()> {
         self.ask(Box::new(move |state| state.replace(&name, &by)))
     }
 
-    fn renew(&self, name: NodeName) -> Asked<()> {
+    fn renew(&self, name: NodeName) -> ClusterFuture<()> {
         self.ask(Box::new(move |state| state.renew(&name)))
     }
 
@@ -352,7 +364,10 @@ impl Operate for Member {
         self.state().map(|state| describe_settings(&state))
     }
 
-    fn change_settings(&self, change: UpdateClusterSettingsRequest) -> Asked<ClusterSettings> {
+    fn change_settings(
+        &self,
+        change: UpdateClusterSettingsRequest,
+    ) -> ClusterFuture<ClusterSettings> {
         let node = match self.node() {
             Ok(node) => Arc::clone(node.meta()),
             Err(error) => return ready(Err(error)).boxed(),
@@ -374,7 +389,7 @@ impl Operate for Member {
                 }
                 state.set(settings)?;
                 if let Some(backups) = &change.backups {
-                    let keep = Keep {
+                    let keep = RetentionPolicy {
                         last: backups.keep_last,
                         hourly: backups.keep_hourly,
                         daily: backups.keep_daily,
@@ -405,7 +420,7 @@ impl Operate for Member {
         Err(Error::new(Reason::FailedPrecondition, message))
     }
 
-    fn confirm_feature(&self, feature: Feature) -> Asked<bool> {
+    fn confirm_feature(&self, feature: Feature) -> ClusterFuture<bool> {
         let meta = self.node().map(|node| Arc::clone(node.meta()));
         async move {
             let state = meta?.confirmed().await?;
@@ -414,7 +429,7 @@ impl Operate for Member {
         .boxed()
     }
 
-    fn finish_upgrade(&self) -> Asked<u32> {
+    fn finish_upgrade(&self) -> ClusterFuture<u32> {
         let meta = match self.node() {
             Ok(node) => Arc::clone(node.meta()),
             Err(error) => return ready(Err(error)).boxed(),
@@ -422,12 +437,17 @@ impl Operate for Member {
         async move { meta.change(ClusterState::upgrade).await }.boxed()
     }
 
-    fn start_check(&self, shard: Option<ShardId>) -> Asked<admin::StartCheckResponse> {
+    fn start_check(&self, shard: Option<ShardId>) -> ClusterFuture<admin::StartCheckResponse> {
         let id = self.node().and_then(|node| node.start_check(shard));
         ready(id.map(|id| admin::StartCheckResponse { node: self.own.0.clone(), id })).boxed()
     }
 
-    fn check_report(&self, name: NodeName, id: u64, offset: u32) -> Asked<admin::GetCheckResponse> {
+    fn check_report(
+        &self,
+        name: NodeName,
+        id: u64,
+        offset: u32,
+    ) -> ClusterFuture<admin::GetCheckResponse> {
         let node = self.node().cloned();
         async move { node?.check_report(&name, id, offset).await }.boxed()
     }
@@ -436,14 +456,14 @@ impl Operate for Member {
         self.node()?.meta().users().ok_or_else(not_met)
     }
 
-    fn change_users(&self, change: ChangeUsers) -> Asked<UsersChanged> {
+    fn change_users(&self, change: UserMutation) -> ClusterFuture<UserChangeResult> {
         let node = match self.node() {
             Ok(node) => Arc::clone(node),
             Err(error) => return ready(Err(error)).boxed(),
         };
         async move {
             let (done, pending) = node.change_users(change).await?;
-            Ok(UsersChanged { done, pending: pending.into_iter().map(|node| node.0).collect() })
+            Ok(UserChangeResult { done, pending: pending.into_iter().map(|node| node.0).collect() })
         }
         .boxed()
     }
@@ -470,7 +490,7 @@ fn describe_settings(state: &ClusterState) -> ClusterSettings {
 /// Describes a change of a shard and its progress as far as this node sees it. Only the leader
 /// knows how far a replica lags. Files are copied first if the log does not go back far enough,
 /// then entries.
-fn describe_change(shard: &Shard, change: &Change, status: Option<&Status>) -> ShardChange {
+fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status>) -> ShardChange {
     let to = change.add.as_ref();
     let from = change.remove.and_then(|replica| shard.voters.get(&replica));
     let votes = to.is_none_or(|(replica, _)| shard.voters.contains_key(replica));
@@ -521,11 +541,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::peers::Copied;
+    use crate::peers::TransferStatus;
 
     /// Describes the change that adds replica 7, which lacks `lag` of 200 entries.
-    fn told(lag: Option<u64>, copied: Option<Copied>) -> ShardChange {
-        let change = Change { add: Some((7, "n4".into())), remove: Some(1), cancelled: false };
+    fn told(lag: Option<u64>, copied: Option<TransferStatus>) -> ShardChange {
+        let change =
+            ReplicaChange { add: Some((7, "n4".into())), remove: Some(1), cancelled: false };
         let shard = Shard { voters: [(1, "n1".into())].into(), ..Shard::default() };
         let status = Status {
             lag: [(7, lag)].into(),
@@ -538,7 +559,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_gets_files_is_as_far_as_they_are() {
-        let copied = Copied { bytes: 250, of: 1_000, left: Some(Duration::from_secs(30)) };
+        let copied = TransferStatus { bytes: 250, of: 1_000, left: Some(Duration::from_secs(30)) };
         let change = told(None, Some(copied));
         assert_eq!((change.from.as_str(), change.to.as_str()), ("n1", "n4"));
         assert_eq!((change.step.as_str(), change.progress), ("copying", 0.25));

@@ -1,7 +1,7 @@
 //! The operators' service: status, configuration, maintenance and backups. The load generator
 //! measures the transport with its no-op echo.
 //!
-//! Requests about the cluster are checked here and passed to [`Operate`], which refuses them on a
+//! Requests about the cluster are checked here and passed to [`ClusterAdmin`], which refuses them on a
 //! node that runs alone.
 
 pub(super) mod backups;
@@ -19,10 +19,10 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-use self::cluster::Operate;
+use self::cluster::ClusterAdmin;
 use super::kv::validate;
 use super::{Api, Observer, call, status};
-use crate::access::{Caller, Granted, Need, allow};
+use crate::access::{Caller, Grant, Permission, allow};
 use crate::backup::{self, Agent};
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
@@ -82,7 +82,7 @@ impl AdminApi {
         Arc::clone(&self.operations.health)
     }
 
-    pub(super) fn cluster(&self) -> &dyn Operate {
+    pub(super) fn cluster(&self) -> &dyn ClusterAdmin {
         &*self.api.0.cluster
     }
 
@@ -106,7 +106,7 @@ impl AdminApi {
     }
 
     #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
-    fn describe(&self, granted: Granted) -> StatusResponse {
+    fn describe(&self, granted: Grant) -> StatusResponse {
         let environment = &self.api.0.node.environment;
         let figures = environment.status();
         let not_ready_reason = self.operations.health.why_not_ready();
@@ -136,7 +136,7 @@ impl AdminApi {
     }
 
     #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
-    async fn shards(&self, granted: Granted) -> Result<ListShardsResponse> {
+    async fn shards(&self, granted: Grant) -> Result<ListShardsResponse> {
         let mut shards = self.cluster().shards();
         let figures = self.api.router(granted).figures().await?;
         let figures: HashMap<u32, _> = figures.into_iter().map(|it| (it.shard.0, it)).collect();
@@ -154,7 +154,7 @@ impl AdminApi {
     #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
     fn create_backup_now(
         &self,
-        granted: Granted,
+        granted: Grant,
         name: Option<String>,
     ) -> Result<CreateBackupResponse> {
         let Some(directory) = &self.operations.backups else {
@@ -180,7 +180,7 @@ impl AdminApi {
 }
 
 /// Allows a call that reaches the router.
-fn granted<T>(request: &Request<T>, need: Need<'_>) -> Result<Granted, Status> {
+fn granted<T>(request: &Request<T>, need: Permission<'_>) -> Result<Grant, Status> {
     allow(&call::caller(request.extensions()), need).map_err(|error| status::to_tonic(&error))
 }
 
@@ -200,7 +200,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        let granted = granted(&request, Need::Observe)?;
+        let granted = granted(&request, Permission::Observe)?;
         self.blocking(|admin| Ok(admin.describe(granted))).await
     }
 
@@ -346,7 +346,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<ListShardsRequest>,
     ) -> Result<Response<ListShardsResponse>, Status> {
-        self.shards(granted(&request, Need::Observe)?)
+        self.shards(granted(&request, Permission::Observe)?)
             .await
             .map(Response::new)
             .map_err(|error| status::to_tonic(&error))
@@ -356,7 +356,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<CompactRequest>,
     ) -> Result<Response<CompactResponse>, Status> {
-        let granted = granted(&request, Need::Admin)?;
+        let granted = granted(&request, Permission::Admin)?;
         let only = request.into_inner().shard.map(ShardId);
         self.blocking(move |admin| {
             Ok(CompactResponse { shards: admin.api.router(granted).compact(only)? })
@@ -368,7 +368,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<FlushRequest>,
     ) -> Result<Response<FlushResponse>, Status> {
-        let granted = granted(&request, Need::Admin)?;
+        let granted = granted(&request, Permission::Admin)?;
         self.blocking(|admin| admin.api.router(granted).flush().map(|()| FlushResponse {})).await
     }
 
@@ -383,7 +383,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<CreateBackupRequest>,
     ) -> Result<Response<CreateBackupResponse>, Status> {
-        let granted = granted(&request, Need::Admin)?;
+        let granted = granted(&request, Permission::Admin)?;
         let name = request.into_inner().name;
         self.blocking(|admin| admin.create_backup_now(granted, name)).await
     }

@@ -1,6 +1,6 @@
 //! `Observe`: the alarms and present figures of all nodes, by the node that is asked.
 //!
-//! It asks each other node once ([`Others`]) and waits for [`COLLECT_WITHIN`]. Callers that come
+//! It asks each other node once ([`PeerNodes`]) and waits for [`COLLECT_WITHIN`]. Callers that come
 //! meanwhile, or soon after, get the same answer. Many consoles cost the cluster no more than one.
 //!
 //! A question has the byte [`KIND`], which none of `router`, `node/users` and `backup/question`
@@ -20,9 +20,9 @@ use tokio::time::{Instant, timeout};
 
 use crate::cluster::NodeName;
 use crate::node::Node;
-use crate::peers::Answers;
+use crate::peers::RequestHandler;
 use crate::proto::admin::{Alarm, NodeFigures, ObserveResponse, SilentNode};
-use crate::telemetry::{self, Observed};
+use crate::telemetry::{self, Observation};
 
 /// First byte of questions and answers.
 const KIND: u8 = 4;
@@ -43,7 +43,7 @@ const FRAME_BYTES: usize = 4;
 const REASON_CHARS_MAX: usize = 200;
 
 /// The other nodes of the cluster.
-pub trait Others: Send + Sync + 'static {
+pub trait PeerNodes: Send + Sync + 'static {
     /// Returns their names.
     fn names(&self) -> Vec<NodeName>;
 
@@ -57,7 +57,7 @@ pub trait Others: Send + Sync + 'static {
 }
 
 /// The members of the cluster that the node has met, if it has.
-impl Others for Arc<OnceLock<Arc<Node>>> {
+impl PeerNodes for Arc<OnceLock<Arc<Node>>> {
     fn names(&self) -> Vec<NodeName> {
         let Some(node) = self.get() else { return Vec::new() };
         let state = node.meta().state();
@@ -83,39 +83,39 @@ impl Others for Arc<OnceLock<Arc<Node>>> {
 
 /// The newest look at this node. Clones share it.
 #[derive(Clone)]
-struct Here {
+struct LocalObservation {
     node: String,
-    newest: Arc<ArcSwap<Observed>>,
+    newest: Arc<ArcSwap<Observation>>,
 }
 
 /// See the [module](self). Clones are the same observer.
 #[derive(Clone)]
 pub struct Observer {
-    here: Here,
-    others: Arc<dyn Others>,
+    here: LocalObservation,
+    others: Arc<dyn PeerNodes>,
     kept: Arc<Mutex<Option<(Instant, ObserveResponse)>>>,
 }
 
 impl Observer {
     /// Creates the observer of `node`, which has looked at nothing yet.
-    pub fn new(node: String, others: impl Others) -> Self {
-        let here = Here { node, newest: Arc::default() };
+    pub fn new(node: String, others: impl PeerNodes) -> Self {
+        let here = LocalObservation { node, newest: Arc::default() };
         Self { here, others: Arc::new(others), kept: Arc::default() }
     }
 
     /// Tells the newest look at this node from now on.
-    pub fn note(&self, observed: Observed) {
+    pub fn note(&self, observed: Observation) {
         self.here.newest.store(Arc::new(observed));
     }
 
     /// Returns the newest look at this node.
-    pub fn newest(&self) -> Arc<Observed> {
+    pub fn newest(&self) -> Arc<Observation> {
         self.here.newest.load_full()
     }
 
     /// Answers the questions of other observers, and leaves all others to `others`.
-    pub fn answering<R: Answers>(&self, others: R) -> Answering<R> {
-        Answering { here: self.here.clone(), others }
+    pub fn answering<R: RequestHandler>(&self, others: R) -> ObserveHandler<R> {
+        ObserveHandler { here: self.here.clone(), others }
     }
 
     /// Returns the alarms of this node.
@@ -154,7 +154,7 @@ impl Observer {
     }
 }
 
-impl Here {
+impl LocalObservation {
     fn answer(&self) -> ObserveResponse {
         let observed = self.newest.load();
         let alarm = |alarm: &telemetry::Alarm| Alarm {
@@ -172,8 +172,8 @@ impl Here {
     }
 
     #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
-    fn figures(&self, observed: &Observed) -> NodeFigures {
-        let Observed { pace, disk, leads, .. } = observed;
+    fn figures(&self, observed: &Observation) -> NodeFigures {
+        let Observation { pace, disk, leads, .. } = observed;
         NodeFigures {
             id: self.node.clone(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -247,12 +247,12 @@ fn shorten(mut answer: ObserveResponse) -> ObserveResponse {
 }
 
 /// Answers the questions of other nodes: those of observers, and all others by `R`.
-pub struct Answering<R> {
-    here: Here,
+pub struct ObserveHandler<R> {
+    here: LocalObservation,
     others: R,
 }
 
-impl<R: Answers> Answers for Answering<R> {
+impl<R: RequestHandler> RequestHandler for ObserveHandler<R> {
     fn answer(&self, from: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
         if question.first() != Some(&KIND) {
             return self.others.answer(from, question);

@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use crate::access::{
-    Caller, Changed, Document, Keys, Need, Rights, Role, Token, TokenHash, UserChange, allow,
+    Caller, ChangeRecord, Document, Keys, Permission, Rights, Role, Token, TokenHash, UserChange,
+    allow,
 };
 use crate::api::Api;
-use crate::api::admin::cluster::{ChangeUsers, UsersChanged};
+use crate::api::admin::cluster::{UserChangeResult, UserMutation};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
     self, AddTokenRequest, AddTokenResponse, DeleteRoleRequest, DeleteRoleResponse,
@@ -22,17 +23,17 @@ impl Api {
     async fn change_users(
         &self,
         caller: &Caller,
-        change: impl FnOnce(Changed) -> ChangeUsers,
-    ) -> Result<UsersChanged> {
-        allow(caller, Need::Admin).map(drop)?;
+        change: impl FnOnce(ChangeRecord) -> UserMutation,
+    ) -> Result<UserChangeResult> {
+        allow(caller, Permission::Admin).map(drop)?;
         let by = caller.name().unwrap_or_default().to_owned();
-        let changed = Changed { by, at: SystemClock.now().as_millis() };
+        let changed = ChangeRecord { by, at: SystemClock.now().as_millis() };
         self.0.cluster.change_users(change(changed)).await
     }
 
     /// Lists roles, users and tokens.
     pub(in crate::api) fn users(&self, caller: &Caller) -> Result<GetAccessResponse> {
-        allow(caller, Need::Admin).map(drop)?;
+        allow(caller, Permission::Admin).map(drop)?;
         self.0.cluster.users().map(|document| list(&document))
     }
 
@@ -52,8 +53,8 @@ impl Api {
         request: DeleteRoleRequest,
         caller: &Caller,
     ) -> Result<DeleteRoleResponse> {
-        let delete: ChangeUsers = Box::new(move |document| document.delete_role(&request.name));
-        let UsersChanged { done, pending } = self.change_users(caller, |_| delete).await?;
+        let delete: UserMutation = Box::new(move |document| document.delete_role(&request.name));
+        let UserChangeResult { done, pending } = self.change_users(caller, |_| delete).await?;
         Ok(DeleteRoleResponse { deleted: done, pending })
     }
 
@@ -73,9 +74,9 @@ impl Api {
         request: DeleteUserRequest,
         caller: &Caller,
     ) -> Result<DeleteUserResponse> {
-        let delete: ChangeUsers =
+        let delete: UserMutation =
             Box::new(move |document| document.delete_user(&request.name, request.force));
-        let UsersChanged { done, pending } = self.change_users(caller, |_| delete).await?;
+        let UserChangeResult { done, pending } = self.change_users(caller, |_| delete).await?;
         Ok(DeleteUserResponse { deleted: done, pending })
     }
 
@@ -97,8 +98,8 @@ impl Api {
         request: DeleteTokenRequest,
         caller: &Caller,
     ) -> Result<DeleteTokenResponse> {
-        let delete: ChangeUsers = Box::new(move |document| document.delete_token(&request.id));
-        let UsersChanged { done, pending } = self.change_users(caller, |_| delete).await?;
+        let delete: UserMutation = Box::new(move |document| document.delete_token(&request.id));
+        let UserChangeResult { done, pending } = self.change_users(caller, |_| delete).await?;
         Ok(DeleteTokenResponse { deleted: done, pending })
     }
 }
@@ -122,7 +123,7 @@ pub(in crate::api) fn describe(caller: &Caller) -> WhoAmIResponse {
 /// Lists all that is in the document.
 fn list(document: &Document) -> GetAccessResponse {
     let told =
-        |changed: &Changed| Some(admin::Change { by: changed.by.clone(), at_ms: changed.at });
+        |changed: &ChangeRecord| Some(admin::Change { by: changed.by.clone(), at_ms: changed.at });
     let roles = document.roles.iter().map(|(name, role)| admin::Role {
         name: name.clone(),
         read: role.read.clone(),
@@ -150,13 +151,13 @@ fn list(document: &Document) -> GetAccessResponse {
     GetAccessResponse { roles: roles.collect(), users: users.collect(), tokens }
 }
 
-fn set_role(request: SetRoleRequest, changed: Changed) -> ChangeUsers {
+fn set_role(request: SetRoleRequest, changed: ChangeRecord) -> UserMutation {
     let SetRoleRequest { name, read, write, observe } = request;
     let role = Role { read, write, observe, changed };
     Box::new(move |document| document.set_role(&name, role.clone()).map(|()| true))
 }
 
-fn set_user(request: SetUserRequest, changed: Changed) -> ChangeUsers {
+fn set_user(request: SetUserRequest, changed: ChangeRecord) -> UserMutation {
     let SetUserRequest {
         name,
         roles,
@@ -195,7 +196,7 @@ fn token_hash(request: &AddTokenRequest) -> Result<TokenHash> {
     })
 }
 
-fn add_token(hash: TokenHash, request: AddTokenRequest, changed: Changed) -> ChangeUsers {
+fn add_token(hash: TokenHash, request: AddTokenRequest, changed: ChangeRecord) -> UserMutation {
     let AddTokenRequest { user, ttl_seconds, .. } = request;
     let now = Timestamp::from_millis(changed.at);
     let ends = match ttl_seconds {

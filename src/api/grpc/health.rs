@@ -29,16 +29,16 @@ const NAMES: [&str; 4] = [
     "",
     KvServiceServer::<Api>::NAME,
     AdminServiceServer::<AdminApi>::NAME,
-    HealthServer::<Reported>::NAME,
+    HealthServer::<HealthService>::NAME,
 ];
 
 /// See the [module](self).
-pub(in crate::api) struct Reported {
+pub(in crate::api) struct HealthService {
     health: Arc<Health>,
     stopping: CancellationToken,
 }
 
-impl Reported {
+impl HealthService {
     /// Tells of `health` until `stopping`.
     pub(in crate::api) fn server(
         health: Arc<Health>,
@@ -61,7 +61,7 @@ fn in_words_of_grpc(readiness: telemetry::Status) -> ServingStatus {
 }
 
 #[tonic::async_trait]
-impl health_server::Health for Reported {
+impl health_server::Health for HealthService {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
@@ -116,13 +116,15 @@ mod tests {
 
     use super::*;
 
-    async fn checked(reported: &Reported, service: &str) -> ServingStatus {
+    async fn checked(reported: &HealthService, service: &str) -> ServingStatus {
         let request = HealthCheckRequest { service: service.to_owned() };
         let answer = reported.check(Request::new(request)).await.expect("it is known");
         answer.into_inner().status()
     }
 
-    async fn told(watch: &mut <Reported as health_server::Health>::WatchStream) -> ServingStatus {
+    async fn told(
+        watch: &mut <HealthService as health_server::Health>::WatchStream,
+    ) -> ServingStatus {
         watch.next().await.expect("it stays open").expect("a state").status()
     }
 
@@ -136,7 +138,7 @@ mod tests {
         }));
         health.set_accepting(true);
         tokio::spawn(Health::watch(Arc::downgrade(&health)));
-        let reported = Reported { health, stopping: CancellationToken::new() };
+        let reported = HealthService { health, stopping: CancellationToken::new() };
         let mut watches = Vec::new();
         for service in NAMES {
             assert_eq!(checked(&reported, service).await, ServingStatus::Serving, "{service:?}");

@@ -14,8 +14,8 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tower::Service;
 
-use crate::api::grpc::health::Reported;
-use crate::api::middleware::epoch::Announcing;
+use crate::api::grpc::health::HealthService;
+use crate::api::middleware::epoch::EpochService;
 use crate::api::{AdminApi, Api, status};
 use crate::proto::DESCRIPTORS;
 use crate::proto::admin::admin_service_server::AdminServiceServer;
@@ -36,7 +36,7 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .max_encoding_message_size(response_bytes)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
-    let health = Reported::server(admin.health(), api.0.stopping.clone());
+    let health = HealthService::server(admin.health(), api.0.stopping.clone());
     let admin = AdminServiceServer::new(admin)
         .max_decoding_message_size(max)
         .accept_compressed(CompressionEncoding::Gzip)
@@ -48,8 +48,11 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
     };
     let mut routes = Routes::builder();
     routes
-        .add_service(Announcing { inner: Reasoned { inner: kv, max }, api: api.clone() })
-        .add_service(Reasoned { inner: admin, max })
+        .add_service(EpochService {
+            inner: ErrorReasonService { inner: kv, max },
+            api: api.clone(),
+        })
+        .add_service(ErrorReasonService { inner: admin, max })
         .add_service(health);
     routes.add_service(reflection().build_v1().expect("the embedded descriptors are whole"));
     routes.add_service(reflection().build_v1alpha().expect("the embedded descriptors are whole"));
@@ -58,41 +61,41 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
 
 /// A gRPC service that adds a reason to the refusals that tonic sends before a handler runs.
 #[derive(Clone)]
-struct Reasoned<S> {
+struct ErrorReasonService<S> {
     inner: S,
     /// Bytes of the largest message that is taken.
     max: usize,
 }
 
-impl<S: NamedService> NamedService for Reasoned<S> {
+impl<S: NamedService> NamedService for ErrorReasonService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S, R> Service<R> for Reasoned<S>
+impl<S, R> Service<R> for ErrorReasonService<S>
 where
     S: Service<R, Response = Response<Body>, Error = Infallible>,
     S::Future: Unpin,
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = ReasonedFuture<S::Future>;
+    type Future = ErrorReasonFuture<S::Future>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
     }
 
     fn call(&mut self, request: R) -> Self::Future {
-        ReasonedFuture { inner: self.inner.call(request), max: self.max }
+        ErrorReasonFuture { inner: self.inner.call(request), max: self.max }
     }
 }
 
-/// See [`Reasoned`].
-struct ReasonedFuture<F> {
+/// See [`ErrorReasonService`].
+struct ErrorReasonFuture<F> {
     inner: F,
     max: usize,
 }
 
-impl<F> Future for ReasonedFuture<F>
+impl<F> Future for ErrorReasonFuture<F>
 where
     F: Future<Output = Result<Response<Body>, Infallible>> + Unpin,
 {

@@ -25,17 +25,17 @@ use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Status, Streaming};
 
-use crate::access::{Caller, Running};
+use crate::access::{CallPermit, Caller};
 use crate::api::call::Call;
-use crate::api::kv::GetNow;
+use crate::api::kv::GetAttempt;
 use crate::api::kv::txn;
-use crate::api::middleware::audit::Asked;
+use crate::api::middleware::audit::AuditedCall;
 use crate::api::{Api, status};
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::session_request::Operation;
 use crate::proto::v1::session_response;
 use crate::proto::v1::{GetRequest, SessionRequest, SessionResponse};
-use crate::telemetry::Counted;
+use crate::telemetry::OpenResourceGuard;
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Memory of an operation in flight beside its message: future, queue slot, answer.
@@ -44,14 +44,14 @@ const OPERATION_OVERHEAD_BYTES: usize = 512;
 /// Answers given out before the task lets others run.
 const ANSWERS_IN_A_ROW: u32 = 256;
 
-type Answer = Result<session_response::Result>;
+type ResponseFuture = Result<session_response::Result>;
 
 /// The outcome of an operation, with its id, its size and its keys.
-struct Finished {
+struct CompletedOperation {
     id: u64,
     bytes: usize,
     keys: Keys,
-    answer: Answer,
+    answer: ResponseFuture,
 }
 
 /// Hashes of the keys of an operation.
@@ -71,26 +71,26 @@ pub struct Session {
     api: Api,
     caller: Caller,
     /// The call that has begun the session, for the audit log; `None` on an open node.
-    asked: Option<Asked>,
+    asked: Option<AuditedCall>,
     /// The operation that is starting, if the user has limits.
-    running: Option<Running>,
+    running: Option<CallPermit>,
     requests: Streaming<SessionRequest>,
     /// An operation that was read, but waits for writes in flight.
     held: Option<SessionRequest>,
-    in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = Finished> + Send>>>,
+    in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = CompletedOperation> + Send>>>,
     bytes_in_flight: usize,
     /// Keys with writes in flight.
     writing: InFlight,
     /// Keys with transactions in flight.
     transacting: InFlight,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
-    end: Option<End>,
+    end: Option<EndReason>,
     in_a_row: u32,
-    _open: Counted,
+    _open: OpenResourceGuard,
 }
 
 /// The reason why no more operations are read.
-enum End {
+enum EndReason {
     HalfClosed,
     Failed(Status),
 }
@@ -128,7 +128,7 @@ impl Session {
     pub(in crate::api) fn new(
         api: Api,
         caller: Caller,
-        asked: Option<Asked>,
+        asked: Option<AuditedCall>,
         requests: Streaming<SessionRequest>,
     ) -> Self {
         let stopping = Box::pin(api.0.stopping.clone().cancelled_owned());
@@ -168,7 +168,7 @@ impl Session {
             Reason::NotServing,
             "the node is stopping; operations without an answer were not started",
         );
-        self.end = Some(End::Failed(status::to_tonic(&error)));
+        self.end = Some(EndReason::Failed(status::to_tonic(&error)));
         true
     }
 
@@ -187,11 +187,11 @@ impl Session {
                 Some(Ok(request)) => request,
                 Some(Err(error)) => {
                     let limit = self.api.limits().request_bytes;
-                    self.end = Some(End::Failed(status::of_transport(error, limit)));
+                    self.end = Some(EndReason::Failed(status::of_transport(error, limit)));
                     return Poll::Ready(None);
                 }
                 None => {
-                    self.end = Some(End::HalfClosed);
+                    self.end = Some(EndReason::HalfClosed);
                     return Poll::Ready(None);
                 }
             },
@@ -284,9 +284,9 @@ impl Session {
     #[inline]
     fn start_get(&mut self, id: u64, get: GetRequest) -> Option<SessionResponse> {
         let answer = match self.api.get_now(get, &self.caller) {
-            Ok(GetNow::Done(response)) => Ok(session_response::Result::Get(response)),
+            Ok(GetAttempt::Done(response)) => Ok(session_response::Result::Get(response)),
             Err(error) => Err(error),
-            Ok(GetNow::Wait(read)) => {
+            Ok(GetAttempt::Wait(read)) => {
                 let api = self.api.clone();
                 let call = Call::within(self.caller.clone(), None, api.limits());
                 let bytes = read.key_bytes() + OPERATION_OVERHEAD_BYTES;
@@ -305,7 +305,7 @@ impl Session {
         id: u64,
         bytes: usize,
         keys: Keys,
-        answer: impl Future<Output = Answer> + Send + 'static,
+        answer: impl Future<Output = ResponseFuture> + Send + 'static,
     ) {
         self.bytes_in_flight += bytes;
         self.writing.add(&keys.written);
@@ -314,11 +314,11 @@ impl Session {
         // An async block would hold the state of `answer` twice.
         self.in_flight.push(Box::pin(answer.map(move |answer| {
             drop(running);
-            Finished { id, bytes, keys, answer }
+            CompletedOperation { id, bytes, keys, answer }
         })));
     }
 
-    fn finish(&mut self, finished: Finished) -> SessionResponse {
+    fn finish(&mut self, finished: CompletedOperation) -> SessionResponse {
         self.bytes_in_flight -= finished.bytes;
         self.writing.remove(&finished.keys.written);
         self.transacting.remove(&finished.keys.transacted);
@@ -326,7 +326,7 @@ impl Session {
     }
 
     #[inline]
-    fn respond(&self, id: u64, answer: Answer) -> SessionResponse {
+    fn respond(&self, id: u64, answer: ResponseFuture) -> SessionResponse {
         if let (Err(error), Some(asked)) = (&answer, &self.asked) {
             self.api.0.audit.refused(Some(&self.caller), asked, error);
         }
@@ -359,9 +359,9 @@ impl Stream for Session {
                     }
                 }
                 Poll::Ready(None) if session.in_flight.is_empty() => {
-                    return Poll::Ready(match session.end.replace(End::HalfClosed) {
-                        Some(End::Failed(status)) => Some(Err(status)),
-                        Some(End::HalfClosed) | None => None,
+                    return Poll::Ready(match session.end.replace(EndReason::HalfClosed) {
+                        Some(EndReason::Failed(status)) => Some(Err(status)),
+                        Some(EndReason::HalfClosed) | None => None,
                     });
                 }
                 Poll::Ready(None) | Poll::Pending => {
@@ -377,7 +377,7 @@ impl Stream for Session {
 }
 
 #[inline]
-fn respond(id: u64, answer: Answer) -> SessionResponse {
+fn respond(id: u64, answer: ResponseFuture) -> SessionResponse {
     let result =
         answer.unwrap_or_else(|error| session_response::Result::Status(status::to_rpc(&error)));
     SessionResponse { id, result: Some(result) }

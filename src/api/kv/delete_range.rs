@@ -1,6 +1,6 @@
 //! Removes the keys of a range. The caller needs the right to write all of it.
 
-use crate::access::{Need, allow};
+use crate::access::{Permission, allow};
 use crate::api::{Api, call::Call};
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
@@ -25,7 +25,7 @@ impl Api {
             }
             let query = self.query(&start_key, &end_key, Some(&prefix), false, true)?;
             self.0.cluster.check_feature(Feature::DeleteRange)?;
-            let router = self.router(allow(&call.caller, Need::WriteRange(query.range()))?);
+            let router = self.router(allow(&call.caller, Permission::WriteRange(query.range()))?);
             let commands = match self.0.cluster.check_feature(Feature::DeterministicDeletes) {
                 Ok(()) => DeleteCommands::ManyKeys,
                 Err(_) => DeleteCommands::OneKey,

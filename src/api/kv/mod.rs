@@ -19,7 +19,7 @@ use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 
 use super::{Api, call::Call};
-use crate::access::{Caller, Need, allow};
+use crate::access::{Caller, Permission, allow};
 use crate::cluster::Feature;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -28,10 +28,10 @@ use crate::proto::v1::{
     DeleteResponse, GetRequest, GetResponse, GetRingResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, StatsResponse, get_response, item, put_request,
 };
-use crate::router::{Atomicity, Batch, Figures, Filter, Freshness, Item, Put, Query};
+use crate::router::{Atomicity, Batch, Filter, Freshness, Item, Put, Query, ShardStatistics};
 use crate::shard::Document;
 use crate::storage::Direction;
-use crate::telemetry::slow::Finished;
+use crate::telemetry::slow::FinishedCall;
 use crate::telemetry::{Op, Outcome, Stages, Subject, stages};
 use crate::types::{Key, Value, Version};
 
@@ -40,13 +40,13 @@ const LAST_PAGE_KEPT: Duration = Duration::from_secs(10);
 
 /// A call that runs.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Started {
+pub(super) struct RunningCall {
     op: Op,
     subject: Subject,
     at: std::time::Instant,
 }
 
-impl Started {
+impl RunningCall {
     /// A call that begins now. `subject` names its keys.
     #[inline]
     pub(super) fn now(op: Op, subject: Subject) -> Self {
@@ -67,14 +67,14 @@ impl Api {
             Ok(()) => Box::pin(work),
             Err(error) => Box::pin(std::future::ready(Err(error))),
         };
-        self.observed_since(Started::now(op, subject), work)
+        self.observed_since(RunningCall::now(op, subject), work)
     }
 
     /// As [`Self::observed`], for a write that was queued before. A node that has closed since
     /// then must not refuse the write: it may be applied.
     pub(super) async fn observed_since<T>(
         &self,
-        started: Started,
+        started: RunningCall,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let (result, stages) = stages::timed(std::pin::pin!(work)).await;
@@ -83,7 +83,12 @@ impl Api {
     }
 
     /// Records the end of a call. `stages` is the time of its write, if it had one.
-    pub(super) fn record(&self, started: &Started, stages: Option<Stages>, error: Option<&Error>) {
+    pub(super) fn record(
+        &self,
+        started: &RunningCall,
+        stages: Option<Stages>,
+        error: Option<&Error>,
+    ) {
         self.record_of(started.op, started.at, stages, error, || started.subject);
     }
 
@@ -111,7 +116,7 @@ impl Api {
         // Poll waits on purpose.
         if op != Op::Poll {
             let reason = error.map(|error| error.reason().as_str());
-            self.0.slow.note(&Finished { op, started, took, stages, reason }, subject);
+            self.0.slow.note(&FinishedCall { op, started, took, stages, reason }, subject);
         }
     }
 
@@ -121,9 +126,9 @@ impl Api {
         request: PutRequest,
         call: Call,
     ) -> impl Future<Output = Result<PutResponse>> + use<> {
-        let started = Started::now(Op::Put, Subject::of(&request.key));
+        let started = RunningCall::now(Op::Put, Subject::of(&request.key));
         let proposed = self.checked_put(request, &call).and_then(|put| {
-            self.router(allow(&call.caller, Need::Write(&put.key))?).put(put, call.deadline)
+            self.router(allow(&call.caller, Permission::Write(&put.key))?).put(put, call.deadline)
         });
         // Boxed, the write is not copied into each future around it.
         let (api, proposed) = (self.clone(), proposed.map(Box::pin));
@@ -161,12 +166,12 @@ impl Api {
         request: DeleteRequest,
         call: Call,
     ) -> impl Future<Output = Result<DeleteResponse>> + use<> {
-        let started = Started::now(Op::Delete, Subject::of(&request.key));
+        let started = RunningCall::now(Op::Delete, Subject::of(&request.key));
         let proposed = self.check_serving().and_then(|()| {
             let DeleteRequest { key, if_version, request_id } = request;
             let key = validate::key(key, &self.0.limits)?;
             let request_id = call.request_id(request_id.as_deref())?;
-            let router = self.router(allow(&call.caller, Need::Write(&key))?);
+            let router = self.router(allow(&call.caller, Permission::Write(&key))?);
             router.delete(key, if_version.map(Version), request_id, call.deadline)
         });
         let api = self.clone();
@@ -184,12 +189,12 @@ impl Api {
     ) -> impl Future<Output = Result<BatchPutResponse>> + use<> {
         let BatchPutRequest { entries, ttl, request_id, per_shard } = request;
         let subject = Subject::first_of(entries.keys().next().map(String::as_str), entries.len());
-        let started = Started::now(Op::BatchPut, subject);
+        let started = RunningCall::now(Op::BatchPut, subject);
         let proposed = self.check_serving().and_then(|()| {
             let entries = self.checked_entries(entries)?;
             let ttl = validate::ttl(ttl)?;
             let request_id = call.request_id(request_id.as_deref())?;
-            let router = self.router(allow(&call.caller, Need::WriteAll(&entries))?);
+            let router = self.router(allow(&call.caller, Permission::WriteAll(&entries))?);
             let atomicity = if per_shard { Atomicity::PerShard } else { self.batch_atomicity() };
             router.put_batch(Batch { entries, ttl, request_id }, atomicity, call.deadline)
         });
@@ -244,8 +249,8 @@ impl Api {
     /// Reads one key.
     pub(super) async fn get(&self, request: GetRequest, call: Call) -> Result<GetResponse> {
         match self.get_now(request, &call.caller)? {
-            GetNow::Done(response) => Ok(response),
-            GetNow::Wait(read) => Box::pin(self.get_fresh(read, call)).await,
+            GetAttempt::Done(response) => Ok(response),
+            GetAttempt::Wait(read) => Box::pin(self.get_fresh(read, call)).await,
         }
     }
 
@@ -253,7 +258,7 @@ impl Api {
     ///
     /// Its steps down to the engine are `#[inline]`: each of them would copy the document.
     #[inline]
-    pub(super) fn get_now(&self, request: GetRequest, caller: &Caller) -> Result<GetNow> {
+    pub(super) fn get_now(&self, request: GetRequest, caller: &Caller) -> Result<GetAttempt> {
         let started = std::time::Instant::now();
         let GetRequest { key, consistency } = request;
         let key = self.check_serving().and_then(|()| validate::key(key, &self.0.limits));
@@ -262,25 +267,27 @@ impl Api {
         })?;
         let read = || {
             let freshness = validate::freshness(consistency, &self.0.limits)?;
-            let router = self.router(allow(caller, Need::Read(&key))?);
+            let router = self.router(allow(caller, Permission::Read(&key))?);
             Ok(match router.get_now(key.as_bytes(), freshness)? {
                 Some(document) => Ok(found(document)?),
                 None => Err(freshness),
             })
         };
         let response = match read() {
-            Ok(Err(freshness)) => return Ok(GetNow::Wait(WaitingGet { key, freshness, started })),
+            Ok(Err(freshness)) => {
+                return Ok(GetAttempt::Wait(WaitingGet { key, freshness, started }));
+            }
             Ok(Ok(response)) => Ok(response),
             Err(error) => Err(error),
         };
-        self.end_get(key, started, response).map(GetNow::Done)
+        self.end_get(key, started, response).map(GetAttempt::Done)
     }
 
     /// Reads one key, and waits as long as that needs.
     pub(super) async fn get_fresh(&self, read: WaitingGet, call: Call) -> Result<GetResponse> {
         let WaitingGet { key, freshness, started } = read;
         let response = async {
-            let router = self.router(allow(&call.caller, Need::Read(&key))?);
+            let router = self.router(allow(&call.caller, Permission::Read(&key))?);
             found(router.get(key.as_bytes(), freshness, call.deadline).await?)
         };
         let response = response.await;
@@ -307,7 +314,7 @@ impl Api {
     pub(super) async fn version(&self, key: String, call: Call) -> Result<Version> {
         self.observed(Op::Get, Subject::of(&key), async {
             let key = validate::key(key, &self.0.limits)?;
-            let router = || allow(&call.caller, Need::Write(&key)).map(|it| self.router(it));
+            let router = || allow(&call.caller, Permission::Write(&key)).map(|it| self.router(it));
             let fresh = Freshness::Linearizable;
             let now = router()?.get_now(key.as_bytes(), fresh)?;
             let document = if let Some(document) = now {
@@ -335,7 +342,7 @@ impl Api {
             let freshness = validate::freshness(request.consistency, &self.0.limits)?;
             let keys = request.keys.into_iter().map(|key| validate::key(key, limits));
             let keys = keys.collect::<Result<Vec<_>>>()?;
-            let router = self.router(allow(&call.caller, Need::ReadAll(&keys))?);
+            let router = self.router(allow(&call.caller, Permission::ReadAll(&keys))?);
             let items = if validate::is_snapshot(request.consistency) {
                 self.0.cluster.check_feature(Feature::Snapshots)?;
                 Box::pin(router.get_all(keys, limits.page_bytes, call.deadline)).await?
@@ -371,7 +378,7 @@ impl Api {
                 let message = "page_token belongs to a range without SNAPSHOT; begin again";
                 return Err(Error::new(Reason::InvalidPageToken, message));
             }
-            let router = self.router(allow(&call.caller, Need::ReadRange(begun.range()))?);
+            let router = self.router(allow(&call.caller, Permission::ReadRange(begun.range()))?);
             let mut watch_token = None;
             if is_first && wants_snapshot {
                 self.0.cluster.check_feature(Feature::Snapshots)?;
@@ -427,20 +434,20 @@ impl Api {
     /// Returns which node leads each shard, as far as this node knows.
     pub(super) fn ring(&self, caller: &Caller) -> Result<GetRingResponse> {
         self.check_serving()?;
-        allow(caller, Need::Known).map(drop)?;
+        allow(caller, Permission::Known).map(drop)?;
         Ok(GetRingResponse::clone(&self.0.cluster.ring()))
     }
 
     /// Counts what is stored and what was done.
     pub(super) async fn stats(&self, caller: &Caller) -> Result<StatsResponse> {
-        let figures = self.router(allow(caller, Need::Observe)?).figures().await?;
+        let figures = self.router(allow(caller, Permission::Observe)?).figures().await?;
         let api = self.clone();
         let collected = tokio::task::spawn_blocking(move || api.collect_stats(figures)).await;
         collected.map_err(|error| Error::new(Reason::Internal, error.to_string()))
     }
 
     #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
-    fn collect_stats(&self, figures: Vec<Figures>) -> StatsResponse {
+    fn collect_stats(&self, figures: Vec<ShardStatistics>) -> StatsResponse {
         let environment = self.0.node.environment.status();
         let shards: Vec<_> = figures.into_iter().map(v1::ShardStats::from).collect();
         let operations = self.0.metrics.operations();
@@ -458,7 +465,7 @@ impl Api {
 }
 
 /// A read that may have to wait.
-pub(super) enum GetNow {
+pub(super) enum GetAttempt {
     /// The answer.
     Done(GetResponse),
     /// A quorum must confirm the read, or the read saw a write that is not durable yet.
@@ -527,8 +534,8 @@ impl From<Item> for v1::Item {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
-impl From<Figures> for v1::ShardStats {
-    fn from(figures: Figures) -> Self {
+impl From<ShardStatistics> for v1::ShardStats {
+    fn from(figures: ShardStatistics) -> Self {
         Self {
             shard: figures.shard.0,
             keys: figures.keys as f64,

@@ -7,10 +7,10 @@ use futures::Stream;
 use futures::stream;
 use tokio::time::{Duration, Instant};
 
-use crate::access::{Caller, Need, allow};
+use crate::access::{Caller, Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
-use crate::api::kv::Started;
+use crate::api::kv::RunningCall;
 use crate::api::kv::validate;
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
@@ -50,7 +50,7 @@ impl Api {
         call: Call,
     ) -> Result<impl Stream<Item = Result<ScanResponse>> + Send + use<>> {
         let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
-        let started = Started::now(Op::Scan, Subject::of(subject));
+        let started = RunningCall::now(Op::Scan, Subject::of(subject));
         let state = self.begin_scan(&request, call);
         self.record(&started, None, state.as_ref().err());
         Ok(stream::unfold(Some(state?), |state| async {
@@ -72,7 +72,7 @@ impl Api {
             let message = "limit is 0; it must be at least 1, and absent for no limit";
             return Err(Error::new(Reason::InvalidLimit, message));
         }
-        allow(&call.caller, Need::ReadRange(query.range())).map(drop)?;
+        allow(&call.caller, Permission::ReadRange(query.range())).map(drop)?;
         let wants_snapshot = validate::is_snapshot(*consistency);
         if wants_snapshot {
             self.0.cluster.check_feature(Feature::Snapshots)?;
@@ -117,7 +117,7 @@ impl State {
         let limits = PageLimits { items, ..STEP };
         // Rights may have changed since the last page.
         self.api.renew(&mut self.caller)?;
-        let granted = allow(&self.caller, Need::ReadRange(query.range()))?;
+        let granted = allow(&self.caller, Permission::ReadRange(query.range()))?;
         let router = self.api.router(granted);
         if std::mem::take(&mut self.wants_snapshot) {
             query = query.within(router.snapshot(deadline).await?.id);

@@ -3,12 +3,14 @@
 use std::collections::HashSet;
 use std::future::Future;
 
-use crate::access::{Need, allow};
-use crate::api::kv::Started;
+use crate::access::{Permission, allow};
+use crate::api::kv::RunningCall;
 use crate::api::kv::validate;
 use crate::api::{Api, call::Call};
 use crate::cluster::Feature;
-use crate::command::{Condition, Obstacle, Operation, OperationResult, Test, Txn, TxnOutcome};
+use crate::command::{
+    Condition, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
+};
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{
     self, AddResult, DeleteResponse, GetResult, PutResponse, TxnRequest, TxnResponse, condition,
@@ -30,7 +32,7 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<TxnResponse>> + use<> {
         let subject = Subject::first_of(written(&request).next(), written(&request).count());
-        let started = Started::now(Op::Txn, subject);
+        let started = RunningCall::now(Op::Txn, subject);
         let proposed = self.checked_txn(request, &call);
         let api = self.clone();
         async move {
@@ -70,7 +72,7 @@ impl Api {
         let request_id = call.request_id(request_id.as_deref())?;
         let gets = Gets::of(&txn);
         let (read, write) = needs(&txn);
-        let granted = allow(&call.caller, Need::Each { read: &read, write: &write })?;
+        let granted = allow(&call.caller, Permission::Each { read: &read, write: &write })?;
         Ok((gets, self.router(granted).txn(txn, request_id, call.deadline)?))
     }
 }
@@ -99,10 +101,10 @@ pub(in crate::api) fn written(request: &TxnRequest) -> impl Iterator<Item = &str
 
 fn checked_condition(condition: v1::Condition, limits: &RequestLimits) -> Result<Condition> {
     let test = match condition.test {
-        Some(condition::Test::Version(version)) => Test::Version(Version(version)),
-        Some(condition::Test::Exists(exists)) => Test::Exists(exists),
-        Some(condition::Test::Value(text)) => Test::Value(validate::json(text, limits)?),
-        Some(condition::Test::Raw(bytes)) => Test::Value(validate::raw(bytes, limits)?),
+        Some(condition::Test::Version(version)) => Predicate::Version(Version(version)),
+        Some(condition::Test::Exists(exists)) => Predicate::Exists(exists),
+        Some(condition::Test::Value(text)) => Predicate::Value(validate::json(text, limits)?),
+        Some(condition::Test::Raw(bytes)) => Predicate::Value(validate::raw(bytes, limits)?),
         None => {
             let message = "the condition has no test; set one of version, exists, value, raw";
             return Err(Error::new(Reason::InvalidRequest, message));
@@ -180,7 +182,7 @@ fn needs(txn: &Txn) -> (Vec<&Key>, Vec<&Key>) {
     }
     let written: HashSet<&Key> = write.iter().copied().collect();
     for Condition { key, test } in &txn.conditions {
-        if matches!(test, Test::Value(_)) || !written.contains(key) {
+        if matches!(test, Predicate::Value(_)) || !written.contains(key) {
             read.push(key);
         }
     }
@@ -232,13 +234,13 @@ fn answer(outcome: TxnOutcome, gets: Gets, limits: &RequestLimits) -> Result<Txn
     Ok(TxnResponse { succeeded, failed_conditions, results: results.collect() })
 }
 
-fn obstacle(why: Obstacle, limits: &RequestLimits) -> Error {
+fn obstacle(why: OperationError, limits: &RequestLimits) -> Error {
     let message = match why {
-        Obstacle::NoInteger => {
+        OperationError::NoInteger => {
             "the value is no JSON integer of 64 bits, so nothing can be added; nothing was changed"
         }
-        Obstacle::Overflow => "the sum does not fit into 64 bits; nothing was changed",
-        Obstacle::TooLarge => {
+        OperationError::Overflow => "the sum does not fit into 64 bits; nothing was changed",
+        OperationError::TooLarge => {
             let message = format!(
                 "the transaction reads more than {} bytes (kvstore.limits.page-size); nothing was changed",
                 limits.page_bytes

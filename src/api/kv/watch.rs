@@ -12,10 +12,10 @@ use futures::{Stream, stream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
-use crate::access::{Caller, Granted, Need, allow};
+use crate::access::{Caller, Grant, Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
-use crate::api::kv::Started;
+use crate::api::kv::RunningCall;
 use crate::api::kv::validate;
 use crate::cluster::Feature;
 use crate::error::{Error, Reason, Result};
@@ -24,7 +24,7 @@ use crate::proto::v1::{
 };
 use crate::router::{Filter, Item, Message, Start, Watcher};
 use crate::state_machine::{Event as Change, EventKind as ChangeKind};
-use crate::telemetry::{Counted, Op, Subject};
+use crate::telemetry::{Op, OpenResourceGuard, Subject};
 
 /// Bytes of keys and values after which a message ends.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -42,7 +42,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The keys of a request, as both calls name them.
-struct Wanted {
+struct WatchedKeys {
     keys: Vec<String>,
     prefixes: Vec<String>,
     start_key: String,
@@ -57,13 +57,13 @@ struct State {
     watcher: Watcher,
     until: Option<Instant>,
     ready: VecDeque<WatchResponse>,
-    _place: Place,
+    _place: WatchPermit,
 }
 
 /// A place among those who wait for changes.
-struct Place {
+struct WatchPermit {
     _permit: OwnedSemaphorePermit,
-    _counted: Counted,
+    _counted: OpenResourceGuard,
 }
 
 impl Api {
@@ -75,7 +75,7 @@ impl Api {
     ) -> Result<impl Stream<Item = Result<WatchResponse>> + Send + use<>> {
         let names = request.keys.iter().chain(&request.prefixes).chain([&request.start_key]);
         let first = names.clone().next().map(String::as_str);
-        let started = Started::now(Op::Watch, Subject::first_of(first, names.count() - 1));
+        let started = RunningCall::now(Op::Watch, Subject::first_of(first, names.count() - 1));
         let state = self.begin_watch(request, call).await;
         self.record(&started, None, state.as_ref().err());
         Ok(stream::unfold(Some(Box::new(state?)), |state| async {
@@ -100,7 +100,7 @@ impl Api {
                 return Err(Error::new(Reason::InvalidRequest, message));
             }
         };
-        let filter = self.filter(Wanted { keys, prefixes, start_key, end_key })?;
+        let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
         let (place, watcher) = self.watcher(&filter, keys_only, start, &call.caller).await?;
         Ok(State {
             api: self.clone(),
@@ -126,7 +126,7 @@ impl Api {
             let until = Instant::now() + wait.min(self.0.limits.deadline_max);
             let until = if call.asked { until.min(call.deadline) } else { until };
             let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
-            let filter = self.filter(Wanted { keys, prefixes, start_key, end_key })?;
+            let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
             let mut caller = call.caller;
             let (_place, mut watcher) = self.watcher(&filter, keys_only, start, &caller).await?;
             loop {
@@ -144,9 +144,9 @@ impl Api {
         .await
     }
 
-    fn filter(&self, wanted: Wanted) -> Result<Arc<Filter>> {
+    fn filter(&self, wanted: WatchedKeys) -> Result<Arc<Filter>> {
         let limits = &self.0.limits;
-        let Wanted { keys, prefixes, start_key, end_key } = wanted;
+        let WatchedKeys { keys, prefixes, start_key, end_key } = wanted;
         validate::batch_entries(keys.len() + prefixes.len(), limits.batch_entries)?;
         for prefix in &prefixes {
             validate::bound(prefix, "prefixes", limits)?;
@@ -165,7 +165,7 @@ impl Api {
         keys_only: bool,
         start: Start<'_>,
         caller: &Caller,
-    ) -> Result<(Place, Watcher)> {
+    ) -> Result<(WatchPermit, Watcher)> {
         let router = self.router(allowed(caller, filter)?);
         self.0.cluster.check_feature(Feature::Watch)?;
         let permit = Arc::clone(&self.0.watchers).try_acquire_owned().map_err(|_| {
@@ -174,7 +174,7 @@ impl Api {
                 format!("{max} callers wait for changes already (kvstore.limits.watchers)");
             Error::overloaded(message, RETRY_AFTER).with("limit", "kvstore.limits.watchers")
         })?;
-        let place = Place { _permit: permit, _counted: self.0.metrics.held.watcher() };
+        let place = WatchPermit { _permit: permit, _counted: self.0.metrics.held.watcher() };
         let deadline = Instant::now() + BEGIN_WITHIN;
         Ok((place, router.watch(Arc::clone(filter), keys_only, start, deadline).await?))
     }
@@ -228,11 +228,11 @@ impl State {
 }
 
 /// Allows a caller to watch all that a filter wants.
-fn allowed(caller: &Caller, filter: &Filter) -> Result<Granted> {
+fn allowed(caller: &Caller, filter: &Filter) -> Result<Grant> {
     for range in filter.ranges() {
-        allow(caller, Need::ReadRange(range)).map(drop)?;
+        allow(caller, Permission::ReadRange(range)).map(drop)?;
     }
-    allow(caller, Need::Known)
+    allow(caller, Permission::Known)
 }
 
 fn stopping() -> Error {

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use crate::api::middleware::draining::{Arriving, Leaving, Operations};
+use crate::api::middleware::draining::{ConnectionDraining, DrainingBody, Operations};
 use crate::api::rest::paths;
 use crate::api::{rest, status};
 use crate::error::Error;
@@ -82,10 +82,10 @@ impl InFlight {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    fn admit(self: &Arc<Self>) -> Result<Arc<Admitted>, Error> {
+    fn admit(self: &Arc<Self>) -> Result<Arc<AdmissionPermit>, Error> {
         let before = self.requests.fetch_add(1, Ordering::Relaxed);
         let admitted =
-            Arc::new(Admitted { in_flight: Arc::clone(self), bytes: AtomicUsize::new(0) });
+            Arc::new(AdmissionPermit { in_flight: Arc::clone(self), bytes: AtomicUsize::new(0) });
         if before < self.requests_max {
             return Ok(admitted);
         }
@@ -108,12 +108,12 @@ fn overloaded(limit: &str, what: String, max: usize, unit: &str) -> Error {
 
 /// One admitted request. Dropping it makes room for another.
 #[derive(Debug)]
-pub(in crate::api) struct Admitted {
+pub(in crate::api) struct AdmissionPermit {
     in_flight: Arc<InFlight>,
     bytes: AtomicUsize,
 }
 
-impl Admitted {
+impl AdmissionPermit {
     fn received(&self, bytes: usize) -> Result<(), Error> {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let before = self.in_flight.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -127,7 +127,7 @@ impl Admitted {
     }
 }
 
-impl Drop for Admitted {
+impl Drop for AdmissionPermit {
     fn drop(&mut self) {
         self.in_flight.requests.fetch_sub(1, Ordering::Relaxed);
         self.in_flight.bytes.fetch_sub(self.bytes.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -169,20 +169,21 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         if !is_counted(request.uri().path()) {
-            let request = if let Some(leaving) = request.extensions_mut().remove::<Leaving>() {
-                request.map(|inner| Body::new(Operations::new(inner, leaving)))
-            } else if ends_itself(request.uri().path()) {
-                request.map(Body::new)
-            } else {
-                Arriving::new(request, &self.in_flight).map(Body::new)
-            };
+            let request =
+                if let Some(leaving) = request.extensions_mut().remove::<ConnectionDraining>() {
+                    request.map(|inner| Body::new(Operations::new(inner, leaving)))
+                } else if ends_itself(request.uri().path()) {
+                    request.map(Body::new)
+                } else {
+                    DrainingBody::new(request, &self.in_flight).map(Body::new)
+                };
             return Answer { inner: Some(self.inner.call(request)), refused: None, admitted: None };
         }
         match self.in_flight.admit() {
             Ok(admitted) => {
                 let counted = Arc::clone(&admitted);
-                let request = Arriving::new(request, &self.in_flight)
-                    .map(|inner| Body::new(Counted { inner, admitted: counted }));
+                let request = DrainingBody::new(request, &self.in_flight)
+                    .map(|inner| Body::new(CountedBody { inner, admitted: counted }));
                 Answer {
                     inner: Some(self.inner.call(request)),
                     refused: None,
@@ -226,7 +227,7 @@ pin_project! {
         #[pin]
         inner: Option<F>,
         refused: Option<Response<Body>>,
-        admitted: Option<Arc<Admitted>>,
+        admitted: Option<Arc<AdmissionPermit>>,
     }
 }
 
@@ -248,12 +249,12 @@ where
 }
 
 /// A body whose bytes are counted as they arrive.
-struct Counted<B> {
+struct CountedBody<B> {
     inner: B,
-    admitted: Arc<Admitted>,
+    admitted: Arc<AdmissionPermit>,
 }
 
-impl<B> HttpBody for Counted<B>
+impl<B> HttpBody for CountedBody<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<tonic::codegen::StdError>,
@@ -272,7 +273,7 @@ where
         if let Some(data) = frame.data_ref()
             && let Err(error) = self.admitted.received(data.len())
         {
-            return Poll::Ready(Some(Err(Refusal::new(error).into())));
+            return Poll::Ready(Some(Err(BodyRejection::new(error).into())));
         }
         Poll::Ready(Some(Ok(frame)))
     }
@@ -289,13 +290,13 @@ where
 /// Ends a body with an error. tonic finds its status, and REST its error.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
-pub(in crate::api) struct Refusal {
+pub(in crate::api) struct BodyRejection {
     error: Error,
     #[source]
     status: tonic::Status,
 }
 
-impl Refusal {
+impl BodyRejection {
     pub(in crate::api) fn new(error: Error) -> Self {
         Self { status: status::to_tonic(&error), error }
     }
@@ -305,7 +306,7 @@ impl Refusal {
 pub(in crate::api) fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Error> {
     let mut next = Some(error);
     while let Some(error) = next {
-        if let Some(refusal) = error.downcast_ref::<Refusal>() {
+        if let Some(refusal) = error.downcast_ref::<BodyRejection>() {
             return Some(refusal.error.clone());
         }
         next = error.source();
@@ -338,7 +339,7 @@ mod tests {
     async fn more_bytes_than_allowed_end_the_body_with_the_reason() {
         let in_flight = in_flight();
         let admitted = in_flight.admit().expect("nobody is there");
-        let body = Counted { inner: Full::new(Bytes::from_static(b"12345")), admitted };
+        let body = CountedBody { inner: Full::new(Bytes::from_static(b"12345")), admitted };
         let error = axum::Error::new(body.collect().await.expect_err("too many bytes"));
         let refusal = refusal(&error).expect("it was refused here");
         assert!(

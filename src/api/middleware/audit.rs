@@ -28,23 +28,23 @@ const TEXT_MAX: usize = 128;
 const CALLERS_MAX: usize = 1_024;
 
 /// A refused caller, by its user or address, and the reason.
-type Refused = (String, &'static str);
+type DeniedCaller = (String, &'static str);
 
 /// The calls of one node that are worth a line.
 pub(in crate::api) struct Audit {
     node: String,
-    refusals: Mutex<HashMap<Refused, Repeats>>,
+    refusals: Mutex<HashMap<DeniedCaller, SuppressedDenials>>,
 }
 
 /// Refusals that were not logged since the last line.
-struct Repeats {
+struct SuppressedDenials {
     since: Instant,
     more: u64,
 }
 
 /// A call: its connection, and what it asks for. Cheap to make, as most calls are not logged.
 #[derive(Clone)]
-pub(in crate::api) struct Asked {
+pub(in crate::api) struct AuditedCall {
     connection: Arc<Connection>,
     uri: Uri,
     forwarded_for: Option<HeaderValue>,
@@ -52,7 +52,7 @@ pub(in crate::api) struct Asked {
     x_request_id: Option<HeaderValue>,
 }
 
-impl Asked {
+impl AuditedCall {
     pub(in crate::api) fn new<B>(connection: &Arc<Connection>, request: &Request<B>) -> Self {
         Self {
             connection: Arc::clone(connection),
@@ -99,7 +99,7 @@ impl Audit {
     }
 
     /// Logs a call that only admins may send, with its result.
-    pub(in crate::api) fn admin(&self, caller: &Caller, asked: &Asked, result: &str) {
+    pub(in crate::api) fn admin(&self, caller: &Caller, asked: &AuditedCall, result: &str) {
         tracing::info!(
             target: "audit",
             node = self.node,
@@ -115,7 +115,12 @@ impl Audit {
     }
 
     /// Logs a refusal, unless `error` has another reason, or the same was logged just now.
-    pub(in crate::api) fn refused(&self, caller: Option<&Caller>, asked: &Asked, error: &Error) {
+    pub(in crate::api) fn refused(
+        &self,
+        caller: Option<&Caller>,
+        asked: &AuditedCall,
+        error: &Error,
+    ) {
         if matches!(error.kind(), Kind::Forbidden | Kind::Unauthenticated) {
             let key = error.metadata().iter().find(|(name, _)| *name == KEY_HASH);
             let key = key.map(|(_, hash)| hash.as_str()).unwrap_or_default();
@@ -129,7 +134,7 @@ impl Audit {
     pub(in crate::api) fn refused_for(
         &self,
         caller: Option<&Caller>,
-        asked: &Asked,
+        asked: &AuditedCall,
         (reason, why): (&'static str, &'static str),
         key_hash: &str,
     ) {
@@ -156,7 +161,7 @@ impl Audit {
     }
 
     /// Counts a refusal. Returns the number that was left out, if this one is to be logged.
-    fn count(&self, refused: Refused, now: Instant) -> Option<u64> {
+    fn count(&self, refused: DeniedCaller, now: Instant) -> Option<u64> {
         let mut refusals = self.refusals.lock();
         if let Some(repeats) = refusals.get_mut(&refused) {
             if now.saturating_duration_since(repeats.since) < QUIET {
@@ -173,18 +178,18 @@ impl Audit {
                 refusals.remove(&oldest);
             }
         }
-        refusals.insert(refused, Repeats { since: now, more: 0 });
+        refusals.insert(refused, SuppressedDenials { since: now, more: 0 });
         Some(0)
     }
 }
 
 /// The hash of the key that a refusal of REST names. It goes with the answer up to the gate.
 #[derive(Clone)]
-pub(in crate::api) struct RefusedKey(pub(in crate::api) String);
+pub(in crate::api) struct DeniedKey(pub(in crate::api) String);
 
 /// The hash of the key that a refusal names; empty if it names none.
 pub(in crate::api) fn refused_key<B>(answer: &Response<B>) -> String {
-    if let Some(RefusedKey(hash)) = answer.extensions().get() {
+    if let Some(DeniedKey(hash)) = answer.extensions().get() {
         return hash.clone();
     }
     let details = tonic::Status::from_header_map(answer.headers());
@@ -233,7 +238,7 @@ mod tests {
             last_token: crate::access::LastToken::default(),
         };
         let request = Request::get("/api/v1/kv/secret/key?ttl=1").body(()).expect("legal");
-        let asked = Asked::new(&Arc::new(connection), &request);
+        let asked = AuditedCall::new(&Arc::new(connection), &request);
         assert_eq!((asked.method(), asked.address()), ("/api/v1/kv".into(), "10.0.0.1".into()));
     }
 }

@@ -26,9 +26,9 @@ use pin_project_lite::pin_project;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use crate::access::{Access, Caller, Connection, Need, Running, allow};
+use crate::access::{Access, CallPermit, Caller, Connection, Permission, allow};
 use crate::api::middleware::admission::{SESSION, refused};
-use crate::api::middleware::audit::{Asked, Audit, refused_key, result_of};
+use crate::api::middleware::audit::{Audit, AuditedCall, refused_key, result_of};
 use crate::api::rest::console;
 use crate::api::rest::paths;
 use crate::error::{Error, Kind, Reason, Result};
@@ -40,7 +40,7 @@ const ASK_PERSON: HeaderValue =
 
 /// The right that the gate asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Door {
+enum RequiredRole {
     /// None at all.
     Open,
     Known,
@@ -50,7 +50,7 @@ enum Door {
     Peers,
 }
 
-impl Door {
+impl RequiredRole {
     fn of(path: &str) -> Self {
         if let Some(method) = path.strip_prefix("/kvstore.v1.KvService/") {
             return match method {
@@ -90,38 +90,47 @@ impl Door {
 
 /// Puts the gate in front of a service.
 #[derive(Clone)]
-pub struct GateLayer {
+pub struct AuthLayer {
     access: Arc<Access>,
     audit: Arc<Audit>,
 }
 
-impl GateLayer {
+impl AuthLayer {
     /// A gate for the users of `access`. `audit` notes refusals and calls of admins.
     pub(in crate::api) const fn new(access: Arc<Access>, audit: Arc<Audit>) -> Self {
         Self { access, audit }
     }
 
     /// Finds the caller of a request.
-    fn identify(&self, connection: &Connection, door: Door, headers: &HeaderMap) -> Result<Caller> {
+    fn identify(
+        &self,
+        connection: &Connection,
+        door: RequiredRole,
+        headers: &HeaderMap,
+    ) -> Result<Caller> {
         let secret = secret(headers);
         let found = self.access.identify(connection, secret.as_deref(), SystemClock.now());
         match found {
             // Probes get their answer also from a node that does not know its users yet.
-            Err(_) if door == Door::Open && secret.is_none() => Ok(Caller::nobody()),
+            Err(_) if door == RequiredRole::Open && secret.is_none() => Ok(Caller::nobody()),
             found => found,
         }
     }
 }
 
 /// Checks that a caller may use a path, and has a call left.
-fn admit(caller: &Caller, door: Door, connection: &Connection) -> Result<Option<Running>> {
+fn admit(
+    caller: &Caller,
+    door: RequiredRole,
+    connection: &Connection,
+) -> Result<Option<CallPermit>> {
     match door {
-        Door::Open => return Ok(None),
-        Door::Known => allow(caller, Need::Known).map(drop)?,
-        Door::Observe => allow(caller, Need::Observe).map(drop)?,
-        Door::Admin => allow(caller, Need::Admin).map(drop)?,
-        Door::Peers if !connection.is_guarded => return Ok(None),
-        Door::Peers => {
+        RequiredRole::Open => return Ok(None),
+        RequiredRole::Known => allow(caller, Permission::Known).map(drop)?,
+        RequiredRole::Observe => allow(caller, Permission::Observe).map(drop)?,
+        RequiredRole::Admin => allow(caller, Permission::Admin).map(drop)?,
+        RequiredRole::Peers if !connection.is_guarded => return Ok(None),
+        RequiredRole::Peers => {
             let message = "nodes talk to each other on connections of their own; no credential opens this service to others";
             return Err(Error::new(Reason::NotAllowed, message));
         }
@@ -147,22 +156,22 @@ pub(in crate::api) fn secret(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     })
 }
 
-impl<S> Layer<S> for GateLayer {
-    type Service = Gate<S>;
+impl<S> Layer<S> for AuthLayer {
+    type Service = AuthService<S>;
 
-    fn layer(&self, inner: S) -> Gate<S> {
-        Gate { inner, layer: self.clone() }
+    fn layer(&self, inner: S) -> AuthService<S> {
+        AuthService { inner, layer: self.clone() }
     }
 }
 
-/// See [`GateLayer`].
+/// See [`AuthLayer`].
 #[derive(Clone)]
-pub struct Gate<S> {
+pub struct AuthService<S> {
     inner: S,
-    layer: GateLayer,
+    layer: AuthLayer,
 }
 
-impl<S, B> Service<Request<B>> for Gate<S>
+impl<S, B> Service<Request<B>> for AuthService<S>
 where
     S: Service<Request<B>, Response = Response<Body>>,
 {
@@ -178,8 +187,9 @@ where
         let Some(connection) = request.extensions().get::<Arc<Connection>>() else {
             return Answer { inner: Some(self.inner.call(request)), refused: None, watched: None };
         };
-        let (door, asked) = (Door::of(request.uri().path()), Asked::new(connection, &request));
-        let GateLayer { audit, .. } = &self.layer;
+        let (door, asked) =
+            (RequiredRole::of(request.uri().path()), AuditedCall::new(connection, &request));
+        let AuthLayer { audit, .. } = &self.layer;
         let refuse = |caller: Option<&Caller>, error: &Error| {
             audit.refused(caller, &asked, error);
             let refused = Some(refuse(error, request.headers()));
@@ -200,23 +210,23 @@ where
         request.headers_mut().remove(header::AUTHORIZATION);
         request.extensions_mut().insert(caller.clone());
         // An open node asks nobody, so there is nobody to hold to account.
-        let is_admin = door == Door::Admin && (is_guarded || caller.is_user());
+        let is_admin = door == RequiredRole::Admin && (is_guarded || caller.is_user());
         let audit = Arc::clone(audit);
-        let watched = Some(Watched { audit, caller, asked, is_admin, _running: running });
+        let watched = Some(AuthorizedCall { audit, caller, asked, is_admin, _running: running });
         Answer { inner: Some(self.inner.call(request)), refused: None, watched }
     }
 }
 
 /// A call behind the gate, until its answer begins.
-struct Watched {
+struct AuthorizedCall {
     audit: Arc<Audit>,
     caller: Caller,
-    asked: Asked,
+    asked: AuditedCall,
     is_admin: bool,
-    _running: Option<Running>,
+    _running: Option<CallPermit>,
 }
 
-impl Watched {
+impl AuthorizedCall {
     fn end(self, answer: &Response<Body>) {
         let code = tonic::Status::from_header_map(answer.headers()).map(|status| status.code());
         let is_refused =
@@ -237,7 +247,7 @@ pin_project! {
         #[pin]
         inner: Option<F>,
         refused: Option<Response<Body>>,
-        watched: Option<Watched>,
+        watched: Option<AuthorizedCall>,
     }
 }
 
@@ -290,12 +300,12 @@ mod tests {
             "/openapi.json/",
             "/%61ctuator/health",
         ] {
-            assert_eq!(Door::of(path), Door::Admin, "{path}");
+            assert_eq!(RequiredRole::of(path), RequiredRole::Admin, "{path}");
         }
         for path in
             ["/actuator/", "/actuator/%68ealth", "/actuator/health/", "/actuator/health/raft"]
         {
-            assert_eq!(Door::of(path), Door::Observe, "{path}");
+            assert_eq!(RequiredRole::of(path), RequiredRole::Observe, "{path}");
         }
     }
 

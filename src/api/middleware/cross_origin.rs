@@ -31,13 +31,13 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The pages that may use a node, and the names by which they may reach it.
 #[derive(Debug)]
-pub(in crate::api) struct Guard {
+pub(in crate::api) struct OriginPolicy {
     /// `None` for all pages.
     origins: Option<Vec<String>>,
     hosts: Vec<String>,
 }
 
-impl Guard {
+impl OriginPolicy {
     /// Admits the pages of `cors.origins`. On loopback browsers may use `host` and `cors.hosts`.
     pub(in crate::api) fn new(cors: &Cors, host: &str) -> Self {
         let all = cors.origins.iter().any(|origin| origin == "*");
@@ -98,15 +98,15 @@ impl Guard {
     }
 }
 
-/// A service behind a [`Guard`], for the requests of one connection.
+/// A service behind a [`OriginPolicy`], for the requests of one connection.
 #[derive(Clone)]
-pub struct Guarded<S> {
+pub struct OriginService<S> {
     pub(in crate::api) inner: S,
-    pub(in crate::api) guard: Arc<Guard>,
+    pub(in crate::api) guard: Arc<OriginPolicy>,
     pub(in crate::api) on_loopback: bool,
 }
 
-impl<S, B> Service<Request<B>> for Guarded<S>
+impl<S, B> Service<Request<B>> for OriginService<S>
 where
     S: Service<Request<B>, Response = Response<Body>, Error = Infallible>,
 {
@@ -132,13 +132,13 @@ mod tests {
 
     use super::*;
 
-    fn guard(origins: &[&str]) -> Guard {
+    fn guard(origins: &[&str]) -> OriginPolicy {
         let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect();
         let cors = Cors { origins: list(origins), hosts: list(&["kv.example"]) };
-        Guard::new(&cors, "node.example")
+        OriginPolicy::new(&cors, "node.example")
     }
 
-    fn allows(guard: &Guard, method: Method, host: &str, headers: &[(&str, &str)]) -> bool {
+    fn allows(guard: &OriginPolicy, method: Method, host: &str, headers: &[(&str, &str)]) -> bool {
         let mut request =
             Request::builder().method(method).uri("/api/v1/kv/a").header("host", host);
         for (name, value) in headers {

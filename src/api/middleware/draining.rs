@@ -14,7 +14,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::api::middleware::admission::{InFlight, Refusal};
+use crate::api::middleware::admission::{BodyRejection, InFlight};
 use crate::error::{Error, Reason};
 
 /// Silence of a client, while the node stops, after which its request is given up.
@@ -26,10 +26,10 @@ const FRAMES_IN_A_ROW: u32 = 256;
 /// Cancelled when a connection is about to end because of its age. Travels with the requests that
 /// open a session.
 #[derive(Debug, Clone)]
-pub struct Leaving(pub CancellationToken);
+pub struct ConnectionDraining(pub CancellationToken);
 
 /// The body of a request that a stopping node may have to wait for.
-pub(in crate::api) struct Arriving<B> {
+pub(in crate::api) struct DrainingBody<B> {
     inner: B,
     in_flight: Arc<InFlight>,
     /// True for HTTP/1, where the connection, and this body with it, is polled when the node stops.
@@ -38,7 +38,7 @@ pub(in crate::api) struct Arriving<B> {
     patience: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
-impl<B> Arriving<B> {
+impl<B> DrainingBody<B> {
     pub(in crate::api) fn new(request: Request<B>, in_flight: &Arc<InFlight>) -> Request<Self> {
         let is_http1 = request.version() < Version::HTTP_2;
         let in_flight = Arc::clone(in_flight);
@@ -62,7 +62,7 @@ impl<B> Arriving<B> {
     }
 }
 
-impl<B> HttpBody for Arriving<B>
+impl<B> HttpBody for DrainingBody<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<tonic::codegen::StdError>,
@@ -86,7 +86,7 @@ where
             Reason::NotServing,
             "the node is stopping and the rest of the request did not come; it was not applied",
         );
-        Poll::Ready(Some(Err(Refusal::new(error).into())))
+        Poll::Ready(Some(Err(BodyRejection::new(error).into())))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -107,15 +107,15 @@ pub(in crate::api) struct Operations<B> {
 }
 
 impl<B> Operations<B> {
-    pub(in crate::api) fn new(inner: B, leaving: Leaving) -> Self {
+    pub(in crate::api) fn new(inner: B, leaving: ConnectionDraining) -> Self {
         Self { inner, leaving: Box::pin(leaving.0.cancelled_owned()), in_a_row: 0 }
     }
 
     /// Ready with the reason when the connection is about to end.
-    fn poll_leaving(&mut self, context: &mut Context<'_>) -> Poll<Refusal> {
+    fn poll_leaving(&mut self, context: &mut Context<'_>) -> Poll<BodyRejection> {
         self.in_a_row = 0;
         self.leaving.as_mut().poll(context).map(|()| {
-            Refusal::new(Error::new(
+            BodyRejection::new(Error::new(
                 Reason::NotServing,
                 "the connection has reached kvstore.http2.connection-age; operations without an answer were not started",
             ))

@@ -23,12 +23,12 @@ pub(in crate::api) const EPOCH_HEADER: HeaderName = HeaderName::from_static("kvs
 const NO_EPOCH: u64 = 0;
 
 /// Adds the epoch to an answer for a client that sent another one.
-pub(in crate::api) struct Announcement {
+pub(in crate::api) struct EpochHeader {
     api: Api,
     known: u64,
 }
 
-impl Announcement {
+impl EpochHeader {
     /// Reads the epoch from a request's headers; `None` without one.
     pub(in crate::api) fn asked(api: &Api, headers: &HeaderMap) -> Option<Self> {
         let known = headers.get(EPOCH_HEADER)?;
@@ -47,41 +47,41 @@ impl Announcement {
 
 /// A gRPC service whose answers tell the epoch.
 #[derive(Clone)]
-pub(in crate::api) struct Announcing<S> {
+pub(in crate::api) struct EpochService<S> {
     pub(in crate::api) inner: S,
     pub(in crate::api) api: Api,
 }
 
-impl<S: NamedService> NamedService for Announcing<S> {
+impl<S: NamedService> NamedService for EpochService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S, Q, A> Service<Request<Q>> for Announcing<S>
+impl<S, Q, A> Service<Request<Q>> for EpochService<S>
 where
     S: Service<Request<Q>, Response = Response<A>, Error = Infallible>,
     S::Future: Unpin,
 {
     type Response = Response<A>;
     type Error = Infallible;
-    type Future = AnnouncingFuture<S::Future>;
+    type Future = EpochFuture<S::Future>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
     }
 
     fn call(&mut self, request: Request<Q>) -> Self::Future {
-        let announcement = Announcement::asked(&self.api, request.headers());
-        AnnouncingFuture { inner: self.inner.call(request), announcement }
+        let announcement = EpochHeader::asked(&self.api, request.headers());
+        EpochFuture { inner: self.inner.call(request), announcement }
     }
 }
 
-/// See [`Announcing`].
-pub(in crate::api) struct AnnouncingFuture<F> {
+/// See [`EpochService`].
+pub(in crate::api) struct EpochFuture<F> {
     inner: F,
-    announcement: Option<Announcement>,
+    announcement: Option<EpochHeader>,
 }
 
-impl<F, A> Future for AnnouncingFuture<F>
+impl<F, A> Future for EpochFuture<F>
 where
     F: Future<Output = Result<Response<A>, Infallible>> + Unpin,
 {

@@ -23,7 +23,9 @@ use tower::{Layer, Service};
 use crate::api::middleware::audit;
 use crate::telemetry::Tracer;
 use crate::telemetry::traces::current::{Call, InCall};
-use crate::telemetry::traces::{Fact, Parent, Running, SpanId, TraceId, Traced, read_state};
+use crate::telemetry::traces::{
+    ActiveSpan, AttributeValue, Parent, SpanId, TraceContext, TraceId, read_state,
+};
 
 /// The caller's place in its trace.
 pub(in crate::api) const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -37,26 +39,26 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// Last words of the paths whose answers are streams, over gRPC and REST.
 const STREAMS: [&str; 5] = ["Session", "Scan", "Watch", "scan", "watch"];
 
-/// Puts [`InTrace`] in front of a service.
+/// Puts [`TraceService`] in front of a service.
 #[derive(Clone)]
 pub struct TraceLayer(pub Tracer);
 
 impl<S> Layer<S> for TraceLayer {
-    type Service = InTrace<S>;
+    type Service = TraceService<S>;
 
-    fn layer(&self, inner: S) -> InTrace<S> {
-        InTrace { inner, tracer: self.0.clone() }
+    fn layer(&self, inner: S) -> TraceService<S> {
+        TraceService { inner, tracer: self.0.clone() }
     }
 }
 
 /// A service whose requests are calls with an id.
 #[derive(Clone)]
-pub struct InTrace<S> {
+pub struct TraceService<S> {
     inner: S,
     tracer: Tracer,
 }
 
-impl<S, B> Service<Request<B>> for InTrace<S>
+impl<S, B> Service<Request<B>> for TraceService<S>
 where
     S: Service<Request<B>, Response = Response<Body>>,
 {
@@ -93,14 +95,14 @@ fn begin<B>(
     request: &Request<B>,
     id: Option<TraceId>,
     parent: Option<&Parent>,
-) -> (Call, Running) {
+) -> (Call, ActiveSpan) {
     let trace = id.unwrap_or_else(TraceId::random);
     // Without a legible `traceparent` the state is that of no trace.
     let state = parent.map(|_| {
         let values = request.headers().get_all(TRACE_STATE);
         read_state(values.iter().map(HeaderValue::as_bytes))
     });
-    let place = Traced { trace, span: SpanId::random(), state: state.unwrap_or_default() };
+    let place = TraceContext { trace, span: SpanId::random(), state: state.unwrap_or_default() };
     let path = audit::method(request.uri());
     let name = match path.strip_prefix("/kvstore.") {
         Some(method) => format!("kvstore.{method}"),
@@ -133,7 +135,7 @@ pin_project! {
         inner: InCall<F>,
         // Set if the answer is a stream.
         stream: Option<Call>,
-        running: Option<Running>,
+        running: Option<ActiveSpan>,
     }
 }
 
@@ -152,14 +154,14 @@ where
             tell(running, &answer);
         }
         if let Some(call) = this.stream.take().filter(|_| !answer.body().is_end_stream()) {
-            answer = answer.map(|inner| Body::new(Streamed { inner, call, running }));
+            answer = answer.map(|inner| Body::new(TracedBody { inner, call, running }));
         }
         Poll::Ready(Ok(answer))
     }
 }
 
 /// Adds the status of an answer to its span.
-fn tell(running: &mut Running, answer: &Response<Body>) {
+fn tell(running: &mut ActiveSpan, answer: &Response<Body>) {
     let content_type = answer.headers().get(header::CONTENT_TYPE);
     if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
         // Other answers have their status at the end.
@@ -167,16 +169,16 @@ fn tell(running: &mut Running, answer: &Response<Body>) {
         return;
     }
     let status = answer.status();
-    running.tell("http.response.status_code", Fact::Number(status.as_u16().into()));
+    running.tell("http.response.status_code", AttributeValue::Number(status.as_u16().into()));
     if status.is_server_error() {
         running.fail();
     }
 }
 
 /// Adds the status in the headers or trailers of gRPC.
-fn tell_grpc(running: &mut Running, headers: &HeaderMap) {
+fn tell_grpc(running: &mut ActiveSpan, headers: &HeaderMap) {
     let Some(status) = Status::from_header_map(headers) else { return };
-    running.tell("rpc.grpc.status_code", Fact::Number(i32::from(status.code()).into()));
+    running.tell("rpc.grpc.status_code", AttributeValue::Number(i32::from(status.code()).into()));
     if matches!(
         status.code(),
         Code::Unknown
@@ -191,13 +193,13 @@ fn tell_grpc(running: &mut Running, headers: &HeaderMap) {
 }
 
 /// The body of a stream, which is made while it is sent.
-struct Streamed {
+struct TracedBody {
     inner: Body,
     call: Call,
-    running: Option<Running>,
+    running: Option<ActiveSpan>,
 }
 
-impl HttpBody for Streamed {
+impl HttpBody for TracedBody {
     type Data = Bytes;
     type Error = Status;
 

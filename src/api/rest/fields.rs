@@ -151,19 +151,19 @@ pub(in crate::api) fn plain_query(query: &str) -> Option<String> {
 /// proto3 JSON takes null for an absent field, and `60.0` or `6e1` for 60. In a map of callers'
 /// keys null is a fault, so callers pass no maps.
 pub(in crate::api) fn plain_body(content: &[u8]) -> Option<Vec<u8>> {
-    let mut plain = Plain { written: Vec::with_capacity(content.len()), is_changed: false };
+    let mut plain = JsonWriter { written: Vec::with_capacity(content.len()), is_changed: false };
     plain.write(serde_json::from_slice(content).ok()?, false, 0);
     plain.is_changed.then_some(plain.written)
 }
 
 /// JSON that is being written plainly.
-struct Plain {
+struct JsonWriter {
     written: Vec<u8>,
     /// True if a member was left out or a number written in another way.
     is_changed: bool,
 }
 
-impl Plain {
+impl JsonWriter {
     /// Writes `value`; `is_number` if it is a whole number also when it stands in quotes.
     fn write(&mut self, value: &RawValue, is_number: bool, depth: usize) {
         let text = value.get();

@@ -27,10 +27,10 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use self::body::Incoming;
 use self::conditions::{Conditions, NO_VERSION, version_of};
 use self::paths::Target;
-use self::transcode::Transcoded;
+use self::transcode::TranscodingService;
 use super::call::{self, Call};
-use super::middleware::audit::RefusedKey;
-use super::middleware::epoch::Announcement;
+use super::middleware::audit::DeniedKey;
+use super::middleware::epoch::EpochHeader;
 use super::{Api, status};
 use crate::access::Caller;
 use crate::error::{Error, Kind, Reason, Result};
@@ -48,7 +48,7 @@ pub(super) struct Rest {
 }
 
 /// A request whose body has arrived.
-struct Asked<'a> {
+struct BufferedRequest<'a> {
     method: Method,
     /// The path as it came.
     path: &'a str,
@@ -59,7 +59,7 @@ struct Asked<'a> {
     content: Bytes,
 }
 
-impl Asked<'_> {
+impl BufferedRequest<'_> {
     /// Returns a field beside the path. Members of a document are not fields.
     fn field(&self, name: &str) -> Option<String> {
         let body = match self.target {
@@ -78,7 +78,7 @@ impl Rest {
     /// Serves every path that no other route took.
     pub(super) async fn serve(self, request: Request) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let announcement = Announcement::asked(&self.api, &head.headers);
+        let announcement = EpochHeader::asked(&self.api, &head.headers);
         let mut body = Incoming::new(&head, body);
         let answer = self.answer(&head, &mut body).await;
         let mut response = answer.unwrap_or_else(|error| error_answer(&error));
@@ -105,7 +105,7 @@ impl Rest {
             }
         };
         let content = body.collect(&head.headers, self.api.limits().request_bytes).await?;
-        let mut asked = Asked {
+        let mut asked = BufferedRequest {
             method: if head.method == Method::HEAD { Method::GET } else { head.method.clone() },
             path,
             target,
@@ -129,7 +129,7 @@ impl Rest {
     }
 
     /// Runs the request if the conditions of its headers hold.
-    async fn under_conditions(&self, asked: &Asked<'_>) -> Result<Response<Body>> {
+    async fn under_conditions(&self, asked: &BufferedRequest<'_>) -> Result<Response<Body>> {
         let conditions = match Conditions::read(asked.headers) {
             Ok(None) => return self.run(asked, &asked.query).await,
             Ok(Some(conditions)) => conditions,
@@ -159,7 +159,11 @@ impl Rest {
 
     /// Writes one key. The key's shard checks the condition, as the version that the write
     /// requires.
-    async fn write(&self, asked: &Asked<'_>, conditions: &Conditions) -> Result<Response<Body>> {
+    async fn write(
+        &self,
+        asked: &BufferedRequest<'_>,
+        conditions: &Conditions,
+    ) -> Result<Response<Body>> {
         if let Some(own) = asked.field("ifVersion") {
             // The reader of the field refuses a version that is no number.
             let own = fields::whole(&own).and_then(|digits| digits.parse().ok());
@@ -199,7 +203,7 @@ impl Rest {
 
     /// Runs the request with a `query` or body that requires a version. Another version is 412,
     /// because headers asked for it.
-    async fn require(&self, asked: &Asked<'_>, query: &str) -> Response<Body> {
+    async fn require(&self, asked: &BufferedRequest<'_>, query: &str) -> Response<Body> {
         let answer = self.run(asked, query).await;
         let mut response = answer.unwrap_or_else(|error| error_answer(&error));
         if response.status() == StatusCode::CONFLICT {
@@ -209,15 +213,15 @@ impl Rest {
     }
 
     /// The version that the key has.
-    async fn version(&self, asked: &Asked<'_>) -> Result<u64> {
+    async fn version(&self, asked: &BufferedRequest<'_>) -> Result<u64> {
         let key = asked.target.key().unwrap_or_default();
         let call = Call::new(asked.caller.clone(), asked.headers, self.api.limits());
         Ok(self.api.version(key, call).await?.0)
     }
 
     /// Runs the request with `query` in place of its own.
-    async fn run(&self, asked: &Asked<'_>, query: &str) -> Result<Response<Body>> {
-        let Asked { method, path, target, caller, headers, content, .. } = asked;
+    async fn run(&self, asked: &BufferedRequest<'_>, query: &str) -> Result<Response<Body>> {
+        let BufferedRequest { method, path, target, caller, headers, content, .. } = asked;
         let caller = caller.clone();
         let served = match target {
             Target::Document(key) => self
@@ -226,7 +230,7 @@ impl Rest {
                 .await
                 .transpose()?,
             Target::Transcoded(path) => {
-                Transcoded::new(self.api.clone(), caller)
+                TranscodingService::new(self.api.clone(), caller)
                     .serve(method, path, query, headers, content)
                     .await?
             }
@@ -269,7 +273,7 @@ pub(super) fn json_answer(status: StatusCode, body: Vec<u8>) -> Response<Body> {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
     if let Some(key) = refused {
-        response.extensions_mut().insert(RefusedKey(key));
+        response.extensions_mut().insert(DeniedKey(key));
     }
     response
         .headers_mut()

@@ -19,14 +19,14 @@ const RESET: &[u8] = b"{\"events\":[],\"token\":\"\",\"reset\":true}\n";
 
 /// The form in which a caller takes a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::api) enum Form {
+pub(in crate::api) enum StreamFormat {
     /// One JSON text for each line.
     Lines,
     /// Server-sent events.
     Events,
 }
 
-impl Form {
+impl StreamFormat {
     /// Reads the form from the headers of a request, and has the generated router answer in lines.
     pub(in crate::api) fn take(headers: &mut HeaderMap) -> Self {
         let accept = headers.insert(ACCEPT, HeaderValue::from_static("application/x-ndjson"));
@@ -39,7 +39,7 @@ impl Form {
         if self == Self::Lines {
             return line;
         }
-        let token = serde_json::from_slice::<Told>(&line).map(|told| told.token);
+        let token = serde_json::from_slice::<EncodedMessage>(&line).map(|told| told.token);
         let token = token.unwrap_or_default();
         let id = if token.is_empty() { String::new() } else { format!("id: {token}\n") };
         [id.as_bytes(), b"data: ", &line, b"\n"].concat()
@@ -64,7 +64,7 @@ impl Form {
 }
 
 #[derive(Deserialize)]
-struct Told {
+struct EncodedMessage {
     #[serde(default)]
     token: String,
 }
@@ -89,10 +89,10 @@ mod tests {
     #[test]
     fn event_has_the_token_as_its_id() {
         let line = || b"{\"events\":[],\"token\":\"x-1\"}\n".to_vec();
-        assert_eq!(Form::Lines.wrap(line()), line());
-        let event = String::from_utf8(Form::Events.wrap(line())).expect("text");
+        assert_eq!(StreamFormat::Lines.wrap(line()), line());
+        let event = String::from_utf8(StreamFormat::Events.wrap(line())).expect("text");
         assert_eq!(event, "id: x-1\ndata: {\"events\":[],\"token\":\"x-1\"}\n\n");
-        let part = Form::Events.wrap(b"{\"token\":\"\"}\n".to_vec());
+        let part = StreamFormat::Events.wrap(b"{\"token\":\"\"}\n".to_vec());
         assert_eq!(part, b"data: {\"token\":\"\"}\n\n");
     }
 

@@ -38,12 +38,12 @@ use crate::proto::v1::{
 
 /// Serves the annotated paths to one caller. The generated router hands over no more of a request
 /// than its headers, which a caller may forge.
-pub(in crate::api) struct Transcoded {
+pub(in crate::api) struct TranscodingService {
     api: Api,
     router: Transcoder<Handlers, Handlers>,
 }
 
-impl Transcoded {
+impl TranscodingService {
     pub(in crate::api) fn new(api: Api, caller: Caller) -> Self {
         let handlers = Handlers(api.clone(), caller);
         let router = Transcoder::new(handlers.clone(), handlers);
@@ -62,7 +62,7 @@ impl Transcoded {
         diagnose::before(method, path, query, content, self.api.limits())?;
         let (mut query, mut content) = (paths::full_consistency(query), Cow::Borrowed(content));
         let mut headers = headers.clone();
-        let form = (path == paths::WATCH).then(|| sse::Form::take(&mut headers));
+        let form = (path == paths::WATCH).then(|| sse::StreamFormat::take(&mut headers));
         if let Some(resumed) = form.and_then(|_| sse::resumed(&query, &headers)) {
             query = resumed.into();
         }

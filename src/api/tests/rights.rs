@@ -16,10 +16,10 @@ use tower::{Layer as _, Service};
 
 use super::*;
 use crate::access::{
-    Certificate, Changed, Connection, LastToken, Role, Secrets, Token, TokenHash, UserChange,
+    Certificate, ChangeRecord, Connection, LastToken, Role, Secrets, Token, TokenHash, UserChange,
     make_proof, make_token,
 };
-use crate::api::middleware::auth::Gate;
+use crate::api::middleware::auth::AuthService;
 use crate::proto::v1::session_request::Operation;
 use crate::proto::v1::{
     BatchGetRequest, BatchPutRequest, DeleteRangeRequest, DeleteRequest, RangeRequest, ScanRequest,
@@ -180,7 +180,7 @@ struct Guarded {
 /// A connection of one caller to the node.
 #[derive(Clone)]
 struct Door {
-    service: Gate<Routes>,
+    service: AuthService<Routes>,
     shows: Shows,
 }
 
@@ -244,7 +244,7 @@ fn document() -> (Document, HashMap<char, String>) {
             disabled: Some(letter == 'd'),
             ..UserChange::default()
         };
-        document.set_user(&user, change, Changed::default(), false).expect("legal");
+        document.set_user(&user, change, ChangeRecord::default(), false).expect("legal");
         let token = make_token([number; 32]);
         let ends = u64::from(letter == 'e');
         let own = Token { user, ends, ..Token::default() };
@@ -272,7 +272,7 @@ impl Guarded {
 
     fn door_of(&self, shows: Shows) -> Door {
         let audit = Arc::new(Audit::new("n1".to_owned()));
-        let gate = GateLayer::new(Arc::clone(&self.bench.cluster.access), audit);
+        let gate = AuthLayer::new(Arc::clone(&self.bench.cluster.access), audit);
         Door { service: gate.layer(Routes::from(self.bench.http.clone()).prepare()), shows }
     }
 

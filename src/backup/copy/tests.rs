@@ -50,7 +50,7 @@ impl Bench {
         Self { place, shards, _replicas: replicas }
     }
 
-    fn create(&self, name: &str) -> Result<Made> {
+    fn create(&self, name: &str) -> Result<CopySummary> {
         create(
             self.place.path(),
             Some(name.to_owned()),

@@ -27,7 +27,7 @@ use object_store::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{LIST_BYTES_MAX, Stored};
+use super::{LIST_BYTES_MAX, StoredFile};
 use crate::error::{Error, Reason, Result};
 
 /// Most attempts after the first one.
@@ -164,11 +164,11 @@ impl Bucket {
         Ok(listed.common_prefixes.iter().filter_map(name).collect())
     }
 
-    pub(super) async fn list(&self, under: &str) -> Result<BTreeMap<String, Stored>> {
+    pub(super) async fn list(&self, under: &str) -> Result<BTreeMap<String, StoredFile>> {
         let place = self.path("").as_ref().len();
         let stored = |found: ObjectMeta| {
             let path = found.location.as_ref().get(place..).unwrap_or_default();
-            let stored = Stored { bytes: found.size, changed: found.last_modified.into() };
+            let stored = StoredFile { bytes: found.size, changed: found.last_modified.into() };
             (path.trim_start_matches('/').to_owned(), stored)
         };
         let found = self.store.list(Some(&self.path(under))).map_ok(stored).try_collect().await;

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use tempfile::TempDir;
 
-use super::{LIST_BYTES_MAX, Stored};
+use super::{LIST_BYTES_MAX, StoredFile};
 use crate::error::{Error, Reason, Result};
 use crate::util::fs::{FileSystem as _, RealFileSystem};
 
@@ -48,7 +48,7 @@ impl Directory {
         Ok(entries.filter_map(name).collect())
     }
 
-    pub(super) fn list(&self, under: &str) -> Result<BTreeMap<String, Stored>> {
+    pub(super) fn list(&self, under: &str) -> Result<BTreeMap<String, StoredFile>> {
         let mut found = BTreeMap::new();
         let mut open = vec![under.to_owned()];
         while let Some(path) = open.pop() {
@@ -70,7 +70,7 @@ impl Directory {
                     open.push(path);
                 } else if facts.is_file() {
                     let changed = facts.modified().unwrap_or(SystemTime::UNIX_EPOCH);
-                    found.insert(path, Stored { bytes: facts.len(), changed });
+                    found.insert(path, StoredFile { bytes: facts.len(), changed });
                 }
             }
         }

@@ -21,12 +21,12 @@ impl Again {
         [Self::Directory(scratch().expect("a directory")), Self::Memory(Arc::default())]
     }
 
-    async fn open(&self, key: Option<Key>) -> Result<Place> {
+    async fn open(&self, key: Option<Key>) -> Result<BackupTarget> {
         match self {
             Self::Directory(directory) => {
-                Place::open(directory.path().to_str().expect("a text"), key).await
+                BackupTarget::open(directory.path().to_str().expect("a text"), key).await
             }
-            Self::Memory(store) => Place::in_memory(Arc::clone(store), key).await,
+            Self::Memory(store) => BackupTarget::in_memory(Arc::clone(store), key).await,
         }
     }
 }

@@ -9,7 +9,7 @@ use super::*;
 use crate::backup::{Key, create};
 use crate::net::Client;
 
-const KEEP_ONE: Keep = Keep { last: 1, hourly: 0, daily: 0, weekly: 0 };
+const KEEP_ONE: RetentionPolicy = RetentionPolicy { last: 1, hourly: 0, daily: 0, weekly: 0 };
 
 const FOREIGN: [(&str, &[u8]); 10] = [
     ("backups/postgres/dump.sql", b"create table"),
@@ -31,15 +31,15 @@ const LEFTOVERS: [(&str, &[u8]); 3] = [
     ("tables/3f/3f00000000000009-5.sst", b"table"),
 ];
 
-async fn directory(root: &tempfile::TempDir, key: Option<Key>) -> Place {
-    Place::open(root.path().to_str().expect("UTF-8"), key).await.expect("opens")
+async fn directory(root: &tempfile::TempDir, key: Option<Key>) -> BackupTarget {
+    BackupTarget::open(root.path().to_str().expect("UTF-8"), key).await.expect("opens")
 }
 
-async fn bucket(key: Option<Key>) -> Place {
-    Place::in_memory(Arc::default(), key).await.expect("opens")
+async fn bucket(key: Option<Key>) -> BackupTarget {
+    BackupTarget::in_memory(Arc::default(), key).await.expect("opens")
 }
 
-async fn listing(place: &Place) -> BTreeSet<String> {
+async fn listing(place: &BackupTarget) -> BTreeSet<String> {
     let mut files = place.list("tables").await.expect("lists");
     files.extend(place.list("backups").await.expect("lists"));
     files.into_keys().collect()

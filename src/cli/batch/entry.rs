@@ -42,7 +42,7 @@ pub(super) enum Content {
 
 /// The meaning of an object.
 #[derive(Debug, PartialEq)]
-pub(super) enum Form {
+pub(super) enum EntryFormat {
     Entry(Entry),
     Page {
         items: Vec<Entry>,
@@ -55,19 +55,19 @@ pub(super) enum Form {
 
 /// The reason why an object cannot be stored.
 #[derive(Debug, PartialEq)]
-pub(super) struct Wrong {
+pub(super) struct InvalidEntry {
     /// Line and column in the object, from 1.
     pub(super) at: Option<(usize, usize)>,
     pub(super) message: String,
 }
 
-impl From<String> for Wrong {
+impl From<String> for InvalidEntry {
     fn from(message: String) -> Self {
         Self { at: None, message }
     }
 }
 
-impl From<Error> for Wrong {
+impl From<Error> for InvalidEntry {
     fn from(error: Error) -> Self {
         let text = error.to_string();
         let text = text.rsplit_once(" at line ").map_or(text.as_str(), |(text, _)| text);
@@ -98,9 +98,9 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawVa
 }
 
 /// Reads `object`, which is the text of a JSON object.
-pub(super) fn read(object: &str, in_array: bool) -> Result<Form, Wrong> {
+pub(super) fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidEntry> {
     let error = match serde_json::from_str::<Line<'_>>(object) {
-        Ok(line) => return Ok(Form::Entry(line.entry()?)),
+        Ok(line) => return Ok(EntryFormat::Entry(line.entry()?)),
         Err(error) => error,
     };
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(object)?;
@@ -112,7 +112,7 @@ pub(super) fn read(object: &str, in_array: bool) -> Result<Form, Wrong> {
         let items: Vec<&RawValue> = serde_json::from_str(items)?;
         let more = member("nextPageToken")
             .is_some_and(|token| token.len() > "\"\"".len() && token != "null");
-        return Ok(Form::Page {
+        return Ok(EntryFormat::Page {
             items: items.into_iter().map(item).collect::<Result<_, _>>()?,
             more,
         });
@@ -134,13 +134,13 @@ pub(super) fn read(object: &str, in_array: bool) -> Result<Form, Wrong> {
         Ok(Entry { key, content: Content::Json(text), ttl: None })
     });
     match entries.collect::<Result<_, Error>>() {
-        Ok(entries) => Ok(Form::Map(entries)),
+        Ok(entries) => Ok(EntryFormat::Map(entries)),
         Err(_) => Err(hints::no_key(object, false).into()),
     }
 }
 
 /// Reads an item of a page.
-fn item(object: &RawValue) -> Result<Entry, Wrong> {
+fn item(object: &RawValue) -> Result<Entry, InvalidEntry> {
     let line: Line<'_> = serde_json::from_str(object.get())
         .map_err(|error| format!("an object in \"items\" cannot be read: {error}"))?;
     let key = line.key.clone();
@@ -234,12 +234,12 @@ mod tests {
                 json("k", "1", Some(60)),
             ),
         ] {
-            assert_eq!(read(object, false), Ok(Form::Entry(entry)), "{object}");
+            assert_eq!(read(object, false), Ok(EntryFormat::Entry(entry)), "{object}");
         }
         for object in [r#"{"key":"k","raw":"AP8="}"#, r#"{"key":"k","raw":"AP8=","value":null}"#] {
             let content = Content::Raw(Bytes::from_static(&[0, 255]));
             let entry = Entry { key: "k".to_owned(), content, ttl: None };
-            assert_eq!(read(object, false), Ok(Form::Entry(entry)));
+            assert_eq!(read(object, false), Ok(EntryFormat::Entry(entry)));
         }
     }
 
@@ -254,7 +254,11 @@ mod tests {
             (r#""null""#, r#""7""#, "null"),
         ] {
             let object = format!(r#"{{"key":"k","version":{version},"value":{value}}}"#);
-            assert_eq!(read(&object, true), Ok(Form::Entry(json("k", text, None))), "{object}");
+            assert_eq!(
+                read(&object, true),
+                Ok(EntryFormat::Entry(json("k", text, None))),
+                "{object}"
+            );
         }
     }
 
@@ -262,12 +266,12 @@ mod tests {
     fn pages_and_maps_hold_entries() {
         let page = r#"{"items":[{"key":"a","version":"1","value":"[1]"},{"key":"b","value":"x","version":2}],"nextPageToken":"t"}"#;
         let items = vec![json("a", "[1]", None), json("b", "\"x\"", None)];
-        assert_eq!(read(page, false), Ok(Form::Page { items, more: true }));
-        let last = Form::Page { items: Vec::new(), more: false };
+        assert_eq!(read(page, false), Ok(EntryFormat::Page { items, more: true }));
+        let last = EntryFormat::Page { items: Vec::new(), more: false };
         assert_eq!(read(r#"{"items":[],"nextPageToken":""}"#, false).as_ref(), Ok(&last));
         assert_eq!(read(r#"{"items":[]}"#, false), Ok(last));
         let map = vec![json("items", "[1]", None), json("k", "{ }", None)];
-        assert_eq!(read(r#"{"k":"{ }","items":"[1]"}"#, false), Ok(Form::Map(map)));
+        assert_eq!(read(r#"{"k":"{ }","items":"[1]"}"#, false), Ok(EntryFormat::Map(map)));
     }
 
     #[test]

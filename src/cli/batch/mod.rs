@@ -25,7 +25,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use self::read::{Reader, Sizes};
-use super::args::{Connection, FormArgs, ttl};
+use super::args::{Connection, OutputArgs, ttl};
 use super::error::{Error, Result};
 use super::output::{Output, count, say};
 
@@ -58,7 +58,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
     #[command(flatten)]
-    form: FormArgs,
+    form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
 }

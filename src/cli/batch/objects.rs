@@ -49,7 +49,7 @@ impl Object {
 
 /// The characters that may come next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum ParserState {
     /// An object or an array.
     Outside,
     /// The first element of an array, or its end.
@@ -63,39 +63,39 @@ enum Place {
 /// Cuts objects out of an input.
 pub(super) struct Objects<R> {
     input: Input<R>,
-    place: Place,
+    place: ParserState,
 }
 
 impl<R: Read> Objects<R> {
     pub(super) fn new(input: R) -> Self {
         let text = text::Reader::new(input);
-        Self { input: Input { text, line: 1, column: 0, left: 0 }, place: Place::Outside }
+        Self { input: Input { text, line: 1, column: 0, left: 0 }, place: ParserState::Outside }
     }
 
     /// Gives the next object; `None` at the end.
     pub(super) fn next(&mut self) -> Result<Option<Object>, BadLine> {
         loop {
             let Some(byte) = self.next_sign()? else {
-                if self.place == Place::Outside {
+                if self.place == ParserState::Outside {
                     return Ok(None);
                 }
                 return Err(self.input.bad("the input ends in the middle of an array"));
             };
             self.place = match (self.place, byte) {
-                (Place::Outside | Place::First | Place::Next, b'{') => {
-                    let in_array = self.place != Place::Outside;
+                (ParserState::Outside | ParserState::First | ParserState::Next, b'{') => {
+                    let in_array = self.place != ParserState::Outside;
                     let object = self.input.object(in_array)?;
-                    self.place = if in_array { Place::After } else { Place::Outside };
+                    self.place = if in_array { ParserState::After } else { ParserState::Outside };
                     return Ok(Some(object));
                 }
-                (Place::Outside, b'[') => Place::First,
-                (Place::First | Place::After, b']') => Place::Outside,
-                (Place::After, b',') => Place::Next,
-                (Place::After, _) => {
+                (ParserState::Outside, b'[') => ParserState::First,
+                (ParserState::First | ParserState::After, b']') => ParserState::Outside,
+                (ParserState::After, b',') => ParserState::Next,
+                (ParserState::After, _) => {
                     self.input.advance(byte);
                     return Err(self.input.bad("expected `,` or `]` after an element of an array"));
                 }
-                (Place::Outside, _) if self.input.column == 0 => {
+                (ParserState::Outside, _) if self.input.column == 0 => {
                     self.event_field()?;
                     continue;
                 }
@@ -225,7 +225,7 @@ impl<R: Read> Input<R> {
     }
 
     fn unreadable(&self, error: &io::Error) -> BadLine {
-        let wrong = error.get_ref().and_then(|cause| cause.downcast_ref::<text::NotText>());
+        let wrong = error.get_ref().and_then(|cause| cause.downcast_ref::<text::DecodeError>());
         let message = wrong.map_or_else(|| format!("cannot be read: {error}"), ToString::to_string);
         BadLine { line: self.line, message: format!("column {}: {message}", self.column + 1) }
     }

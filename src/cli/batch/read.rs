@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use tokio::sync::mpsc::Sender;
 
-use super::entry::{self, Content, Entry, Form};
+use super::entry::{self, Content, Entry, EntryFormat};
 use super::hints;
 use super::objects::{BadLine, Objects};
 
@@ -35,7 +35,7 @@ pub(super) struct Text {
 
 /// The content of one call.
 #[derive(Debug)]
-pub(super) enum Parcel {
+pub(super) enum ImportRequest {
     Batch(Batch),
     /// A value of raw bytes, which batches cannot carry.
     Raw {
@@ -78,8 +78,8 @@ impl<R: Read> Reader<R> {
 
     /// Reads to the end, to the first unreadable object, or until the receiver is gone. Returns
     /// true if more keys follow the last page of the input.
-    pub(super) fn run(mut self, parcels: &Sender<Result<Parcel, BadLine>>) -> bool {
-        let send = |parcel: Result<Parcel, BadLine>| parcels.blocking_send(parcel).is_ok();
+    pub(super) fn run(mut self, parcels: &Sender<Result<ImportRequest, BadLine>>) -> bool {
+        let send = |parcel: Result<ImportRequest, BadLine>| parcels.blocking_send(parcel).is_ok();
         loop {
             let entries = match self.entries() {
                 Ok(Some(entries)) => entries,
@@ -110,27 +110,27 @@ impl<R: Read> Reader<R> {
         let form = entry::read(object.text.get(), object.in_array)
             .map_err(|wrong| object.bad(wrong.at, &wrong.message))?;
         Ok(Some(match form {
-            Form::Entry(entry) => vec![entry],
-            Form::Page { items, more } => {
+            EntryFormat::Entry(entry) => vec![entry],
+            EntryFormat::Page { items, more } => {
                 self.more = more;
                 items
             }
-            Form::Map(entries) if is_first && self.objects.next()?.is_none() => entries,
-            Form::Map(_) => {
+            EntryFormat::Map(entries) if is_first && self.objects.next()?.is_none() => entries,
+            EntryFormat::Map(_) => {
                 return Err(object.bad(None, &hints::no_key(object.text.get(), false)));
             }
         }))
     }
 
     /// Adds an entry to the batch. Returns the parcels that this completes.
-    fn pack(&mut self, entry: Entry) -> Vec<Parcel> {
+    fn pack(&mut self, entry: Entry) -> Vec<ImportRequest> {
         let mut finished = Vec::new();
         let ttl = entry.ttl.or(self.ttl);
         let text = match entry.content {
             Content::Json(text) => text,
             Content::Raw(bytes) => {
                 finished.extend(self.take());
-                finished.push(Parcel::Raw { line: self.line, key: entry.key, bytes, ttl });
+                finished.push(ImportRequest::Raw { line: self.line, key: entry.key, bytes, ttl });
                 return finished;
             }
         };
@@ -149,9 +149,9 @@ impl<R: Read> Reader<R> {
         finished
     }
 
-    fn take(&mut self) -> Option<Parcel> {
+    fn take(&mut self) -> Option<ImportRequest> {
         let batch = std::mem::take(&mut self.batch);
-        (batch.lines > 0).then_some(Parcel::Batch(batch))
+        (batch.lines > 0).then_some(ImportRequest::Batch(batch))
     }
 }
 
@@ -167,8 +167,8 @@ mod tests {
         let (mut lines, mut bad) = (Vec::new(), None);
         while let Some(parcel) = receiver.blocking_recv() {
             match parcel {
-                Ok(Parcel::Batch(batch)) => lines.push(batch.lines),
-                Ok(Parcel::Raw { .. }) => lines.push(1),
+                Ok(ImportRequest::Batch(batch)) => lines.push(batch.lines),
+                Ok(ImportRequest::Raw { .. }) => lines.push(1),
                 Err(line) => bad = Some(line),
             }
         }

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::Receiver;
 use xxhash_rust::xxh64::xxh64;
 
 use super::objects::BadLine;
-use super::read::{Batch, Parcel, Sizes};
+use super::read::{Batch, ImportRequest, Sizes};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::count;
 use crate::net::{Client, Failure};
@@ -25,7 +25,7 @@ const ENTRIES_MAX: usize = 8_000;
 /// Most bytes in flight.
 const BYTES_MAX: usize = 16 << 20;
 
-impl Parcel {
+impl ImportRequest {
     /// Bytes of keys and values.
     fn bytes(&self) -> usize {
         match self {
@@ -52,7 +52,7 @@ impl Parcel {
 }
 
 /// The outcome of a parcel.
-struct Sent {
+struct ImportResult {
     keys: Vec<u64>,
     bytes: usize,
     first_line: u64,
@@ -75,7 +75,7 @@ struct Tally {
 }
 
 impl Tally {
-    fn count(&mut self, sent: Sent, bar: &ProgressBar) {
+    fn count(&mut self, sent: ImportResult, bar: &ProgressBar) {
         self.stored += sent.stored;
         self.bytes -= sent.bytes;
         for key in &sent.keys {
@@ -101,7 +101,7 @@ impl Tally {
 /// and waits for the parcels in flight. The reported outcome is then true.
 pub(super) async fn all(
     client: &Client,
-    mut parcels: Receiver<Result<Parcel, BadLine>>,
+    mut parcels: Receiver<Result<ImportRequest, BadLine>>,
     sizes: &Sizes,
     name: &str,
     bar: &ProgressBar,
@@ -166,11 +166,16 @@ pub(super) async fn all(
     }
 }
 
-async fn send(client: &Client, sizes: &Sizes, parcel: Parcel, keys: Vec<u64>) -> Sent {
+async fn send(
+    client: &Client,
+    sizes: &Sizes,
+    parcel: ImportRequest,
+    keys: Vec<u64>,
+) -> ImportResult {
     let (bytes, first_line) = (parcel.bytes(), parcel.first_line());
     let (stored, failure) = match parcel {
-        Parcel::Batch(batch) => send_batch(client, sizes, batch).await,
-        Parcel::Raw { line, key, bytes, ttl } => {
+        ImportRequest::Batch(batch) => send_batch(client, sizes, batch).await,
+        ImportRequest::Raw { line, key, bytes, ttl } => {
             let content = Some(put_request::Content::Raw(bytes));
             let request = PutRequest { key, content, ttl, ..PutRequest::default() };
             match client.put(request).await {
@@ -179,7 +184,7 @@ async fn send(client: &Client, sizes: &Sizes, parcel: Parcel, keys: Vec<u64>) ->
             }
         }
     };
-    Sent { keys, bytes, first_line, stored, failure }
+    ImportResult { keys, bytes, first_line, stored, failure }
 }
 
 /// Sends a batch. Sends it in halves if the node finds it too large.

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use tempfile::TempDir;
 
 use super::*;
-use crate::net::tls::{CallerSecurity, Expected, NodeFiles};
+use crate::net::tls::{CallerSecurity, NodeFiles, NodeRequirements};
 
 const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 
@@ -50,7 +50,7 @@ fn files(place: &TempDir) -> BTreeMap<String, (u32, Vec<u8>)> {
 fn check(place: &TempDir, node: &str, host: &str) -> Result<NodeFiles, String> {
     let files = Files::read(&place.path().join("security").join(node)).expect("a directory");
     let (node, host) = (node.to_owned(), host.to_owned());
-    let expected = Expected { node, host, is_required: true, peer_certificates: true };
+    let expected = NodeRequirements { node, host, is_required: true, peer_certificates: true };
     NodeFiles::check(&files, &expected).map_err(|unfit| unfit.why)
 }
 

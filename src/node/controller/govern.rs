@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::{ClusterState, Life, NodeName};
+use crate::cluster::{ClusterState, NodeLifecycle, NodeName};
 use crate::error::Result;
 use crate::node::Node;
-use crate::raft::replica::{Goal, Replica};
+use crate::raft::replica::{Replica, TargetMembership};
 
 /// Pause between two rounds when the cluster is settled, and when it is not.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const UPGRADE_AFTER: Duration = Duration::from_hours(1);
 
 /// Governs the cluster while this node leads the meta group.
 pub(crate) async fn govern(node: Arc<Node>) {
-    let mut watch = Watch::default();
+    let mut watch = FailureDetector::default();
     loop {
         let version = node.meta().version();
         let replica = node.meta().route().local_replica().filter(|replica| replica.is_leader());
@@ -48,7 +48,7 @@ pub(crate) async fn govern(node: Arc<Node>) {
                     pause = BUSY_INTERVAL;
                 }
             }
-            _ => watch = Watch::default(),
+            _ => watch = FailureDetector::default(),
         }
         let _ = timeout(pause, node.meta().changed(version)).await;
     }
@@ -56,7 +56,7 @@ pub(crate) async fn govern(node: Arc<Node>) {
 
 /// The nodes that this leader watches.
 #[derive(Default)]
-struct Watch {
+struct FailureDetector {
     silent: BTreeMap<NodeName, Instant>,
     /// Nodes that have given everything away, with the time since which they have.
     parting: BTreeMap<NodeName, Instant>,
@@ -66,7 +66,7 @@ struct Watch {
     upgrade: Option<(u32, Instant)>,
 }
 
-impl Watch {
+impl FailureDetector {
     /// Notes which nodes answer. The others stay silent since the first time.
     fn note(&mut self, state: &ClusterState, reached: &BTreeSet<NodeName>) {
         let now = Instant::now();
@@ -89,7 +89,7 @@ impl Watch {
         }
         let stays = |(node, since): &(&NodeName, &Instant)| {
             // A new leader has heard of no node yet, and no leader hears a former voter.
-            let leaves = state.members[*node].life == Life::Leaving;
+            let leaves = state.members[*node].life == NodeLifecycle::Leaving;
             (leaves || reached.contains(*node)) && since.elapsed() < time
         };
         self.parting.iter().filter(stays).map(|(node, _)| node.clone()).collect()
@@ -118,7 +118,7 @@ async fn look(
     node: &Node,
     replica: &Replica,
     state: &ClusterState,
-    watch: &mut Watch,
+    watch: &mut FailureDetector,
 ) -> Result<()> {
     let election_timeout = node.settings().election_timeout;
     let answering = replica.answering(election_timeout * REACHED_TIMEOUTS);
@@ -148,7 +148,7 @@ async fn look(
     for node in watch.parting(state, &reached, election_timeout * PARTING_TIMEOUTS) {
         nodes.extend(state.members.get(&node).map(|member| (member.meta, node)));
     }
-    let goal = Goal { voters, nodes };
+    let goal = TargetMembership { voters, nodes };
     replica.step_towards(&goal).await?;
 
     // A voter that leaves is outside the group for a moment, until it comes back as a learner.
@@ -165,10 +165,11 @@ async fn give_up(
     node: &Node,
     state: &ClusterState,
     reached: &BTreeSet<NodeName>,
-    watch: &mut Watch,
+    watch: &mut FailureDetector,
 ) -> Result<()> {
-    let is_lost =
-        |name: &&NodeName| state.members.get(*name).is_some_and(|it| it.life == Life::Lost);
+    let is_lost = |name: &&NodeName| {
+        state.members.get(*name).is_some_and(|it| it.life == NodeLifecycle::Lost)
+    };
     for name in reached.iter().filter(is_lost) {
         tracing::info!("node {name} answers again");
         node.meta().change(|state| state.restore(name)).await?;
@@ -212,7 +213,7 @@ mod tests {
         let mut state = ClusterState::found(founders, 1, Settings::default());
         state.remove(&names[0]).expect("three are left");
         state.shards.clear();
-        let (mut watch, time) = (Watch::default(), Duration::from_secs(3));
+        let (mut watch, time) = (FailureDetector::default(), Duration::from_secs(3));
         assert_eq!(watch.parting(&state, &BTreeSet::new(), time), names[..1]);
         tokio::time::advance(time).await;
         assert!(watch.parting(&state, &BTreeSet::new(), time).is_empty());

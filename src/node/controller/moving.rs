@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Change, ClusterState, Replicas, Shard};
+use crate::cluster::{ClusterState, ReplicaChange, Replicas, Shard};
 use crate::error::Result;
 use crate::node::Node;
 use crate::node::meta::Meta;
-use crate::raft::replica::{Goal, Replica, Step};
+use crate::raft::replica::{Replica, Step, TargetMembership};
 use crate::raft::types::{ReplicaId, StoredMembership};
 use crate::types::ShardId;
 
@@ -86,11 +86,11 @@ async fn carry_on(meta: &Meta, replica: &Replica) -> Result<()> {
 
 /// The members that the group should have with the change; `None` while its membership is about to
 /// change.
-fn goal(replica: &Replica, shard: &Shard) -> Option<Goal> {
+fn goal(replica: &Replica, shard: &Shard) -> Option<TargetMembership> {
     let membership = replica.committed_membership()?;
     let (voters, _) = replicas(&membership);
-    let mut goal = Goal { voters: voters.keys().copied().collect(), nodes: voters };
-    let Some(Change { add, remove, cancelled }) = &shard.change else { return Some(goal) };
+    let mut goal = TargetMembership { voters: voters.keys().copied().collect(), nodes: voters };
+    let Some(ReplicaChange { add, remove, cancelled }) = &shard.change else { return Some(goal) };
     if *cancelled && add.is_none() {
         return Some(goal);
     }

@@ -42,8 +42,8 @@ use crate::injected_bugs::{self, Bug};
 use crate::node::{Node, ShardRoute};
 use crate::raft::blocking::blocking;
 use crate::raft::replica::{RETRY_PAUSE, Replica};
-use crate::raft::state::changes::Noting;
-use crate::state_machine::split::{Needed, copied, needed_by_key};
+use crate::raft::state::changes::TrackingGuard;
+use crate::state_machine::split::{RowDestination, copied, needed_by_key};
 use crate::storage::{Direction, KeyRange, StorageEngine};
 use crate::util::time::Timestamp;
 
@@ -104,7 +104,7 @@ const fn millis_between(start: Timestamp, end: Timestamp) -> u64 {
 }
 
 /// A row with the shards that need it.
-type NeededRow = (Needed, CopiedRow);
+type NeededRow = (RowDestination, CopiedRow);
 
 /// One attempt. See the [module](self).
 struct Attempt<'a> {
@@ -172,7 +172,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Copies all rows, and what changes in those that were copied.
-    async fn copy_all(&mut self, notes: &Noting) -> Result<()> {
+    async fn copy_all(&mut self, notes: &TrackingGuard) -> Result<()> {
         let mut start = Bytes::new();
         loop {
             self.check_leader()?;
@@ -256,7 +256,7 @@ impl<'a> Attempt<'a> {
         expires_at: Option<Timestamp>,
     ) -> Result<Option<NeededRow>> {
         let (needed, value) = copied(key, value)?;
-        if needed == Needed::Nowhere {
+        if needed == RowDestination::Nowhere {
             return Ok(None);
         }
         let lives_ms = expires_at.map(|at| match self.origin {
@@ -273,13 +273,13 @@ impl<'a> Attempt<'a> {
         let slices = u32::try_from(self.shards.len()).expect("the configuration allows few shards");
         for (needed, row) in rows {
             match needed {
-                Needed::At(hash) => of_shards[slice_of(hash, slices) as usize].push(row),
-                Needed::Everywhere => {
+                RowDestination::At(hash) => of_shards[slice_of(hash, slices) as usize].push(row),
+                RowDestination::Everywhere => {
                     for rows in &mut of_shards {
                         rows.push(row.clone());
                     }
                 }
-                Needed::Nowhere => {}
+                RowDestination::Nowhere => {}
             }
         }
         let steps = of_shards.into_iter().enumerate().filter(|(_, rows)| !rows.is_empty());

@@ -8,21 +8,21 @@ use super::ShardRoute;
 use crate::cluster::{key_hash, slice_of};
 use crate::command::Change;
 use crate::error::{Error, Reason};
-use crate::raft::queued::{Origin, Queued};
+use crate::raft::queued::{Origin, QueuedCommands};
 use crate::types::Key;
 
 /// See the [module](self). Clones are the same routes.
 #[derive(Clone)]
-pub(super) struct Heirs(Arc<[Arc<ShardRoute>]>);
+pub(super) struct ChildRoutes(Arc<[Arc<ShardRoute>]>);
 
-impl Heirs {
+impl ChildRoutes {
     /// The routes to all slices of the hash space, in order.
     pub(super) fn new(routes: &[Arc<ShardRoute>]) -> Self {
         Self(routes.into())
     }
 
     /// Queues commands that were meant for the shard that has ended.
-    pub(super) fn queue(&self, queued: Queued) {
+    pub(super) fn queue(&self, queued: QueuedCommands) {
         let Origin::Caller { command, .. } = &queued.origin else {
             // The other node will hear of the split, too.
             return queued.refuse(ended());

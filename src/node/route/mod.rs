@@ -43,16 +43,16 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use self::heirs::Heirs;
+use self::heirs::ChildRoutes;
 use self::leader_hint::LeaderHint;
 use self::queue::{CommandQueue, IN_FLIGHT_MAX};
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
 use crate::raft::Committers;
-use crate::raft::holds::Holds;
-use crate::raft::message::{Envelope, Refusal, Reply, Request};
-use crate::raft::queued::Queued;
+use crate::raft::holds::LockWaitQueue;
+use crate::raft::message::{Envelope, Rejection, Reply, Request};
+use crate::raft::queued::QueuedCommands;
 use crate::raft::replica::{Leader, RETRY_PAUSE, Replica, Settings};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
 use crate::telemetry::ReplicaMetrics;
@@ -79,7 +79,7 @@ struct ActiveRoute {
     settings: Settings,
     queue: CommandQueue,
     /// Commands that wait for a transaction over several shards, while this node leads.
-    holds: Holds,
+    holds: LockWaitQueue,
     /// One permit for each entry that may be on its way to the leader.
     slots: Arc<Semaphore>,
     leader_hint: Mutex<LeaderHint>,
@@ -146,12 +146,12 @@ impl ShardRoute {
         if !self.was_split.swap(true, Ordering::AcqRel)
             && let Some(active) = self.active.get()
         {
-            active.queue.leave_to(Heirs::new(heirs));
+            active.queue.leave_to(ChildRoutes::new(heirs));
         }
     }
 
     /// Queues commands that waited for a shard that was split.
-    fn queue(&self, queued: Queued) {
+    fn queue(&self, queued: QueuedCommands) {
         match self.active() {
             Ok(active) => active.queue.inherit(queued),
             Err(error) => queued.refuse(error),
@@ -189,7 +189,7 @@ impl ShardRoute {
     pub(super) fn activate(self: &Arc<Self>, settings: &Settings) {
         let active = Arc::new(ActiveRoute {
             queue: CommandQueue::new(settings.budget.clone(), settings.patience()),
-            holds: Holds::new(HELD_MAX),
+            holds: LockWaitQueue::new(HELD_MAX),
             settings: settings.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)),
             leader_hint: Mutex::default(),
@@ -270,10 +270,10 @@ impl ShardRoute {
             let reply = transport.call(&leader, Lane::Control, message, limit).await;
             let hint = match reply.map(|bytes| Reply::decode(&bytes)) {
                 Ok(Some(Reply::Transferred(true))) => return Ok(()),
-                Ok(Some(Reply::Refused(Refusal::Precondition(why)))) => {
+                Ok(Some(Reply::Refused(Rejection::Precondition(why)))) => {
                     return Err(Error::new(Reason::FailedPrecondition, why));
                 }
-                Ok(Some(Reply::Refused(Refusal::NotLeader(hint)))) => hint,
+                Ok(Some(Reply::Refused(Rejection::NotLeader(hint)))) => hint,
                 Ok(_) => None,
                 Err(failure) => {
                     why = Error::new(Reason::NoLeader, failure.to_string());
@@ -289,7 +289,7 @@ impl ShardRoute {
     /// Answers another replica, or a node that forwards a caller's request.
     pub(super) async fn handle(&self, envelope: &Envelope, request: Request) -> Reply {
         let Some(replica) = self.local_replica() else {
-            return Reply::Refused(Refusal::NotHere(format!("{} is not here any more", self.id)));
+            return Reply::Refused(Rejection::NotHere(format!("{} is not here any more", self.id)));
         };
         match request {
             Request::Propose(proposal) => self.serve_passed_on(&replica, &proposal).await,

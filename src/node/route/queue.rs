@@ -33,13 +33,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
-use super::heirs::Heirs;
+use super::heirs::ChildRoutes;
 use crate::command::{Command, Proposal};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::raft::message::Reply;
-use crate::raft::queued::{Budget, Origin, Queued, size_bytes, unknown};
+use crate::raft::queued::{Budget, Origin, QueuedCommands, size_bytes, unknown};
 use crate::raft::replica::{Replica, StandaloneWriter};
 use crate::ticket::{Ticket, ticket};
 use crate::util::time::Timestamp;
@@ -55,7 +55,7 @@ const PROPOSAL_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX - 2 * ENTRY_BYTES_MAX;
 
 /// The commands of one group that wait.
 pub(super) struct CommandQueue {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueueState>,
     arrived: Notify,
     budget: Budget,
     /// Time for which a command is tried again before its caller is told that there is no leader.
@@ -63,18 +63,18 @@ pub(super) struct CommandQueue {
 }
 
 #[derive(Default)]
-struct Waiting {
-    queue: VecDeque<Queued>,
+struct QueueState {
+    queue: VecDeque<QueuedCommands>,
     closed: bool,
     /// The local replica, while it is alone in its group.
     standalone: Option<Arc<StandaloneWriter>>,
     /// The routes that take all commands, once the shard was split.
-    heirs: Option<Heirs>,
+    heirs: Option<ChildRoutes>,
     /// True if commands that wait for a lock may go on.
     is_roused: bool,
 }
 
-impl Waiting {
+impl QueueState {
     /// Passes all commands on, if they need not wait here.
     fn pass_on(&mut self) {
         if let Some(heirs) = &self.heirs {
@@ -118,18 +118,18 @@ impl CommandQueue {
     }
 
     fn enqueue(&self, origin: Origin, bytes: OwnedSemaphorePermit) -> Result<()> {
-        self.add(Queued::new(origin, bytes)).map_or(Ok(()), |_refused| Err(stopping()))
+        self.add(QueuedCommands::new(origin, bytes)).map_or(Ok(()), |_refused| Err(stopping()))
     }
 
     /// Queues commands that waited elsewhere.
-    pub(super) fn inherit(&self, queued: Queued) {
+    pub(super) fn inherit(&self, queued: QueuedCommands) {
         if let Some(queued) = self.add(queued) {
             queued.refuse(stopping());
         }
     }
 
     /// Adds commands to the end of the queue. Returns them if it is closed.
-    fn add(&self, queued: Queued) -> Option<Queued> {
+    fn add(&self, queued: QueuedCommands) -> Option<QueuedCommands> {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
             return Some(queued);
@@ -158,7 +158,7 @@ impl CommandQueue {
     }
 
     /// Sends commands to `heirs` from now on, beginning with those that wait.
-    pub(super) fn leave_to(&self, heirs: Heirs) {
+    pub(super) fn leave_to(&self, heirs: ChildRoutes) {
         let mut waiting = self.waiting.lock();
         waiting.heirs = Some(heirs);
         waiting.pass_on();
@@ -189,12 +189,12 @@ impl CommandQueue {
 
     /// Takes the commands of the next entry. There may be none if all callers have left. Where this
     /// node does not lead, forwarded commands are refused.
-    pub(super) fn take(&self, leads: bool) -> Vec<Queued> {
+    pub(super) fn take(&self, leads: bool) -> Vec<QueuedCommands> {
         let mut waiting = self.waiting.lock();
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(next) = waiting.queue.front() {
             bytes += next.size_bytes();
-            let is_apart = |last: &Queued| {
+            let is_apart = |last: &QueuedCommands| {
                 let may_hold_up = last.has_met_lock != next.has_met_lock;
                 bytes > ENTRY_BYTES_MAX
                     || !leads && (may_hold_up || next.is_step() || last.is_step())
@@ -249,7 +249,7 @@ impl CommandQueue {
 
     /// Puts commands back that this attempt certainly did not apply. Callers that have waited for
     /// long are told `why`. Other nodes are told too, and try again themselves.
-    pub(super) fn put_back(&self, commands: Vec<Queued>, why: &Error) {
+    pub(super) fn put_back(&self, commands: Vec<QueuedCommands>, why: &Error) {
         let mut waiting = self.waiting.lock();
         let mut late = Vec::new();
         for queued in commands.into_iter().rev() {
@@ -278,7 +278,7 @@ impl CommandQueue {
 
     /// Handles commands that may have been applied. Those with a request id are sent again; the
     /// callers of the others are told `why`.
-    pub(super) fn lost(&self, commands: Vec<Queued>, why: &str) {
+    pub(super) fn lost(&self, commands: Vec<QueuedCommands>, why: &str) {
         let mut repeatable = Vec::new();
         for mut queued in commands {
             match &mut queued.origin {
@@ -314,7 +314,7 @@ impl CommandQueue {
 
 /// Rejects commands that no peer message could carry, because their entry would block the log.
 /// Only raised request limits allow such commands.
-fn check_message_size(queued: &Queued) -> Result<()> {
+fn check_message_size(queued: &QueuedCommands) -> Result<()> {
     // Encoding every command twice would be costly, and small ones cannot reach the limit.
     if queued.size_bytes() < PROPOSAL_BYTES_MAX / 8 {
         return Ok(());

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use super::{ActiveRoute, ShardRoute};
 use crate::error::Result;
 use crate::peers::transport::Failure;
-use crate::raft::message::{Envelope, Refusal, Reply, Request};
+use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::replica::{Leader, Replica};
 use crate::raft::types::{GroupId, NodeName};
 use crate::storage::StorageEngine;
-use crate::telemetry::traces::{Traced, current};
+use crate::telemetry::traces::{TraceContext, current};
 
 /// Time for the first answer of a node, in election timeouts. A leader that was cut off has a
 /// successor within two.
@@ -100,12 +100,12 @@ impl ShardRoute {
         let ActiveRoute { settings, .. } = &**self.active()?;
         let envelope = Envelope::of_caller(settings.cluster, GroupId(0));
         let message = Request::Ask(question).encode(&envelope);
-        let traced = Traced::write(current::traced().as_deref().into_iter());
+        let traced = TraceContext::write(current::traced().as_deref().into_iter());
         let reply = settings.transport.call_for(node, message, traced, limit);
         Ok(async move {
             match Reply::decode(&reply.await?) {
                 Some(Reply::Told(answer)) => Ok(answer),
-                Some(Reply::Refused(Refusal::NotHere(why))) => Err(Failure::Unreachable(why)),
+                Some(Reply::Refused(Rejection::NotHere(why))) => Err(Failure::Unreachable(why)),
                 other => Err(Failure::Lost(format!("unexpected reply {other:?}"))),
             }
         })

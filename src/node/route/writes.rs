@@ -13,12 +13,12 @@ use super::{ActiveRoute, ShardRoute, Target};
 use crate::command::{Outcome, Proposal};
 use crate::error::{Error, Reason};
 use crate::peers::transport::Failure;
-use crate::raft::message::{ASKS_FOR_STAGES, Refusal, Reply, Request, refusal};
-use crate::raft::queued::{Queued, count_stages, with_room};
-use crate::raft::replica::{Attempt, RETRY_PAUSE, Replica};
+use crate::raft::message::{ASKS_FOR_STAGES, Rejection, Reply, Request, refusal};
+use crate::raft::queued::{QueuedCommands, count_stages, with_room};
+use crate::raft::replica::{AppendFailure, RETRY_PAUSE, Replica};
 use crate::raft::types::{NodeName, Outcomes, spawn};
-use crate::telemetry::Passage;
-use crate::telemetry::traces::Traced;
+use crate::telemetry::EntryTimings;
+use crate::telemetry::traces::TraceContext;
 
 /// Longest time for which a leader gathers commands while an earlier entry is on its way.
 const GATHER_MAX: Duration = Duration::from_millis(1);
@@ -46,7 +46,7 @@ impl ShardRoute {
         }
         let (asks_for_stages, commands) = match proposal.decode() {
             Ok((stamp, commands)) => (stamp == ASKS_FOR_STAGES, commands),
-            Err(error) => return Reply::Refused(Refusal::NotHere(error.to_string())),
+            Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
         };
         let queued = replica.check_alive().and_then(|()| self.active());
         match queued.and_then(|active| active.queue.push_passed_on(commands)) {
@@ -56,7 +56,7 @@ impl ShardRoute {
                 }
                 Ok(reply) => reply,
                 Err(_) => {
-                    Reply::Refused(Refusal::Unknown("the shard stopped on that node".to_owned()))
+                    Reply::Refused(Rejection::Unknown("the shard stopped on that node".to_owned()))
                 }
             },
             Err(error) => Reply::Refused(refusal(&error)),
@@ -143,11 +143,12 @@ impl ShardRoute {
     fn forward(
         &self,
         active: &ActiveRoute,
-        commands: &[Queued],
+        commands: &[QueuedCommands],
         node: &NodeName,
     ) -> impl Future<Output = Result<Bytes, Failure>> + Send + 'static {
-        let traced = Traced::write(commands.iter().filter_map(|queued| queued.traced.as_deref()));
-        let commands = commands.iter().flat_map(Queued::commands);
+        let traced =
+            TraceContext::write(commands.iter().filter_map(|queued| queued.traced.as_deref()));
+        let commands = commands.iter().flat_map(QueuedCommands::commands);
         let proposal = Proposal::encode(ASKS_FOR_STAGES, commands);
         let message = Request::Propose(proposal).encode(&self.envelope(active));
         let settings = &active.settings;
@@ -157,7 +158,7 @@ impl ShardRoute {
     fn finish_forwarded(
         &self,
         active: &ActiveRoute,
-        commands: Vec<Queued>,
+        commands: Vec<QueuedCommands>,
         node: &NodeName,
         reply: Result<Bytes, Failure>,
     ) {
@@ -175,20 +176,20 @@ impl ShardRoute {
         match reply {
             Some(Reply::Applied(outcomes, stages)) => {
                 active.leader_hint.lock().has_led(node);
-                active.answer(commands, outcomes, stages.map(Passage::elsewhere).as_ref());
+                active.answer(commands, outcomes, stages.map(EntryTimings::elsewhere).as_ref());
             }
             Some(Reply::Refused(
-                refused @ (Refusal::NotLeader(_) | Refusal::NotHere(_) | Refusal::Failed(_)),
+                refused @ (Rejection::NotLeader(_) | Rejection::NotHere(_) | Rejection::Failed(_)),
             )) => {
-                let hint = if let Refusal::NotLeader(hint) = refused { hint } else { None };
+                let hint = if let Rejection::NotLeader(hint) = refused { hint } else { None };
                 let why = format!("{} has no leader now; the write was not applied", self.id);
                 self.try_another(active, commands, node, hint, why);
             }
             Some(Reply::Refused(refusal)) => {
                 let error = match refusal {
-                    Refusal::NoQuorum(why) => Error::new(Reason::NoQuorum, why),
-                    Refusal::Overloaded(why) => Error::overloaded(why, RETRY_AFTER),
-                    Refusal::DiskFull(why) => Error::new(Reason::DiskFull, why),
+                    Rejection::NoQuorum(why) => Error::new(Reason::NoQuorum, why),
+                    Rejection::Overloaded(why) => Error::overloaded(why, RETRY_AFTER),
+                    Rejection::DiskFull(why) => Error::new(Reason::DiskFull, why),
                     other => return active.lose(commands, &format!("{other:?}")),
                 };
                 for queued in commands {
@@ -203,7 +204,7 @@ impl ShardRoute {
     fn try_another(
         &self,
         active: &ActiveRoute,
-        commands: Vec<Queued>,
+        commands: Vec<QueuedCommands>,
         node: &NodeName,
         hint: Option<NodeName>,
         why: String,
@@ -226,8 +227,8 @@ impl ActiveRoute {
 
     async fn finish(
         &self,
-        commands: Vec<Queued>,
-        outcome: impl Future<Output = Result<(Outcomes, Passage), Attempt>>,
+        commands: Vec<QueuedCommands>,
+        outcome: impl Future<Output = Result<(Outcomes, EntryTimings), AppendFailure>>,
         replica: &Replica,
     ) {
         match outcome.await {
@@ -238,24 +239,24 @@ impl ActiveRoute {
                     self.queue.rouse();
                 }
             }
-            Err(Attempt::NotAppended) => {
+            Err(AppendFailure::NotAppended) => {
                 // The error's hint does not matter. A leader that hands over names the next one too
                 // early.
                 self.put_back(commands, &replica.no_quorum());
             }
-            Err(Attempt::Lost(why)) => self.lose(commands, &why),
+            Err(AppendFailure::Lost(why)) => self.lose(commands, &why),
         }
     }
 
     /// Puts commands back that certainly were not applied, and pauses. Their callers may still
     /// leave.
-    fn put_back(&self, commands: Vec<Queued>, why: &Error) {
+    fn put_back(&self, commands: Vec<QueuedCommands>, why: &Error) {
         self.rest();
         self.queue.put_back(commands, why);
     }
 
     /// Handles commands with an unknown outcome, and pauses. Those that can be repeated wait again.
-    fn lose(&self, commands: Vec<Queued>, why: &str) {
+    fn lose(&self, commands: Vec<QueuedCommands>, why: &str) {
         self.rest();
         self.queue.lost(commands, why);
     }
@@ -264,7 +265,12 @@ impl ActiveRoute {
         *self.rest_until.lock() = Some(Instant::now() + RETRY_PAUSE);
     }
 
-    fn answer(&self, commands: Vec<Queued>, outcomes: Vec<Outcome>, passage: Option<&Passage>) {
+    fn answer(
+        &self,
+        commands: Vec<QueuedCommands>,
+        outcomes: Vec<Outcome>,
+        passage: Option<&EntryTimings>,
+    ) {
         let expected: usize = commands.iter().map(|queued| queued.commands().len()).sum();
         if expected != outcomes.len() {
             return self.lose(commands, "the outcomes do not fit");
@@ -285,9 +291,9 @@ impl ActiveRoute {
     /// queued again.
     fn answer_refused(
         &self,
-        commands: Vec<Queued>,
+        commands: Vec<QueuedCommands>,
         outcomes: Vec<Outcome>,
-        passage: Option<&Passage>,
+        passage: Option<&EntryTimings>,
     ) {
         let why = if outcomes.contains(&Outcome::Closed) {
             *self.rest_until.lock() = Some(Instant::now() + CLOSED_PAUSE);

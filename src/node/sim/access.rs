@@ -12,7 +12,7 @@ use crate::command::{Change, Command, Outcome, TtlSeconds};
 use crate::error::{Error, Reason, Result};
 use crate::raft::types::GroupId;
 use crate::raft::{Replica, confirm_all};
-use crate::state_machine::record::{Stored, document_key};
+use crate::state_machine::record::{StoredDocument, document_key};
 use crate::storage::StorageEngine;
 use crate::types::{Key, RequestId, Value, Version};
 
@@ -62,7 +62,7 @@ pub(super) fn read(engine: &dyn StorageEngine, name: &str) -> Result<Option<(u64
 
 /// The number and version in a document's row.
 pub(super) fn number_of(row: &[u8]) -> Result<(u64, Version)> {
-    let stored = Stored::decode(row);
+    let stored = StoredDocument::decode(row);
     let number = stored.as_ref().and_then(|stored| {
         let value = stored.value();
         let text = std::str::from_utf8(value.bytes()).ok()?;

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::network::{NodeIndex, SimNetwork, SimTransport};
-use crate::cluster::{ClusterState, Newcomer, Program, Settings, Weight};
+use crate::cluster::{ClusterState, JoiningNode, Release, Settings, Weight};
 use crate::error::Result;
 use crate::node::route::ShardRoute;
 use crate::node::{Inbound, LogLimits, Node, NodeOptions, Origin};
@@ -23,7 +23,7 @@ use crate::raft::files::remove_files;
 use crate::raft::log::{LogOptions, LogStore};
 use crate::raft::process::Process;
 use crate::raft::types::{GroupId, NodeName, ReplicaId};
-use crate::raft::{self, Budget, Committers, Replica, Room, Runs};
+use crate::raft::{self, Budget, CommitterRuntime, Committers, DiskSpace, Replica};
 use crate::storage::Environment;
 use crate::storage::lsm::{LsmEnvironment, LsmOptions};
 use crate::types::ShardId;
@@ -267,12 +267,12 @@ impl Cluster {
     }
 
     /// The details that a node tells of itself, with its present disk.
-    pub(crate) fn newcomer(&self, index: NodeIndex) -> Newcomer {
+    pub(crate) fn newcomer(&self, index: NodeIndex) -> JoiningNode {
         let newcomer = newcomer(self.name(index));
         let directory = newcomer.incarnation.0.as_u128() + self.members.lock()[index].lost_disks;
         let incarnation = crate::cluster::Incarnation(Uuid::from_u128(directory));
-        let program = Some(Program::this(self.members.lock()[index].version_max));
-        Newcomer { incarnation, program, ..newcomer }
+        let program = Some(Release::this(self.members.lock()[index].version_max));
+        JoiningNode { incarnation, program, ..newcomer }
     }
 
     /// Gives the node a binary that supports the newest cluster version.
@@ -443,9 +443,9 @@ impl Cluster {
             stale_max: Some(STALE_MAX),
             follower_reads: self.shape.follower_reads,
             budget: Budget::new(1 << 20),
-            room: Arc::new(Room::new(shared.clone(), "/node".into(), 0)),
+            room: Arc::new(DiskSpace::new(shared.clone(), "/node".into(), 0)),
             safety: Level::Sync,
-            committers: Arc::new(Committers::new(Runs::Tasks)),
+            committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),
             transport: transport.clone(),
             metrics: Arc::default(),
             clock,
@@ -557,20 +557,20 @@ fn first_state(shape: &Shape, founders: &[NodeName]) -> ClusterState {
     let Shape { groups, replication_factor, .. } = *shape;
     let settings = Settings { replication_factor, replace_after_seconds: 0, ..Settings::default() };
     let found = if shape.whole { ClusterState::found_whole } else { ClusterState::found };
-    let program = Some(Program::this(shape.version_max));
-    let founder = |name| Newcomer { program: program.clone(), ..newcomer(name) };
+    let program = Some(Release::this(shape.version_max));
+    let founder = |name| JoiningNode { program: program.clone(), ..newcomer(name) };
     found(founders.iter().map(founder).collect(), groups, settings)
 }
 
 /// The details that a node tells of itself.
-pub(crate) fn newcomer(name: &NodeName) -> Newcomer {
-    Newcomer {
+pub(crate) fn newcomer(name: &NodeName) -> JoiningNode {
+    JoiningNode {
         name: name.clone(),
         incarnation: crate::cluster::Incarnation(Uuid::from_u128(7)),
         address: name.0.clone(),
         weight: Weight::USUAL,
         zone: None,
-        program: Some(Program::this(None)),
+        program: Some(Release::this(None)),
         lost_meta: None,
         returns: false,
     }

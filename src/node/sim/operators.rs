@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cluster::newcomer;
 use super::nemesis::Nemesis;
 use super::network::NodeIndex;
-use crate::cluster::{ClusterState, Life, Newcomer, Refused, Settings};
+use crate::cluster::{ClusterState, JoiningNode, NodeLifecycle, Settings, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::raft::types::{NodeName, ReplicaId};
 
@@ -47,7 +47,7 @@ impl Nemesis {
     /// Has the cluster agree on a transition, through any node.
     async fn ask<T>(
         &mut self,
-        transition: impl FnMut(&mut ClusterState) -> std::result::Result<T, Refused>,
+        transition: impl FnMut(&mut ClusterState) -> std::result::Result<T, TransitionError>,
     ) -> Result<T> {
         let running = self.cluster.all_running();
         let Some((_, node)) = running.choose(&mut self.random) else {
@@ -98,7 +98,7 @@ impl Nemesis {
     async fn give_back(&mut self) {
         let drained = |state: &ClusterState| {
             let mut members = state.members.iter();
-            let found = members.find(|(_, member)| member.life == Life::Draining);
+            let found = members.find(|(_, member)| member.life == NodeLifecycle::Draining);
             found.map(|(name, _)| name.clone())
         };
         let name = self.cluster.state().and_then(|state| drained(&state));
@@ -168,7 +168,8 @@ impl Nemesis {
         }
         let Some(state) = self.cluster.state() else { return };
         let bears = |shard: &crate::cluster::Shard| shard.voters.len() >= 3;
-        let usable = state.members.values().filter(|member| member.life == Life::Member).count();
+        let usable =
+            state.members.values().filter(|member| member.life == NodeLifecycle::Member).count();
         let wanted = state.settings.replication_factor as usize;
         if !state.serving().all(|(_, shard)| bears(shard))
             || usable <= wanted
@@ -237,9 +238,9 @@ impl Nemesis {
 /// it asks do. Returns its replica of the meta group.
 pub(crate) fn renew(
     state: &mut ClusterState,
-    newcomer: &Newcomer,
-) -> std::result::Result<ReplicaId, Refused> {
-    let is_other = |member: &crate::cluster::Node| member.incarnation != newcomer.incarnation;
+    newcomer: &JoiningNode,
+) -> std::result::Result<ReplicaId, TransitionError> {
+    let is_other = |member: &crate::cluster::NodeRecord| member.incarnation != newcomer.incarnation;
     if state.members.get(&newcomer.name).is_some_and(is_other) {
         state.renew(&newcomer.name)?;
     }

@@ -12,7 +12,7 @@ use super::cluster::{Cluster, Shape};
 use super::run::simulate;
 use super::stories::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
 use crate::command::{Command, Outcome, Proposal};
-use crate::raft::message::{Envelope, Refusal, Reply, Request};
+use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::GroupId;
 use crate::types::Version;
 use crate::util::time::Timestamp;
@@ -171,7 +171,7 @@ fn other_node_without_a_replica_is_skipped() {
         cluster.detach_replica(0, group);
         cluster.detach_replica(4, group);
         let refused = pass_on(&cluster, 0, group).await;
-        assert!(matches!(refused, Reply::Refused(Refusal::NotHere(_))), "{refused:?}");
+        assert!(matches!(refused, Reply::Refused(Rejection::NotHere(_))), "{refused:?}");
         let asked = Instant::now();
         let change = access::put("k", 1, 0, None);
         let stored = cluster.propose(4, group, change, None, PATIENCE).await;
@@ -199,7 +199,7 @@ fn forwarded_write_is_not_forwarded_again() {
         let before = (applied(&cluster, 0).await, cluster.network.traffic().forwarded);
         let reply = pass_on(&cluster, 1, GROUP).await;
         let leader = Some(cluster.name(0).clone());
-        assert_eq!(reply, Reply::Refused(Refusal::NotLeader(leader)));
+        assert_eq!(reply, Reply::Refused(Rejection::NotLeader(leader)));
         // A leader that was cut off learns that it leads no more. It refuses writes that others
         // forwarded to it before.
         cluster.network.isolate(0);

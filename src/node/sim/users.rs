@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::run::simulate;
 use super::stories::{SEEDS, led_by_first, wait};
-use crate::access::{Changed, UserChange};
+use crate::access::{ChangeRecord, UserChange};
 
 /// Time after which no node may let in a revoked user.
 const REVOKED_WITHIN: Duration = Duration::from_millis(100);
@@ -21,7 +21,7 @@ fn change_of_users_reaches_every_node_at_once() {
             for (asked, name) in [(0, "ada"), (1, "bob"), (2, "eve")] {
                 let node = cluster.running(asked).expect("it runs").node;
                 let changed = node.change_users(|users| {
-                    users.set_user(name, UserChange::default(), Changed::default(), false)
+                    users.set_user(name, UserChange::default(), ChangeRecord::default(), false)
                 });
                 let began = Instant::now();
                 let ((), pending) = changed.await.expect("all nodes are up");

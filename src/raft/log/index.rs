@@ -29,7 +29,7 @@ pub(super) struct Span {
 
 /// The leader of the entries from `first` on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Reign {
+struct LeaderSpan {
     first: u64,
     leader: LeaderId,
 }
@@ -40,7 +40,7 @@ pub(super) struct Index {
     first: u64,
     end: u64,
     spans: VecDeque<Span>,
-    leaders: VecDeque<Reign>,
+    leaders: VecDeque<LeaderSpan>,
     /// Bytes of all spans.
     bytes: u64,
 }
@@ -102,7 +102,7 @@ impl Index {
         for LogId { leader_id, index } in entries {
             assert_eq!(index, self.end, "entries follow each other");
             if self.leaders.back().is_none_or(|reign| reign.leader != leader_id) {
-                self.leaders.push_back(Reign { first: index, leader: leader_id });
+                self.leaders.push_back(LeaderSpan { first: index, leader: leader_id });
             }
             self.end = index + 1;
         }

@@ -49,13 +49,13 @@ struct Plan {
 }
 
 /// Entries read so far, within a limit.
-struct Taken {
+struct ReadBatch {
     entries: Vec<Entry>,
     bytes: usize,
     limit: Limit,
 }
 
-impl Taken {
+impl ReadBatch {
     const fn within(limit: Limit) -> Self {
         Self { entries: Vec::new(), bytes: 0, limit }
     }
@@ -110,7 +110,7 @@ impl GroupLog {
             entries += of.end - of.start;
             plan.records.push((span.position, span.first, of));
         }
-        let mut taken = Taken::within(limit);
+        let mut taken = ReadBatch::within(limit);
         for entry in state.tail.from(first) {
             if entry.log_id.index >= end || !taken.push(entry.clone()) {
                 break;
@@ -121,7 +121,7 @@ impl GroupLog {
     }
 
     fn carry_out(&self, plan: Plan, limit: Limit) -> wal::Result<Vec<Entry>> {
-        let mut taken = Taken::within(limit);
+        let mut taken = ReadBatch::within(limit);
         for (position, first, of) in plan.records {
             let (wanted, skipped) = (of.end - of.start, of.start - first);
             let entries = self.read_record(position, first, &of)?.into_iter();

@@ -39,15 +39,15 @@ use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::committer::{Committers, Item};
 use crate::raft::encoding::entry_bytes;
-use crate::raft::holds::Holds;
+use crate::raft::holds::LockWaitQueue;
 use crate::raft::log::GroupLog;
-use crate::raft::queued::{Queued, count_stages, with_room};
-use crate::raft::state::{ReplicaState, Trial};
+use crate::raft::queued::{QueuedCommands, count_stages, with_room};
+use crate::raft::state::{ReplicaState, StagedBatch};
 use crate::raft::types::{
     Entry, GroupId, LeaderId, LogId, Membership, Outcomes, ReplicaId, StoredMembership, Vote,
 };
 use crate::storage::StorageEngine;
-use crate::telemetry::Passage;
+use crate::telemetry::EntryTimings;
 use crate::util::fs::is_disk_full;
 use crate::wal::Position;
 
@@ -55,7 +55,7 @@ use crate::wal::Position;
 const REFUSED_MAX: u32 = 1_200;
 
 /// See the [module](self).
-pub(crate) struct Alone {
+pub(crate) struct StandaloneState {
     leader: LeaderId,
     /// The metrics that openraft would show for such a leader, without figures of the log.
     pub(super) metrics: Metrics,
@@ -64,7 +64,7 @@ pub(crate) struct Alone {
     engine: Arc<dyn StorageEngine>,
     committers: Arc<Committers>,
     /// Commands that wait for a transaction over several shards.
-    holds: Holds,
+    holds: LockWaitQueue,
     /// Wakes after entries were applied.
     pub(super) applied: Notify,
     /// The reason why the replica commits nothing more.
@@ -75,9 +75,9 @@ pub(crate) struct Alone {
 
 /// Commands in the log, on their way to the engine.
 pub(crate) struct PendingEntry {
-    commands: Vec<Queued>,
+    commands: Vec<QueuedCommands>,
     outcomes: Outcomes,
-    trial: Trial,
+    trial: StagedBatch,
     log_id: LogId,
     bytes: usize,
     position: Position,
@@ -87,7 +87,7 @@ pub(crate) struct PendingEntry {
     refused: u32,
 }
 
-impl Alone {
+impl StandaloneState {
     /// Begins if the replica is alone in its group, and returns `None` otherwise. `founds`: the
     /// group is new and has no other replica. Blocks while it applies the log.
     pub(super) fn begin(
@@ -157,7 +157,7 @@ impl Alone {
             engine,
             committers,
             // Every lock ends with an entry here, which rouses them.
-            holds: Holds::new(Duration::MAX),
+            holds: LockWaitQueue::new(Duration::MAX),
             applied: Notify::new(),
             failure: OnceLock::new(),
             stopped: AtomicBool::new(false),
@@ -188,7 +188,7 @@ impl Alone {
     }
 
     /// Rejects a command of a stopped replica as not applied.
-    pub(crate) fn reject_stopped(queued: Queued) {
+    pub(crate) fn reject_stopped(queued: QueuedCommands) {
         if queued.take() {
             let message = "the shard's replica is stopping or restarting on this node; the write \
                            was not applied and can be retried";
@@ -250,7 +250,7 @@ impl Replica {
 /// queue and the committers reach that path, and exists only for a standalone replica.
 pub(crate) struct StandaloneWriter {
     replica: Arc<Replica>,
-    mode: Arc<Alone>,
+    mode: Arc<StandaloneState>,
 }
 
 impl StandaloneWriter {
@@ -270,13 +270,13 @@ impl StandaloneWriter {
     }
 
     /// Hands the commands to a committer, in the order of the calls.
-    pub(crate) fn commit(self: &Arc<Self>, queued: Queued) {
+    pub(crate) fn commit(self: &Arc<Self>, queued: QueuedCommands) {
         self.mode.committers.queue(self.group().0).push(Item::Commands(Arc::clone(self), queued));
     }
 
     /// Appends one entry with the commands that fit on the disk and can be applied. Refuses the
     /// others.
-    pub(crate) fn append(&self, commands: Vec<Queued>) -> Option<PendingEntry> {
+    pub(crate) fn append(&self, commands: Vec<QueuedCommands>) -> Option<PendingEntry> {
         if let Some(why) = self.mode.failure.get() {
             refuse(commands, &read_only(why));
             return None;
@@ -289,12 +289,16 @@ impl StandaloneWriter {
         }
         let stamp = self.replica.now();
         // Try first, then log: an entry that cannot be applied would block the log for ever.
-        let (trial, outcomes) =
-            self.replica.state.try_out(stamp, &mut commands, Queued::commands, Queued::refuse);
+        let (trial, outcomes) = self.replica.state.try_out(
+            stamp,
+            &mut commands,
+            QueuedCommands::commands,
+            QueuedCommands::refuse,
+        );
         if commands.is_empty() {
             return None;
         }
-        let proposal = Proposal::encode(stamp, commands.iter().flat_map(Queued::commands));
+        let proposal = Proposal::encode(stamp, commands.iter().flat_map(QueuedCommands::commands));
         let log_id = log_id(self.mode.leader, self.replica.log.end());
         let entry = Entry::new(log_id, EntryPayload::Normal(proposal));
         let bytes = entry_bytes(&entry);
@@ -357,7 +361,7 @@ impl StandaloneWriter {
         if let Some(why) = self.mode.failure.get() {
             return commands.into_iter().for_each(|queued| queued.lose(why));
         }
-        let passage = Passage::new(taken, durable, durable, Instant::now());
+        let passage = EntryTimings::new(taken, durable, durable, Instant::now());
         count_stages(&self.replica.settings.metrics.stages, &commands, &passage);
         let mut outcomes = outcomes.into_iter().peekable();
         for queued in commands {
@@ -383,7 +387,7 @@ impl StandaloneWriter {
     }
 }
 
-fn refuse(commands: Vec<Queued>, error: &Error) {
+fn refuse(commands: Vec<QueuedCommands>, error: &Error) {
     for queued in commands {
         queued.refuse(error.clone());
     }

@@ -10,7 +10,7 @@ use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::guards::{drop_later_commit, drop_stale_transfer};
 use crate::raft::message::refusal;
-use crate::raft::message::{Envelope, Refusal, Reply, Request};
+use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::{AppendReply, Snapshot, Vote, VoteRequest};
 
 impl Replica {
@@ -19,7 +19,7 @@ impl Replica {
     pub async fn handle(&self, envelope: &Envelope, mut request: Request) -> Reply {
         if let Err(error) = self.check_alive() {
             // openraft would log each message to a task that has ended.
-            return Reply::Refused(Refusal::Failed(error.message().to_owned()));
+            return Reply::Refused(Rejection::Failed(error.message().to_owned()));
         }
         let raft = match (self.raft(), &request) {
             (Ok(raft), _) => raft,
@@ -32,7 +32,7 @@ impl Replica {
             }
             // The sender was removed from the group, or comes too early.
             (Err(error), _) => {
-                return Reply::Refused(Refusal::NotHere(error.message().to_owned()));
+                return Reply::Refused(Rejection::NotHere(error.message().to_owned()));
             }
         };
         match &mut request {
@@ -55,12 +55,12 @@ impl Replica {
                 if self.quarantined.load(Ordering::Acquire) =>
             {
                 let why = format!("{}: was just restarted and does not vote yet", self.group);
-                Reply::Refused(Refusal::NotHere(why))
+                Reply::Refused(Rejection::NotHere(why))
             }
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.sleeps_with_a_leader() =>
             {
-                Reply::Refused(Refusal::NotHere(format!("{}: has a leader", self.group)))
+                Reply::Refused(Rejection::NotHere(format!("{}: has a leader", self.group)))
             }
             Request::Vote(request) => {
                 let reply = raft.vote(request).await;
@@ -85,7 +85,7 @@ impl Replica {
             Request::ReadIndex(_) if !self.has_member(envelope.from) => {
                 let why =
                     format!("replica {} does not belong to {} now", envelope.from, self.group);
-                Reply::Refused(Refusal::NotHere(why))
+                Reply::Refused(Rejection::NotHere(why))
             }
             Request::ReadIndex(vote) => {
                 let confirmed = match vote {
@@ -101,7 +101,7 @@ impl Replica {
                         self.commit_wanted.notify_waiters();
                         Reply::ReadIndex(index)
                     }
-                    Err(error) => Reply::Refused(Refusal::NoQuorum(error.message().to_owned())),
+                    Err(error) => Reply::Refused(Rejection::NoQuorum(error.message().to_owned())),
                 }
             }
             Request::MoveLeader(node) => match self.hand_over_to(&node).await {
@@ -115,7 +115,7 @@ impl Replica {
             | Request::Snapshot(_) => {
                 let why =
                     format!("{}: no message for a replica, from {}", self.group, envelope.from);
-                Reply::Refused(Refusal::NotHere(why))
+                Reply::Refused(Rejection::NotHere(why))
             }
         }
     }
@@ -125,13 +125,13 @@ impl Replica {
         let staged = blocking(|| self.state.stage(directory));
         let (meta, snapshot) = match staged {
             Ok(staged) => staged,
-            Err(error) => return Reply::Refused(Refusal::NotHere(error.to_string())),
+            Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
         };
         let last = meta.last_log_id;
         let index = last.map_or(0, |log_id| log_id.index);
         let raft = match self.raft() {
             Ok(raft) => raft,
-            Err(error) => return Reply::Refused(Refusal::NotHere(error.message().to_owned())),
+            Err(error) => return Reply::Refused(Rejection::NotHere(error.message().to_owned())),
         };
         match raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await {
             Ok(reply) => {

@@ -16,12 +16,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{APPEND_ENTRIES_MAX, RETRY_PAUSE, Replica};
 use crate::error::{Error, Reason, Result};
-use crate::raft::message::{Refusal, Reply};
+use crate::raft::message::{Rejection, Reply};
 use crate::raft::types::{LeaderId, NodeName, ReplicaId};
 
 /// The leadership of a group, as far as one replica can tell.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Lead {
+pub enum Leadership {
     /// The group has a leader, or had one a moment ago.
     Led,
     /// The group has no leader, but enough voters can be reached to elect one.
@@ -39,7 +39,7 @@ pub(crate) enum Leader {
 /// The time at which a replica last heard of a leader. A leader notes when it last heard of a
 /// quorum.
 #[derive(Debug)]
-pub(super) struct Heard {
+pub(super) struct LastLeaderContact {
     /// The start, until the replica has heard something.
     at: Mutex<Instant>,
     /// True once the replica has heard something.
@@ -48,7 +48,7 @@ pub(super) struct Heard {
     leaderless: AtomicBool,
 }
 
-impl Heard {
+impl LastLeaderContact {
     pub(super) fn new() -> Self {
         let (ever, leaderless) = (AtomicBool::new(false), AtomicBool::new(false));
         Self { at: Mutex::new(Instant::now()), ever, leaderless }
@@ -181,7 +181,7 @@ impl Replica {
             Some(Leader::There(_, node)) => Some(node),
             _ => None,
         };
-        Reply::Refused(Refusal::NotLeader(leader))
+        Reply::Refused(Rejection::NotLeader(leader))
     }
 
     pub(super) fn no_leader(&self) -> Error {
@@ -205,17 +205,17 @@ impl Replica {
     }
 
     /// Tells if the group has a leader, as far as this replica knows.
-    pub fn lead(&self) -> Lead {
+    pub fn lead(&self) -> Leadership {
         if self.is_led() {
-            return Lead::Led;
+            return Leadership::Led;
         }
         // From now on calls are refused.
         self.heard.leaderless.store(true, Ordering::Release);
         let (voters, missing) = self.missing_voters();
         if !missing.is_empty() && 2 * missing.len() >= voters {
-            Lead::Missing(missing)
+            Leadership::Missing(missing)
         } else {
-            Lead::Electing
+            Leadership::Electing
         }
     }
 
@@ -244,8 +244,8 @@ impl Replica {
             return Ok(());
         }
         match self.lead() {
-            Lead::Led | Lead::Electing => Ok(()),
-            Lead::Missing(nodes) => {
+            Leadership::Led | Leadership::Electing => Ok(()),
+            Leadership::Missing(nodes) => {
                 let missing = nodes.iter().map(|node| node.0.as_str()).collect::<Vec<_>>();
                 let message = format!(
                     "{} has no majority: {} cannot be reached from {}; it was not applied",
@@ -265,7 +265,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn replica_is_leaderless_only_after_its_patience() {
-        let heard = Heard::new();
+        let heard = LastLeaderContact::new();
         let patience = Duration::from_secs(4);
         let leaderless = || {
             heard.look(patience);

@@ -38,7 +38,7 @@ const CHANGE_TIMEOUTS: u32 = 4;
 
 /// The members that a group should have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Goal {
+pub struct TargetMembership {
     /// The voters.
     pub voters: BTreeSet<ReplicaId>,
     /// All replicas, voters and learners, with their nodes.
@@ -128,7 +128,7 @@ impl Replica {
     ///
     /// FAILED_PRECONDITION if this replica does not lead. NO_QUORUM if a change was not committed
     /// in time; it may still be. In both cases look again.
-    pub async fn step_towards(&self, goal: &Goal) -> Result<Step> {
+    pub async fn step_towards(&self, goal: &TargetMembership) -> Result<Step> {
         let (now, at) = self.members()?;
         if now.get_joint_config().len() > 1 {
             self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), at).await?;

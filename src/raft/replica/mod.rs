@@ -78,25 +78,25 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-pub(crate) use self::alone::{Alone, PendingEntry, StandaloneWriter};
-use self::leadership::Heard;
-pub use self::leadership::Lead;
+pub(crate) use self::alone::{PendingEntry, StandaloneState, StandaloneWriter};
+use self::leadership::LastLeaderContact;
 pub(crate) use self::leadership::Leader;
-pub(crate) use self::membership::{Goal, Step};
+pub use self::leadership::Leadership;
+pub(crate) use self::membership::{Step, TargetMembership};
 use self::read_rounds::Reads;
 pub use self::settings::Settings;
-use self::sleep::Sleep;
+use self::sleep::Quiescence;
 pub use self::status::Status;
 pub(crate) use self::together::{FollowerRead, confirm_all, confirm_followers};
-pub(crate) use self::writes::Attempt;
+pub(crate) use self::writes::AppendFailure;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
-use crate::raft::clock::{GroupClock, Leads, clock_is_due};
+use crate::raft::clock::{GroupClock, LeaderClockState, clock_is_due};
 use crate::raft::guards::Acknowledgements;
 use crate::raft::log::GroupLog;
-use crate::raft::message::{Envelope, Refusal, Reply};
-use crate::raft::network::{Announced, Copies, Network};
+use crate::raft::message::{Envelope, Rejection, Reply};
+use crate::raft::network::{AnnouncedCommit, Network, SnapshotTransfers};
 use crate::raft::state::{ReplicaState, StateMachine};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, TypeConfig, spawn};
 use crate::storage::Reader;
@@ -117,7 +117,7 @@ enum Consensus {
     /// openraft asks the other replicas.
     Raft(OpenRaft),
     /// The group has no other replica.
-    Alone(Arc<Alone>),
+    Alone(Arc<StandaloneState>),
 }
 
 /// A replica that runs. See the [module](self).
@@ -131,12 +131,12 @@ pub struct Replica {
     reads: Reads,
     /// Wakes when a read on another node waits for committed entries to arrive there.
     commit_wanted: Arc<Notify>,
-    announced: Arc<Announced>,
+    announced: Arc<AnnouncedCommit>,
     acknowledgements: Arc<Acknowledgements>,
-    copies: Arc<Copies>,
+    copies: Arc<SnapshotTransfers>,
     clock: GroupClock,
-    heard: Heard,
-    sleep: Sleep,
+    heard: LastLeaderContact,
+    sleep: Quiescence,
     /// The voter that last confirmed this leader.
     quick_voter: AtomicU64,
     quarantined: AtomicBool,
@@ -187,7 +187,7 @@ impl Replica {
         check_no_gap(group, &log, &state)?;
         if matches!(mode, StartMode::AloneIfOnlyMember | StartMode::AloneAsFounder) {
             let founds = mode == StartMode::AloneAsFounder;
-            let begin = || Alone::begin((group, id), &log, &state, &settings, founds);
+            let begin = || StandaloneState::begin((group, id), &log, &state, &settings, founds);
             if let Some(alone) = blocking(begin)? {
                 let consensus = Consensus::Alone(Arc::new(alone));
                 let replica = Arc::new(Self {
@@ -203,8 +203,8 @@ impl Replica {
                     acknowledgements: Arc::default(),
                     copies: Arc::default(),
                     clock: GroupClock::default(),
-                    heard: Heard::new(),
-                    sleep: Sleep::default(),
+                    heard: LastLeaderContact::new(),
+                    sleep: Quiescence::default(),
                     quick_voter: AtomicU64::new(0),
                     quarantined: AtomicBool::new(false),
                     tasks: Mutex::default(),
@@ -218,9 +218,9 @@ impl Replica {
         let pristine = log.is_pristine() || mode == StartMode::LeadsOthers;
         let silent = Arc::<AtomicBool>::default();
         let commit_wanted = Arc::<Notify>::default();
-        let announced = Arc::<Announced>::default();
+        let announced = Arc::<AnnouncedCommit>::default();
         let acknowledgements = Arc::<Acknowledgements>::default();
-        let copies = Arc::new(Copies::counted(settings.metrics.snapshots_sent.clone()));
+        let copies = Arc::new(SnapshotTransfers::counted(settings.metrics.snapshots_sent.clone()));
         let network = Network {
             cluster: settings.cluster,
             group,
@@ -252,8 +252,8 @@ impl Replica {
             acknowledgements,
             copies,
             clock: GroupClock::default(),
-            heard: Heard::new(),
-            sleep: Sleep::default(),
+            heard: LastLeaderContact::new(),
+            sleep: Quiescence::default(),
             quick_voter: AtomicU64::new(0),
             quarantined: AtomicBool::new(!pristine),
             tasks: Mutex::default(),
@@ -317,7 +317,7 @@ impl Replica {
         let leads = self.with_server(|metrics| {
             (metrics.state == ServerState::Leader).then_some(metrics.vote.leader_id.term)
         });
-        let leads = leads.map(|term| Leads { term, wall: self.settings.clock.now() });
+        let leads = leads.map(|term| LeaderClockState { term, wall: self.settings.clock.now() });
         self.clock.now(self.settings.clock.steady(), applied, leads)
     }
 
@@ -448,6 +448,6 @@ impl Replica {
     }
 
     fn refuse_failed(&self, why: &dyn fmt::Display) -> Reply {
-        Reply::Refused(Refusal::Failed(self.failed(why).message().to_owned()))
+        Reply::Refused(Rejection::Failed(self.failed(why).message().to_owned()))
     }
 }

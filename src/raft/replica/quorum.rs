@@ -45,14 +45,14 @@ use crate::raft::types::{
 const SPARE_FOR: Duration = Duration::from_millis(3);
 
 /// A replica's claim to lead, from before it asks the voters.
-pub(super) struct Claim {
+pub(super) struct LeadershipClaim {
     /// The vote by which it leads.
     pub(super) vote: Vote,
     membership: Arc<StoredMembership>,
     committed: LogId,
 }
 
-impl Claim {
+impl LeadershipClaim {
     /// The members of the group.
     pub(super) fn members(&self) -> &Membership {
         self.membership.membership()
@@ -66,13 +66,13 @@ impl Claim {
 
 impl Replica {
     /// The claim of this replica, if it leads as far as it knows.
-    pub(super) fn claim(&self) -> Option<Claim> {
+    pub(super) fn claim(&self) -> Option<LeadershipClaim> {
         self.claim_from(self.state.applied()?)
     }
 
     /// Returns a claim whose reads wait at least for `own`, if this replica is still the leader
     /// that proposed that entry.
-    fn claim_from(&self, own: LogId) -> Option<Claim> {
+    fn claim_from(&self, own: LogId) -> Option<LeadershipClaim> {
         let announced = self.announced.last().filter(|_| !injected_bugs::is(Bug::ForgottenCommit));
         let committed = announced.map_or(own, |announced| announced.max(own));
         let (vote, membership) = self.with_server(|metrics| {
@@ -80,11 +80,11 @@ impl Replica {
             leads.then(|| (metrics.vote, Arc::clone(&metrics.membership_config)))
         })?;
         let leads = vote.leader_id.node_id == self.id && own.leader_id == vote.leader_id;
-        leads.then_some(Claim { vote, membership, committed })
+        leads.then_some(LeadershipClaim { vote, membership, committed })
     }
 
     /// The last entry that reads have to see, after a majority has agreed with `claim`.
-    pub(super) fn settle(&self, claim: &Claim) -> Option<LogId> {
+    pub(super) fn settle(&self, claim: &LeadershipClaim) -> Option<LogId> {
         self.confirms(claim.vote).then_some(claim.committed)
     }
 
@@ -128,7 +128,7 @@ impl Replica {
 
     async fn confirm_claim(
         &self,
-        claim: Claim,
+        claim: LeadershipClaim,
         reader: Option<(ReplicaId, Vote)>,
     ) -> Option<LogId> {
         let (vote, members) = (claim.vote, claim.members());

@@ -36,12 +36,12 @@ impl Round {
 /// The reads of one group that wait for a round.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<PendingReads>,
     arrived: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingReads {
     reads: Vec<oneshot::Sender<Result<ReadIndex>>>,
     closed: bool,
 }

@@ -18,7 +18,7 @@ use super::{Consensus, RETRY_PAUSE, Replica};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
-use crate::raft::message::{Refusal, Reply, Request};
+use crate::raft::message::{Rejection, Reply, Request};
 use crate::raft::types::{LogId, ReplicaId};
 
 impl Replica {
@@ -168,11 +168,11 @@ impl Replica {
                     };
                     match reply.map(|bytes| Reply::decode(&bytes)) {
                         Ok(Some(Reply::ReadIndex(index))) => return Ok(index),
-                        Ok(Some(Reply::Refused(Refusal::NoQuorum(why)))) => {
+                        Ok(Some(Reply::Refused(Rejection::NoQuorum(why)))) => {
                             Error::new(Reason::NoQuorum, why)
                         }
                         // One of the two replicas has left its group. Another node may know better.
-                        Ok(Some(Reply::Refused(Refusal::NotHere(why)))) => {
+                        Ok(Some(Reply::Refused(Rejection::NotHere(why)))) => {
                             return Err(Error::new(Reason::NotServing, why));
                         }
                         _ => self.no_leader(),

@@ -13,7 +13,7 @@ use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Transport;
 use crate::raft::committer::Committers;
 use crate::raft::queued::Budget;
-use crate::raft::room::Room;
+use crate::raft::room::DiskSpace;
 use crate::raft::types::NodeName;
 use crate::telemetry::ReplicaMetrics;
 use crate::util::fs::FileSystem;
@@ -51,7 +51,7 @@ pub struct Settings {
     /// The budget for the bytes of commands on their way, for all groups.
     pub budget: Budget,
     /// Tells if the disk has room for commands that grow.
-    pub room: Arc<Room>,
+    pub room: Arc<DiskSpace>,
     /// The safety of a write that is acknowledged while the node is alone. With others it is always
     /// synced.
     pub safety: Level,

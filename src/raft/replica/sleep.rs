@@ -30,7 +30,7 @@ const IDLE_TIMEOUTS: u32 = 3;
 
 /// The sleep of one replica.
 #[derive(Default)]
-pub(super) struct Sleep {
+pub(super) struct Quiescence {
     /// Changes only under the lock of `idle`.
     is_asleep: AtomicBool,
     /// The last entry of a leader, and the time since which nobody has needed openraft.

@@ -6,7 +6,7 @@ use openraft::ServerState;
 use openraft::errors::Fatal;
 
 use super::{Consensus, Metrics, Replica};
-use crate::peers::Copied;
+use crate::peers::TransferStatus;
 use crate::raft::types::{GroupId, LogId, NodeName, ReplicaId};
 
 /// The state of a group, as one of its replicas knows it.
@@ -25,7 +25,7 @@ pub struct Status {
     /// The number of entries that each other replica lacks. Only the leader knows it.
     pub lag: BTreeMap<ReplicaId, Option<u64>>,
     /// Snapshots on their way to other replicas. Only the leader knows them.
-    pub copies: BTreeMap<ReplicaId, Copied>,
+    pub copies: BTreeMap<ReplicaId, TransferStatus>,
     /// Index of the last entry of the log here.
     pub last_index: u64,
     /// Index of the last entry applied here.

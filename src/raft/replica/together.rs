@@ -17,7 +17,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::timeout;
 
-use super::quorum::Claim;
+use super::quorum::LeadershipClaim;
 use super::{Leader, Replica, Settings};
 use crate::peers::transport::Lane;
 use crate::raft::message::{Envelope, Reply, Request};
@@ -36,7 +36,7 @@ struct Confirmation<'a> {
 
 enum Proof {
     /// The replica leads. Its claim holds once the voters that agree are a majority.
-    Votes { claim: Claim, agree: Vec<ReplicaId> },
+    Votes { claim: LeadershipClaim, agree: Vec<ReplicaId> },
     /// Another replica leads, and tells the last entry that reads have to see.
     Index(Option<LogId>),
 }

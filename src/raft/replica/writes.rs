@@ -5,13 +5,13 @@ use tokio::time::Instant;
 
 use super::Replica;
 use crate::command::Proposal;
-use crate::raft::queued::Queued;
-use crate::raft::responder::{Responder, Told};
+use crate::raft::queued::QueuedCommands;
+use crate::raft::responder::{EntryResult, Responder};
 use crate::raft::types::Outcomes;
-use crate::telemetry::Passage;
+use crate::telemetry::EntryTimings;
 
 /// The reason why an entry has no outcome.
-pub(crate) enum Attempt {
+pub(crate) enum AppendFailure {
     /// The entry certainly is not in the log.
     NotAppended,
     /// The entry may be in the log.
@@ -23,12 +23,12 @@ impl Replica {
     /// outcomes, and tells the way of the entry.
     pub(crate) async fn submit(
         &self,
-        commands: &[Queued],
-    ) -> impl Future<Output = Result<(Outcomes, Passage), Attempt>> + Send + use<> {
+        commands: &[QueuedCommands],
+    ) -> impl Future<Output = Result<(Outcomes, EntryTimings), AppendFailure>> + Send + use<> {
         self.wake_leader().await;
         let taken = Instant::now();
         let stamp = self.now();
-        let proposal = Proposal::encode(stamp, commands.iter().flat_map(Queued::commands));
+        let proposal = Proposal::encode(stamp, commands.iter().flat_map(QueuedCommands::commands));
         let (responder, outcome) = Responder::new();
         let submitted = match self.raft() {
             Ok(raft) => raft.client_write_ff(proposal, Some(responder)).await.is_ok(),
@@ -39,19 +39,19 @@ impl Replica {
         async move {
             if !submitted {
                 // openraft's task had ended and never saw the entry.
-                return Err(Attempt::NotAppended);
+                return Err(AppendFailure::NotAppended);
             }
-            let Ok(Told { result, committed, ended }) = outcome.await else {
-                return Err(Attempt::Lost("the shard stopped on this node".to_owned()));
+            let Ok(EntryResult { result, committed, ended }) = outcome.await else {
+                return Err(AppendFailure::Lost("the shard stopped on this node".to_owned()));
             };
             match result {
                 Ok(response) => {
                     let (index, committed) = committed.unwrap_or((response.log_id.index, ended));
                     let durable = log.durable_since(index).unwrap_or(committed);
-                    Ok((response.data, Passage::new(taken, durable, committed, ended)))
+                    Ok((response.data, EntryTimings::new(taken, durable, committed, ended)))
                 }
-                Err(ClientWriteError::ForwardToLeader(_)) => Err(Attempt::NotAppended),
-                Err(error) => Err(Attempt::Lost(error.to_string())),
+                Err(ClientWriteError::ForwardToLeader(_)) => Err(AppendFailure::NotAppended),
+                Err(error) => Err(AppendFailure::Lost(error.to_string())),
             }
         }
     }

@@ -30,7 +30,7 @@ use super::{ReplicaState, rows, to_io};
 use crate::command::{Command, Outcome};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::state_machine::{EntryEffect, Head, ReadFailure, apply_entry, write_too_large};
+use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, write_too_large};
 use crate::storage::{Durability, WriteBatch};
 use crate::util::time::Timestamp;
 
@@ -88,15 +88,15 @@ impl<W> Chunk<W> {
 }
 
 /// The result of commands, before the engine has it.
-pub(crate) struct Trial {
+pub(crate) struct StagedBatch {
     batch: WriteBatch,
-    head: Head,
+    head: ShardHeader,
     commands: u64,
     /// The ids of the consistency checks among the commands.
     checks: Vec<u64>,
 }
 
-impl Trial {
+impl StagedBatch {
     fn with_outcomes(effect: EntryEffect, checks: Vec<u64>) -> (Self, Outcomes) {
         let EntryEffect { batch, head, outcomes } = effect;
         (Self { batch, head, commands: outcomes.len() as u64, checks }, Outcomes(outcomes))
@@ -148,7 +148,7 @@ impl ReplicaState {
                 EntryEffect::empty(self.head())
             }
         };
-        let (mut trial, outcomes) = Trial::with_outcomes(effect, checks);
+        let (mut trial, outcomes) = StagedBatch::with_outcomes(effect, checks);
         if let Some(membership) = &membership {
             rows::put_members(&mut trial.batch, membership);
         }
@@ -167,7 +167,7 @@ impl ReplicaState {
         groups: &mut Vec<T>,
         commands: impl Fn(&T) -> &[Command],
         mut refuse: impl FnMut(T, Error),
-    ) -> (Trial, Outcomes) {
+    ) -> (StagedBatch, Outcomes) {
         let generation = self.current.load();
         let before = self.head();
         while !groups.is_empty() {
@@ -179,7 +179,7 @@ impl ReplicaState {
                 }
                 Ok(effect) => {
                     let checks = check_ids(groups.iter().flat_map(&commands));
-                    return Trial::with_outcomes(effect, checks);
+                    return StagedBatch::with_outcomes(effect, checks);
                 }
                 Err(ReadFailure { command: Some(position), error }) => (position, error),
                 Err(ReadFailure { command: None, error }) => {
@@ -196,19 +196,19 @@ impl ReplicaState {
             let group = groups.iter().position(has_command).expect("a group has the command");
             refuse(groups.remove(group), error);
         }
-        Trial::with_outcomes(EntryEffect::empty(before), Vec::new())
+        StagedBatch::with_outcomes(EntryEffect::empty(before), Vec::new())
     }
 
     /// Publishes computed results once the log has them durably, as the entry `last` of `bytes`
     /// bytes.
-    pub(crate) fn publish(&self, trial: &mut Trial, bytes: usize, last: LogId) -> Result<()> {
+    pub(crate) fn publish(&self, trial: &mut StagedBatch, bytes: usize, last: LogId) -> Result<()> {
         self.settle(&self.current.load(), trial, bytes, last)
     }
 
     fn settle(
         &self,
         generation: &Generation,
-        trial: &mut Trial,
+        trial: &mut StagedBatch,
         bytes: usize,
         last: LogId,
     ) -> Result<()> {

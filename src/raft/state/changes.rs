@@ -22,20 +22,20 @@ const NOTE_BYTES: usize = 64;
 
 /// See the [module](self).
 #[derive(Default)]
-pub(super) struct Changes {
+pub(super) struct ChangeTracker {
     is_on: AtomicBool,
-    noted: Mutex<Noted>,
+    noted: Mutex<ChangedKeys>,
 }
 
 #[derive(Default)]
-struct Noted {
+struct ChangedKeys {
     keys: BTreeSet<Vec<u8>>,
     bytes: usize,
     /// True if changes happened that were not noted.
     is_incomplete: bool,
 }
 
-impl Changes {
+impl ChangeTracker {
     /// Notes the rows that `batch` has changed, if somebody wants to know.
     pub(super) fn note(&self, batch: &WriteBatch) {
         if !self.is_on.load(Ordering::Acquire) {
@@ -51,7 +51,7 @@ impl Changes {
             }
         }
         if noted.bytes > BYTES_MAX {
-            *noted = Noted { is_incomplete: true, ..Noted::default() };
+            *noted = ChangedKeys { is_incomplete: true, ..ChangedKeys::default() };
         }
     }
 
@@ -62,18 +62,18 @@ impl Changes {
 }
 
 /// Changes are noted until it is dropped.
-pub(crate) struct Noting(Arc<ReplicaState>);
+pub(crate) struct TrackingGuard(Arc<ReplicaState>);
 
 impl ReplicaState {
     /// Notes the rows that change from now on. One caller at a time.
-    pub(crate) fn note_changes(self: &Arc<Self>) -> Noting {
-        *self.changes.noted.lock() = Noted::default();
+    pub(crate) fn note_changes(self: &Arc<Self>) -> TrackingGuard {
+        *self.changes.noted.lock() = ChangedKeys::default();
         self.changes.is_on.store(true, Ordering::Release);
-        Noting(Arc::clone(self))
+        TrackingGuard(Arc::clone(self))
     }
 }
 
-impl Noting {
+impl TrackingGuard {
     /// Returns the bytes of the notes.
     pub(crate) fn bytes(&self) -> usize {
         self.0.changes.noted.lock().bytes
@@ -94,9 +94,9 @@ impl Noting {
     }
 }
 
-impl Drop for Noting {
+impl Drop for TrackingGuard {
     fn drop(&mut self) {
         self.0.changes.is_on.store(false, Ordering::Release);
-        *self.0.changes.noted.lock() = Noted::default();
+        *self.0.changes.noted.lock() = ChangedKeys::default();
     }
 }

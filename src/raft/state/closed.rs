@@ -15,13 +15,13 @@ use super::{engine_name, is_engine_of, rows};
 use crate::error::{Error, Reason, Result};
 use crate::raft::log::{ClosedGroup, ClosedLog};
 use crate::raft::types::{Entry, GroupId, ReplicaId, StoredMembership};
-use crate::state_machine::{Head, apply_entry};
+use crate::state_machine::{ShardHeader, apply_entry};
 use crate::storage::lsm::ClosedEngine;
 use crate::storage::{Reader, WriteBatch};
 
 /// The results of [`catch_up`] about the engines, by their names.
 #[derive(Debug, Default)]
-pub struct CaughtUp {
+pub struct CatchUpReport {
     /// Engines without documents of this node's shards: with the cluster's state, or left over and
     /// removed by the next start.
     pub others: BTreeSet<String>,
@@ -31,20 +31,20 @@ pub struct CaughtUp {
 }
 
 /// An engine, and the entries that it lacks.
-struct Behind<'a> {
+struct LaggingEngine<'a> {
     engine: &'a mut ClosedEngine,
     lacks: Range<u64>,
 }
 
 /// The replicas of a node, by group.
-pub(super) type Held = BTreeMap<GroupId, ReplicaId>;
+pub(super) type LocalReplicas = BTreeMap<GroupId, ReplicaId>;
 
 /// Applies in memory the entries of `log` that `engines` lack, for the replicas in `held` or all.
 pub fn catch_up(
     log: Option<&ClosedLog>,
-    held: Option<&Held>,
+    held: Option<&LocalReplicas>,
     engines: &mut [ClosedEngine],
-) -> Result<CaughtUp> {
+) -> Result<CatchUpReport> {
     let nothing = BTreeMap::new();
     let groups = log.map_or(&nothing, ClosedLog::groups);
     let is_other = |name: &&str| match held {
@@ -55,7 +55,7 @@ pub fn catch_up(
         held => is_other(name, groups, held),
     };
     let others = engines.iter().map(ClosedEngine::name).filter(is_other).map(str::to_owned);
-    let mut found = CaughtUp { others: others.collect(), ..CaughtUp::default() };
+    let mut found = CatchUpReport { others: others.collect(), ..CatchUpReport::default() };
     let mut engines: BTreeMap<_, _> =
         engines.iter_mut().map(|engine| (engine.name().to_owned(), engine)).collect();
     let mut behind = BTreeMap::new();
@@ -75,12 +75,13 @@ pub fn catch_up(
         if uncertain > 0 {
             found.uncertain.insert(name, uncertain);
         }
-        behind.insert(id, Behind { engine, lacks });
+        behind.insert(id, LaggingEngine { engine, lacks });
     }
     if let Some(log) = log {
-        let wanted = behind.iter().map(|(&id, Behind { lacks, .. })| (id, lacks.clone())).collect();
+        let wanted =
+            behind.iter().map(|(&id, LaggingEngine { lacks, .. })| (id, lacks.clone())).collect();
         log.read(&wanted, |id, entries| {
-            let Some(Behind { engine, .. }) = behind.get_mut(&id) else { return Ok(()) };
+            let Some(LaggingEngine { engine, .. }) = behind.get_mut(&id) else { return Ok(()) };
             apply(id, engine, entries)
         })?;
     }
@@ -91,7 +92,7 @@ pub fn catch_up(
 pub(super) fn is_other(
     name: &str,
     groups: &BTreeMap<GroupId, ClosedGroup>,
-    held: Option<&Held>,
+    held: Option<&LocalReplicas>,
 ) -> bool {
     if is_engine_of(GroupId::META, name) {
         return true;
@@ -142,7 +143,7 @@ pub(super) fn batch_of(id: GroupId, engine: &dyn Reader, entry: &Entry) -> Resul
         EntryPayload::Normal(proposal) => {
             let malformed = |error| damaged(id, &format!("entry {} is {error}", entry.log_id));
             let (stamp, commands) = proposal.decode().map_err(malformed)?;
-            batch = apply_entry(engine, Head::read(engine)?, stamp, commands.iter())?.batch;
+            batch = apply_entry(engine, ShardHeader::read(engine)?, stamp, commands.iter())?.batch;
         }
         EntryPayload::Membership(members) => {
             let membership = StoredMembership::new(Some(entry.log_id), members.clone());

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use super::super::types::{LogId, SnapshotMeta};
 use super::rows;
 use crate::error::{Error, Reason, Result};
-use crate::state_machine::Head;
+use crate::state_machine::ShardHeader;
 use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 
 /// See the [module](self).
@@ -25,7 +25,7 @@ pub(super) struct Generation {
 pub(super) struct Progress {
     pub(super) applied: SnapshotMeta,
     pub(super) flushed: SnapshotMeta,
-    pub(super) head: Head,
+    pub(super) head: ShardHeader,
     /// Bytes of the entries applied since it was opened, in total and up to the last flush.
     pub(super) applied_bytes: u64,
     pub(super) flushed_bytes: u64,
@@ -33,7 +33,7 @@ pub(super) struct Progress {
 
 /// Applied entries that are not known to be flushed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Unflushed {
+pub struct UnflushedEntries {
     /// Number of entries.
     pub entries: u64,
     /// Their bytes in the log.
@@ -53,7 +53,7 @@ impl Generation {
             _ => error,
         };
         let applied = rows::read(&*engine).map_err(named)?;
-        let head = Head::read(&*engine).map_err(named)?;
+        let head = ShardHeader::read(&*engine).map_err(named)?;
         let flushed = applied.clone();
         let progress = Progress { applied, flushed, head, applied_bytes: 0, flushed_bytes: 0 };
         Ok(Self { number, name, engine, progress: Mutex::new(progress) })
@@ -70,9 +70,9 @@ impl Progress {
         }
     }
 
-    pub(super) fn unflushed(&self) -> Unflushed {
+    pub(super) fn unflushed(&self) -> UnflushedEntries {
         let next = |log_id: Option<LogId>| log_id.map_or(0, |log_id| log_id.index + 1);
-        Unflushed {
+        UnflushedEntries {
             entries: next(self.applied.last_log_id) - next(self.flushed.last_log_id),
             bytes: self.applied_bytes - self.flushed_bytes,
         }

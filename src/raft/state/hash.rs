@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::{ReplicaState, rows};
 use crate::command::{Change, Command};
 use crate::error::Result;
-use crate::state_machine::record::{Answered, DOCUMENT, REQUEST};
+use crate::state_machine::record::{DOCUMENT, REQUEST, RecordedOutcome};
 use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, StorageEngine};
 use crate::util::time::Timestamp;
 
@@ -91,7 +91,7 @@ impl StateHasher {
             bytes += (row.key.len() + row.value.len()) as u64 + ROW_OVERHEAD_BYTES;
             self.keys += u64::from(row.key.first() == Some(&DOCUMENT));
             if row.key.starts_with(&REQUEST) {
-                let outcome = Answered::decode(row.value).and_then(|mut answered| {
+                let outcome = RecordedOutcome::decode(row.value).and_then(|mut answered| {
                     (answered.fingerprint, answered.key_hash) = (None, None);
                     answered.encode()
                 });

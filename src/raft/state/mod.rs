@@ -59,24 +59,25 @@ use openraft::vote::RaftLeaderId as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+pub(crate) use self::apply::StagedBatch;
 pub use self::apply::StateMachine;
-pub(crate) use self::apply::Trial;
-use self::changes::Changes;
-pub use self::closed::{CaughtUp, catch_up};
+use self::changes::ChangeTracker;
+pub use self::closed::{CatchUpReport, catch_up};
 use self::generation::Generation;
-pub use self::generation::Unflushed;
+pub use self::generation::UnflushedEntries;
 use self::hash::PendingChecks;
 pub(crate) use self::hash::StateHasher;
 pub use self::hash::state_hash;
-pub use self::remains::{Remaining, Remains};
-pub use self::snapshot::{Received, SnapshotBuilder, SnapshotData};
+pub use self::remains::{StoredReplica, StoredReplicas};
+pub use self::snapshot::{ReceivedSnapshot, SnapshotBuilder, SnapshotData};
 pub(crate) use self::version_floor::version_floor;
 use self::views::Views;
 use super::blocking::blocking;
 use super::types::{GroupId, LeaderId, LogId, Membership, ReplicaId, StoredMembership};
+pub use crate::compat::raft_state::*;
 use crate::error::{Error, Reason, Result};
-use crate::state_machine::locks::Unfinished;
-use crate::state_machine::{self, Copying, Head, Marks};
+use crate::state_machine::locks::UnresolvedCounts;
+use crate::state_machine::{self, ChangeLogBounds, CopyProgress, ShardHeader};
 use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 use crate::types::Version;
 
@@ -113,7 +114,7 @@ pub struct ReplicaState {
     closed: AtomicBool,
     /// True if transactions over several shards hold keys.
     locked: AtomicBool,
-    changes: Changes,
+    changes: ChangeTracker,
     views: Views,
     checks: PendingChecks,
     /// The number that the next change gets; 0 without a history. Tells those who wait for one.
@@ -160,7 +161,7 @@ impl ReplicaState {
             writes: AtomicU64::new(0),
             closed: AtomicBool::new(closed),
             locked: AtomicBool::new(locked),
-            changes: Changes::default(),
+            changes: ChangeTracker::default(),
             views: Views::default(),
             checks: PendingChecks::default(),
             next_change: watch::Sender::new(next_change),
@@ -286,7 +287,7 @@ impl ReplicaState {
 
     /// Returns the applied entries that are not known to be flushed. They tell when a snapshot is
     /// worth its flush.
-    pub fn unflushed(&self) -> Unflushed {
+    pub fn unflushed(&self) -> UnflushedEntries {
         self.current.load().progress.lock().unflushed()
     }
 
@@ -296,7 +297,7 @@ impl ReplicaState {
     }
 
     /// Returns the extent of the history, as of the last applied entry; `None`: there is none.
-    pub fn history(&self) -> Option<Marks> {
+    pub fn history(&self) -> Option<ChangeLogBounds> {
         self.head().history
     }
 
@@ -305,12 +306,12 @@ impl ReplicaState {
         self.next_change.subscribe()
     }
 
-    fn tell_watchers(&self, head: Head) {
+    fn tell_watchers(&self, head: ShardHeader) {
         let next = next_change(head);
         self.next_change.send_if_modified(|known| std::mem::replace(known, next) != next);
     }
 
-    fn head(&self) -> Head {
+    fn head(&self) -> ShardHeader {
         self.current.load().progress.lock().head
     }
 
@@ -320,7 +321,7 @@ impl ReplicaState {
     }
 
     /// Returns the last step that copied rows from or to this shard; `None`: there was none.
-    pub(crate) fn copying(&self) -> Option<Copying> {
+    pub(crate) fn copying(&self) -> Option<CopyProgress> {
         self.head().copying()
     }
 
@@ -342,7 +343,7 @@ impl ReplicaState {
 
     /// Returns the transactions over several shards that are not over, as of the last applied
     /// entry.
-    pub(crate) fn unfinished(&self) -> Unfinished {
+    pub(crate) fn unfinished(&self) -> UnresolvedCounts {
         self.head().unfinished
     }
 
@@ -389,7 +390,7 @@ impl ReplicaState {
 
 /// Returns the number that the next change gets for watchers. It is 0 until the history is whole:
 /// before that, keys may expire without an event.
-fn next_change(head: Head) -> u64 {
+fn next_change(head: ShardHeader) -> u64 {
     head.history.filter(|marks| marks.is_whole).map_or(0, |marks| marks.next)
 }
 

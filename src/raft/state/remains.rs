@@ -25,7 +25,7 @@ use crate::util::fs::FileSystem;
 use crate::util::time::{Clock as _, SystemClock};
 
 /// See the [module](self).
-pub struct Remains {
+pub struct StoredReplicas {
     inspection: Inspection,
     log: ClosedLog,
     held: BTreeMap<GroupId, ReplicaId>,
@@ -36,20 +36,20 @@ pub struct Remains {
 
 /// The data of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Remaining {
+pub struct StoredReplica {
     last: LogId,
     /// Entries at the end that may never have been acknowledged.
     pub uncertain: u64,
 }
 
-impl Remaining {
+impl StoredReplica {
     /// True if its log is later, or it is the same and less of it is uncertain.
     pub fn is_better_than(&self, other: &Self) -> bool {
         (self.last, other.uncertain) > (other.last, self.uncertain)
     }
 }
 
-impl Remains {
+impl StoredReplicas {
     /// Locks the files of a node: engines in `engines`, the log in `log`, and the replicas `held`.
     /// Blocks.
     ///
@@ -86,16 +86,16 @@ impl Remains {
     /// # Errors
     ///
     /// CORRUPTION if log and engine do not fit together.
-    pub fn find(&self, id: GroupId) -> Result<Option<Remaining>> {
+    pub fn find(&self, id: GroupId) -> Result<Option<StoredReplica>> {
         let Some(engine) = self.engine(id)? else { return Ok(None) };
         let applied = rows::read(engine)?.last_log_id;
         let Some(group) = self.log.groups().get(&id) else {
-            return Ok(applied.map(|last| Remaining { last, uncertain: 0 }));
+            return Ok(applied.map(|last| StoredReplica { last, uncertain: 0 }));
         };
         let certain = lacks(id, self.held.get(&id).copied(), group, engine)?;
         let uncertain = group.entries().end.saturating_sub(certain.end);
         let last = group.last_log_id().max(applied);
-        Ok(last.map(|last| Remaining { last, uncertain }))
+        Ok(last.map(|last| StoredReplica { last, uncertain }))
     }
 
     /// Returns the state of `id` in memory, with all entries; `None` as [`Self::find`].

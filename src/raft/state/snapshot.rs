@@ -33,7 +33,7 @@ pub enum SnapshotData {
     /// The present state of this replica.
     Current(Arc<ReplicaState>),
     /// The state of another replica, staged here.
-    Received(Received),
+    Received(ReceivedSnapshot),
 }
 
 impl SnapshotData {
@@ -54,19 +54,19 @@ impl SnapshotData {
 
 /// A checkpoint of another replica as an engine of this one. Dropping it before it is installed
 /// removes it.
-pub struct Received {
+pub struct ReceivedSnapshot {
     state: Arc<ReplicaState>,
     /// `None` once it is installed.
     generation: Option<Arc<Generation>>,
 }
 
-impl Received {
+impl ReceivedSnapshot {
     fn generation(&self) -> &Generation {
         self.generation.as_ref().expect("it goes only when this goes")
     }
 }
 
-impl Drop for Received {
+impl Drop for ReceivedSnapshot {
     fn drop(&mut self) {
         if let Some(generation) = self.generation.take() {
             let name = generation.name.clone();
@@ -142,7 +142,8 @@ impl ReplicaState {
         let generation = Generation::open(&*self.environment, number, name.clone())
             .inspect_err(|_| self.retire(name))?;
         let meta = generation.progress.lock().applied.clone();
-        let received = Received { state: Arc::clone(self), generation: Some(Arc::new(generation)) };
+        let received =
+            ReceivedSnapshot { state: Arc::clone(self), generation: Some(Arc::new(generation)) };
         if meta.last_log_id.is_none() {
             let message = format!("{}: what was received covers no entry", self.group);
             return Err(Error::new(Reason::InvalidRequest, message));

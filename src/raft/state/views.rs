@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::state_machine::locks::Fate;
+use crate::state_machine::locks::ResolvedIntent;
 use crate::storage::Reader;
 use crate::util::time::Timestamp;
 
@@ -29,14 +29,14 @@ const LIFE_MAX: Duration = Duration::from_mins(10);
 pub(crate) struct View {
     reader: Box<dyn Reader>,
     now: Timestamp,
-    fates: OnceLock<BTreeMap<String, Fate>>,
+    fates: OnceLock<BTreeMap<String, ResolvedIntent>>,
 }
 
 /// See the [module](self).
 #[derive(Default)]
-pub(crate) struct Views(Mutex<BTreeMap<Uuid, Kept>>);
+pub(crate) struct Views(Mutex<BTreeMap<Uuid, RetainedView>>);
 
-struct Kept {
+struct RetainedView {
     view: Arc<View>,
     /// The time at which it ends, whoever reads it.
     last: Instant,
@@ -61,12 +61,12 @@ impl View {
     }
 
     /// The documents that are not as their rows say, because of transactions over several shards.
-    pub(crate) fn fates(&self) -> Option<&BTreeMap<String, Fate>> {
+    pub(crate) fn fates(&self) -> Option<&BTreeMap<String, ResolvedIntent>> {
         self.fates.get()
     }
 
     /// Sets [`Self::fates`]. Only the first call counts.
-    pub(crate) fn decide(&self, fates: BTreeMap<String, Fate>) {
+    pub(crate) fn decide(&self, fates: BTreeMap<String, ResolvedIntent>) {
         let _ = self.fates.set(fates);
     }
 }
@@ -83,7 +83,7 @@ impl Views {
             views.remove(&oldest);
         }
         let (last, until) = (now + LIFE_MAX, now + IDLE_MAX);
-        views.insert(id, Kept { view: Arc::new(view), last, until });
+        views.insert(id, RetainedView { view: Arc::new(view), last, until });
     }
 
     /// Returns the view of the snapshot `id`, if it has not ended.

@@ -7,20 +7,20 @@
 //! | decisions of a shard | shard, its clock before and after it looked (varints), how many were committed (varint), each: id (16), succeeded (1), votes |
 
 use super::{read_bool, read_many, read_shard};
-use crate::command::{TxnId, Vote, Votes, put_votes, read_votes};
+use crate::command::{PrepareNumber, PrepareNumbers, TxnId, put_votes, read_votes};
 use crate::types::ShardId;
 use crate::util::coding::{Cursor, put_varint};
 use crate::util::time::Timestamp;
 
 /// The lock of a transaction that may have changed what a read has found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::router) struct MetLock {
+pub(in crate::router) struct EncounteredLock {
     /// The shard in which it is.
     pub(in crate::router) shard: ShardId,
     /// The shard that decides.
     pub(in crate::router) home: ShardId,
     pub(in crate::router) id: TxnId,
-    pub(in crate::router) vote: Vote,
+    pub(in crate::router) vote: PrepareNumber,
     /// After this time of the home's clock nobody can commit it.
     pub(in crate::router) not_after: Timestamp,
 }
@@ -32,12 +32,12 @@ pub(in crate::router) struct Decisions {
     /// The time before it looked for them, and after that.
     pub(in crate::router) clocks: [Timestamp; 2],
     /// Those that have committed, with the list that was picked.
-    pub(in crate::router) committed: Vec<(TxnId, bool, Votes)>,
+    pub(in crate::router) committed: Vec<(TxnId, bool, PrepareNumbers)>,
 }
 
-pub(super) fn put_locks(buffer: &mut Vec<u8>, locks: &[MetLock]) {
+pub(super) fn put_locks(buffer: &mut Vec<u8>, locks: &[EncounteredLock]) {
     put_varint(buffer, locks.len() as u64);
-    for MetLock { shard, home, id, vote, not_after } in locks {
+    for EncounteredLock { shard, home, id, vote, not_after } in locks {
         put_varint(buffer, shard.0.into());
         put_varint(buffer, home.0.into());
         put_id(buffer, *id);
@@ -46,9 +46,9 @@ pub(super) fn put_locks(buffer: &mut Vec<u8>, locks: &[MetLock]) {
     }
 }
 
-pub(super) fn read_locks(cursor: &mut Cursor<'_>) -> Option<Vec<MetLock>> {
+pub(super) fn read_locks(cursor: &mut Cursor<'_>) -> Option<Vec<EncounteredLock>> {
     read_many(cursor, |cursor| {
-        Some(MetLock {
+        Some(EncounteredLock {
             shard: read_shard(cursor)?,
             home: read_shard(cursor)?,
             id: read_id(cursor)?,

@@ -11,7 +11,7 @@ use super::locks::{put_id, put_ids, read_id, read_ids};
 use super::{put_count, put_query, read_bool, read_count, read_many, read_query, read_shard};
 use crate::command::TxnId;
 use crate::router::query::{PageLimits, Query};
-use crate::shard::Taken;
+use crate::shard::ViewInfo;
 use crate::types::ShardId;
 use crate::util::coding::{Cursor, put_varint};
 
@@ -89,9 +89,9 @@ pub(super) fn read_step(cursor: &mut Cursor<'_>) -> Option<(Uuid, Step)> {
     Some((id, step))
 }
 
-pub(super) fn put_taken(buffer: &mut Vec<u8>, taken: &[(ShardId, Taken)]) {
+pub(super) fn put_taken(buffer: &mut Vec<u8>, taken: &[(ShardId, ViewInfo)]) {
     put_count(buffer, taken.len());
-    for (shard, Taken { next_change, held }) in taken {
+    for (shard, ViewInfo { next_change, held }) in taken {
         put_varint(buffer, shard.0.into());
         put_varint(buffer, *next_change);
         put_count(buffer, held.len());
@@ -103,12 +103,12 @@ pub(super) fn put_taken(buffer: &mut Vec<u8>, taken: &[(ShardId, Taken)]) {
     }
 }
 
-pub(super) fn read_taken(cursor: &mut Cursor<'_>) -> Option<Vec<(ShardId, Taken)>> {
+pub(super) fn read_taken(cursor: &mut Cursor<'_>) -> Option<Vec<(ShardId, ViewInfo)>> {
     read_many(cursor, |cursor| {
         let (shard, next_change) = (read_shard(cursor)?, cursor.varint()?);
         let held = read_many(cursor, |cursor| {
             Some((read_id(cursor)?, read_shard(cursor)?, cursor.varint()?))
         })?;
-        Some((shard, Taken { next_change, held }))
+        Some((shard, ViewInfo { next_change, held }))
     })
 }

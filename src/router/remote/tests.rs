@@ -34,7 +34,7 @@ fn result() -> impl Strategy<Value = ReadResult> {
     });
     let figures = (any::<[u64; 5]>(), proptest::option::of(nodes()), any::<u32>());
     let figures = (figures, proptest::collection::vec(nodes(), 0..3));
-    let figures = figures.prop_map(|((numbers, leader, shard), replicas)| Figures {
+    let figures = figures.prop_map(|((numbers, leader, shard), replicas)| ShardStatistics {
         shard: ShardId(shard),
         last_version: Version(numbers[0]),
         writes: numbers[1],
@@ -63,11 +63,11 @@ fn result() -> impl Strategy<Value = ReadResult> {
     ]
 }
 
-fn taken() -> impl Strategy<Value = (ShardId, Taken)> {
+fn taken() -> impl Strategy<Value = (ShardId, ViewInfo)> {
     let held = (any::<u128>().prop_map(TxnId), any::<u32>().prop_map(ShardId), any::<u64>());
     let held = proptest::collection::vec(held, 0..3);
     (any::<u32>(), any::<u64>(), held)
-        .prop_map(|(shard, next_change, held)| (ShardId(shard), Taken { next_change, held }))
+        .prop_map(|(shard, next_change, held)| (ShardId(shard), ViewInfo { next_change, held }))
 }
 
 fn decisions() -> impl Strategy<Value = Decisions> {
@@ -81,9 +81,9 @@ fn decisions() -> impl Strategy<Value = Decisions> {
     })
 }
 
-fn locks() -> impl Strategy<Value = Vec<MetLock>> {
+fn locks() -> impl Strategy<Value = Vec<EncounteredLock>> {
     let lock = any::<([u32; 2], u128, [u64; 2])>();
-    let lock = lock.prop_map(|([shard, home], id, [vote, not_after])| MetLock {
+    let lock = lock.prop_map(|([shard, home], id, [vote, not_after])| EncounteredLock {
         shard: ShardId(shard),
         home: ShardId(home),
         id: TxnId(id),
@@ -105,9 +105,9 @@ proptest! {
     ) {
         let missing = missing
             .into_iter()
-            .map(|(shard, leader)| Missing { shard: ShardId(shard), leader })
+            .map(|(shard, leader)| UnservedShard { shard: ShardId(shard), leader })
             .collect();
-        let answer = Answer { result, missing, locks };
+        let answer = ReadResponse { result, missing, locks };
         let bytes = encode_answer(&Ok(answer.clone()));
         let read = decode_answer(&bytes).and_then(Result::ok);
         prop_assert_eq!(read.as_ref(), Some(&answer));
@@ -127,7 +127,7 @@ proptest! {
         let shards: Vec<_> = shards.into_iter().map(ShardId).collect();
         let positions = vec![(shards[0], (0..keys.len()).collect())];
         let questions = [
-            (ReadRequest::Documents(Wanted { keys, positions, bytes_max }), shards[..1].to_vec()),
+            (ReadRequest::Documents(KeyBatch { keys, positions, bytes_max }), shards[..1].to_vec()),
             (ReadRequest::Page { query: query.clone(), limits: PageLimits { items: limits.0, bytes: limits.1 } }, shards.clone()),
             (ReadRequest::Figures, shards.clone()),
             (ReadRequest::Changes { from: Some(millis + 1), bytes_max }, shards.clone()),
@@ -146,13 +146,13 @@ proptest! {
         let questions = questions.into_iter().chain(steps);
         for (request, shards) in questions {
             let left = Duration::from_millis(millis);
-            let bytes = Question { request: &request, shards: shards.clone(), freshness, left }.encode();
-            let read = Question::decode(&bytes).expect("just encoded");
+            let bytes = RemoteRead { request: &request, shards: shards.clone(), freshness, left }.encode();
+            let read = RemoteRead::decode(&bytes).expect("just encoded");
             prop_assert_eq!((&read.shards, read.freshness, read.left), (&shards, freshness, left));
-            let again = Question { request: &read.request, shards, freshness, left }.encode();
+            let again = RemoteRead { request: &read.request, shards, freshness, left }.encode();
             prop_assert_eq!(again, bytes.clone());
             for end in 0..bytes.len() {
-                prop_assert!(Question::decode(&bytes[..end]).is_none(), "cut at {}", end);
+                prop_assert!(RemoteRead::decode(&bytes[..end]).is_none(), "cut at {}", end);
             }
         }
     }
@@ -160,9 +160,9 @@ proptest! {
     #[test]
     fn any_bytes_are_read_or_refused(kind in 0u8..6, bytes: Vec<u8>) {
         let with = |head: &[u8]| Bytes::from([head, &bytes].concat());
-        let _ = Question::decode(&with(&[VERSION, kind, 0]));
+        let _ = RemoteRead::decode(&with(&[VERSION, kind, 0]));
         let _ = decode_answer(&with(&[VERSION, kind]));
-        let _ = (Question::decode(&bytes), decode_answer(&Bytes::from(bytes.clone())));
+        let _ = (RemoteRead::decode(&bytes), decode_answer(&Bytes::from(bytes.clone())));
     }
 }
 

@@ -5,8 +5,10 @@ use bytes::Bytes;
 
 use super::*;
 use crate::cluster::NodeName;
-use crate::peers::Answers as _;
-use crate::router::remote::{Answer, Question, ReadRequest, ReadResult, Wanted, decode_answer};
+use crate::peers::RequestHandler as _;
+use crate::router::remote::{
+    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, decode_answer,
+};
 
 const MEBIBYTE: usize = 1 << 20;
 
@@ -14,19 +16,19 @@ const MEBIBYTE: usize = 1 << 20;
 const LARGEST_AT_A_TIME: usize = 8;
 
 fn ask(
-    answerer: &Answerer,
+    answerer: &RemoteReadServer,
     request: &ReadRequest,
     freshness: Freshness,
     left: Duration,
-) -> impl Future<Output = Result<Answer>> + Send + use<> {
-    let question = Question { request, shards: vec![ShardId(0)], freshness, left }.encode();
+) -> impl Future<Output = Result<ReadResponse>> + Send + use<> {
+    let question = RemoteRead { request, shards: vec![ShardId(0)], freshness, left }.encode();
     let answer = answerer.answer(&NodeName("n2".to_owned()), question);
     async move { decode_answer(&answer.await).expect("an answer") }
 }
 
 fn wanted(keys: Vec<Key>, bytes_max: usize) -> ReadRequest {
     let positions = vec![(ShardId(0), (0..keys.len()).collect())];
-    ReadRequest::Documents(Wanted { keys, positions, bytes_max })
+    ReadRequest::Documents(KeyBatch { keys, positions, bytes_max })
 }
 
 /// True if `elapsed` is `expected`, as exactly as timers count.
@@ -37,7 +39,7 @@ fn is_about(elapsed: Duration, expected: Duration) -> bool {
 #[tokio::test]
 async fn a_question_of_another_version_is_not_served() {
     let bench = Bench::new(1);
-    let answerer = Answerer::new(bench.router.clone());
+    let answerer = RemoteReadServer::new(bench.router.clone());
     for question in [&[][..], &[2, 1, 0], &[1, 9, 0], b"what is this"] {
         let from = NodeName("n2".to_owned());
         let answer = answerer.answer(&from, Bytes::copy_from_slice(question)).await;
@@ -56,7 +58,7 @@ async fn an_answer_larger_than_a_message_names_the_limit() {
         let put = Put { key: key.clone(), value, ..put("x", "1") };
         bench.router.put(put, deadline()).expect("there is room").await.expect("stored");
     }
-    let answerer = Answerer::new(bench.router.clone());
+    let answerer = RemoteReadServer::new(bench.router.clone());
     let answer = async |count: usize, bytes_max| {
         let request = wanted(keys[..count].to_vec(), bytes_max);
         ask(&answerer, &request, Freshness::Stale, Duration::from_secs(30)).await
@@ -78,7 +80,7 @@ async fn an_answer_larger_than_a_message_names_the_limit() {
 #[tokio::test]
 async fn answers_are_made_while_there_is_room_for_them() {
     let bench = Bench::without_leader();
-    let answerer = Answerer::new(bench.router.clone());
+    let answerer = RemoteReadServer::new(bench.router.clone());
     let keys: Vec<_> = (0..1_000).map(|number| key(&format!("k/{number}"))).collect();
     let large = wanted(keys, usize::MAX);
     let hour = Duration::from_hours(1);
@@ -108,7 +110,7 @@ async fn answers_are_made_while_there_is_room_for_them() {
 #[tokio::test]
 async fn an_answer_ends_in_time() {
     let bench = Bench::without_leader();
-    let answerer = Answerer::new(bench.router.clone());
+    let answerer = RemoteReadServer::new(bench.router.clone());
     let request = wanted(vec![key("k")], 10);
     for (left, takes) in [(3, 3), (3_600, 60)]
         .map(|(left, takes)| (Duration::from_secs(left), Duration::from_secs(takes)))

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::nodes::{Nodes, within};
 use super::pages::Asked;
 use super::*;
-use crate::cluster::{ClusterState, Life, NodeName, Refused};
+use crate::cluster::{ClusterState, NodeLifecycle, NodeName, TransitionError};
 use crate::error::Kind;
 use crate::node::sim::{NodeIndex, PATIENCE, Shape, shape, simulate};
 use crate::raft::types::GroupId;
@@ -135,7 +135,7 @@ impl Play {
     }
 
     /// Asks the cluster for a change. Returns true if the cluster agrees.
-    async fn ask(&self, change: impl Fn(&mut ClusterState) -> Result<(), Refused>) -> bool {
+    async fn ask(&self, change: impl Fn(&mut ClusterState) -> Result<(), TransitionError>) -> bool {
         let running = self.nodes.cluster.running(0).expect("up");
         let asked = running.node.meta().change(|state| change(state));
         tokio::time::timeout(PATIENCE, asked).await.is_ok_and(|done| done.is_ok())
@@ -166,7 +166,8 @@ impl Play {
             }
             Event::Restore => {
                 let restore = |state: &mut ClusterState| {
-                    let drained = |node: &&NodeName| state.members[*node].life == Life::Draining;
+                    let drained =
+                        |node: &&NodeName| state.members[*node].life == NodeLifecycle::Draining;
                     let names: Vec<_> = state.members.keys().filter(drained).cloned().collect();
                     names.iter().try_for_each(|name| state.restore(name))
                 };

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::nodes::within;
 use super::play::{self, always, choices, get, is_caught, limit, put_text, random_shape, seeds};
 use super::*;
-use crate::command::{Condition, OperationResult, Test, TxnOutcome};
+use crate::command::{Condition, OperationResult, Predicate, TxnOutcome};
 use crate::error::Kind;
 use crate::injected_bugs::Bug;
 use crate::node::sim::simulate;
@@ -53,7 +53,7 @@ impl Play {
         let written = random.random_range(1..=2);
         for name in &names[..3] {
             let Some((read, version)) = self.read_list(name, random).await else { return };
-            txn.conditions.push(Condition { key: key(name), test: Test::Version(version) });
+            txn.conditions.push(Condition { key: key(name), test: Predicate::Version(version) });
             if appends.len() < written {
                 let longer = [&read.1[..], &[element]].concat();
                 txn.operations.push(put_text(key(name), &format!("{longer:?}")));

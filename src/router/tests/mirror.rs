@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::nodes::within;
 use super::play::{self, always, choices, is_caught, limit, random_shape, seeds};
 use super::*;
-use crate::command::{History, Operation};
+use crate::command::{ChangeLogUpdate, Operation};
 use crate::injected_bugs::Bug;
 use crate::node::sim::{PATIENCE, simulate};
 use crate::state_machine::EventKind;
@@ -52,7 +52,10 @@ impl Play {
     async fn begin_histories(&self, random: &mut StdRng) {
         let begun = self.ask(random, async |router: Router| {
             for shard in router.shards() {
-                let change = Change::History(History { is_whole: true, ..History::default() });
+                let change = Change::History(ChangeLogUpdate {
+                    is_whole: true,
+                    ..ChangeLogUpdate::default()
+                });
                 let ticket = shard.propose(Command { change, request_id: None })?;
                 wait(ticket, within(Duration::from_secs(1))).await?;
             }

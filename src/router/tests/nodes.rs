@@ -12,9 +12,9 @@ use tokio::time::sleep;
 use super::*;
 use crate::cluster::NodeName;
 use crate::node::sim::{Cluster, NodeIndex, PATIENCE, Shape, shape, wait};
-use crate::peers::Answers;
+use crate::peers::RequestHandler;
 use crate::raft::types::GroupId;
-use crate::router::remote::{Answer, Question, ReadRequest, decode_answer};
+use crate::router::remote::{ReadRequest, ReadResponse, RemoteRead, decode_answer};
 
 /// A question that came to a node.
 #[derive(Debug, Clone)]
@@ -29,7 +29,7 @@ pub(super) struct Heard {
 }
 
 /// Changes the answer of a node.
-type Bend = Arc<dyn Fn(NodeIndex, &Question<ReadRequest>, Bytes) -> Bytes + Send + Sync>;
+type Bend = Arc<dyn Fn(NodeIndex, &RemoteRead<ReadRequest>, Bytes) -> Bytes + Send + Sync>;
 
 /// The state that all nodes share.
 #[derive(Default)]
@@ -42,13 +42,13 @@ struct Board {
 
 struct Ear {
     node: NodeIndex,
-    answerer: Answerer,
+    answerer: RemoteReadServer,
     board: Arc<Board>,
 }
 
-impl Answers for Ear {
+impl RequestHandler for Ear {
     fn answer(&self, from: &NodeName, bytes: Bytes) -> BoxFuture<'static, Bytes> {
-        let question = Question::decode(&bytes).expect("nodes ask what they can read");
+        let question = RemoteRead::decode(&bytes).expect("nodes ask what they can read");
         let (node, board) = (self.node, Arc::clone(&self.board));
         let place = {
             let mut heard = board.heard.lock();
@@ -66,7 +66,7 @@ impl Answers for Ear {
         Box::pin(async move {
             sleep(pause).await;
             let answer = answer.await;
-            if let Some(Ok(Answer { missing, .. })) = decode_answer(&answer)
+            if let Some(Ok(ReadResponse { missing, .. })) = decode_answer(&answer)
                 && let Some(heard) = board.heard.lock().get_mut(place)
             {
                 heard.refused = missing.iter().map(|missing| missing.shard).collect();
@@ -102,7 +102,7 @@ impl Nodes {
     }
 
     fn listen(&self, node: NodeIndex) {
-        let answerer = Answerer::new(self.router(node));
+        let answerer = RemoteReadServer::new(self.router(node));
         let ear = Ear { node, answerer, board: Arc::clone(&self.board) };
         self.cluster.running(node).expect("up").node.answer_with(Arc::new(ear));
     }
@@ -211,7 +211,7 @@ impl Nodes {
     /// Lets `bend` change all later answers.
     pub(super) fn bend(
         &self,
-        bend: impl Fn(NodeIndex, &Question<ReadRequest>, Bytes) -> Bytes + Send + Sync + 'static,
+        bend: impl Fn(NodeIndex, &RemoteRead<ReadRequest>, Bytes) -> Bytes + Send + Sync + 'static,
     ) {
         *self.board.bend.lock() = Some(Arc::new(bend));
     }

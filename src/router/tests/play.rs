@@ -85,7 +85,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         let (of_play, slices) = (Arc::downgrade(&play), cluster.shape.groups);
         cluster.each_start(move |index, node| {
             let router = router_of(node, slices);
-            node.answer_with(Arc::new(Answerer::new(router.clone())));
+            node.answer_with(Arc::new(RemoteReadServer::new(router.clone())));
             let (node, left) = (Arc::downgrade(node), router.clone());
             tokio::spawn(async move {
                 while node.upgrade().is_some() {

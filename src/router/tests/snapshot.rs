@@ -2,7 +2,10 @@
 
 use super::pages::Asked;
 use super::*;
-use crate::command::{Commit, Decided, Operation, Prepare, Rest, Txn, TxnAnswer, TxnId, TxnStep};
+use crate::command::{
+    Commit, CommitDecision, Operation, ParticipantResults, Prepare, Txn, TxnId, TxnStep,
+    TxnStepResult,
+};
 use crate::storage::Direction;
 
 const SHARDS: u32 = 3;
@@ -87,7 +90,7 @@ async fn snapshot_has_what_a_shard_has_yet_to_store() {
     let (id, not_after) = (TxnId(7), Timestamp::from_millis(NOON.as_millis() + 9_000));
     let prepare = Prepare { id, age: 1, home: ShardId(0), not_after, part };
     let prepared = bench.step(1, TxnStep::Prepare(prepare)).await;
-    let TxnAnswer::Prepared { vote, lists: [foreseen, _], .. } = prepared else {
+    let TxnStepResult::Prepared { vote, lists: [foreseen, _], .. } = prepared else {
         panic!("nobody else is there")
     };
 
@@ -99,16 +102,16 @@ async fn snapshot_has_what_a_shard_has_yet_to_store() {
     };
     let before = bench.snapshot().await;
     let foreseen = foreseen.into_iter().map(Some).chain([None]).collect();
-    let rest = Rest { lists: [foreseen, vec![]], ..Rest::default() };
+    let rest = ParticipantResults { lists: [foreseen, vec![]], ..ParticipantResults::default() };
     let value = json("0");
     let operations = vec![Operation::Put { key: home.clone(), value, ttl: None }];
     let part = Txn { operations, ..Txn::default() };
     let (fingerprint, votes) = ([0; 16], vec![(ShardId(1), vote)]);
     let commit = Commit { id, age: 1, not_after, fingerprint, votes, part, rest };
     let answer = bench.step(0, TxnStep::Commit(commit)).await;
-    assert!(matches!(answer, TxnAnswer::Answered { committed: true, .. }), "{answer:?}");
+    assert!(matches!(answer, TxnStepResult::Answered { committed: true, .. }), "{answer:?}");
     let after = bench.snapshot().await;
-    let decided = Some(Decided { succeeded: true, vote });
+    let decided = Some(CommitDecision { succeeded: true, vote });
     bench.step(1, TxnStep::Finish { id, decided }).await;
 
     let read = async |snapshot: &Snapshot, reverse| {

@@ -4,8 +4,8 @@ use futures::future::join_all;
 
 use super::*;
 use crate::command::{
-    Commit, Condition, Found, Obstacle, Operation, OperationResult, Prepare, Rest, Test, Txn,
-    TxnAnswer, TxnId, TxnOutcome, TxnStep,
+    Commit, Condition, FoundValue, Operation, OperationError, OperationResult, ParticipantResults,
+    Predicate, Prepare, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 
 const SHARDS: u32 = 3;
@@ -15,7 +15,7 @@ fn txn(conditions: Vec<Condition>, operations: Vec<Operation>, otherwise: Vec<Op
 }
 
 fn exists(key: &Key, exists: bool) -> Condition {
-    Condition { key: key.clone(), test: Test::Exists(exists) }
+    Condition { key: key.clone(), test: Predicate::Exists(exists) }
 }
 
 fn get(key: &Key) -> Operation {
@@ -32,7 +32,7 @@ fn add(key: &Key, by: i64) -> Operation {
 
 fn found(text: &str, version: u64) -> OperationResult {
     let (value, version) = (json(text), Version(version));
-    OperationResult::Get(Some(Found { value, version, lives_ms: None }))
+    OperationResult::Get(Some(FoundValue { value, version, lives_ms: None }))
 }
 
 impl Bench {
@@ -55,7 +55,7 @@ impl Bench {
     }
 
     /// Has a shard take a step of a transaction.
-    pub(super) async fn step(&self, shard: usize, step: TxnStep) -> TxnAnswer {
+    pub(super) async fn step(&self, shard: usize, step: TxnStep) -> TxnStepResult {
         let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
         let ticket = self.router.shards()[shard].propose(command).expect("there is room");
         match wait(ticket, deadline()).await {
@@ -104,7 +104,7 @@ async fn impossible_transaction_changes_no_shard() {
     bench.put(c.as_str(), "\"text\"").await;
     let operations = vec![put_text(a, "1"), put_text(b, "1"), add(c, 1)];
     let outcome = bench.transact(txn(vec![], operations, vec![])).await;
-    let why = Obstacle::NoInteger;
+    let why = OperationError::NoInteger;
     assert_eq!(outcome, TxnOutcome::Refused { succeeded: true, operation: 2, why });
     let large = "1".repeat(400);
     for key in [a, b, c] {
@@ -113,7 +113,7 @@ async fn impossible_transaction_changes_no_shard() {
     }
     let outcome = bench.transact(txn(vec![], vec![get(a), get(b), get(c)], vec![])).await;
     assert!(
-        matches!(outcome, TxnOutcome::Refused { why: Obstacle::TooLarge, .. }),
+        matches!(outcome, TxnOutcome::Refused { why: OperationError::TooLarge, .. }),
         "each shard has found less than all may: {outcome:?}"
     );
 }
@@ -170,7 +170,7 @@ async fn transaction_without_its_coordinator_ends() {
         let not_after = NOON.saturating_add(Duration::from_secs(10));
         let part = txn(vec![], vec![put_text(b, "new")], vec![]);
         let prepare = Prepare { id, age: 1, home, not_after, part };
-        let TxnAnswer::Prepared { vote, lists, .. } =
+        let TxnStepResult::Prepared { vote, lists, .. } =
             bench.step(1, TxnStep::Prepare(prepare)).await
         else {
             panic!("nobody else is there")
@@ -179,12 +179,19 @@ async fn transaction_without_its_coordinator_ends() {
         if commits {
             let [operations, _] = lists;
             let operations = operations.into_iter().map(Some).chain([None]).collect();
-            let rest = Rest { room: [1_000; 2], lists: [operations, vec![]], ..Rest::default() };
+            let rest = ParticipantResults {
+                room: [1_000; 2],
+                lists: [operations, vec![]],
+                ..ParticipantResults::default()
+            };
             let part = txn(vec![], vec![put_text(a, "new")], vec![]);
             let (fingerprint, votes) = ([0; 16], vec![(ShardId(1), vote)]);
             let commit = Commit { id, age: 1, not_after, fingerprint, votes, part, rest };
             let answer = bench.step(0, TxnStep::Commit(commit)).await;
-            assert!(matches!(answer, TxnAnswer::Answered { committed: true, .. }), "{answer:?}");
+            assert!(
+                matches!(answer, TxnStepResult::Answered { committed: true, .. }),
+                "{answer:?}"
+            );
             assert_eq!(bench.text_of(b).await.as_deref(), Some("new"), "the reader asks the home");
         }
         let router = &bench.router;

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use super::nodes::within;
 use super::play::{self, SHARED, always, choices, get, limit, put_text, random_shape, seeds};
 use super::*;
-use crate::command::{Condition, Operation, OperationResult, Test, Txn, TxnOutcome};
+use crate::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome};
 use crate::error::Kind;
 use crate::injected_bugs::Bug;
 use crate::node::sim::{PATIENCE, simulate};
@@ -191,7 +191,8 @@ impl Play {
             });
             let Ok(Some(document)) = found.await else { return };
             let sum = (number(&document.value) + by).to_string();
-            conditions.push(Condition { key: key.clone(), test: Test::Version(document.version) });
+            conditions
+                .push(Condition { key: key.clone(), test: Predicate::Version(document.version) });
             operations.push(put_text(key, &sum));
         }
         let _ = self.transact(random, Txn { conditions, ..always(operations) }).await;
@@ -255,7 +256,7 @@ impl Play {
         let mut txn = always(operations.collect());
         if random.random_ratio(1, 4) {
             // Nobody stores it.
-            let condition = Condition { key: key("nothing"), test: Test::Exists(true) };
+            let condition = Condition { key: key("nothing"), test: Predicate::Exists(true) };
             txn.conditions.push(condition);
         }
         let done = self.transact(random, txn).await;

@@ -9,7 +9,8 @@ use super::nodes::{Nodes, wide, within};
 use super::play::{always, put_text};
 use super::*;
 use crate::command::{
-    Commit, Condition, Decided, Prepare, Rest, Test, Txn, TxnAnswer, TxnId, TxnStep, Vote,
+    Commit, CommitDecision, Condition, ParticipantResults, Predicate, Prepare, PrepareNumber, Txn,
+    TxnId, TxnStep, TxnStepResult,
 };
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{PATIENCE, Shape, Weather, simulate};
@@ -47,16 +48,16 @@ impl Story {
         }
     }
 
-    async fn prepare(&self, conditions: Vec<Condition>) -> Vote {
+    async fn prepare(&self, conditions: Vec<Condition>) -> PrepareNumber {
         let part = Txn { conditions, ..always(vec![put_text(self.elsewhere.clone(), "1")]) };
         let prepare = Prepare { id: ID, age: 1, home: HOME, not_after: self.not_after, part };
         match step(&self.router, self.other, TxnStep::Prepare(prepare)).await {
-            TxnAnswer::Prepared { vote, failed, .. } if failed.is_empty() => vote,
+            TxnStepResult::Prepared { vote, failed, .. } if failed.is_empty() => vote,
             other => panic!("{other:?}"),
         }
     }
 
-    async fn commit(&self, vote: Vote) {
+    async fn commit(&self, vote: PrepareNumber) {
         let commit = Commit {
             id: ID,
             age: 1,
@@ -64,13 +65,16 @@ impl Story {
             fingerprint: [0; 16],
             votes: vec![(self.other, vote)],
             part: always(vec![put_text(self.at_home.clone(), "1")]),
-            rest: Rest { lists: [vec![None], Vec::new()], ..Rest::default() },
+            rest: ParticipantResults {
+                lists: [vec![None], Vec::new()],
+                ..ParticipantResults::default()
+            },
         };
         step(&self.router, HOME, TxnStep::Commit(commit)).await;
     }
 
-    async fn finish(&self, vote: Vote) {
-        let decided = Some(Decided { succeeded: true, vote });
+    async fn finish(&self, vote: PrepareNumber) {
+        let decided = Some(CommitDecision { succeeded: true, vote });
         step(&self.router, self.other, TxnStep::Finish { id: ID, decided }).await;
     }
 
@@ -151,7 +155,7 @@ fn checked_key_outlives_its_ttl_until_the_decision() {
     holds_unless(Bug::CheckedKeyExpires, async |story| {
         let [lease, tick] = ["lease", "tick"].map(|name| story.nodes.key_in(story.other, name));
         story.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
-        let exists = Condition { key: lease.clone(), test: Test::Exists(true) };
+        let exists = Condition { key: lease.clone(), test: Predicate::Exists(true) };
         let vote = story.prepare(vec![exists]).await;
         sleep(Duration::from_secs(2)).await;
         story.put(put(tick.as_str(), "1")).await;
@@ -167,7 +171,7 @@ fn snapshot_shows_a_locked_key_whose_ttl_is_over() {
     holds_unless(Bug::LockedKeyExpiresInSnapshot, async |story| {
         let lease = story.nodes.key_in(story.other, "lease");
         story.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
-        story.prepare(vec![Condition { key: lease.clone(), test: Test::Exists(true) }]).await;
+        story.prepare(vec![Condition { key: lease.clone(), test: Predicate::Exists(true) }]).await;
         sleep(Duration::from_secs(2)).await;
         let snapshot = story.router.snapshot(within(PATIENCE)).await.expect("it is taken");
         let query =
@@ -270,7 +274,7 @@ fn snapshot_whose_caller_leaves_lets_writes_go_on() {
 }
 
 /// Has a shard take a step of a transaction, through `router`.
-async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnAnswer {
+async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnStepResult {
     let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
     let ticket = router.shards()[shard.0 as usize].propose(command).expect("there is room");
     match wait(ticket, within(PATIENCE)).await {
@@ -293,7 +297,7 @@ fn forwarded_writes_wait_for_a_lock_in_their_order() {
             let part = always(vec![put_text(locked.clone(), "0")]);
             let prepare = Prepare { id, age: 1, home, not_after, part };
             let prepared = step(&router, shard, TxnStep::Prepare(prepare)).await;
-            assert!(matches!(prepared, TxnAnswer::Prepared { .. }), "{prepared:?}");
+            assert!(matches!(prepared, TxnStepResult::Prepared { .. }), "{prepared:?}");
             let stored = (1..=5).map(|number: u32| {
                 let put = put(locked.as_str(), &number.to_string());
                 router.put(put, within(PATIENCE)).expect("there is room")

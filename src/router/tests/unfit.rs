@@ -14,9 +14,10 @@ use super::pages::Asked;
 use super::*;
 use crate::cluster::NodeName;
 use crate::node::sim::{PATIENCE, simulate};
-use crate::peers::Answers as _;
+use crate::peers::RequestHandler as _;
 use crate::router::remote::{
-    Answer, Missing, Question, ReadRequest, ReadResult, Wanted, decode_answer, encode_answer,
+    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, UnservedShard, decode_answer,
+    encode_answer,
 };
 use crate::shard::Document;
 
@@ -24,7 +25,7 @@ use crate::shard::Document;
 const EACH: usize = 4;
 
 /// Changes the answer of a node.
-type Lie = fn(&Question<ReadRequest>, Answer) -> Answer;
+type Lie = fn(&RemoteRead<ReadRequest>, ReadResponse) -> ReadResponse;
 
 /// Changes the bytes of an answer.
 type Noise = fn(&[u8]) -> Vec<u8>;
@@ -45,21 +46,22 @@ const COMMON: [(&str, Lie); 4] = [
             ReadRequest::Documents(_) => ReadResult::Figures(Vec::new()),
             _ => ReadResult::Documents(Vec::new()),
         };
-        Answer { result, ..answer }
+        ReadResponse { result, ..answer }
     }),
     ("a page", |question, answer| {
         let result = match question.request {
             ReadRequest::Page { .. } => ReadResult::Figures(Vec::new()),
             _ => ReadResult::Page(Page { items: Vec::new(), more: false }),
         };
-        Answer { result, ..answer }
+        ReadResponse { result, ..answer }
     }),
     ("that it does not serve what it was not asked for", |_, mut answer| {
-        answer.missing.push(Missing { shard: ShardId(77), leader: None });
+        answer.missing.push(UnservedShard { shard: ShardId(77), leader: None });
         answer
     }),
     ("what it says that it does not serve", |question, mut answer| {
-        let missing = question.shards.iter().map(|shard| Missing { shard: *shard, leader: None });
+        let missing =
+            question.shards.iter().map(|shard| UnservedShard { shard: *shard, leader: None });
         answer.missing = missing.collect();
         answer
     }),
@@ -67,7 +69,9 @@ const COMMON: [(&str, Lie); 4] = [
 
 const OF_DOCUMENTS: [(&str, Lie); 3] = [
     ("a document beyond the keys", |question, answer| {
-        let ReadRequest::Documents(Wanted { keys, .. }) = &question.request else { return answer };
+        let ReadRequest::Documents(KeyBatch { keys, .. }) = &question.request else {
+            return answer;
+        };
         with_documents(answer, |documents| documents[0].0 = keys.len())
     }),
     ("a document twice", |_, answer| {
@@ -129,21 +133,27 @@ const OF_FIGURES: [(&str, Lie); 3] = [
 ];
 
 /// Changes the documents of an answer, if it is one about documents.
-fn with_documents(mut answer: Answer, change: impl FnOnce(&mut Vec<(usize, Document)>)) -> Answer {
+fn with_documents(
+    mut answer: ReadResponse,
+    change: impl FnOnce(&mut Vec<(usize, Document)>),
+) -> ReadResponse {
     if let ReadResult::Documents(documents) = &mut answer.result {
         change(documents);
     }
     answer
 }
 
-fn with_items(mut answer: Answer, change: impl FnOnce(&mut Vec<Item>)) -> Answer {
+fn with_items(mut answer: ReadResponse, change: impl FnOnce(&mut Vec<Item>)) -> ReadResponse {
     if let ReadResult::Page(page) = &mut answer.result {
         change(&mut page.items);
     }
     answer
 }
 
-fn with_figures(mut answer: Answer, change: impl FnOnce(&mut Vec<Figures>)) -> Answer {
+fn with_figures(
+    mut answer: ReadResponse,
+    change: impl FnOnce(&mut Vec<ShardStatistics>),
+) -> ReadResponse {
     if let ReadResult::Figures(figures) = &mut answer.result {
         change(figures);
     }
@@ -151,13 +161,13 @@ fn with_figures(mut answer: Answer, change: impl FnOnce(&mut Vec<Figures>)) -> A
 }
 
 /// Returns a key with this beginning. `asked`: true if its shard is one that was asked for.
-fn of_shard(beginning: &str, question: &Question<ReadRequest>, asked: bool) -> Key {
+fn of_shard(beginning: &str, question: &RemoteRead<ReadRequest>, asked: bool) -> Key {
     let mut keys = (0..).map(|number| key(&format!("{beginning}{number}")));
     let is_asked = |key: &Key| question.shards.contains(&shard_of(key.as_bytes(), 6));
     keys.find(|key| is_asked(key) == asked).expect("there is one")
 }
 
-fn tell(lie: Lie) -> impl Fn(&Question<ReadRequest>, Bytes) -> Bytes + Copy + Send + Sync {
+fn tell(lie: Lie) -> impl Fn(&RemoteRead<ReadRequest>, Bytes) -> Bytes + Copy + Send + Sync {
     move |question, bytes| match decode_answer(&bytes) {
         Some(Ok(answer)) => encode_answer(&Ok(lie(question, answer))),
         _ => bytes,
@@ -178,7 +188,7 @@ async fn begin(seed: u64) -> (Nodes, Vec<Key>) {
 async fn check<T: PartialEq + Debug>(
     nodes: &Nodes,
     name: &str,
-    lie: impl Fn(&Question<ReadRequest>, Bytes) -> Bytes + Copy + Send + Sync + 'static,
+    lie: impl Fn(&RemoteRead<ReadRequest>, Bytes) -> Bytes + Copy + Send + Sync + 'static,
     read: impl AsyncFn(Duration) -> Result<T>,
 ) {
     nodes.bend(|_, _, bytes| bytes);
@@ -299,11 +309,12 @@ fn figures_that_were_not_asked_for_are_left_out() {
 fn any_question_is_answered() {
     simulate(4, async || {
         let (nodes, keys) = begin(4).await;
-        let answerer = Answerer::new(nodes.router(0));
+        let answerer = RemoteReadServer::new(nodes.router(0));
         let from = NodeName("n2".to_owned());
         let ask = async |request: &ReadRequest, shards: &[ShardId], left| {
             let freshness = Freshness::Stale;
-            let question = Question { request, shards: shards.to_vec(), freshness, left }.encode();
+            let question =
+                RemoteRead { request, shards: shards.to_vec(), freshness, left }.encode();
             let answer = answerer.answer(&from, question).await;
             decode_answer(&answer).expect("an answer")
         };
@@ -311,7 +322,7 @@ fn any_question_is_answered() {
         let beyond = [ShardId(0), ShardId(6), ShardId(u32::MAX)];
         let positions = beyond.map(|shard| (shard, vec![0, 1])).to_vec();
         let documents =
-            ReadRequest::Documents(Wanted { keys: keys.clone(), positions, bytes_max: 0 });
+            ReadRequest::Documents(KeyBatch { keys: keys.clone(), positions, bytes_max: 0 });
         let query = Asked::prefix("k/").query();
         let limits = PageLimits { items: 0, bytes: usize::MAX };
         let page = ReadRequest::Page { query, limits };
@@ -323,7 +334,7 @@ fn any_question_is_answered() {
         }
         // Each bit of the first bytes is flipped by itself.
         for request in [&documents, &page, &ReadRequest::Figures] {
-            let question = Question {
+            let question = RemoteRead {
                 request,
                 shards: vec![ShardId(0), ShardId(1)],
                 freshness: Freshness::Linearizable,

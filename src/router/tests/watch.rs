@@ -8,10 +8,10 @@ use std::task::Context;
 use super::nodes::{Nodes, wide, within};
 use super::*;
 use crate::node::sim::{PATIENCE, simulate};
-use crate::shard::HistoryLimits;
+use crate::shard::ChangeLogLimits;
 use crate::state_machine::{Event, EventKind};
 
-const LIMITS: HistoryLimits = HistoryLimits { time: Duration::from_mins(10), bytes: 2_000 };
+const LIMITS: ChangeLogLimits = ChangeLogLimits { time: Duration::from_mins(10), bytes: 2_000 };
 
 fn below(prefix: &str) -> Arc<Filter> {
     Arc::new(Filter::new(Vec::new(), &[prefix.to_owned()], "", "").expect("it is a range"))

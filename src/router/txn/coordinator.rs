@@ -31,10 +31,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::super::{Router, refusal, wait};
-use super::parts::{Part, Prepared, cut, rest, with_found};
+use super::parts::{PreparedSubTxn, SubTxn, cut, rest, with_found};
 use crate::command::{
-    Change, Command, Commit, Decided, Outcome, Prepare, Txn, TxnAnswer, TxnId, TxnOutcome, TxnStep,
-    Votes,
+    Change, Command, Commit, CommitDecision, Outcome, Prepare, PrepareNumbers, Txn, TxnId,
+    TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -113,7 +113,7 @@ pub(super) struct Coordinator {
 
 /// One try.
 #[derive(Clone, Copy)]
-struct Try {
+struct Attempt {
     id: TxnId,
     age: u64,
     home: ShardId,
@@ -151,7 +151,7 @@ impl Coordinator {
                 age = Some((millis << AGE_RANDOM_BITS) | u64::from(bits(id, 0)));
             }
             let not_after = self.router.clock_of(home)?.saturating_add(COMMIT_WITHIN);
-            let this = Try { id, age: age.unwrap_or_default(), home, not_after };
+            let this = Attempt { id, age: age.unwrap_or_default(), home, not_after };
             if let Some(outcome) = self.try_once(this, part, parts).await? {
                 return Ok(outcome);
             }
@@ -167,9 +167,9 @@ impl Coordinator {
     /// Tries once. Returns `None` if the transaction has to begin anew.
     async fn try_once(
         &self,
-        this: Try,
-        part: Part,
-        others: BTreeMap<ShardId, Part>,
+        this: Attempt,
+        part: SubTxn,
+        others: BTreeMap<ShardId, SubTxn>,
     ) -> Result<Option<TxnOutcome>> {
         let shards: Vec<_> = others.keys().copied().collect();
         let others = match self.prepare(this, others).await {
@@ -183,7 +183,7 @@ impl Coordinator {
                 return Err(error);
             }
         };
-        let votes: Votes = others.iter().map(|other| (other.shard, other.vote)).collect();
+        let votes: PrepareNumbers = others.iter().map(|other| (other.shard, other.vote)).collect();
         let commit = Commit {
             id: this.id,
             age: this.age,
@@ -203,15 +203,15 @@ impl Coordinator {
                 return Err(error);
             }
         };
-        if let TxnAnswer::Answered { committed: true, outcome } = answer {
+        if let TxnStepResult::Answered { committed: true, outcome } = answer {
             self.follow(this, &outcome, votes);
             return Ok(Some(with_found(outcome, others)));
         }
-        if let TxnAnswer::Answered { outcome, .. } = answer {
+        if let TxnStepResult::Answered { outcome, .. } = answer {
             self.abort(this.id, &shards);
             return Ok(Some(with_found(outcome, others)));
         }
-        if let TxnAnswer::Late { clock } = answer {
+        if let TxnStepResult::Late { clock } = answer {
             self.router.txns.clocks.lock().insert(this.home, (clock, Instant::now()));
         }
         self.unlock(this.id, &shards).await;
@@ -229,19 +229,19 @@ impl Coordinator {
     /// Has the other shards lock their keys. Returns `None` if one could not.
     async fn prepare(
         &self,
-        this: Try,
-        parts: BTreeMap<ShardId, Part>,
-    ) -> Result<Option<Vec<Prepared>>> {
+        this: Attempt,
+        parts: BTreeMap<ShardId, SubTxn>,
+    ) -> Result<Option<Vec<PreparedSubTxn>>> {
         let until = self.deadline.min(Instant::now() + PREPARE_WITHIN);
-        let Try { id, age, home, not_after } = this;
+        let Attempt { id, age, home, not_after } = this;
         let asked = parts.into_iter().map(async |(shard, part)| {
             let prepare = Prepare { id, age, home, not_after, part: part.txn.clone() };
             let outcome =
                 self.router.take_txn_step(shard, TxnStep::Prepare(prepare), until).await?;
             Ok::<_, Error>(match outcome {
                 Outcome::TxnStep(answer) => match *answer {
-                    TxnAnswer::Prepared { vote, failed, lists } => {
-                        Some(Prepared { shard, part, vote, failed, lists })
+                    TxnStepResult::Prepared { vote, failed, lists } => {
+                        Some(PreparedSubTxn { shard, part, vote, failed, lists })
                     }
                     _ => None,
                 },
@@ -266,8 +266,8 @@ impl Coordinator {
     }
 
     /// Has the home decide. Any answer but a commit is final: the home never commits this try then.
-    async fn commit(&self, this: Try, commit: Commit) -> Result<TxnAnswer> {
-        let Try { id, home, not_after, .. } = this;
+    async fn commit(&self, this: Attempt, commit: Commit) -> Result<TxnStepResult> {
+        let Attempt { id, home, not_after, .. } = this;
         let step = TxnStep::Commit(commit);
         let mut doubt = None;
         loop {
@@ -279,12 +279,12 @@ impl Coordinator {
             };
             let answer = match answer {
                 Ok(Outcome::TxnStep(answer)) => Ok(*answer),
-                Ok(Outcome::Locked) => Ok(TxnAnswer::Done),
+                Ok(Outcome::Locked) => Ok(TxnStepResult::Done),
                 Ok(Outcome::PutMany { count }) if self.request.is_batch_of(count) => {
                     // The response to a batch has no results.
                     let (failed, results) = (Vec::new(), Vec::new());
                     let outcome = TxnOutcome::Done { succeeded: true, failed, results };
-                    Ok(TxnAnswer::Answered { committed: false, outcome })
+                    Ok(TxnStepResult::Answered { committed: false, outcome })
                 }
                 Ok(Outcome::PutMany { .. }) => {
                     Err(refusal(Outcome::RequestIdReused, self.request.request_id.as_ref()))
@@ -292,8 +292,10 @@ impl Coordinator {
                 Ok(other) => Err(refusal(other, self.request.request_id.as_ref())),
                 Err(error) => Err(error),
             };
-            let is_final =
-                matches!(answer, Ok(TxnAnswer::Answered { committed: true, .. } | TxnAnswer::Over));
+            let is_final = matches!(
+                answer,
+                Ok(TxnStepResult::Answered { committed: true, .. } | TxnStepResult::Over)
+            );
             if is_final || doubt.is_none() && !is_unknown(&answer) {
                 return answer;
             }
@@ -313,13 +315,13 @@ impl Coordinator {
     }
 
     /// Has the other shards do their part. Nobody waits for it.
-    fn follow(&self, this: Try, outcome: &TxnOutcome, votes: Votes) {
+    fn follow(&self, this: Attempt, outcome: &TxnOutcome, votes: PrepareNumbers) {
         let TxnOutcome::Done { succeeded, .. } = *outcome else { return };
         let router = self.router.clone();
         spawn(async move {
             let deadline = Instant::now() + FINISH_WITHIN;
             let told = votes.into_iter().map(|(shard, vote)| {
-                router.finish(shard, this.id, Some(Decided { succeeded, vote }), deadline)
+                router.finish(shard, this.id, Some(CommitDecision { succeeded, vote }), deadline)
             });
             if join_all(told).await.iter().all(Result::is_ok) {
                 router.txns.note_followed(this.home, this.id);
@@ -350,7 +352,7 @@ impl Router {
         &self,
         shard: ShardId,
         id: TxnId,
-        decided: Option<Decided>,
+        decided: Option<CommitDecision>,
         deadline: Instant,
     ) -> Result<()> {
         self.take_txn_step(shard, TxnStep::Finish { id, decided }, deadline).await.map(drop)
@@ -368,11 +370,11 @@ impl Router {
         id: TxnId,
         not_after: Timestamp,
         deadline: Instant,
-    ) -> Result<Option<(bool, Votes)>> {
+    ) -> Result<Option<(bool, PrepareNumbers)>> {
         let step = TxnStep::Settle { id, not_after };
         match self.take_txn_step(home, step, deadline).await? {
             Outcome::TxnStep(answer) => match *answer {
-                TxnAnswer::Settled { succeeded, votes } => {
+                TxnStepResult::Settled { succeeded, votes } => {
                     Ok(succeeded.map(|succeeded| (succeeded, votes)))
                 }
                 other => Err(refusal(Outcome::TxnStep(Box::new(other)), None)),
@@ -402,7 +404,7 @@ impl Router {
     }
 }
 
-fn is_unknown(answer: &Result<TxnAnswer>) -> bool {
+fn is_unknown(answer: &Result<TxnStepResult>) -> bool {
     answer.as_ref().is_err_and(|error| error.kind() == Kind::Unknown)
 }
 

@@ -7,11 +7,11 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::super::Router;
-use crate::command::{Decided, TxnId, TxnStep, Votes};
+use crate::command::{CommitDecision, PrepareNumbers, TxnId, TxnStep};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::shard::Shard;
-use crate::state_machine::locks::{Decision, Held};
+use crate::state_machine::locks::{Decision, PreparedTxn};
 use crate::types::ShardId;
 
 /// Longest time for which a coordinator works, whatever the deadline of its call is. A later one
@@ -62,7 +62,13 @@ impl Router {
     }
 
     /// Has a shard follow the decision about a transaction that holds locks there.
-    async fn unlock(&self, shard: ShardId, id: TxnId, held: Held, deadline: Instant) -> Result<()> {
+    async fn unlock(
+        &self,
+        shard: ShardId,
+        id: TxnId,
+        held: PreparedTxn,
+        deadline: Instant,
+    ) -> Result<()> {
         let decided = if injected_bugs::is(Bug::ExpiredLocks) {
             None
         } else {
@@ -70,7 +76,7 @@ impl Router {
         };
         let decided = decided.and_then(|(succeeded, votes)| {
             let is_named = votes.contains(&(shard, held.vote));
-            is_named.then_some(Decided { succeeded, vote: held.vote })
+            is_named.then_some(CommitDecision { succeeded, vote: held.vote })
         });
         self.finish(shard, id, decided, deadline).await
     }
@@ -84,9 +90,9 @@ impl Router {
         deadline: Instant,
     ) -> Result<()> {
         let succeeded = decision.succeeded();
-        let votes: Votes = decision.votes;
+        let votes: PrepareNumbers = decision.votes;
         let told = votes.into_iter().map(|(shard, vote)| {
-            self.finish(shard, id, Some(Decided { succeeded, vote }), deadline)
+            self.finish(shard, id, Some(CommitDecision { succeeded, vote }), deadline)
         });
         if injected_bugs::is(Bug::EarlyForget) {
             self.forget(home, vec![id], deadline).await?;

@@ -19,11 +19,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::Router;
-use super::super::gather::Gathered;
-use super::super::remote::{Decisions, MetLock, ReadRequest};
-use super::super::slices::Slices;
+use super::super::gather::GatherResult;
+use super::super::remote::{Decisions, EncounteredLock, ReadRequest};
+use super::super::slices::ShardMap;
 use super::super::typed_read::Read;
-use crate::command::{Decided, TxnId};
+use crate::command::{CommitDecision, TxnId};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::shard::{Freshness, ReadHandle};
@@ -39,18 +39,18 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// Those of [`Gathered::whole`]; NO_LEADER if the deadline passes before a decision is
+    /// Those of [`GatherResult::whole`]; NO_LEADER if the deadline passes before a decision is
     /// followed.
     pub(in crate::router) async fn gather_settled<T>(
         &self,
         read: &Read<T>,
-        shards: &(Slices, BTreeSet<ShardId>),
+        shards: &(ShardMap, BTreeSet<ShardId>),
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<Vec<T>> {
         let mut late = BTreeSet::new();
         let mut pause = FIRST_PAUSE;
-        let mut first: Option<BTreeSet<MetLock>> = None;
+        let mut first: Option<BTreeSet<EncounteredLock>> = None;
         loop {
             let (slices, asked) = (shards.0, shards.1.clone());
             let mut gathered = self.gather(read, (slices, asked), freshness, deadline).await?;
@@ -70,7 +70,7 @@ impl Router {
             }
             if pause > FIRST_PAUSE {
                 for (lock, succeeded) in committed {
-                    let decided = Decided { succeeded, vote: lock.vote };
+                    let decided = CommitDecision { succeeded, vote: lock.vote };
                     // Somebody else may have told the shard. The next read tells if it has
                     // followed.
                     let told = self.finish(lock.shard, lock.id, Some(decided), deadline);
@@ -87,12 +87,12 @@ impl Router {
     /// right. `late` has those that nobody can commit, if their locks are there still.
     async fn committed(
         &self,
-        slices: Slices,
-        met: &BTreeSet<MetLock>,
-        late: &mut BTreeSet<MetLock>,
+        slices: ShardMap,
+        met: &BTreeSet<EncounteredLock>,
+        late: &mut BTreeSet<EncounteredLock>,
         deadline: Instant,
-    ) -> Result<Option<Vec<(MetLock, bool)>>> {
-        let mut homes = BTreeMap::<ShardId, Vec<MetLock>>::new();
+    ) -> Result<Option<Vec<(EncounteredLock, bool)>>> {
+        let mut homes = BTreeMap::<ShardId, Vec<EncounteredLock>>::new();
         for lock in met {
             homes.entry(lock.home).or_default().push(*lock);
         }
@@ -102,7 +102,7 @@ impl Router {
             let request = Read::decisions(ids);
             let asked = (slices, BTreeSet::from([home]));
             let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
-            let told = told.and_then(Gathered::whole)?;
+            let told = told.and_then(GatherResult::whole)?;
             for decisions in told.into_iter().flatten() {
                 for lock in &locks {
                     let found = decisions.committed.iter().find(|(id, ..)| *id == lock.id);
@@ -136,7 +136,7 @@ pub(in crate::router) fn met_locks(
     request: &ReadRequest,
     handles: &[(ShardId, ReadHandle)],
     freshness: Freshness,
-) -> Result<Vec<MetLock>> {
+) -> Result<Vec<EncounteredLock>> {
     let mut met = Vec::new();
     if freshness == Freshness::Stale {
         return Ok(met);
@@ -151,7 +151,7 @@ pub(in crate::router) fn met_locks(
             ReadRequest::Page { query, .. } => handle.locks_in(query.range())?,
             _ => Vec::new(),
         };
-        met.extend(locks.into_iter().map(|lock| MetLock {
+        met.extend(locks.into_iter().map(|lock| EncounteredLock {
             shard: *shard,
             home: lock.home,
             id: lock.id,

@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use super::super::slices::Slices;
-use crate::command::{Foreseen, Obstacle, OperationResult, Rest, Txn, TxnOutcome, Vote};
+use super::super::slices::ShardMap;
+use crate::command::{
+    OperationError, OperationResult, ParticipantResults, PrepareNumber, PreparedResult, Txn,
+    TxnOutcome,
+};
 use crate::types::{Key, ShardId};
 
 /// The part of one shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct SubTxn {
     /// Its conditions and operations.
     pub(super) txn: Txn,
     /// Their positions in the whole transaction.
@@ -19,19 +22,19 @@ pub(super) struct Part {
 
 /// The answer of a shard that has locked the keys of its part.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Prepared {
+pub(super) struct PreparedSubTxn {
     pub(super) shard: ShardId,
-    pub(super) part: Part,
-    pub(super) vote: Vote,
+    pub(super) part: SubTxn,
+    pub(super) vote: PrepareNumber,
     /// The positions of conditions that do not hold, in the part.
     pub(super) failed: Vec<u32>,
     /// The results that each list of the part will have.
-    pub(super) lists: [Vec<Foreseen>; 2],
+    pub(super) lists: [Vec<PreparedResult>; 2],
 }
 
 /// Returns the parts of `txn` by their shards.
-pub(super) fn cut(txn: &Txn, slices: Slices) -> BTreeMap<ShardId, Part> {
-    let mut parts = BTreeMap::<ShardId, Part>::new();
+pub(super) fn cut(txn: &Txn, slices: ShardMap) -> BTreeMap<ShardId, SubTxn> {
+    let mut parts = BTreeMap::<ShardId, SubTxn>::new();
     let shard = |key: &Key| slices.shard_of(key.as_bytes());
     for (position, condition) in (0..).zip(&txn.conditions) {
         let part = parts.entry(shard(&condition.key)).or_default();
@@ -53,14 +56,14 @@ pub(super) fn cut(txn: &Txn, slices: Slices) -> BTreeMap<ShardId, Part> {
 }
 
 /// Returns what the home, whose part is `home`, has to know of the others.
-pub(super) fn rest(txn: &Txn, home: &Part, others: &[Prepared]) -> Rest {
-    let mut rest = Rest {
+pub(super) fn rest(txn: &Txn, home: &SubTxn, others: &[PreparedSubTxn]) -> ParticipantResults {
+    let mut rest = ParticipantResults {
         conditions: home.conditions.clone(),
         failed: Vec::new(),
         room: [txn.found_bytes_max; 2],
         lists: [vec![None; txn.operations.len()], vec![None; txn.otherwise.len()]],
     };
-    for Prepared { part, failed, lists, .. } in others {
+    for PreparedSubTxn { part, failed, lists, .. } in others {
         let failed = failed.iter().filter_map(|position| part.conditions.get(*position as usize));
         rest.failed.extend(failed);
         for (list, operations) in
@@ -79,7 +82,7 @@ pub(super) fn rest(txn: &Txn, home: &Part, others: &[Prepared]) -> Rest {
                                 *room = left;
                                 Ok(OperationResult::Get(None))
                             }
-                            None => Err(Obstacle::TooLarge),
+                            None => Err(OperationError::TooLarge),
                         }
                     }
                     other => other.clone(),
@@ -92,10 +95,10 @@ pub(super) fn rest(txn: &Txn, home: &Part, others: &[Prepared]) -> Rest {
 }
 
 /// Adds the documents that the other shards have found to the outcome of the home.
-pub(super) fn with_found(mut outcome: TxnOutcome, others: Vec<Prepared>) -> TxnOutcome {
+pub(super) fn with_found(mut outcome: TxnOutcome, others: Vec<PreparedSubTxn>) -> TxnOutcome {
     if let TxnOutcome::Done { succeeded, results, .. } = &mut outcome {
         let list = usize::from(!*succeeded);
-        for Prepared { part, mut lists, .. } in others {
+        for PreparedSubTxn { part, mut lists, .. } in others {
             let foreseen = std::mem::take(&mut lists[list]);
             for (position, foreseen) in part.operations[list].iter().zip(foreseen) {
                 if let Ok(found @ OperationResult::Get(_)) = foreseen
@@ -112,10 +115,10 @@ pub(super) fn with_found(mut outcome: TxnOutcome, others: Vec<Prepared>) -> TxnO
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Condition, Found, Operation, Test};
+    use crate::command::{Condition, FoundValue, Operation, Predicate};
     use crate::types::{Value, Version};
 
-    const SLICES: Slices = Slices { first: 0, count: 2 };
+    const SLICES: ShardMap = ShardMap { first: 0, count: 2 };
 
     /// A key of the shard with this number.
     fn key(shard: u32, name: &str) -> Key {
@@ -125,7 +128,7 @@ mod tests {
     }
 
     fn exists(key: Key) -> Condition {
-        Condition { key, test: Test::Exists(true) }
+        Condition { key, test: Predicate::Exists(true) }
     }
 
     #[test]
@@ -145,11 +148,11 @@ mod tests {
         assert_eq!((home.txn.conditions.len(), part.txn.otherwise.len()), (1, 2));
         let found = |bytes: usize| {
             let value = Value::Raw(vec![0; bytes].into());
-            OperationResult::Get(Some(Found { value, version: Version(1), lives_ms: None }))
+            OperationResult::Get(Some(FoundValue { value, version: Version(1), lives_ms: None }))
         };
         let prepared = |lists| {
             let (shard, part, failed) = (ShardId(1), part.clone(), vec![1]);
-            vec![Prepared { shard, part, vote: 5, failed, lists }]
+            vec![PreparedSubTxn { shard, part, vote: 5, failed, lists }]
         };
         let lists = [vec![Ok(OperationResult::Delete(true))], vec![Ok(found(10)), Ok(found(20))]];
         let others = prepared(lists.clone());
@@ -172,6 +175,6 @@ mod tests {
 
         let large = [lists[0].clone(), vec![Ok(found(50)), Ok(found(50))]];
         let joined = rest(&txn, &home, &prepared(large));
-        assert_eq!(joined.lists[1][2], Some(Err(Obstacle::TooLarge)));
+        assert_eq!(joined.lists[1][2], Some(Err(OperationError::TooLarge)));
     }
 }

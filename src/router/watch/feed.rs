@@ -21,9 +21,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::index::Index;
 use crate::error::{Error, Reason, Result};
-use crate::router::gather::Gathered;
+use crate::router::gather::GatherResult;
 use crate::router::remote::ShardChanges;
-use crate::router::slices::Slices;
+use crate::router::slices::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::state_machine::{Changes, Event, decode_events};
@@ -58,14 +58,14 @@ pub(in crate::router) struct Hub {
 
 /// The newest changes of a shard.
 pub(super) struct Feed {
-    recent: RwLock<Recent>,
+    recent: RwLock<RecentChanges>,
     /// All who want a change before this number were told of it.
     told: AtomicU64,
     /// The reason why the feed may lack later changes.
     failure: Mutex<Option<Error>>,
 }
 
-struct Recent {
+struct RecentChanges {
     /// The number of the first change.
     first: u64,
     changes: VecDeque<Arc<Change>>,
@@ -95,7 +95,7 @@ impl Hub {
     pub(super) fn feed(
         &self,
         router: &Router,
-        slices: Slices,
+        slices: ShardMap,
         shard: ShardId,
         next: u64,
     ) -> Arc<Feed> {
@@ -114,7 +114,7 @@ impl Hub {
 }
 
 /// Follows a shard until nobody needs its feed.
-async fn follow(router: Router, slices: Slices, shard: ShardId, feed: Weak<Feed>) {
+async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Feed>) {
     while let Some(next) = feed.upgrade().map(|feed| feed.next()) {
         let told = router.changes_of(slices, shard, next, FOLLOW_WITHIN).await;
         let Some(feed) = feed.upgrade() else { return };
@@ -151,7 +151,7 @@ async fn follow(router: Router, slices: Slices, shard: ShardId, feed: Weak<Feed>
 
 impl Feed {
     fn new(next: u64, bytes_max: usize) -> Self {
-        let recent = Recent { first: next, changes: VecDeque::new(), bytes: 0, bytes_max };
+        let recent = RecentChanges { first: next, changes: VecDeque::new(), bytes: 0, bytes_max };
         Self { recent: RwLock::new(recent), told: AtomicU64::new(next), failure: Mutex::default() }
     }
 
@@ -209,7 +209,7 @@ impl Feed {
     }
 }
 
-impl Recent {
+impl RecentChanges {
     fn next(&self) -> u64 {
         self.first + self.changes.len() as u64
     }
@@ -250,7 +250,7 @@ impl Router {
     /// Returns the changes of a shard from number `from` on. Waits for one if there is none yet.
     pub(super) async fn changes_of(
         &self,
-        slices: Slices,
+        slices: ShardMap,
         shard: ShardId,
         from: u64,
         within: Duration,
@@ -259,7 +259,7 @@ impl Router {
         let shards = (slices, [shard].into());
         let deadline = Instant::now() + within;
         let told = self.gather(&request, shards, Freshness::Stale, deadline).await;
-        let told = told.and_then(Gathered::whole)?.into_iter().flatten().next();
+        let told = told.and_then(GatherResult::whole)?.into_iter().flatten().next();
         told.ok_or_else(|| Error::new(Reason::Internal, format!("{shard}: no node told changes")))
     }
 
@@ -267,7 +267,7 @@ impl Router {
     /// history.
     pub(super) async fn next_changes(
         &self,
-        slices: Slices,
+        slices: ShardMap,
         shards: &[ShardId],
         deadline: Instant,
     ) -> Result<Vec<u64>> {
@@ -275,7 +275,7 @@ impl Router {
         let asked = (slices, shards.iter().copied().collect());
         let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
         let told: BTreeMap<_, _> = told
-            .and_then(Gathered::whole)?
+            .and_then(GatherResult::whole)?
             .into_iter()
             .flatten()
             .map(|told| (told.shard, told.next))

@@ -32,37 +32,37 @@ pub(super) struct Index {
     /// The number of the next watcher.
     next: u64,
     /// Watchers of keys and prefixes, by the hash and the number of the watcher.
-    places: BTreeMap<(u64, u64), Arc<News>>,
+    places: BTreeMap<(u64, u64), Arc<PendingShards>>,
     /// The lengths of the prefixes, and how many have each.
     lengths: BTreeMap<usize, usize>,
     /// Watchers that want another range, by their number.
-    others: BTreeMap<u64, (Arc<Filter>, Arc<News>)>,
+    others: BTreeMap<u64, (Arc<Filter>, Arc<PendingShards>)>,
 }
 
 /// The shards in which a watcher has something to read.
 #[derive(Default)]
-pub(super) struct News {
+pub(super) struct PendingShards {
     /// The number from which on it has to read. It may pass over all changes before.
     pub(super) from: Mutex<BTreeMap<ShardId, u64>>,
     told: Notify,
 }
 
 /// The entry of a watcher, until it is dropped.
-pub(super) struct Listed {
+pub(super) struct Registration {
     hub: Arc<Hub>,
     number: u64,
     filter: Arc<Filter>,
-    pub(super) news: Arc<News>,
+    pub(super) news: Arc<PendingShards>,
 }
 
 /// The place of a key or of a prefix.
-struct Place {
+struct IndexKey {
     hash: u64,
     /// The length of a prefix.
     length: Option<usize>,
 }
 
-impl News {
+impl PendingShards {
     fn tell(&self, shard: ShardId, from: u64) {
         if let Entry::Vacant(entry) = self.from.lock().entry(shard) {
             entry.insert(from);
@@ -76,30 +76,30 @@ impl News {
     }
 }
 
-impl Listed {
+impl Registration {
     /// Lists a watcher that wants the keys of `filter`.
     pub(super) fn new(hub: &Arc<Hub>, filter: &Arc<Filter>) -> Self {
-        let news = Arc::<News>::default();
+        let news = Arc::<PendingShards>::default();
         let number = hub.index.write().add(filter, &news);
         Self { hub: Arc::clone(hub), number, filter: Arc::clone(filter), news }
     }
 }
 
-impl Drop for Listed {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.hub.index.write().remove(self.number, &self.filter);
     }
 }
 
 impl Index {
-    fn add(&mut self, filter: &Arc<Filter>, news: &Arc<News>) -> u64 {
+    fn add(&mut self, filter: &Arc<Filter>, news: &Arc<PendingShards>) -> u64 {
         let number = self.next;
         self.next += 1;
         let Some(places) = places(filter) else {
             self.others.insert(number, (Arc::clone(filter), Arc::clone(news)));
             return number;
         };
-        for Place { hash, length } in places {
+        for IndexKey { hash, length } in places {
             self.places.insert((hash, number), Arc::clone(news));
             if let Some(length) = length {
                 *self.lengths.entry(length).or_default() += 1;
@@ -110,7 +110,7 @@ impl Index {
 
     fn remove(&mut self, number: u64, filter: &Filter) {
         self.others.remove(&number);
-        for Place { hash, length } in places(filter).unwrap_or_default() {
+        for IndexKey { hash, length } in places(filter).unwrap_or_default() {
             self.places.remove(&(hash, number));
             if let Some(length) = length
                 && let Entry::Occupied(mut count) = self.lengths.entry(length)
@@ -172,14 +172,14 @@ impl Index {
 }
 
 /// Returns the places of all wanted keys and prefixes. `None` if another range is wanted, too.
-fn places(filter: &Filter) -> Option<Vec<Place>> {
+fn places(filter: &Filter) -> Option<Vec<IndexKey>> {
     let place = |KeyRange { start, end }: KeyRange<'_>| {
         if end.and_then(|end| end.strip_prefix(start)) == Some(&[0][..]) {
-            return Some(Place { hash: xxh64(start, KEYS), length: None });
+            return Some(IndexKey { hash: xxh64(start, KEYS), length: None });
         }
         let is_prefix = end == beyond_prefix(start).as_deref();
         let hash = xxh64(start, PREFIXES);
-        is_prefix.then_some(Place { hash, length: Some(start.len()) })
+        is_prefix.then_some(IndexKey { hash, length: Some(start.len()) })
     };
     filter.ranges().map(place).collect()
 }
@@ -196,11 +196,11 @@ mod tests {
         Key::new(text.to_owned()).expect("a key")
     }
 
-    fn watcher(hub: &Arc<Hub>, keys: &[&str], prefixes: &[&str], start: &str) -> Listed {
+    fn watcher(hub: &Arc<Hub>, keys: &[&str], prefixes: &[&str], start: &str) -> Registration {
         let keys = keys.iter().map(|text| key(text)).collect();
         let prefixes: Vec<_> = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
         let filter = Filter::new(keys, &prefixes, start, "").expect("it goes up");
-        Listed::new(hub, &Arc::new(filter))
+        Registration::new(hub, &Arc::new(filter))
     }
 
     fn change(keys: &[&str]) -> Arc<Change> {
@@ -210,8 +210,8 @@ mod tests {
     }
 
     /// Returns the numbers that the watchers were told, and lets them look.
-    fn told(watchers: &[Listed]) -> Vec<Option<u64>> {
-        let look = |watcher: &Listed| std::mem::take(&mut *watcher.news.from.lock());
+    fn told(watchers: &[Registration]) -> Vec<Option<u64>> {
+        let look = |watcher: &Registration| std::mem::take(&mut *watcher.news.from.lock());
         watchers.iter().map(|watcher| look(watcher).remove(&SHARD)).collect()
     }
 

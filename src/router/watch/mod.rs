@@ -35,12 +35,12 @@ use tokio::time::{Instant, Sleep, sleep};
 pub(super) use self::feed::Hub;
 use self::feed::{Change, Feed, decode};
 pub use self::filter::Filter;
-use self::index::Listed;
+use self::index::Registration;
 use self::token::Token;
 use super::merge::{Item, Page};
 use super::query::{PageLimits, Query};
 use super::remote::ShardChanges;
-use super::slices::Slices;
+use super::slices::ShardMap;
 use super::{Freshness, Router};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -91,13 +91,13 @@ pub struct Message {
 pub struct Watcher {
     filter: Arc<Filter>,
     keys_only: bool,
-    slices: Slices,
-    stands: Vec<Stand>,
+    slices: ShardMap,
+    stands: Vec<Cursor>,
     /// The shard that comes first in the next message, so that a busy one does not hide the others.
     turn: usize,
     /// Parts of the state that were not read yet.
     state: VecDeque<Query>,
-    listed: Listed,
+    listed: Registration,
     /// The time at which the next token is due.
     token_due: Instant,
     /// Wakes the watcher then. Moving a timer back costs less than a new timer for each event.
@@ -105,7 +105,7 @@ pub struct Watcher {
 }
 
 /// The place of a watcher in a shard.
-struct Stand {
+struct Cursor {
     shard: ShardId,
     /// The number of the next change to tell.
     next: u64,
@@ -137,7 +137,7 @@ impl Router {
             Start::Now | Start::State => None,
         };
         let mut watcher = Watcher {
-            listed: Listed::new(&self.hub, &filter),
+            listed: Registration::new(&self.hub, &filter),
             filter,
             keys_only,
             slices: self.slices(),
@@ -210,7 +210,7 @@ impl Watcher {
                 Ok(next) if !next.contains(&0) => {
                     let stand = |(shard, next): (ShardId, u64)| {
                         let feed = router.hub.feed(router, slices, shard, next);
-                        Stand { shard, next, is_unread: true, whole_from: next, feed }
+                        Cursor { shard, next, is_unread: true, whole_from: next, feed }
                     };
                     self.stands = shards.into_iter().zip(next).map(stand).collect();
                     self.slices = slices;
@@ -354,19 +354,19 @@ impl Watcher {
 pub(super) fn token_before(
     router: &Router,
     filter: &Filter,
-    slices: Slices,
+    slices: ShardMap,
     next: Vec<u64>,
 ) -> Result<String> {
     let (cluster, fingerprint) = (router.shards()[0].route().cluster()?, filter.fingerprint());
     Ok(Token { cluster, fingerprint, slices, next }.encode())
 }
 
-impl Stand {
+impl Cursor {
     /// Returns the next changes, at least one if there is any; `None` if it is not kept.
     async fn read(
         &self,
         router: &Router,
-        slices: Slices,
+        slices: ShardMap,
         bytes_max: usize,
     ) -> Result<Option<Vec<Arc<Change>>>> {
         if self.next == 0 {

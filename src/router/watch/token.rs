@@ -16,7 +16,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use uuid::Uuid;
 
 use crate::error::{Error, Reason, Result};
-use crate::router::slices::Slices;
+use crate::router::slices::ShardMap;
 use crate::util::coding::{Cursor, put_varint};
 
 const VERSION: u8 = 1;
@@ -29,7 +29,7 @@ const TEXT_MAX: usize = 64 << 10;
 pub(super) struct Token {
     pub(super) cluster: Uuid,
     pub(super) fingerprint: u64,
-    pub(super) slices: Slices,
+    pub(super) slices: ShardMap,
     /// The number of the next change of each watched shard, in their order.
     pub(super) next: Vec<u64>,
 }
@@ -88,7 +88,7 @@ impl Token {
         let cluster = Uuid::from_slice(cursor.bytes(16)?).ok()?;
         let fingerprint = cursor.u64()?;
         let mut number = || u32::try_from(cursor.varint()?).ok();
-        let slices = Slices { first: number()?, count: number()? };
+        let slices = ShardMap { first: number()?, count: number()? };
         let mut next = Vec::new();
         for _ in 0..cursor.varint()? {
             next.push(cursor.varint()?);
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn tokens_of_others_are_refused_by_name() {
         let cluster = Uuid::from_u128(7);
-        let slices = Slices { first: 0, count: 3 };
+        let slices = ShardMap { first: 0, count: 3 };
         let token = Token { cluster, fingerprint: 8, slices, next: vec![1, 300, 1 << 40] };
         let text = token.encode();
         assert_eq!(Token::decode(&text, cluster, 8).expect("its own"), token);

@@ -17,7 +17,7 @@ const SPAN: Duration = Duration::from_secs(1);
 /// Counts the calls that the client of one connection cancels.
 #[derive(Debug)]
 pub(super) struct Resets {
-    place: Place,
+    place: FramePosition,
     /// Most resets that are allowed within [`SPAN`].
     most: usize,
     count: usize,
@@ -26,7 +26,7 @@ pub(super) struct Resets {
 
 /// The position reached in the stream of bytes.
 #[derive(Debug)]
-enum Place {
+enum FramePosition {
     /// This many bytes of the preface have arrived.
     Preface(usize),
     /// This many bytes of a frame's head have arrived.
@@ -37,31 +37,31 @@ enum Place {
     Other,
 }
 
-const HEAD: Place = Place::Head(0, [0; 9]);
+const HEAD: FramePosition = FramePosition::Head(0, [0; 9]);
 
 impl Resets {
     /// Allows `most` a second.
     pub(super) fn new(most: usize) -> Self {
-        Self { place: Place::Preface(0), most, count: 0, since: Instant::now() }
+        Self { place: FramePosition::Preface(0), most, count: 0, since: Instant::now() }
     }
 
     /// Reads the next bytes. False if they cancel too many calls.
     pub(super) fn allow(&mut self, mut bytes: &[u8]) -> bool {
         while !bytes.is_empty() {
             let taken = match &mut self.place {
-                Place::Other => return true,
-                Place::Preface(came) => {
+                FramePosition::Other => return true,
+                FramePosition::Preface(came) => {
                     let rest = &PREFACE[*came..];
                     let taken = rest.len().min(bytes.len());
                     *came += taken;
                     if rest[..taken] != bytes[..taken] {
-                        self.place = Place::Other;
+                        self.place = FramePosition::Other;
                     } else if taken == rest.len() {
                         self.place = HEAD;
                     }
                     taken
                 }
-                Place::Head(came, head) => {
+                FramePosition::Head(came, head) => {
                     let rest = &mut head[*came..];
                     let taken = rest.len().min(bytes.len());
                     rest[..taken].copy_from_slice(&bytes[..taken]);
@@ -69,14 +69,15 @@ impl Resets {
                     if *came == head.len() {
                         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
                         let cancels = head[3] == RESET;
-                        self.place = if length == 0 { HEAD } else { Place::Payload(length) };
+                        self.place =
+                            if length == 0 { HEAD } else { FramePosition::Payload(length) };
                         if cancels && !self.allow_one() {
                             return false;
                         }
                     }
                     taken
                 }
-                Place::Payload(left) => {
+                FramePosition::Payload(left) => {
                     let taken = (*left).min(bytes.len());
                     *left -= taken;
                     if *left == 0 {

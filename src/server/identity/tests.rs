@@ -57,17 +57,17 @@ fn join(config: &mut Config) {
     config.cluster.join = vec!["n2:9090".to_owned()];
 }
 
-fn formed(names: &[&str]) -> Formed {
+fn formed(names: &[&str]) -> ClusterIdentity {
     let members =
         names.iter().map(|name| (NodeName::from(*name), Incarnation(Uuid::new_v4()))).collect();
-    Formed::new(members, 16)
+    ClusterIdentity::new(members, 16)
 }
 
 #[test]
 fn directory_keeps_its_identity_and_refuses_other_settings() {
     let world = World::new();
     let first = world.open().expect("a fresh directory");
-    assert_eq!(first.place, Place::Member(Standing::Formed(first.by_itself())));
+    assert_eq!(first.place, ClusterRole::Member(MembershipState::Formed(first.by_itself())));
     assert_eq!(world.open().expect("the same again"), first);
     let end = "or another kvstore.storage.data-dir";
     assert_eq!(
@@ -104,7 +104,7 @@ fn node_by_itself_without_data_begins_anew_with_others() {
     let alone = World::new();
     let first = alone.open().expect("a fresh directory");
     let joining = alone.but(join).expect("nothing is stored in it");
-    assert_eq!(joining.place, Place::Member(Standing::Joining));
+    assert_eq!(joining.place, ClusterRole::Member(MembershipState::Joining));
     assert_ne!(joining.incarnation, first.incarnation, "it has promised nothing");
 
     let alone = World::new();
@@ -112,7 +112,7 @@ fn node_by_itself_without_data_begins_anew_with_others() {
     let members = alone.members(&["n1", "n2"]);
     let names = ["n1", "n2"].into_iter().map(NodeName::from).collect();
     let forming = members.open().expect("nothing is stored in it");
-    assert_eq!(forming.place, Place::Member(Standing::Forming(names)));
+    assert_eq!(forming.place, ClusterRole::Member(MembershipState::Forming(names)));
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn member_needs_no_setting_once_its_cluster_is_formed() {
     data.set_formed(&RealFileSystem, cluster.clone()).expect("a writable directory");
     drop(data);
     let found = member.but(|config| config.cluster.members.clear()).expect("it knows them");
-    assert_eq!(found.place, Place::Member(Standing::Formed(cluster)));
+    assert_eq!(found.place, ClusterRole::Member(MembershipState::Formed(cluster)));
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_member_keeps_its_incarnation_and_its_cluster_and_may_move() {
     let world = World::new().members(&["n3", "n1", "n2"]);
     let fresh = world.open().expect("a fresh directory");
     let names = ["n1", "n2", "n3"].into_iter().map(NodeName::from).collect();
-    assert_eq!(fresh.place, Place::Member(Standing::Forming(names)));
+    assert_eq!(fresh.place, ClusterRole::Member(MembershipState::Forming(names)));
     assert_eq!(world.open().expect("the same again"), fresh);
     assert_eq!(
         world.refusal(|config| config.cluster.members.truncate(2)),
@@ -163,7 +163,8 @@ fn a_member_keeps_its_incarnation_and_its_cluster_and_may_move() {
     let mut data = DataDirectory::open(&RealFileSystem, &world.config).expect("the same");
     let cluster = formed(&["n1", "n2", "n3"]);
     data.set_formed(&RealFileSystem, cluster.clone()).expect("a writable directory");
-    let expected = Identity { place: Place::Member(Standing::Formed(cluster)), ..fresh };
+    let expected =
+        Identity { place: ClusterRole::Member(MembershipState::Formed(cluster)), ..fresh };
     assert_eq!(data.identity, expected);
     drop(data);
     assert_eq!(world.open().expect("the same again"), expected);
@@ -177,10 +178,10 @@ fn members_come_and_go_after_a_cluster_is_formed() {
     let mut data = DataDirectory::open(&RealFileSystem, &world.config).expect("fresh");
     let founders = formed(&["n1", "n2", "n3"]);
     data.set_formed(&RealFileSystem, founders.clone()).expect("a writable directory");
-    let later = Formed { revision: 7, members: formed(&["n1", "n4"]).members, ..founders };
+    let later = ClusterIdentity { revision: 7, members: formed(&["n1", "n4"]).members, ..founders };
     data.set_formed(&RealFileSystem, later.clone()).expect("a writable directory");
     drop(data);
-    let expected = Place::Member(Standing::Formed(later.clone()));
+    let expected = ClusterRole::Member(MembershipState::Formed(later.clone()));
     // The configuration names some of the members, or former ones.
     assert_eq!(world.open().expect("the founders").place, expected);
     let other = world.but(|config| config.cluster.members[1].node = "n9".to_owned());
@@ -198,7 +199,7 @@ fn members_come_and_go_after_a_cluster_is_formed() {
 fn a_directory_that_joins_does_so_until_it_belongs_to_a_cluster() {
     let world = World::new();
     let fresh = world.but(join).expect("a fresh directory");
-    assert_eq!(fresh.place, Place::Member(Standing::Joining));
+    assert_eq!(fresh.place, ClusterRole::Member(MembershipState::Joining));
     assert_eq!(world.but(join).expect("the same again"), fresh);
     let elsewhere = world.but(|config| config.cluster.join = vec!["other:1".to_owned()]);
     assert_eq!(elsewhere.expect("any seed"), fresh);
@@ -210,10 +211,10 @@ fn a_directory_that_joins_does_so_until_it_belongs_to_a_cluster() {
     let mut config = world.config.clone();
     join(&mut config);
     let mut data = DataDirectory::open(&RealFileSystem, &config).expect("the same");
-    let cluster = Formed { revision: 3, ..formed(&["n1", "n2"]) };
+    let cluster = ClusterIdentity { revision: 3, ..formed(&["n1", "n2"]) };
     data.set_formed(&RealFileSystem, cluster.clone()).expect("a writable directory");
     drop(data);
-    let place = Place::Member(Standing::Formed(cluster));
+    let place = ClusterRole::Member(MembershipState::Formed(cluster));
     assert_eq!(world.but(join).expect("the same again"), Identity { place, ..fresh });
 }
 
@@ -255,24 +256,24 @@ fn directories_of_earlier_versions_are_taken_as_they_are() {
     let cluster = "6fa3bc4e-4a3f-4a6e-9b57-0f1d2c3b4a59";
     write(&world, 1, &format!(r#""cluster":"{cluster}""#));
     let found = world.open().expect("it is read");
-    assert_eq!(found.place, Place::Alone(cluster.parse().expect("an id")));
+    assert_eq!(found.place, ClusterRole::Alone(cluster.parse().expect("an id")));
     assert_eq!(found.incarnation.to_string(), "0a1b2c3d-0000-4000-8000-000000000001");
 
     let world = world.members(&["n1", "n2"]);
     write(&world, 2, r#""forming":["n1","n2"]"#);
     let names = ["n1", "n2"].into_iter().map(NodeName::from).collect();
     let found = world.open().expect("it is read");
-    assert_eq!(found.place, Place::Member(Standing::Forming(names)));
+    assert_eq!(found.place, ClusterRole::Member(MembershipState::Forming(names)));
 
     let member = "0a1b2c3d-0000-4000-8000-000000000001";
     write(&world, 2, &format!(r#""cluster":"{cluster}","members":{{"n1":"{member}"}}"#));
     let found = world.open().expect("it is read");
-    let formed = Formed {
+    let formed = ClusterIdentity {
         cluster: cluster.parse().expect("an id"),
         revision: 0,
         members: [("n1".into(), found.incarnation)].into(),
     };
-    assert_eq!(found.place, Place::Member(Standing::Formed(formed)));
+    assert_eq!(found.place, ClusterRole::Member(MembershipState::Formed(formed)));
 
     write(&world, 6, r#""forming":["n1","n2"]"#);
     let expected = "/identity.json has version 6; this program reads versions 1 to 5";

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{ClusterState, NodeName, Program};
+use crate::cluster::{ClusterState, NodeName, Release};
 use crate::node::Node;
 use crate::raft::Status;
 use crate::raft::types::GroupId;
 use crate::server::readiness::{APPLY_LAG_MAX, META, lag};
-use crate::telemetry::alarms::Figures;
+use crate::telemetry::alarms::AlarmInputs;
 use crate::types::ShardId;
 
 /// Adds what `node` knows of its shards and its cluster to `figures`. Returns how many shards it
 /// leads.
 pub(super) fn describe(
-    figures: &mut Figures,
+    figures: &mut AlarmInputs,
     node: &Node,
     state: &ClusterState,
     is_up: &dyn Fn(&NodeName) -> bool,
@@ -49,7 +49,7 @@ pub(super) fn describe(
 }
 
 /// Names a program. Builds between two releases differ only in the versions that they speak.
-fn release(program: &Program) -> String {
+fn release(program: &Release) -> String {
     format!("{} (cluster version {})", program.release, program.newest)
 }
 
@@ -93,10 +93,10 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::cluster::{Incarnation, Newcomer, Settings, Weight};
+    use crate::cluster::{Incarnation, JoiningNode, Settings, Weight};
 
     fn founded(nodes: u32, replication_factor: u32) -> ClusterState {
-        let founder = |number: u32| Newcomer {
+        let founder = |number: u32| JoiningNode {
             name: NodeName(format!("n{number}")),
             incarnation: Incarnation(Uuid::from_u128(number.into())),
             address: format!("n{number}:9090"),

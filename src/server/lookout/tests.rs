@@ -5,7 +5,7 @@ use std::path::Path;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::config::{self, Loaded, Sources};
+use crate::config::{self, LoadedConfig, Sources};
 use crate::net::{Client, Endpoint};
 use crate::proto::admin::{ObserveRequest, ObserveResponse, StatusRequest};
 use crate::server::Server;
@@ -13,7 +13,7 @@ use crate::server::Server;
 /// Longest wait for an expected event.
 const PATIENCE: Duration = Duration::from_secs(40);
 
-fn load(place: &Path, settings: &[&str]) -> Loaded {
+fn load(place: &Path, settings: &[&str]) -> LoadedConfig {
     let set = ["server.port=0", "kvstore.grpc.port=0", "logging.file.name="];
     let sources = Sources {
         working_dir: place.to_owned(),

@@ -20,11 +20,11 @@ use uuid::Uuid;
 use super::tests::{config, fill, long_ago, node, now, open};
 use super::*;
 use crate::api::InFlight;
-use crate::cluster::{Formed, Incarnation, NodeName, Standing};
+use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use crate::net::tls::{Authority, CallerSecurity, Subject, TOKEN, connect_secured, provider};
 use crate::net::{Endpoint, KeepAlive, connect, open_over};
 use crate::peers::transport::{Failure, Lane, Receiver, Transport as _};
-use crate::peers::{GrpcTransport, Local, PeerService, Secret, Who};
+use crate::peers::{LocalPeer, PeerIdentity, PeerService, PeerTransport, Secret};
 use crate::proto::raft::raft_service_client::RaftServiceClient;
 use crate::server::connection::Protocol;
 use crate::server::grpc_service;
@@ -60,8 +60,8 @@ const CERTIFIED: Security = Some((true, true));
 
 /// A node of the cluster of n1 and n2, with its own directory.
 struct Node {
-    local: Arc<Local>,
-    transport: GrpcTransport,
+    local: Arc<LocalPeer>,
+    transport: PeerTransport,
     tls: Option<Arc<Tls>>,
     endpoint: Endpoint,
     /// Places for connections of callers and nodes.
@@ -77,11 +77,11 @@ impl Node {
         let incarnation = |number: u128| Incarnation(Uuid::from_u128(number));
         let members = [("n1".into(), incarnation(1)), ("n2".into(), incarnation(2))];
         let own = incarnation(if name == "n1" { 1 } else { 2 });
-        let who = Who { node: name.into(), incarnation: own, shards: 4 };
-        let mut formed = Formed::new(members.into(), 4);
+        let who = PeerIdentity { node: name.into(), incarnation: own, shards: 4 };
+        let mut formed = ClusterIdentity::new(members.into(), 4);
         formed.cluster = Uuid::from_u128(7);
-        let standing = Standing::Formed(formed);
-        let local = Local::new(who, Secret::new("plain"), standing, BTreeMap::new(), None);
+        let standing = MembershipState::Formed(formed);
+        let local = LocalPeer::new(who, Secret::new("plain"), standing, BTreeMap::new(), None);
         let tls = how.and_then(|(required, peer_certificates)| {
             let mut config = config(directory.path(), required, peer_certificates);
             name.clone_into(&mut config.node.id);
@@ -103,7 +103,7 @@ impl Node {
             stopping: stopping.clone(),
             tls: tls.clone(),
             held: Metrics::new().held,
-            lanes: crate::server::Lanes {
+            lanes: crate::server::PeerStreamAcceptor {
                 service: service.clone(),
                 runtime: tokio::runtime::Handle::current(),
             },
@@ -117,7 +117,7 @@ impl Node {
             protocol,
             &shared,
         );
-        let transport = GrpcTransport::new(Arc::clone(&local), fs, None);
+        let transport = PeerTransport::new(Arc::clone(&local), fs, None);
         Self { local, transport, tls, endpoint, connections, directory, stopping }
     }
 

@@ -19,7 +19,7 @@ use crate::proto::otlp::trace_service_server::{TraceService, TraceServiceServer}
 use crate::proto::v1::kv_service_client::KvServiceClient;
 use crate::proto::v1::{GetRequest, GetRingRequest, PutRequest, put_request};
 use crate::server::Server;
-use crate::telemetry::traces::{SpanId, TraceId, Traced};
+use crate::telemetry::traces::{SpanId, TraceContext, TraceId};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -96,7 +96,7 @@ impl Collected {
     }
 }
 
-fn load(directory: &TempDir, settings: &[String]) -> config::Loaded {
+fn load(directory: &TempDir, settings: &[String]) -> config::LoadedConfig {
     let set = ["server.port=0", "kvstore.memory=256MB", "kvstore.storage.data-dir=data"];
     let sources = Sources {
         working_dir: directory.path().to_owned(),
@@ -233,7 +233,7 @@ async fn traces_go_on_after_the_collector_was_away() {
     let (tracer, exporter) = start(&config, &metrics).expect("the settings are legal");
     let work = || {
         let trace = TraceId::random();
-        let place = Traced { trace, span: SpanId::random(), state: String::new() };
+        let place = TraceContext { trace, span: SpanId::random(), state: String::new() };
         drop(tracer.begin(place, None, "work"));
         trace
     };

@@ -1,7 +1,7 @@
 //! Tests of the command that removes many keys.
 
 use super::*;
-use crate::command::History;
+use crate::command::ChangeLogUpdate;
 use crate::state_machine::{Event, EventKind, decode_events};
 
 fn delete_many(names: &[&str], upto: Option<Version>) -> Change {
@@ -15,7 +15,7 @@ fn deleted(done: u32, deleted: u32, upto: Version) -> Outcome {
 #[test]
 fn later_values_stay_and_each_delete_has_a_version() {
     let bench = Bench::new();
-    bench.run(Change::History(History { is_whole: true, ..History::default() }));
+    bench.run(Change::History(ChangeLogUpdate { is_whole: true, ..ChangeLogUpdate::default() }));
     let old = bench.run(put_many(&[("a", "1"), ("b", "1"), ("c", "1")]));
     assert_eq!(old, Outcome::PutMany { count: 3 });
     let first = bench.run(delete_many(&["a", "none"], None));

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::state_machine::{Head, apply_entry};
+use crate::state_machine::{ShardHeader, apply_entry};
 use crate::storage::lsm::{LsmEnvironment, LsmOptions};
 use crate::storage::{Durability, Environment as _, WriteBatch};
 use crate::util::fs::FileSystem as _;
@@ -21,7 +21,9 @@ fn batch(engine: &dyn StorageEngine) -> WriteBatch {
     };
     let command = Command { change, request_id: None };
     let stamp = Timestamp::from_millis(1000);
-    apply_entry(engine, Head::default(), stamp, [&command].into_iter()).expect("applies").batch
+    apply_entry(engine, ShardHeader::default(), stamp, [&command].into_iter())
+        .expect("applies")
+        .batch
 }
 
 #[test]

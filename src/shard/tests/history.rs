@@ -1,14 +1,14 @@
 //! Tests of the changes that a shard keeps.
 
 use super::*;
-use crate::command::History;
-use crate::shard::HistoryLimits;
+use crate::command::ChangeLogUpdate;
+use crate::shard::ChangeLogLimits;
 use crate::state_machine::{Event, EventKind, decode_events};
 
-const LIMITS: HistoryLimits = HistoryLimits { time: Duration::from_mins(10), bytes: 1 << 20 };
+const LIMITS: ChangeLogLimits = ChangeLogLimits { time: Duration::from_mins(10), bytes: 1 << 20 };
 
 fn begin() -> Change {
-    Change::History(History { is_whole: true, ..History::default() })
+    Change::History(ChangeLogUpdate { is_whole: true, ..ChangeLogUpdate::default() })
 }
 
 /// Returns the changes from number `from` on, each with its events as text.
@@ -55,7 +55,7 @@ fn every_change_leaves_one_row_with_its_events() {
 fn keys_that_expire_leave_events_unless_replaced() {
     let bench = Bench::new();
     bench.run(put_for("old", "0", 4));
-    bench.run(Change::History(History::default()));
+    bench.run(Change::History(ChangeLogUpdate::default()));
     assert_eq!(bench.read_handle().next_change(), 0, "the old key could expire without an event");
     wait(bench.shard().keep_history(LIMITS)).expect("names the key from before");
     for name in ["a", "b", "c", "d"] {
@@ -117,7 +117,7 @@ fn old_changes_go_by_time_and_by_size() {
     for _ in 0..20 {
         bench.put("a", &"3".repeat(100));
     }
-    keep(HistoryLimits { bytes: 1_000, ..LIMITS });
+    keep(ChangeLogLimits { bytes: 1_000, ..LIMITS });
     let next = bench.read_handle().next_change();
     assert_eq!(changes(&bench, next - 8), None);
     let kept = changes(&bench, next - 5).expect("the newest are kept");

@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::command::{
-    Commit, Condition, Decided, Foreseen, History, Obstacle, Operation, OperationResult, Prepare,
-    Rest, Test, Txn, TxnAnswer, TxnId, TxnOutcome, TxnStep, Vote,
+    ChangeLogUpdate, Commit, CommitDecision, Condition, Operation, OperationError, OperationResult,
+    ParticipantResults, Predicate, Prepare, PrepareNumber, PreparedResult, Txn, TxnId, TxnOutcome,
+    TxnStep, TxnStepResult,
 };
 use crate::state_machine::{EventKind, decode_events};
 
@@ -18,7 +19,7 @@ fn step(step: TxnStep) -> Command {
 }
 
 fn exists(name: &str) -> Condition {
-    Condition { key: key(name), test: Test::Exists(true) }
+    Condition { key: key(name), test: Predicate::Exists(true) }
 }
 
 fn put_text(name: &str, text: &str) -> Operation {
@@ -33,33 +34,33 @@ fn txn(conditions: Vec<Condition>, operations: Vec<Operation>, otherwise: Vec<Op
     Txn { conditions, operations, otherwise, found_bytes_max: 1_000 }
 }
 
-fn finish(id: TxnId, decided: Option<Decided>) -> Command {
+fn finish(id: TxnId, decided: Option<CommitDecision>) -> Command {
     step(TxnStep::Finish { id, decided })
 }
 
-const fn decided(succeeded: bool, vote: Vote) -> Decided {
-    Decided { succeeded, vote }
+const fn decided(succeeded: bool, vote: PrepareNumber) -> CommitDecision {
+    CommitDecision { succeeded, vote }
 }
 
 fn settle(id: TxnId) -> Command {
     step(TxnStep::Settle { id, not_after: NOT_AFTER })
 }
 
-fn answer(answer: TxnAnswer) -> Outcome {
+fn answer(answer: TxnStepResult) -> Outcome {
     Outcome::TxnStep(Box::new(answer))
 }
 
 fn aborted() -> Outcome {
-    answer(TxnAnswer::Settled { succeeded: None, votes: vec![] })
+    answer(TxnStepResult::Settled { succeeded: None, votes: vec![] })
 }
 
 impl Bench {
     /// Prepares a part. Returns its vote, the conditions that do not hold, and the lists.
-    fn prepare(&self, id: TxnId, part: Txn) -> (Vote, Vec<u32>, [Vec<Foreseen>; 2]) {
+    fn prepare(&self, id: TxnId, part: Txn) -> (PrepareNumber, Vec<u32>, [Vec<PreparedResult>; 2]) {
         let prepare = Prepare { id, age: 1, home: HOME, not_after: NOT_AFTER, part };
         match self.run(step(TxnStep::Prepare(prepare))) {
             Outcome::TxnStep(answer) => match *answer {
-                TxnAnswer::Prepared { vote, failed, lists } => (vote, failed, lists),
+                TxnStepResult::Prepared { vote, failed, lists } => (vote, failed, lists),
                 other => panic!("{other:?}"),
             },
             other => panic!("{other:?}"),
@@ -80,7 +81,7 @@ fn commit(id: TxnId, name: &str, text: &str) -> Commit {
         fingerprint: [3; 16],
         votes: vec![(ShardId(4), 9)],
         part: txn(vec![exists(name)], vec![put_text(name, text)], vec![get(name)]),
-        rest: Rest {
+        rest: ParticipantResults {
             conditions: vec![1],
             failed: vec![],
             room: [1_000; 2],
@@ -93,7 +94,7 @@ fn commit(id: TxnId, name: &str, text: &str) -> Commit {
 }
 
 fn committed(outcome: TxnOutcome) -> Outcome {
-    answer(TxnAnswer::Answered { committed: true, outcome })
+    answer(TxnStepResult::Answered { committed: true, outcome })
 }
 
 fn done(version: u64) -> TxnOutcome {
@@ -127,7 +128,7 @@ fn prepared_writes_appear_only_with_the_decision() {
         assert_eq!(texts(&bench), before, "nothing is decided");
         for _ in 0..2 {
             let decided = decision.map(|succeeded| decided(succeeded, vote));
-            assert_eq!(bench.run(finish(ID, decided)), answer(TxnAnswer::Done));
+            assert_eq!(bench.run(finish(ID, decided)), answer(TxnStepResult::Done));
             assert_eq!(texts(&bench), expected.map(|text| text.map(str::to_owned)));
         }
         assert!(!bench.has_locks());
@@ -187,7 +188,8 @@ fn transaction_waits_for_younger_ones_only() {
 fn locked_key_expires_when_it_is_free_again() {
     for (returns_after, is_written) in [(1, false), (6, false), (6, true)] {
         let bench = Bench::new();
-        bench.run(Change::History(History { is_whole: true, ..History::default() }));
+        bench
+            .run(Change::History(ChangeLogUpdate { is_whole: true, ..ChangeLogUpdate::default() }));
         bench.run(put_for("a", "1", 5));
         let operations = if is_written { vec![put_text("a", "2")] } else { vec![] };
         let (vote, ..) = bench.prepare(ID, txn(vec![exists("a")], operations, vec![]));
@@ -215,7 +217,7 @@ fn first_entry_about_a_transaction_decides_it() {
     bench.put("a", "1");
     assert_eq!(bench.run(settle(ID)), aborted());
     let late = step(TxnStep::Commit(commit(ID, "a", "2")));
-    assert_eq!(bench.run(late), answer(TxnAnswer::Over));
+    assert_eq!(bench.run(late), answer(TxnStepResult::Over));
     assert_eq!(bench.text("a").as_deref(), Some("1"));
 
     let (id, commit) = (TxnId(8), commit(TxnId(8), "a", "2"));
@@ -224,7 +226,7 @@ fn first_entry_about_a_transaction_decides_it() {
         assert_eq!(bench.run(step), committed(done(2)), "it is applied once");
     }
     let votes = commit.votes.clone();
-    let expected = answer(TxnAnswer::Settled { succeeded: Some(true), votes });
+    let expected = answer(TxnStepResult::Settled { succeeded: Some(true), votes });
     assert_eq!(bench.run(settle(id)), expected);
     assert_eq!(bench.version("a"), Some(Version(2)));
 
@@ -235,7 +237,7 @@ fn first_entry_about_a_transaction_decides_it() {
     assert_eq!(bench.run(settle(id)), aborted());
     assert!(matches!(
         bench.run(step(TxnStep::Commit(commit))),
-        Outcome::TxnStep(answer) if matches!(*answer, TxnAnswer::Late { .. })
+        Outcome::TxnStep(answer) if matches!(*answer, TxnStepResult::Late { .. })
     ));
     assert_eq!(bench.version("a"), Some(Version(2)));
 }
@@ -247,7 +249,7 @@ fn home_refuses_a_commit_far_from_its_time() {
     for not_after in [NOON.as_millis() - 1, NOON.as_millis() + 60_001] {
         let not_after = Timestamp::from_millis(not_after);
         let commit = Commit { not_after, ..commit(ID, "a", "2") };
-        let late = answer(TxnAnswer::Late { clock: NOON });
+        let late = answer(TxnStepResult::Late { clock: NOON });
         assert_eq!(bench.run(step(TxnStep::Commit(commit))), late);
     }
     assert_eq!(bench.version("a"), Some(Version(1)));
@@ -268,10 +270,10 @@ fn home_picks_the_list_by_the_conditions_of_all_shards() {
 
     bench.put("a", "1");
     let mut impossible = commit(TxnId(9), "a", "2");
-    impossible.rest.lists[0][0] = Some(Err(Obstacle::Overflow));
-    let (succeeded, operation, why) = (true, 0, Obstacle::Overflow);
+    impossible.rest.lists[0][0] = Some(Err(OperationError::Overflow));
+    let (succeeded, operation, why) = (true, 0, OperationError::Overflow);
     let outcome = TxnOutcome::Refused { succeeded, operation, why };
-    let refused = answer(TxnAnswer::Answered { committed: false, outcome });
+    let refused = answer(TxnStepResult::Answered { committed: false, outcome });
     assert_eq!(bench.run(step(TxnStep::Commit(impossible))), refused);
     assert_eq!(bench.text("a").as_deref(), Some("1"), "nothing is half done");
 }
@@ -285,7 +287,7 @@ fn repeat_of_a_transaction_gets_its_first_outcome() {
         with_id("x", Change::TxnStep(Box::new(TxnStep::Commit(commit))))
     };
     assert_eq!(bench.run(request(1, 3)), committed(done(2)));
-    let repeated = answer(TxnAnswer::Answered { committed: false, outcome: done(2) });
+    let repeated = answer(TxnStepResult::Answered { committed: false, outcome: done(2) });
     assert_eq!(bench.run(request(2, 3)), repeated);
     assert_eq!(bench.run(request(3, 4)), Outcome::RequestIdReused);
     assert_eq!(bench.version("a"), Some(Version(2)));

@@ -3,7 +3,7 @@
 
 use bytes::{BufMut as _, BytesMut};
 
-use super::{Read, Wrong};
+use super::{InvalidResponse, Read};
 
 /// Bytes of a frame before its message.
 const FRAME_HEAD_BYTES: usize = 5;
@@ -58,11 +58,11 @@ fn take_frames(bytes: &[u8], each: &mut impl FnMut(&[u8]) -> Read<()>) -> Read<u
     while let Some((head, rest)) = bytes[taken..].split_first_chunk::<FRAME_HEAD_BYTES>() {
         let [flags, length @ ..] = *head;
         if flags != 0 {
-            return Err(Wrong("an answer is compressed although nobody asked for it"));
+            return Err(InvalidResponse("an answer is compressed although nobody asked for it"));
         }
         let length = u32::from_be_bytes(length) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(Wrong("an answer of more than 64 MiB"));
+            return Err(InvalidResponse("an answer of more than 64 MiB"));
         }
         let Some(message) = rest.get(..length) else { break };
         each(message)?;

@@ -27,7 +27,7 @@ const NOISE_BYTES: usize = 64 << 10;
 
 /// The request of one operation, or of one half of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ask {
+pub(super) enum BenchOp {
     Get { key: u64 },
     Put { key: u64, revision: u64, if_version: Option<u64> },
     Range { first: u64, limit: u32, least: u32 },
@@ -44,9 +44,9 @@ pub(super) enum Target {
 
 /// The reason why an answer is wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Wrong(pub(super) &'static str);
+pub(super) struct InvalidResponse(pub(super) &'static str);
 
-type Read<T> = Result<T, Wrong>;
+type Read<T> = Result<T, InvalidResponse>;
 
 /// Writes requests and checks answers, for keys and values of fixed sizes.
 #[derive(Debug)]
@@ -146,27 +146,27 @@ impl Messages {
     }
 
     /// Returns the bytes of the message of `ask`.
-    fn ask_bytes(&self, ask: &Ask) -> usize {
+    fn ask_bytes(&self, ask: &BenchOp) -> usize {
         let key = field_bytes(self.key_bytes);
         match ask {
-            Ask::Get { .. } => key,
-            Ask::Put { if_version, .. } => {
+            BenchOp::Get { .. } => key,
+            BenchOp::Put { if_version, .. } => {
                 let condition = if_version.map_or(0, |version| 1 + varint_bytes(version));
                 key + field_bytes(self.value_bytes) + condition
             }
-            Ask::Range { limit, .. } => {
+            BenchOp::Range { limit, .. } => {
                 key + field_bytes(KEY_PREFIX.len()) + 1 + varint_bytes(u64::from(*limit))
             }
         }
     }
 
-    fn write_ask(&self, ask: &Ask, out: &mut BytesMut) {
+    fn write_ask(&self, ask: &BenchOp, out: &mut BytesMut) {
         match *ask {
-            Ask::Get { key } => {
+            BenchOp::Get { key } => {
                 write_head(1, self.key_bytes, out);
                 self.write_key(key, out);
             }
-            Ask::Put { key, revision, if_version } => {
+            BenchOp::Put { key, revision, if_version } => {
                 write_head(1, self.key_bytes, out);
                 self.write_key(key, out);
                 write_head(2, self.value_bytes, out);
@@ -175,7 +175,7 @@ impl Messages {
                     write_number(5, version, out);
                 }
             }
-            Ask::Range { first, limit, .. } => {
+            BenchOp::Range { first, limit, .. } => {
                 write_head(1, self.key_bytes, out);
                 self.write_key(first, out);
                 write_head(3, KEY_PREFIX.len(), out);
@@ -186,7 +186,7 @@ impl Messages {
     }
 
     /// Writes the frame of a unary call.
-    pub(super) fn write_call(&self, target: Target, ask: &Ask, out: &mut BytesMut) {
+    pub(super) fn write_call(&self, target: Target, ask: &BenchOp, out: &mut BytesMut) {
         match target {
             Target::Product => {
                 write_frame_head(self.ask_bytes(ask), out);
@@ -200,7 +200,13 @@ impl Messages {
     }
 
     /// Writes the frame of an operation of a stream.
-    pub(super) fn write_operation(&self, target: Target, id: u64, ask: &Ask, out: &mut BytesMut) {
+    pub(super) fn write_operation(
+        &self,
+        target: Target,
+        id: u64,
+        ask: &BenchOp,
+        out: &mut BytesMut,
+    ) {
         let id_bytes = 1 + varint_bytes(id);
         match target {
             Target::Product => {
@@ -208,9 +214,9 @@ impl Messages {
                 write_frame_head(id_bytes + field_bytes(bytes), out);
                 write_number(1, id, out);
                 let operation = match ask {
-                    Ask::Get { .. } => 2,
-                    Ask::Put { .. } => 3,
-                    Ask::Range { .. } => 7,
+                    BenchOp::Get { .. } => 2,
+                    BenchOp::Put { .. } => 3,
+                    BenchOp::Range { .. } => 7,
                 };
                 write_head(operation, bytes, out);
                 self.write_ask(ask, out);
@@ -234,22 +240,29 @@ impl Messages {
     }
 
     /// Checks the message that answers a unary call. Returns the version in it, or 0 without one.
-    pub(super) fn check(&self, target: Target, ask: &Ask, message: &[u8]) -> Read<u64> {
+    pub(super) fn check(&self, target: Target, ask: &BenchOp, message: &[u8]) -> Read<u64> {
         if target == Target::Echo {
             return match fields(message).next() {
                 Some(Ok((1, Content::Bytes(payload)))) => self.check_payload(payload),
-                _ => Err(Wrong("an echo without its payload")),
+                _ => Err(InvalidResponse("an echo without its payload")),
             };
         }
         match *ask {
-            Ask::Get { key } => self.check_item(key, message),
-            Ask::Put { .. } => check_version(message),
-            Ask::Range { first, limit, least } => self.check_range(first, limit, least, message),
+            BenchOp::Get { key } => self.check_item(key, message),
+            BenchOp::Put { .. } => check_version(message),
+            BenchOp::Range { first, limit, least } => {
+                self.check_range(first, limit, least, message)
+            }
         }
     }
 
     /// Does the same as [`Self::check`] for the content of a stream's answer.
-    pub(super) fn check_operation(&self, target: Target, ask: &Ask, content: &[u8]) -> Read<u64> {
+    pub(super) fn check_operation(
+        &self,
+        target: Target,
+        ask: &BenchOp,
+        content: &[u8],
+    ) -> Read<u64> {
         match target {
             Target::Product => self.check(target, ask, content),
             Target::Echo => self.check_payload(content),
@@ -258,7 +271,7 @@ impl Messages {
 
     fn check_payload(&self, payload: &[u8]) -> Read<u64> {
         let right = payload.len() == self.payload_bytes() && payload.first() == self.noise.first();
-        if right { Ok(0) } else { Err(Wrong("an echo of something else")) }
+        if right { Ok(0) } else { Err(InvalidResponse("an echo of something else")) }
     }
 
     fn check_item(&self, key: u64, message: &[u8]) -> Read<u64> {
@@ -272,9 +285,11 @@ impl Messages {
             }
         }
         match (key_is_right, value_is_right, version) {
-            (false, _, _) => Err(Wrong("the answer has another key")),
-            (_, false, _) => Err(Wrong("the value has another length or belongs to another key")),
-            (_, _, 0) => Err(Wrong("the answer has no version")),
+            (false, _, _) => Err(InvalidResponse("the answer has another key")),
+            (_, false, _) => {
+                Err(InvalidResponse("the value has another length or belongs to another key"))
+            }
+            (_, _, 0) => Err(InvalidResponse("the answer has no version")),
             _ => Ok(version),
         }
     }
@@ -295,10 +310,10 @@ impl Messages {
     /// Checks the JSON answer to a REST read: one item.
     pub(super) fn check_text(&self, key: u64, key_text: &str, value: &str) -> Read<()> {
         if !self.is_key(key, key_text.as_bytes()) {
-            return Err(Wrong("the answer has another key"));
+            return Err(InvalidResponse("the answer has another key"));
         }
         if !self.is_value(key, value.as_bytes()) {
-            return Err(Wrong("the value has another length or belongs to another key"));
+            return Err(InvalidResponse("the value has another length or belongs to another key"));
         }
         Ok(())
     }
@@ -306,14 +321,14 @@ impl Messages {
 
 /// The answer to an operation of a stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Answer<'a> {
+pub(super) struct SessionResult<'a> {
     pub(super) id: u64,
-    pub(super) body: AnswerBody<'a>,
+    pub(super) body: SessionOutcome<'a>,
 }
 
 /// The outcome of an operation.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum AnswerBody<'a> {
+pub(super) enum SessionOutcome<'a> {
     /// The message of the operation's kind, still unchecked.
     Message(&'a [u8]),
     /// Code and text of a refusal.
@@ -321,7 +336,7 @@ pub(super) enum AnswerBody<'a> {
 }
 
 /// Reads a message of a stream.
-pub(super) fn read_answer(target: Target, message: &[u8]) -> Read<Answer<'_>> {
+pub(super) fn read_answer(target: Target, message: &[u8]) -> Read<SessionResult<'_>> {
     let (mut id, mut body) = (0, None);
     for field in fields(message) {
         match field? {
@@ -329,14 +344,15 @@ pub(super) fn read_answer(target: Target, message: &[u8]) -> Read<Answer<'_>> {
             (8, Content::Bytes(status)) if target == Target::Product => {
                 body = Some(read_status(status)?);
             }
-            (2..=7, Content::Bytes(bytes)) => body = Some(AnswerBody::Message(bytes)),
+            (2..=7, Content::Bytes(bytes)) => body = Some(SessionOutcome::Message(bytes)),
             _ => {}
         }
     }
-    body.map(|body| Answer { id, body }).ok_or(Wrong("an answer of a stream without result"))
+    body.map(|body| SessionResult { id, body })
+        .ok_or(InvalidResponse("an answer of a stream without result"))
 }
 
-fn read_status(message: &[u8]) -> Read<AnswerBody<'_>> {
+fn read_status(message: &[u8]) -> Read<SessionOutcome<'_>> {
     let (mut code, mut text) = (0, &b""[..]);
     for field in fields(message) {
         match field? {
@@ -345,23 +361,23 @@ fn read_status(message: &[u8]) -> Read<AnswerBody<'_>> {
             _ => {}
         }
     }
-    Ok(AnswerBody::Status(code, text))
+    Ok(SessionOutcome::Status(code, text))
 }
 
 fn check_version(message: &[u8]) -> Read<u64> {
     match fields(message).next() {
         Some(Ok((1, Content::Number(version)))) if version > 0 => Ok(version),
-        _ => Err(Wrong("the answer has no version")),
+        _ => Err(InvalidResponse("the answer has no version")),
     }
 }
 
 /// Checks the number of items of a range.
 pub(super) fn check_count(count: u32, limit: u32, least: u32) -> Read<u64> {
     if count < least {
-        return Err(Wrong("a range leaves keys out"));
+        return Err(InvalidResponse("a range leaves keys out"));
     }
     if count > limit {
-        return Err(Wrong("a range has more items than asked for"));
+        return Err(InvalidResponse("a range has more items than asked for"));
     }
     Ok(0)
 }
@@ -370,7 +386,7 @@ pub(super) fn check_count(count: u32, limit: u32, least: u32) -> Read<u64> {
 pub(super) fn read_count(message: &[u8]) -> Read<u64> {
     match fields(message).next() {
         Some(Ok((1, Content::Number(count)))) => Ok(count),
-        _ => Err(Wrong("the answer to a batch has no count")),
+        _ => Err(InvalidResponse("the answer to a batch has no count")),
     }
 }
 

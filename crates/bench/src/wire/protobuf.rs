@@ -3,7 +3,7 @@
 
 use bytes::{BufMut as _, BytesMut};
 
-use super::{Read, Wrong};
+use super::{InvalidResponse, Read};
 
 pub(super) fn write_head(field: u32, bytes: usize, out: &mut BytesMut) {
     write_varint(u64::from(field << 3 | 2), out);
@@ -48,7 +48,7 @@ pub(super) fn fields(mut rest: &[u8]) -> impl Iterator<Item = Read<(u64, Content
         if field.is_none() {
             rest = &[];
         }
-        Some(field.ok_or(Wrong("an answer is not protobuf")))
+        Some(field.ok_or(InvalidResponse("an answer is not protobuf")))
     })
 }
 

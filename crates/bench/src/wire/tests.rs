@@ -10,9 +10,9 @@ use kvstore_net::proto::v1::{
     RangeResponse, SessionRequest, SessionResponse, get_response, put_request, session_response,
 };
 
-const GET: Ask = Ask::Get { key: 42 };
-const PUT: Ask = Ask::Put { key: 42, revision: 1, if_version: Some(300) };
-const RANGE: Ask = Ask::Range { first: 42, limit: 200, least: 1 };
+const GET: BenchOp = BenchOp::Get { key: 42 };
+const PUT: BenchOp = BenchOp::Put { key: 42, revision: 1, if_version: Some(300) };
+const RANGE: BenchOp = BenchOp::Range { first: 42, limit: 200, least: 1 };
 
 fn messages() -> Messages {
     Messages::new(16, 100)
@@ -25,7 +25,7 @@ fn value(messages: &Messages, key: u64) -> String {
 }
 
 /// The message of a frame.
-fn call<M: prost::Message + Default>(target: Target, ask: &Ask) -> M {
+fn call<M: prost::Message + Default>(target: Target, ask: &BenchOp) -> M {
     let mut out = BytesMut::new();
     messages().write_call(target, ask, &mut out);
     assert_eq!(out[0], 0);
@@ -33,7 +33,7 @@ fn call<M: prost::Message + Default>(target: Target, ask: &Ask) -> M {
     M::decode(&out[5..]).expect("protobuf")
 }
 
-fn operation<M: prost::Message + Default>(target: Target, id: u64, ask: &Ask) -> M {
+fn operation<M: prost::Message + Default>(target: Target, id: u64, ask: &BenchOp) -> M {
     let mut out = BytesMut::new();
     messages().write_operation(target, id, ask, &mut out);
     assert_eq!(u32::from_be_bytes([out[1], out[2], out[3], out[4]]) as usize, out.len() - 5);
@@ -140,7 +140,7 @@ fn a_range_must_begin_with_its_key_and_have_all_that_is_there() {
     };
     let check = |keys: std::ops::Range<u64>, limit, least| {
         let page = RangeResponse { items: keys.map(item).collect(), ..Default::default() };
-        let ask = Ask::Range { first: 42, limit, least };
+        let ask = BenchOp::Range { first: 42, limit, least };
         messages.check(Target::Product, &ask, &page.encode_to_vec()).is_ok()
     };
     assert!(check(42..52, 10, 10));
@@ -158,16 +158,19 @@ fn answers_of_a_stream_carry_their_id_or_a_status() {
         SessionResponse { id: 300, result: Some(session_response::Result::Get(get.clone())) };
     let bytes = answer.encode_to_vec();
     let read = read_answer(Target::Product, &bytes).expect("an answer");
-    assert_eq!(read, Answer { id: 300, body: AnswerBody::Message(get.encode_to_vec().as_slice()) });
+    assert_eq!(
+        read,
+        SessionResult { id: 300, body: SessionOutcome::Message(get.encode_to_vec().as_slice()) }
+    );
     let status = tonic_types::Status { code: 8, message: "full".to_owned(), details: vec![] };
     let answer = SessionResponse { id: 0, result: Some(session_response::Result::Status(status)) };
     let bytes = answer.encode_to_vec();
     let read = read_answer(Target::Product, &bytes).expect("an answer");
-    assert_eq!(read, Answer { id: 0, body: AnswerBody::Status(8, b"full") });
+    assert_eq!(read, SessionResult { id: 0, body: SessionOutcome::Status(8, b"full") });
     let sent: EchoStreamRequest = operation(Target::Echo, 5, &GET);
     let bytes = EchoStreamResponse { id: 5, payload: sent.payload }.encode_to_vec();
     let read = read_answer(Target::Echo, &bytes).expect("an answer");
-    let AnswerBody::Message(content) = read.body else { panic!("no payload") };
+    let SessionOutcome::Message(content) = read.body else { panic!("no payload") };
     assert_eq!(messages.check_operation(Target::Echo, &GET, content), Ok(0));
     assert!(read_answer(Target::Product, &[]).is_err());
 }

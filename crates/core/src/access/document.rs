@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::credential::TokenHash;
 use super::rights::{Keys, Rights};
-use crate::cluster::Refused;
+use crate::cluster::TransitionError;
 use crate::types::KEY_BYTES_MAX;
 use crate::util::time::Timestamp;
 
@@ -56,12 +56,12 @@ const CERTIFICATE_NAME_MAX: usize = 512;
 
 const FORMAT: u32 = 1;
 
-type Result<T, E = Refused> = std::result::Result<T, E>;
+type Result<T, E = TransitionError> = std::result::Result<T, E>;
 
 /// The latest change of an entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Changed {
+pub struct ChangeRecord {
     /// The user that made it.
     pub by: String,
     /// Its time, in milliseconds since 1970-01-01 UTC.
@@ -78,8 +78,8 @@ pub struct Role {
     pub write: Vec<String>,
     /// True if nodes and metrics may be looked at.
     pub observe: bool,
-    /// See [`Changed`].
-    pub changed: Changed,
+    /// See [`ChangeRecord`].
+    pub changed: ChangeRecord,
 }
 
 /// A user.
@@ -99,8 +99,8 @@ pub struct User {
     pub rate: u32,
     /// Most calls at a time on each node; 0 for no limit.
     pub in_flight: u32,
-    /// See [`Changed`].
-    pub changed: Changed,
+    /// See [`ChangeRecord`].
+    pub changed: ChangeRecord,
 }
 
 /// A token of a user.
@@ -111,8 +111,8 @@ pub struct Token {
     pub user: String,
     /// The time at which it ends, in milliseconds; 0 for never.
     pub ends: u64,
-    /// See [`Changed`].
-    pub changed: Changed,
+    /// See [`ChangeRecord`].
+    pub changed: ChangeRecord,
 }
 
 /// A change of a user. Absent fields stay as they are.
@@ -221,7 +221,7 @@ impl Document {
         &mut self,
         name: &str,
         change: UserChange,
-        changed: Changed,
+        changed: ChangeRecord,
         force: bool,
     ) -> Result<()> {
         check_name("user", name)?;
@@ -386,7 +386,7 @@ pub fn is_built_in(role: &str) -> bool {
 }
 
 fn refuse<T>(why: String) -> Result<T> {
-    Err(Refused(why))
+    Err(TransitionError(why))
 }
 
 fn refuse_last_admin<T>(name: &str) -> Result<T> {

@@ -133,7 +133,7 @@ impl Claims {
 }
 
 /// A token that was right, with its caller.
-struct Remembered {
+struct CachedToken {
     token: Box<str>,
     claims: Arc<Claims>,
     caller: Caller,
@@ -144,7 +144,7 @@ pub struct IssuerKeys {
     issuer: Issuer,
     keys: Vec<Arc<Key>>,
     /// Each token has one place, by its hash.
-    remembered: Box<[ArcSwapOption<Remembered>]>,
+    remembered: Box<[ArcSwapOption<CachedToken>]>,
     /// Keeps others from choosing tokens for one place.
     seed: u64,
 }
@@ -201,7 +201,7 @@ impl IssuerKeys {
             Err(why) => return find(Err(why)),
         };
         let caller = find(Ok(&claims))?;
-        let remembered = Remembered { token: token.into(), claims, caller: caller.clone() };
+        let remembered = CachedToken { token: token.into(), claims, caller: caller.clone() };
         self.remembered[place].store(Some(Arc::new(remembered)));
         Ok(caller)
     }

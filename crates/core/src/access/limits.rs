@@ -44,9 +44,9 @@ impl Limits {
     /// # Errors
     ///
     /// QUOTA, with the time to wait.
-    pub(super) fn enter(self: &Arc<Self>, now: Duration) -> Result<Running> {
+    pub(super) fn enter(self: &Arc<Self>, now: Duration) -> Result<CallPermit> {
         let before = self.running.fetch_add(1, Ordering::Relaxed);
-        let running = Running(Arc::clone(self));
+        let running = CallPermit(Arc::clone(self));
         if self.in_flight > 0 && before >= self.in_flight {
             let message = format!(
                 "the user has {before} calls running, and {} are allowed; it was not applied",
@@ -78,9 +78,9 @@ impl Limits {
 
 /// A call that counts until this is dropped.
 #[derive(Debug)]
-pub struct Running(Arc<Limits>);
+pub struct CallPermit(Arc<Limits>);
 
-impl Drop for Running {
+impl Drop for CallPermit {
     fn drop(&mut self) {
         self.0.running.fetch_sub(1, Ordering::Relaxed);
     }

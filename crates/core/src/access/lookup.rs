@@ -37,7 +37,7 @@ type Calls = Arc<AtomicU64>;
 
 /// The credential by which a caller is known.
 #[derive(Debug, Clone)]
-pub(super) enum Shown {
+pub(super) enum CredentialKind {
     Nothing {
         is_guarded: bool,
     },
@@ -49,7 +49,7 @@ pub(super) enum Shown {
     Proof,
 }
 
-impl fmt::Display for Shown {
+impl fmt::Display for CredentialKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nothing { .. } => f.write_str("none"),
@@ -63,30 +63,30 @@ impl fmt::Display for Shown {
 
 /// A caller whose rights are known.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct AuthenticatedCaller {
     pub(super) name: Arc<str>,
     pub(super) rights: Arc<Rights>,
-    pub(super) shown: Shown,
+    pub(super) shown: CredentialKind,
     pub(super) limits: Option<Arc<Limits>>,
     pub(super) calls: Calls,
     /// The number of the table in which it was found.
     number: u64,
 }
 
-impl Known {
+impl AuthenticatedCaller {
     pub(super) fn nobody() -> Self {
-        Self::new(ANONYMOUS, Rights::default(), Shown::Nothing { is_guarded: true })
+        Self::new(ANONYMOUS, Rights::default(), CredentialKind::Nothing { is_guarded: true })
     }
 
     /// A caller who stands outside the document.
-    fn new(name: &str, rights: Rights, shown: Shown) -> Self {
+    fn new(name: &str, rights: Rights, shown: CredentialKind) -> Self {
         let (name, rights) = (name.into(), Arc::new(rights));
         Self { name, rights, shown, limits: None, calls: Calls::default(), number: 0 }
     }
 
     /// True if it has shown a credential.
     pub(super) const fn is_user(&self) -> bool {
-        !matches!(self.shown, Shown::Nothing { .. })
+        !matches!(self.shown, CredentialKind::Nothing { .. })
     }
 }
 
@@ -96,7 +96,7 @@ struct Table {
     people: Option<Document>,
     tokens: HashMap<TokenHash, Caller>,
     /// By the whole name in a certificate.
-    certificates: HashMap<String, Certified, BuildHasherDefault<NameHasher>>,
+    certificates: HashMap<String, CertificateUser, BuildHasherDefault<NameHasher>>,
     /// By user, for those who have some.
     limits: HashMap<Arc<str>, Arc<Limits>>,
     /// By user, [`ANONYMOUS`] and [`OTHERS`] included.
@@ -124,8 +124,8 @@ impl Hasher for NameHasher {
 }
 
 /// The user of a certificate.
-struct Certified {
-    caller: Arc<Known>,
+struct CertificateUser {
+    caller: Arc<AuthenticatedCaller>,
     /// Certificates that were made at this time or before are refused.
     made_after: Option<Timestamp>,
 }
@@ -154,7 +154,7 @@ impl Table {
             let (name, rights) = (Arc::clone(name), Arc::clone(rights));
             let limits = limits.get(&name).cloned();
             let calls = calls.get(&name).or_else(|| calls.get(OTHERS)).cloned().unwrap_or_default();
-            Arc::new(Known { name, rights, shown, limits, calls, number })
+            Arc::new(AuthenticatedCaller { name, rights, shown, limits, calls, number })
         };
         let (mut tokens, mut certificates) = (HashMap::new(), HashMap::default());
         let mut users = HashMap::new();
@@ -167,8 +167,8 @@ impl Table {
             for shown in user.certificates.iter().cloned().chain([format!("{OWN_NAMES}{name}")]) {
                 let made_after = Some(user.certificates_made_after).filter(|time| *time > 0);
                 let made_after = made_after.map(Timestamp::from_millis);
-                let caller = caller(&name, &rights, Shown::Certificate(shown.clone()));
-                certificates.insert(shown, Certified { caller, made_after });
+                let caller = caller(&name, &rights, CredentialKind::Certificate(shown.clone()));
+                certificates.insert(shown, CertificateUser { caller, made_after });
             }
             users.insert(Arc::clone(&name), rights);
         }
@@ -176,7 +176,7 @@ impl Table {
             let user = users.get_key_value(token.user.as_str());
             if let (Some(hash), Some((name, rights))) = (TokenHash::parse(hash), user) {
                 let ends = if token.ends == 0 { u64::MAX } else { token.ends };
-                let known = Some(caller(name, rights, Shown::Token(hash)));
+                let known = Some(caller(name, rights, CredentialKind::Token(hash)));
                 let ends = Timestamp::from_millis(ends);
                 tokens.insert(hash, Caller { known, made: Timestamp::BEGINNING, ends });
             }
@@ -189,7 +189,11 @@ impl Table {
                 None if is_guarded => Rights::default(),
                 None => Rights::all(),
             };
-            let known = caller(&ANONYMOUS.into(), &Arc::new(rights), Shown::Nothing { is_guarded });
+            let known = caller(
+                &ANONYMOUS.into(),
+                &Arc::new(rights),
+                CredentialKind::Nothing { is_guarded },
+            );
             Caller::lasting(known)
         });
         let people = document.map(Document::people);
@@ -237,10 +241,10 @@ impl Table {
             let rights = people.rights(&User { roles, ..User::default() });
             let name = &*claims.subject;
             let calls = self.calls.get(name).or_else(|| self.calls.get(OTHERS));
-            let known = Known {
+            let known = AuthenticatedCaller {
                 name: Arc::clone(&claims.subject),
                 rights: Arc::new(rights),
-                shown: Shown::Signed(Arc::clone(claims)),
+                shown: CredentialKind::Signed(Arc::clone(claims)),
                 limits: self.limits.get(name).cloned(),
                 calls: calls.cloned().unwrap_or_default(),
                 number: self.number,
@@ -283,7 +287,7 @@ pub struct Access {
 impl Default for Access {
     /// Knows no user. Only operators get in on guarded connections.
     fn default() -> Self {
-        let operator = Known::new(OPERATOR, Rights::all(), Shown::Proof);
+        let operator = AuthenticatedCaller::new(OPERATOR, Rights::all(), CredentialKind::Proof);
         Self {
             table: ArcSwap::from_pointee(Table::new(None, None, 0)),
             number: AtomicU64::new(0),
@@ -415,7 +419,7 @@ impl Access {
         }
         let now = now();
         let holds = match &known.shown {
-            Shown::Signed(claims) => claims.hold(),
+            CredentialKind::Signed(claims) => claims.hold(),
             _ => true,
         };
         if is_current && holds && now < caller.ends {
@@ -423,15 +427,15 @@ impl Access {
         }
         let table = self.table.load();
         let renewed = match &known.shown {
-            Shown::Nothing { is_guarded } => table.anonymous(*is_guarded)?,
-            Shown::Token(hash) => table.token(hash, now)?,
-            Shown::Certificate(name) => {
+            CredentialKind::Nothing { is_guarded } => table.anonymous(*is_guarded)?,
+            CredentialKind::Token(hash) => table.token(hash, now)?,
+            CredentialKind::Certificate(name) => {
                 let found = table.certificate(name, (caller.made, caller.ends), now)?;
                 found.ok_or_else(|| table.unknown())?
             }
-            Shown::Signed(claims) => table.signed(claims, now)?,
+            CredentialKind::Signed(claims) => table.signed(claims, now)?,
             // It stands outside the document, and counts for as long as its connection.
-            Shown::Proof => return Ok(()),
+            CredentialKind::Proof => return Ok(()),
         };
         *caller = renewed;
         Ok(())

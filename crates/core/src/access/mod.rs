@@ -2,7 +2,7 @@
 //!
 //! | what | where |
 //! |---|---|
-//! | [`allow`], which alone makes a [`Granted`] | this file |
+//! | [`allow`], which alone makes a [`Grant`] | this file |
 //! | users, roles and tokens, as the cluster has agreed on them | `document` |
 //! | who shows which credential | `lookup`, `credential` |
 //! | tokens of an issuer | `jwt` |
@@ -11,7 +11,7 @@
 //! | the facts about a connection | `connection` |
 //!
 //! This module is pure: it knows no gRPC, opens nothing and waits for nothing. `api/gate` asks it
-//! who calls. The operations of `api/` ask it whether the caller may, and get a [`Granted`],
+//! who calls. The operations of `api/` ask it whether the caller may, and get a [`Grant`],
 //! without which they do not reach the router.
 //!
 //! # Rules
@@ -38,14 +38,15 @@ use std::time::Duration;
 pub use self::connection::{Certificate, Connection, LastToken};
 pub use self::credential::{PROOF, Secrets, TOKEN, TokenHash, hash_of_key, make_proof, make_token};
 pub use self::document::{
-    ADMIN, ANONYMOUS, Changed, DOCUMENT_BYTES_MAX, Document, OBSERVER, OPERATOR, READER, Role,
+    ADMIN, ANONYMOUS, ChangeRecord, DOCUMENT_BYTES_MAX, Document, OBSERVER, OPERATOR, READER, Role,
     Token, User, UserChange, is_built_in,
 };
 pub use self::jwt::{Issuer, IssuerKeys};
-pub use self::limits::Running;
+pub use self::limits::CallPermit;
 pub use self::lookup::Access;
-use self::lookup::Known;
+use self::lookup::AuthenticatedCaller;
 pub use self::rights::{Keys, Rights};
+pub use crate::compat::access::*;
 use crate::error::{Error, Reason, Result};
 use crate::storage::KeyRange;
 use crate::types::{Key, Value};
@@ -64,7 +65,7 @@ const PREFIXES_TOLD: usize = 8;
 #[derive(Clone)]
 pub struct Caller {
     /// `None` for a caller of an open node.
-    known: Option<Arc<Known>>,
+    known: Option<Arc<AuthenticatedCaller>>,
     /// The time at which its certificate was made, if it has shown one.
     made: Timestamp,
     /// The end of the credential.
@@ -77,11 +78,11 @@ impl Caller {
 
     /// A caller without any right.
     pub fn nobody() -> Self {
-        Self::lasting(Arc::new(Known::nobody()))
+        Self::lasting(Arc::new(AuthenticatedCaller::nobody()))
     }
 
     /// A caller whose credential does not end by itself.
-    fn lasting(known: Arc<Known>) -> Self {
+    fn lasting(known: Arc<AuthenticatedCaller>) -> Self {
         Self { known: Some(known), ..Self::OPEN }
     }
 
@@ -112,7 +113,7 @@ impl Caller {
     ///
     /// QUOTA, with the time to wait.
     #[inline]
-    pub fn enter(&self, now: impl FnOnce() -> Duration) -> Result<Option<Running>> {
+    pub fn enter(&self, now: impl FnOnce() -> Duration) -> Result<Option<CallPermit>> {
         let Some(known) = &self.known else { return Ok(None) };
         let running = known.limits.as_ref().map(|limits| limits.enter(now())).transpose()?;
         known.calls.fetch_add(1, Ordering::Relaxed);
@@ -133,7 +134,7 @@ impl fmt::Debug for Caller {
 
 /// A right that a call needs.
 #[derive(Debug, Clone, Copy)]
-pub enum Need<'a> {
+pub enum Permission<'a> {
     /// To be a user, or to have some right without a credential.
     Known,
     /// To read the value under a key.
@@ -164,19 +165,19 @@ pub enum Need<'a> {
 /// Proves that [`allow`] has allowed a call. It counts once.
 #[derive(Debug)]
 #[must_use]
-pub struct Granted(());
+pub struct Grant(());
 
 /// A thing that only allowed calls reach.
-pub struct Locked<T>(T);
+pub struct Protected<T>(T);
 
-impl<T> Locked<T> {
+impl<T> Protected<T> {
     /// Puts `thing` behind the lock.
     pub const fn new(thing: T) -> Self {
         Self(thing)
     }
 
     /// The thing, for one allowed call.
-    pub const fn open(&self, _: Granted) -> &T {
+    pub const fn open(&self, _: Grant) -> &T {
         &self.0
     }
 }
@@ -187,63 +188,63 @@ impl<T> Locked<T> {
 ///
 /// LOGIN_REQUIRED if a credential might help; NOT_ALLOWED if the user has no such right.
 #[inline]
-pub fn allow(caller: &Caller, need: Need<'_>) -> Result<Granted> {
+pub fn allow(caller: &Caller, need: Permission<'_>) -> Result<Grant> {
     match &caller.known {
-        None => Ok(Granted(())),
-        Some(known) if has(known, need) => Ok(Granted(())),
+        None => Ok(Grant(())),
+        Some(known) if has(known, need) => Ok(Grant(())),
         Some(known) => Err(refusal(known, need)),
     }
 }
 
-fn has(known: &Known, need: Need<'_>) -> bool {
+fn has(known: &AuthenticatedCaller, need: Permission<'_>) -> bool {
     let Rights { read, write, observe, admin } = &*known.rights;
     match need {
-        Need::Known => known.is_user() || !known.rights.is_empty(),
-        Need::Read(key) => read.contains(key.as_bytes()),
-        Need::ReadAll(keys) => {
+        Permission::Known => known.is_user() || !known.rights.is_empty(),
+        Permission::Read(key) => read.contains(key.as_bytes()),
+        Permission::ReadAll(keys) => {
             !read.is_empty() && keys.iter().all(|key| read.contains(key.as_bytes()))
         }
-        Need::ReadRange(range) => read.covers(range),
-        Need::Write(key) => write.contains(key.as_bytes()),
-        Need::WriteAll(entries) => {
+        Permission::ReadRange(range) => read.covers(range),
+        Permission::Write(key) => write.contains(key.as_bytes()),
+        Permission::WriteAll(entries) => {
             !write.is_empty() && entries.iter().all(|(key, _)| write.contains(key.as_bytes()))
         }
-        Need::WriteRange(range) => write.covers(range),
-        Need::Each { read: asked, write: sent } => {
+        Permission::WriteRange(range) => write.covers(range),
+        Permission::Each { read: asked, write: sent } => {
             !(read.is_empty() && write.is_empty())
                 && asked.iter().all(|key| read.contains(key.as_bytes()))
                 && sent.iter().all(|key| write.contains(key.as_bytes()))
         }
-        Need::Observe => *observe,
-        Need::Admin => *admin,
+        Permission::Observe => *observe,
+        Permission::Admin => *admin,
     }
 }
 
 /// The first key that `need` names and the caller has no right to; the start of a range.
-fn refused_key<'a>(rights: &Rights, need: Need<'a>) -> Option<&'a [u8]> {
+fn refused_key<'a>(rights: &Rights, need: Permission<'a>) -> Option<&'a [u8]> {
     match need {
-        Need::Read(key) | Need::Write(key) => Some(key.as_bytes()),
-        Need::ReadAll(keys) => {
+        Permission::Read(key) | Permission::Write(key) => Some(key.as_bytes()),
+        Permission::ReadAll(keys) => {
             keys.iter().map(Key::as_bytes).find(|key| !rights.read.contains(key))
         }
-        Need::WriteAll(entries) => {
+        Permission::WriteAll(entries) => {
             entries.iter().map(|(key, _)| key.as_bytes()).find(|key| !rights.write.contains(key))
         }
-        Need::Each { read, write } => {
+        Permission::Each { read, write } => {
             let mut read = read.iter().map(|key| key.as_bytes());
             let mut write = write.iter().map(|key| key.as_bytes());
             let unread = read.find(|key| !rights.read.contains(key));
             unread.or_else(|| write.find(|key| !rights.write.contains(key)))
         }
-        Need::ReadRange(range) | Need::WriteRange(range) => {
+        Permission::ReadRange(range) | Permission::WriteRange(range) => {
             Some(range.start).filter(|start| !start.is_empty())
         }
-        Need::Known | Need::Observe | Need::Admin => None,
+        Permission::Known | Permission::Observe | Permission::Admin => None,
     }
 }
 
 #[cold]
-fn refusal(known: &Known, need: Need<'_>) -> Error {
+fn refusal(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
     if !known.is_user() {
         let message = "this needs a credential: a token (authorization: Bearer), or a certificate of a user; kvstore token create makes a token";
         return Error::new(Reason::LoginRequired, message);
@@ -260,28 +261,28 @@ fn refusal(known: &Known, need: Need<'_>) -> Error {
     };
     let name = &known.name;
     let message = match need {
-        Need::Read(_) | Need::ReadAll(_) | Need::ReadRange(_) => {
+        Permission::Read(_) | Permission::ReadAll(_) | Permission::ReadRange(_) => {
             let keys = below(&known.rights.read);
             format!("user {name} may read {keys}, and not all that was asked for")
         }
-        Need::Write(_) | Need::WriteAll(_) => {
+        Permission::Write(_) | Permission::WriteAll(_) => {
             let keys = below(&known.rights.write);
             format!("user {name} may write {keys}, and not all that was sent; it was not applied")
         }
-        Need::WriteRange(_) => {
+        Permission::WriteRange(_) => {
             let keys = below(&known.rights.write);
             format!("user {name} may write {keys}, and not all of this range; nothing was deleted")
         }
-        Need::Each { .. } => {
+        Permission::Each { .. } => {
             let (read, write) = (below(&known.rights.read), below(&known.rights.write));
             format!(
                 "user {name} may read {read} and write {write}, and not all that the transaction needs; it was not applied"
             )
         }
-        Need::Observe => {
+        Permission::Observe => {
             format!("user {name} may not look at nodes and metrics; role {OBSERVER} may")
         }
-        Need::Known | Need::Admin => {
+        Permission::Known | Permission::Admin => {
             format!("user {name} may not do this; role {ADMIN} may")
         }
     };

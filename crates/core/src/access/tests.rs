@@ -32,7 +32,7 @@ fn roles(names: &[&str]) -> UserChange {
 }
 
 fn set(document: &mut Document, name: &str, change: UserChange) {
-    document.set_user(name, change, Changed::default(), false).expect("a legal change");
+    document.set_user(name, change, ChangeRecord::default(), false).expect("a legal change");
 }
 
 /// A document in which ada reads and writes below `a/`, with her token.
@@ -66,14 +66,14 @@ fn user_gets_its_rights_by_token_and_certificate() {
     let by_certificate = access.identify(&by_name, None, NOW).expect("ada's certificate");
     for caller in [by_token, by_certificate] {
         assert_eq!(caller.name(), Some("ada"));
-        assert!(allow(&caller, Need::Read(&key("a/1"))).is_ok());
-        assert!(allow(&caller, Need::WriteAll(&[])).is_ok());
+        assert!(allow(&caller, Permission::Read(&key("a/1"))).is_ok());
+        assert!(allow(&caller, Permission::WriteAll(&[])).is_ok());
         let keys = [key("a/1"), key("b")];
-        assert_eq!(why(allow(&caller, Need::ReadAll(&keys))), Reason::NotAllowed);
-        assert_eq!(why(allow(&caller, Need::ReadRange(KeyRange::ALL))), Reason::NotAllowed);
-        let refused = allow(&caller, Need::Write(&key("b"))).expect_err("another prefix");
+        assert_eq!(why(allow(&caller, Permission::ReadAll(&keys))), Reason::NotAllowed);
+        assert_eq!(why(allow(&caller, Permission::ReadRange(KeyRange::ALL))), Reason::NotAllowed);
+        let refused = allow(&caller, Permission::Write(&key("b"))).expect_err("another prefix");
         assert!(refused.message().contains("begin with \"a/\""), "{refused}");
-        for need in [Need::Observe, Need::Admin] {
+        for need in [Permission::Observe, Permission::Admin] {
             assert_eq!(why(allow(&caller, need)), Reason::NotAllowed);
         }
     }
@@ -143,7 +143,7 @@ fn wrong_credentials_are_refused_in_the_same_words() {
     let open = Connection { is_guarded: false, ..connection() };
     assert_eq!(refused(&open, Some(&changed)), words, "even where none is needed");
     let caller = access.identify(&open, Some("of a proxy"), NOW).expect("an open node takes it");
-    assert!(allow(&caller, Need::Admin).is_ok());
+    assert!(allow(&caller, Permission::Admin).is_ok());
 }
 
 #[test]
@@ -156,16 +156,21 @@ fn callers_without_credential_have_the_rights_of_anonymous() {
     access.follow(Some(&document));
     for connection in [connection(), node] {
         let nobody = access.identify(&connection, None, NOW).expect("it is anonymous");
-        for need in [Need::Known, Need::Read(&key("a/1")), Need::ReadAll(&[]), Need::Admin] {
+        for need in [
+            Permission::Known,
+            Permission::Read(&key("a/1")),
+            Permission::ReadAll(&[]),
+            Permission::Admin,
+        ] {
             assert_eq!(why(allow(&nobody, need)), Reason::LoginRequired);
         }
     }
     let mut caller = access.identify(&open, None, NOW).expect("it is anonymous");
-    assert!(allow(&caller, Need::Admin).is_ok());
+    assert!(allow(&caller, Permission::Admin).is_ok());
     set(&mut document, ANONYMOUS, roles(&[]));
     access.follow(Some(&document));
     access.renew(&mut caller, || NOW).expect("it is anonymous");
-    assert_eq!(why(allow(&caller, Need::Known)), Reason::LoginRequired, "rights were given");
+    assert_eq!(why(allow(&caller, Permission::Known)), Reason::LoginRequired, "rights were given");
 }
 
 #[test]
@@ -186,7 +191,7 @@ fn revoked_and_ended_credentials_end_a_stream() {
     set(&mut document, "ada", roles(&["reader"]));
     access.follow(Some(&document));
     access.renew(&mut lasting, later).expect("still ada");
-    assert!(allow(&lasting, Need::Read(&key("b"))).is_ok(), "the new role counts");
+    assert!(allow(&lasting, Permission::Read(&key("b"))).is_ok(), "the new role counts");
     assert!(document.delete_token(&TokenHash::of(&token).id()).expect("one token"));
     let change = UserChange { certificates_made_after: Some(MADE), ..UserChange::default() };
     set(&mut document, "ada", change);
@@ -236,7 +241,10 @@ fn operator_gets_in_whatever_the_document_says() {
     let mut caller = access.identify(&connection(), Some(&proof), NOW).expect("an operator");
     access.follow(None);
     access.renew(&mut caller, || NOW).expect("it stands outside the document");
-    assert!(allow(&caller, Need::Admin).is_ok() && allow(&caller, Need::Write(&key("k"))).is_ok());
+    assert!(
+        allow(&caller, Permission::Admin).is_ok()
+            && allow(&caller, Permission::Write(&key("k"))).is_ok()
+    );
     for channel in [None, Some([8; 32])] {
         let elsewhere = Connection { channel, ..connection() };
         let refused = access.identify(&elsewhere, Some(&proof), NOW);
@@ -247,7 +255,7 @@ fn operator_gets_in_whatever_the_document_says() {
 #[test]
 fn last_admin_stays_unless_forced() {
     let mut document = Document::default();
-    let changed = Changed::default;
+    let changed = ChangeRecord::default;
     assert!(document.set_user("admin", roles(&[]), changed(), false).is_err());
     assert!(document.delete_user("admin", false).is_err());
     let disable = UserChange { disabled: Some(true), ..UserChange::default() };
@@ -273,7 +281,7 @@ fn document_survives_its_text_and_later_ones_are_refused() {
 #[test]
 fn names_and_sizes_are_bounded() {
     let mut document = Document::default();
-    let changed = Changed::default;
+    let changed = ChangeRecord::default;
     for name in ["", "a b", "é", OPERATOR, &"x".repeat(65)] {
         assert!(
             document.set_user(name, UserChange::default(), changed(), false).is_err(),
@@ -317,9 +325,9 @@ fn cost_of_a_call_is_printed() {
     time("caller by token", &mut || access.identify(&plain, Some(&token), NOW).is_ok());
     time("caller by JWT, seen before", &mut || issued.identify(&plain, Some(&jwt), NOW).is_ok());
     time("caller by certificate", &mut || access.identify(&named, None, NOW).is_ok());
-    time("allow a key", &mut || allow(&known, Need::Read(&own)).is_ok());
+    time("allow a key", &mut || allow(&known, Permission::Read(&own)).is_ok());
     time("renew and allow in a stream", &mut || {
-        access.renew(&mut caller, || NOW).is_ok() && allow(&caller, Need::Read(&own)).is_ok()
+        access.renew(&mut caller, || NOW).is_ok() && allow(&caller, Permission::Read(&own)).is_ok()
     });
-    time("allow on an open node", &mut || allow(&Caller::OPEN, Need::Read(&own)).is_ok());
+    time("allow on an open node", &mut || allow(&Caller::OPEN, Permission::Read(&own)).is_ok());
 }

@@ -2,7 +2,7 @@
 //! its nodes understand.
 //!
 //! Programs of neighbouring releases run in one cluster, so operators upgrade it node by node. Each
-//! node tells which versions its program speaks (`Program`). The cluster's state has the version
+//! node tells which versions its program speaks (`Release`). The cluster's state has the version
 //! that holds (`state/version`). A node uses a [`Feature`] once the cluster has the version that
 //! brings it.
 //!
@@ -67,7 +67,7 @@ impl Feature {
 
 /// The program of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Program {
+pub struct Release {
     /// Its release, for people.
     pub release: String,
     /// The oldest cluster version that it speaks.
@@ -76,7 +76,7 @@ pub struct Program {
     pub newest: u32,
 }
 
-impl Program {
+impl Release {
     /// This program, as one that speaks no cluster version above `newest`.
     pub fn this(newest: Option<u32>) -> Self {
         Self {
@@ -97,7 +97,7 @@ impl Program {
     }
 }
 
-impl Default for Program {
+impl Default for Release {
     fn default() -> Self {
         Self::unknown()
     }

@@ -131,7 +131,7 @@ impl Spread {
         }
         let replicas = replication_factor.min(nodes_of.iter().map(Vec::len).sum());
         let zone_limits = zone_limits(&nodes_of, replicas);
-        let vessels = nodes_of.iter().zip(&zone_limits).map(|(nodes, limit)| Vessel {
+        let vessels = nodes_of.iter().zip(&zone_limits).map(|(nodes, limit)| WeightedBucket {
             weight: nodes.iter().map(|node| weights[*node]).sum(),
             limit: (limit * shards) as u128,
         });
@@ -139,7 +139,8 @@ impl Spread {
         let zone_shares = pour(total, &vessels.collect::<Vec<_>>());
         let mut loads = vec![Load::default(); members.len()];
         for (nodes, share) in nodes_of.iter().zip(zone_shares) {
-            let vessel = |node: &usize| Vessel { weight: weights[*node], limit: shards as u128 };
+            let vessel =
+                |node: &usize| WeightedBucket { weight: weights[*node], limit: shards as u128 };
             let vessels: Vec<_> = nodes.iter().map(vessel).collect();
             for (node, share) in nodes.iter().zip(pour(share, &vessels)) {
                 loads[*node] = Load::new(share, shards);
@@ -173,7 +174,7 @@ fn zone_limits(nodes_of: &[Vec<usize>], replicas: usize) -> Vec<usize> {
 }
 
 /// A zone or node that takes a part of a whole in proportion to its weight, until it is full.
-struct Vessel {
+struct WeightedBucket {
     weight: u128,
     limit: u128,
 }
@@ -182,13 +183,13 @@ struct Vessel {
 ///
 /// The weights of 2^16 nodes sum up to less than 2^32, so for as many shards no product here
 /// reaches 2^128.
-fn pour(total: Share, vessels: &[Vessel]) -> Vec<Share> {
+fn pour(total: Share, vessels: &[WeightedBucket]) -> Vec<Share> {
     let mut left = total;
     let mut weight: u128 = vessels.iter().map(|vessel| vessel.weight).sum();
     let mut full = vec![false; vessels.len()];
     // A full vessel leaves more for the others, and may fill them too.
     loop {
-        let fills = |vessel: &Vessel| {
+        let fills = |vessel: &WeightedBucket| {
             left.numerator * vessel.weight >= vessel.limit * weight * left.denominator
         };
         let filled: Vec<usize> =
@@ -202,7 +203,7 @@ fn pour(total: Share, vessels: &[Vessel]) -> Vec<Share> {
             weight -= vessels[index].weight;
         }
     }
-    let part = |(vessel, full): (&Vessel, bool)| {
+    let part = |(vessel, full): (&WeightedBucket, bool)| {
         if full {
             return Share::whole(vessel.limit);
         }

@@ -38,16 +38,18 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-pub use self::features::{Feature, Program};
+pub use self::features::{Feature, Release};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
 pub use self::ring::{key_hash, slice_of};
 #[doc(hidden)]
 pub use self::state::CheckOutcome;
 pub use self::state::{
-    Backups, Change, ClusterState, Keep, Life, MadeBackup, NODES_MAX, Newcomer, Node, Refused,
-    ReplicaNumber, Replicas, Settings, Shard, Whole,
+    BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,
+    ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard, TransitionError,
+    UnsplitShard,
 };
+pub use crate::compat::cluster::*;
 use crate::util::coding::put_slice;
 
 /// Longest name of a node or a zone.
@@ -88,7 +90,7 @@ impl fmt::Display for Incarnation {
 
 /// An existing cluster: all its founders have met.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Formed {
+pub struct ClusterIdentity {
     /// Distinguishes the cluster from every other one.
     pub cluster: Uuid,
     /// The revision of the list of members: 0 for that of the founders, larger after every change.
@@ -99,16 +101,16 @@ pub struct Formed {
 
 /// The relation of a node to its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum MembershipState {
     /// The node waits until all of these, itself among them, have met.
     Forming(BTreeSet<NodeName>),
     /// The node asks an existing cluster for admission.
     Joining,
     /// The node belongs to a cluster for good.
-    Formed(Formed),
+    Formed(ClusterIdentity),
 }
 
-impl Formed {
+impl ClusterIdentity {
     /// Returns the cluster that `members` found, with `shards` shards.
     pub fn new(members: BTreeMap<NodeName, Incarnation>, shards: u32) -> Self {
         let mut bytes = b"kvstore cluster 1".to_vec();
@@ -145,8 +147,8 @@ mod tests {
 
     #[test]
     fn a_cluster_is_named_by_its_members_directories_and_shards() {
-        let formed = Formed::new(members(&[("n1", 1), ("n2", 2), ("n3", 3)]), 16);
-        assert_eq!(formed, Formed::new(members(&[("n3", 3), ("n1", 1), ("n2", 2)]), 16));
+        let formed = ClusterIdentity::new(members(&[("n1", 1), ("n2", 2), ("n3", 3)]), 16);
+        assert_eq!(formed, ClusterIdentity::new(members(&[("n3", 3), ("n1", 1), ("n2", 2)]), 16));
         // The identity must stay the same on disk and between nodes of different versions.
         assert_eq!(formed.cluster.to_string(), "35bfcca3-0e86-8179-bf42-58eeb4f22f6a");
         for (other, shards) in [
@@ -155,7 +157,11 @@ mod tests {
             (members(&[("n1", 1), ("n2", 2), ("n4", 3)]), 16),
             (members(&[("n1", 1), ("n2", 2)]), 16),
         ] {
-            assert_ne!(Formed::new(other.clone(), shards).cluster, formed.cluster, "{other:?}");
+            assert_ne!(
+                ClusterIdentity::new(other.clone(), shards).cluster,
+                formed.cluster,
+                "{other:?}"
+            );
         }
     }
 

@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 
 use super::members::{Member, Weight, Zone};
 use super::placement::{Epoch, Placement, Topology};
-use super::{Incarnation, NodeName, Program};
+use super::{Incarnation, NodeName, Release};
 use crate::types::ShardId;
 
 mod asked;
@@ -51,11 +51,11 @@ mod version;
 mod whole;
 mod wiped;
 
-pub use self::backups::{Backups, Keep, MadeBackup};
+pub use self::backups::{BackupPlan, CompletedBackup, RetentionPolicy};
 #[doc(hidden)]
 pub use self::checks::CheckOutcome;
 use self::checks::CheckRecord;
-pub use self::whole::Whole;
+pub use self::whole::UnsplitShard;
 use self::wiped::Absence;
 
 /// Version of the document.
@@ -92,19 +92,19 @@ pub struct ClusterState {
     /// comes or goes.
     pub revision: u64,
     /// The nodes, by name.
-    pub members: BTreeMap<NodeName, Node>,
+    pub members: BTreeMap<NodeName, NodeRecord>,
     /// The planned place of every shard.
     pub placement: Placement,
     /// The present place of every shard.
     pub shards: Vec<Shard>,
     /// The shard that has all keys, until it is split into `shards`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub whole: Option<Whole>,
+    pub whole: Option<UnsplitShard>,
     /// Settings that operators may change.
     pub settings: Settings,
     /// The backups that the cluster makes of itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backups: Option<Backups>,
+    pub backups: Option<BackupPlan>,
     /// Nodes that take the place of another one when they join: new to old.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replacements: BTreeMap<NodeName, NodeName>,
@@ -112,17 +112,17 @@ pub struct ClusterState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     checks: BTreeMap<u32, CheckRecord>,
     last_replica: ReplicaNumber,
-    /// See [`Unknown`].
+    /// See [`UnknownFields`].
     #[serde(flatten)]
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// Members of an object that this program does not know.
-pub(super) type Unknown = serde_json::Map<String, serde_json::Value>;
+pub(super) type UnknownFields = serde_json::Map<String, serde_json::Value>;
 
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct NodeRecord {
     /// Its data directory.
     pub incarnation: Incarnation,
     /// Its address, `host:port`.
@@ -133,7 +133,7 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<Zone>,
     /// Its part in the cluster.
-    pub life: Life,
+    pub life: NodeLifecycle,
     /// Set while it has been silent for long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<Absence>,
@@ -141,16 +141,16 @@ pub struct Node {
     pub meta: ReplicaNumber,
     /// Its program; `None` until it has told.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub program: Option<Program>,
-    /// See [`Unknown`].
+    pub program: Option<Release>,
+    /// See [`UnknownFields`].
     #[serde(flatten)]
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A node's part in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Life {
+pub enum NodeLifecycle {
     /// The node holds shards.
     Member,
     /// The node gives its shards away, and stays a member without any.
@@ -177,15 +177,15 @@ pub struct Shard {
     pub as_of: u64,
     /// The change in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub change: Option<Change>,
-    /// See [`Unknown`].
+    pub change: Option<ReplicaChange>,
+    /// See [`UnknownFields`].
     #[serde(flatten)]
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A step from one set of replicas to another.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct ReplicaChange {
     /// The replica that comes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub add: Option<(ReplicaNumber, NodeName)>,
@@ -211,9 +211,9 @@ pub struct Settings {
     /// True if the version of the cluster grows only when an operator says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub upgrade_by_hand: bool,
-    /// See [`Unknown`].
+    /// See [`UnknownFields`].
     #[serde(flatten)]
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl Default for Settings {
@@ -224,28 +224,28 @@ impl Default for Settings {
             replace_after_seconds: 30 * 60,
             moves_max: 4,
             upgrade_by_hand: false,
-            unknown: Unknown::new(),
+            unknown: UnknownFields::new(),
         }
     }
 }
 
 /// The refusal of a transition: a sentence that names the reason and the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused(pub String);
+pub struct TransitionError(pub String);
 
-impl fmt::Display for Refused {
+impl fmt::Display for TransitionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-fn refuse<T>(why: impl Into<String>) -> Result<T, Refused> {
-    Err(Refused(why.into()))
+fn refuse<T>(why: impl Into<String>) -> Result<T, TransitionError> {
+    Err(TransitionError(why.into()))
 }
 
 /// A node that wants to be a member, or a member that announces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Newcomer {
+pub struct JoiningNode {
     /// Its name.
     pub name: NodeName,
     /// Its data directory.
@@ -257,7 +257,7 @@ pub struct Newcomer {
     /// The group of nodes with which it may fail.
     pub zone: Option<Zone>,
     /// Its program, if that is known.
-    pub program: Option<Program>,
+    pub program: Option<Release>,
     /// Its replica of the meta group, if that has lost its data.
     pub lost_meta: Option<ReplicaNumber>,
     /// True if it has waited to get its name back.
@@ -266,7 +266,7 @@ pub struct Newcomer {
 
 impl ClusterState {
     /// Returns the state of a new cluster with these nodes.
-    pub fn found(founders: Vec<Newcomer>, shards: u32, settings: Settings) -> Self {
+    pub fn found(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self::empty(founders, shards, settings);
         state.place();
         state.settle_all();
@@ -274,7 +274,7 @@ impl ClusterState {
     }
 
     /// Returns a state in which no shard has a place.
-    fn empty(founders: Vec<Newcomer>, shards: u32, settings: Settings) -> Self {
+    fn empty(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self {
             format: FORMAT,
             version: version::UNDECIDED,
@@ -292,7 +292,7 @@ impl ClusterState {
             replacements: BTreeMap::new(),
             checks: BTreeMap::new(),
             last_replica: 0,
-            unknown: Unknown::new(),
+            unknown: UnknownFields::new(),
         };
         let founders: BTreeMap<_, _> =
             founders.into_iter().map(|it| (it.name.clone(), it)).collect();
@@ -392,26 +392,26 @@ impl ClusterState {
         self.last_replica
     }
 
-    fn add(&mut self, newcomer: Newcomer) {
-        let Newcomer { name, incarnation, address, weight, zone, program, .. } = newcomer;
-        let node = Node {
+    fn add(&mut self, newcomer: JoiningNode) {
+        let JoiningNode { name, incarnation, address, weight, zone, program, .. } = newcomer;
+        let node = NodeRecord {
             incarnation,
             address,
             weight,
             zone,
-            life: Life::Member,
+            life: NodeLifecycle::Member,
             absence: None,
             meta: self.next_replica(),
             program,
-            unknown: Unknown::new(),
+            unknown: UnknownFields::new(),
         };
         self.members.insert(name, node);
     }
 
     /// Derives the placement from the members and settings.
     fn place(&mut self) {
-        let member = |node: &Node| Member {
-            weight: if node.life == Life::Member { node.weight } else { Weight::NONE },
+        let member = |node: &NodeRecord| Member {
+            weight: if node.life == NodeLifecycle::Member { node.weight } else { Weight::NONE },
             zone: node.zone.clone(),
         };
         let topology = Topology {
@@ -429,8 +429,8 @@ impl ClusterState {
 
     /// Returns the nodes that may hold shards.
     fn usable(&self) -> impl Iterator<Item = &NodeName> {
-        let holds = |(_, node): &(&NodeName, &Node)| {
-            node.life == Life::Member && node.weight != Weight::NONE
+        let holds = |(_, node): &(&NodeName, &NodeRecord)| {
+            node.life == NodeLifecycle::Member && node.weight != Weight::NONE
         };
         self.members.iter().filter(holds).map(|(name, _)| name)
     }
@@ -473,7 +473,7 @@ impl ClusterState {
             }
             let add = add.map(|node| (self.next_replica(), node));
             if let Some(shard) = self.shard_mut(id) {
-                shard.change = Some(Change { add, remove, cancelled: false });
+                shard.change = Some(ReplicaChange { add, remove, cancelled: false });
             }
             moving += 1;
             changed = true;
@@ -545,15 +545,15 @@ impl ClusterState {
 
     /// Returns the replicas that should vote in the meta group, when `now` vote.
     pub fn meta_voters(&self, now: &BTreeSet<ReplicaNumber>) -> BTreeSet<ReplicaNumber> {
-        let stays = |life| matches!(life, Life::Member | Life::Draining);
-        let mut candidates: Vec<(&NodeName, &Node)> =
+        let stays = |life| matches!(life, NodeLifecycle::Member | NodeLifecycle::Draining);
+        let mut candidates: Vec<(&NodeName, &NodeRecord)> =
             self.members.iter().filter(|(_, node)| stays(node.life)).collect();
         let count = voters_of(candidates.len());
         // Present voters stay. Of the others, those that will stay longest come first.
         candidates.sort_by_key(|(name, node)| {
-            (!now.contains(&node.meta), node.life != Life::Member, (*name).clone())
+            (!now.contains(&node.meta), node.life != NodeLifecycle::Member, (*name).clone())
         });
-        let mut chosen: Vec<&Node> = Vec::new();
+        let mut chosen: Vec<&NodeRecord> = Vec::new();
         for only_new_zones in [true, false] {
             for (_, node) in &candidates {
                 let is_chosen = chosen.iter().any(|other| other.meta == node.meta);
@@ -570,13 +570,14 @@ impl ClusterState {
     /// Returns the meta group's replicas: one on every member. A node that leaves keeps its replica
     /// until it has given its shards away.
     pub fn meta_replicas(&self) -> Replicas {
-        let stays = |(name, _): &(&NodeName, &Node)| !self.has_gone(name);
+        let stays = |(name, _): &(&NodeName, &NodeRecord)| !self.has_gone(name);
         self.members.iter().filter(stays).map(|(name, node)| (node.meta, name.clone())).collect()
     }
 
     /// True if a node that leaves, or is lost, has no shards.
     pub fn has_gone(&self, name: &NodeName) -> bool {
-        let leaves = |node: &Node| matches!(node.life, Life::Leaving | Life::Lost);
+        let leaves =
+            |node: &NodeRecord| matches!(node.life, NodeLifecycle::Leaving | NodeLifecycle::Lost);
         self.members.get(name).is_some_and(leaves)
             && !self.numbered().any(|(_, shard)| shard.names(name))
     }
@@ -616,7 +617,8 @@ impl ClusterState {
     /// True if every shard is in its planned place, no node is leaving, and no shard is being
     /// split.
     pub fn is_settled(&self) -> bool {
-        let leaves = |node: &Node| matches!(node.life, Life::Leaving | Life::Lost);
+        let leaves =
+            |node: &NodeRecord| matches!(node.life, NodeLifecycle::Leaving | NodeLifecycle::Lost);
         let at_home = |(id, shard): (ShardId, &Shard)| {
             let here: BTreeSet<_> = shard.voters.values().collect();
             let planned = self.planned(id).iter().collect();
@@ -666,7 +668,7 @@ impl Shard {
     }
 }
 
-impl Change {
+impl ReplicaChange {
     /// True if nothing of the change is left to do, or to undo, in a group with these replicas.
     fn is_over(&self, voters: &Replicas, learners: &Replicas) -> bool {
         let there = |replica: ReplicaNumber| {

@@ -51,8 +51,8 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::{
-    Change, Command, CopiedRow, History, Outcome, Split, TtlSeconds, Txn, TxnAnswer, TxnOutcome,
-    TxnStep,
+    Change, ChangeLogUpdate, Command, CopiedRow, Outcome, Split, TtlSeconds, Txn, TxnOutcome,
+    TxnStep, TxnStepResult,
 };
 use crate::types::{Key, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -107,7 +107,7 @@ const OUTCOME_RETRY_TOO_LARGE: u8 = 15;
 /// Bytes that encode no proposal or outcomes of this version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0} bytes that are no commands of a version that this program reads")]
-pub struct Malformed(usize);
+pub struct DecodeError(usize);
 
 /// The commands of one entry of the log, encoded. Cheap to clone. Unchecked until [`Self::decode`].
 #[derive(Clone, PartialEq, Eq)]
@@ -145,9 +145,9 @@ impl Proposal {
     ///
     /// # Errors
     ///
-    /// [`Malformed`].
-    pub fn decode(&self) -> Result<(Timestamp, Vec<Command>), Malformed> {
-        self.read().ok_or(Malformed(self.0.len()))
+    /// [`DecodeError`].
+    pub fn decode(&self) -> Result<(Timestamp, Vec<Command>), DecodeError> {
+        self.read().ok_or(DecodeError(self.0.len()))
     }
 
     fn read(&self) -> Option<(Timestamp, Vec<Command>)> {
@@ -305,7 +305,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Split(step) => put_split(buffer, step),
         Change::Txn(txn) => txn.put(buffer),
         Change::TxnStep(step) => step.put(buffer),
-        Change::History(History { from, expiring, is_whole }) => {
+        Change::History(ChangeLogUpdate { from, expiring, is_whole }) => {
             put_varint(buffer, *from);
             buffer.push((*is_whole).into());
             put_keys(buffer, expiring);
@@ -380,14 +380,14 @@ fn keys(cursor: &mut Cursor<'_>) -> Option<Vec<Key>> {
     Some(keys)
 }
 
-fn history(cursor: &mut Cursor<'_>) -> Option<History> {
+fn history(cursor: &mut Cursor<'_>) -> Option<ChangeLogUpdate> {
     let from = cursor.varint()?;
     let is_whole = match cursor.u8()? {
         0 => false,
         1 => true,
         _ => return None,
     };
-    Some(History { from, expiring: keys(cursor)?, is_whole })
+    Some(ChangeLogUpdate { from, expiring: keys(cursor)?, is_whole })
 }
 
 fn ttl(cursor: &mut Cursor<'_>) -> Option<TtlSeconds> {
@@ -450,8 +450,8 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
 ///
 /// # Errors
 ///
-/// [`Malformed`].
-pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, Malformed> {
+/// [`DecodeError`].
+pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, DecodeError> {
     let read = || {
         let mut cursor = Cursor::new(bytes);
         if cursor.u8()? != VERSION {
@@ -463,7 +463,7 @@ pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, Malformed> {
         }
         cursor.is_empty().then_some(outcomes)
     };
-    read().ok_or(Malformed(bytes.len()))
+    read().ok_or(DecodeError(bytes.len()))
 }
 
 fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
@@ -485,7 +485,7 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
             deleted: u32::try_from(cursor.varint()?).ok()?,
             upto: Version(cursor.varint()?),
         },
-        OUTCOME_TXN_STEP => Outcome::TxnStep(Box::new(TxnAnswer::read(cursor)?)),
+        OUTCOME_TXN_STEP => Outcome::TxnStep(Box::new(TxnStepResult::read(cursor)?)),
         OUTCOME_LOCKED => Outcome::Locked,
         OUTCOME_DEFERRED => Outcome::Deferred,
         OUTCOME_TOO_LARGE => Outcome::TooLarge,
@@ -551,7 +551,7 @@ mod tests {
             any::<u64>().prop_map(|id| Command { change: Change::Check { id }, request_id: None }),
             (any::<u64>(), any::<bool>(), proptest::collection::vec(keys(), 0..3)).prop_map(
                 |(from, is_whole, expiring)| {
-                    let change = Change::History(History { from, expiring, is_whole });
+                    let change = Change::History(ChangeLogUpdate { from, expiring, is_whole });
                     Command { change, request_id: None }
                 }
             ),

@@ -4,7 +4,7 @@ use crate::types::Key;
 
 /// Changes what a shard keeps of its past. The first one begins its history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct History {
+pub struct ChangeLogUpdate {
     /// The number of the oldest change to keep.
     pub from: u64,
     /// Keys from before the history that will expire.
@@ -13,7 +13,7 @@ pub struct History {
     pub is_whole: bool,
 }
 
-impl History {
+impl ChangeLogUpdate {
     /// Returns the bytes of its keys.
     pub fn size_bytes(&self) -> usize {
         self.expiring.iter().map(|key| key.as_bytes().len()).sum()

@@ -9,18 +9,20 @@ mod split;
 mod txn;
 mod txn_step;
 
-pub use self::encoding::{Malformed, Proposal, decode_outcomes, encode_outcomes};
-pub use self::history::History;
+pub use self::encoding::{DecodeError, Proposal, decode_outcomes, encode_outcomes};
+pub use self::history::ChangeLogUpdate;
 pub use self::split::{CopiedRow, Split};
 pub use self::txn::{
-    Condition, Found, Obstacle, Operation, OperationResult, Test, Txn, TxnOutcome,
+    Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
 };
 pub use self::txn_step::{
-    Commit, Decided, Foreseen, Prepare, Rest, TxnAnswer, TxnId, TxnStep, Vote, Votes,
+    Commit, CommitDecision, ParticipantResults, Prepare, PrepareNumber, PrepareNumbers,
+    PreparedResult, TxnId, TxnStep, TxnStepResult,
 };
 #[doc(hidden)]
 pub use self::txn_step::{put_votes, read_votes};
 
+pub use crate::compat::command::*;
 use crate::types::{Key, RequestId, Value, Version};
 
 /// Seconds until a key expires, at least 1.
@@ -109,7 +111,7 @@ pub enum Change {
     /// Takes a step of a split.
     Split(Split),
     /// Changes what the shard keeps of its past.
-    History(History),
+    History(ChangeLogUpdate),
     /// Marks the log position at which every replica hashes its state for a consistency check.
     /// Like [`Self::Tick`], it changes only the clock. Needs cluster version 3.
     Check {
@@ -184,7 +186,7 @@ pub enum Outcome {
     /// The transaction is over.
     Txn(Box<TxnOutcome>),
     /// The answer to a step of a transaction over several shards.
-    TxnStep(Box<TxnAnswer>),
+    TxnStep(Box<TxnStepResult>),
     /// A transaction over several shards has locked a key of the command; nothing changed.
     Locked,
     /// The condition did not hold; nothing changed.

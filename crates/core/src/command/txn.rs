@@ -38,12 +38,12 @@ pub struct Condition {
     /// The key.
     pub key: Key,
     /// The test that it must pass.
-    pub test: Test,
+    pub test: Predicate,
 }
 
 /// A test of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Test {
+pub enum Predicate {
     /// The key has this version. [`Version::ABSENT`]: it does not exist.
     Version(Version),
     /// The key exists, or it does not.
@@ -102,13 +102,13 @@ pub enum TxnOutcome {
         /// Its position in the list that was chosen.
         operation: u32,
         /// The reason.
-        why: Obstacle,
+        why: OperationError,
     },
 }
 
 /// A reason for which an operation is not possible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum OperationError {
     /// The value is no JSON integer of 64 bits.
     NoInteger,
     /// The sum does not fit into 64 bits.
@@ -125,7 +125,7 @@ pub enum OperationResult {
     /// The key is absent. True if it was there before.
     Delete(bool),
     /// The key as it was before the transaction.
-    Get(Option<Found>),
+    Get(Option<FoundValue>),
     /// The number is stored.
     Add {
         /// The sum.
@@ -137,7 +137,7 @@ pub enum OperationResult {
 
 /// A key that was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct FoundValue {
     /// Its value.
     pub value: Value,
     /// Its version.
@@ -162,7 +162,8 @@ const REFUSED: u8 = 0;
 const HELD: u8 = 1;
 const NOT_HELD: u8 = 2;
 
-const OBSTACLES: [Obstacle; 3] = [Obstacle::NoInteger, Obstacle::Overflow, Obstacle::TooLarge];
+const OBSTACLES: [OperationError; 3] =
+    [OperationError::NoInteger, OperationError::Overflow, OperationError::TooLarge];
 
 const STORED: u8 = 1;
 const DELETED: u8 = 2;
@@ -197,8 +198,8 @@ impl Txn {
     /// Bytes of keys and values.
     pub fn size_bytes(&self) -> usize {
         let tests = self.conditions.iter().map(|condition| match &condition.test {
-            Test::Value(value) => value.bytes().len(),
-            Test::Version(_) | Test::Exists(_) => 0,
+            Predicate::Value(value) => value.bytes().len(),
+            Predicate::Version(_) | Predicate::Exists(_) => 0,
         });
         let values = self.operations.iter().chain(&self.otherwise).map(|operation| {
             if let Operation::Put { value, .. } = operation { value.bytes().len() } else { 0 }
@@ -222,12 +223,12 @@ impl Txn {
         for Condition { key, test } in &self.conditions {
             put_slice(buffer, key.as_bytes());
             match test {
-                Test::Version(version) => {
+                Predicate::Version(version) => {
                     buffer.push(VERSION);
                     put_varint(buffer, version.0);
                 }
-                Test::Exists(exists) => buffer.extend_from_slice(&[EXISTS, (*exists).into()]),
-                Test::Value(value) => {
+                Predicate::Exists(exists) => buffer.extend_from_slice(&[EXISTS, (*exists).into()]),
+                Predicate::Value(value) => {
                     buffer.push(VALUE);
                     put_value(buffer, value);
                 }
@@ -248,9 +249,9 @@ impl Txn {
         for _ in 0..cursor.varint()? {
             let key = read_key(cursor)?;
             let test = match cursor.u8()? {
-                VERSION => Test::Version(Version(cursor.varint()?)),
-                EXISTS => Test::Exists(cursor.u8()? != 0),
-                VALUE => Test::Value(read_value(bytes, cursor)?),
+                VERSION => Predicate::Version(Version(cursor.varint()?)),
+                EXISTS => Predicate::Exists(cursor.u8()? != 0),
+                VALUE => Predicate::Value(read_value(bytes, cursor)?),
                 _ => return None,
             };
             conditions.push(Condition { key, test });
@@ -364,7 +365,7 @@ impl TxnOutcome {
             REFUSED => {
                 let succeeded = cursor.u8()? != 0;
                 let operation = u32::try_from(cursor.varint()?).ok()?;
-                let why = Obstacle::of_tag(cursor.u8()?)?;
+                let why = OperationError::of_tag(cursor.u8()?)?;
                 return Some(Self::Refused { succeeded, operation, why });
             }
             HELD => true,
@@ -383,7 +384,7 @@ impl TxnOutcome {
     }
 }
 
-impl Obstacle {
+impl OperationError {
     /// The byte that stands for it.
     pub(super) fn tag(self) -> u8 {
         let position = OBSTACLES.iter().position(|other| *other == self).unwrap_or_default();
@@ -406,7 +407,7 @@ impl OperationResult {
             }
             Self::Delete(deleted) => buffer.extend_from_slice(&[DELETED, (*deleted).into()]),
             Self::Get(None) => buffer.push(NOTHING),
-            Self::Get(Some(Found { value, version, lives_ms })) => {
+            Self::Get(Some(FoundValue { value, version, lives_ms })) => {
                 buffer.push(FOUND);
                 put_varint(buffer, version.0);
                 put_varint(buffer, lives_ms.unwrap_or(0));
@@ -431,7 +432,7 @@ impl OperationResult {
                 let lives_ms = Some(cursor.varint()?).filter(|lives| *lives > 0);
                 let kind = cursor.u8()?;
                 let value = value(kind, Bytes::copy_from_slice(cursor.slice()?))?;
-                Self::Get(Some(Found { value, version, lives_ms }))
+                Self::Get(Some(FoundValue { value, version, lives_ms }))
             }
             ADDED => Self::Add {
                 sum: i64::from_le_bytes(cursor.u64()?.to_le_bytes()),
@@ -496,9 +497,9 @@ pub(super) mod tests {
 
     pub(in crate::command) fn transactions() -> impl Strategy<Value = Txn> {
         let test = prop_oneof![
-            any::<u64>().prop_map(|version| Test::Version(Version(version))),
-            any::<bool>().prop_map(Test::Exists),
-            values().prop_map(Test::Value),
+            any::<u64>().prop_map(|version| Predicate::Version(Version(version))),
+            any::<bool>().prop_map(Predicate::Exists),
+            values().prop_map(Predicate::Value),
         ];
         let condition = (keys(), test).prop_map(|(key, test)| Condition { key, test });
         let conditions = prop::collection::vec(condition, 0..4);
@@ -514,7 +515,7 @@ pub(super) mod tests {
 
     pub(in crate::command) fn results() -> impl Strategy<Value = OperationResult> {
         let found = (values(), any::<u64>(), any::<Option<u64>>());
-        let found = found.prop_map(|(value, version, lives_ms)| Found {
+        let found = found.prop_map(|(value, version, lives_ms)| FoundValue {
             value,
             version: Version(version),
             lives_ms: lives_ms.filter(|lives| *lives > 0),

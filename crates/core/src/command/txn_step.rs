@@ -27,7 +27,7 @@
 
 use bytes::Bytes;
 
-use super::txn::{Obstacle, OperationResult, Txn, TxnOutcome};
+use super::txn::{OperationError, OperationResult, Txn, TxnOutcome};
 use crate::types::ShardId;
 use crate::util::coding::{Cursor, put_varint};
 use crate::util::time::Timestamp;
@@ -37,13 +37,13 @@ use crate::util::time::Timestamp;
 pub struct TxnId(pub u128);
 
 /// The number that a shard gives to a transaction that it has prepared. It gives out each one once.
-pub type Vote = u64;
+pub type PrepareNumber = u64;
 
 /// The votes of the shards that have prepared a transaction.
-pub type Votes = Vec<(ShardId, Vote)>;
+pub type PrepareNumbers = Vec<(ShardId, PrepareNumber)>;
 
 /// The result of an operation, or the reason why it is not possible.
-pub type Foreseen = Result<OperationResult, Obstacle>;
+pub type PreparedResult = Result<OperationResult, OperationError>;
 
 /// See the [module](self).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub enum TxnStep {
         /// The transaction.
         id: TxnId,
         /// The decision; `None`: it is aborted.
-        decided: Option<Decided>,
+        decided: Option<CommitDecision>,
     },
     /// Asks the home for the decision.
     Settle {
@@ -100,16 +100,16 @@ pub struct Commit {
     /// The fingerprint of the whole transaction, by which a repeat is known.
     pub fingerprint: [u8; 16],
     /// The votes of all other shards.
-    pub votes: Votes,
+    pub votes: PrepareNumbers,
     /// The conditions and operations on keys of the home.
     pub part: Txn,
     /// The parts of the other shards, as they were prepared.
-    pub rest: Rest,
+    pub rest: ParticipantResults,
 }
 
 /// The parts of the other shards. With them the home knows the outcome of the whole transaction.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Rest {
+pub struct ParticipantResults {
     /// The positions of the home's conditions in the whole transaction.
     pub conditions: Vec<u32>,
     /// The positions of conditions that do not hold in other shards.
@@ -117,29 +117,29 @@ pub struct Rest {
     /// Most bytes that the home's gets may find, for each list.
     pub room: [u64; 2],
     /// Both lists of the whole transaction. `None` stands for an operation of the home.
-    pub lists: [Vec<Option<Foreseen>>; 2],
+    pub lists: [Vec<Option<PreparedResult>>; 2],
 }
 
 /// The decision about a transaction that has committed, for one shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Decided {
+pub struct CommitDecision {
     /// True if all conditions held.
     pub succeeded: bool,
     /// The vote of the shard.
-    pub vote: Vote,
+    pub vote: PrepareNumber,
 }
 
 /// The answer to a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TxnAnswer {
+pub enum TxnStepResult {
     /// The keys are locked.
     Prepared {
         /// The vote of the shard.
-        vote: Vote,
+        vote: PrepareNumber,
         /// The positions of conditions that do not hold, in the part.
         failed: Vec<u32>,
         /// The results that each list of the part will have.
-        lists: [Vec<Foreseen>; 2],
+        lists: [Vec<PreparedResult>; 2],
     },
     /// The home has answered the transaction.
     Answered {
@@ -161,7 +161,7 @@ pub enum TxnAnswer {
         /// True if all conditions held; `None`: the transaction is aborted.
         succeeded: Option<bool>,
         /// The votes with which it was committed.
-        votes: Votes,
+        votes: PrepareNumbers,
     },
     /// The step was taken, now or before.
     Done,
@@ -279,7 +279,7 @@ impl TxnStep {
                 fingerprint: cursor.bytes(16)?.try_into().ok()?,
                 votes: read_votes(cursor)?,
                 part: Txn::read(bytes, cursor)?,
-                rest: Rest {
+                rest: ParticipantResults {
                     conditions: read_positions(cursor)?,
                     failed: read_positions(cursor)?,
                     room: [cursor.varint()?, cursor.varint()?],
@@ -288,7 +288,7 @@ impl TxnStep {
             }),
             FINISH => {
                 let (decision, vote) = (read_decision(cursor)?, cursor.varint()?);
-                let decided = picked(decision).map(|succeeded| Decided { succeeded, vote });
+                let decided = picked(decision).map(|succeeded| CommitDecision { succeeded, vote });
                 Self::Finish { id, decided }
             }
             SETTLE => Self::Settle { id, not_after: read_time(cursor)? },
@@ -297,7 +297,7 @@ impl TxnStep {
     }
 }
 
-impl TxnAnswer {
+impl TxnStepResult {
     /// Adds the bytes of the answer to `buffer`.
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
         match self {
@@ -357,7 +357,7 @@ impl TxnAnswer {
 
 /// Adds votes to `buffer`.
 #[doc(hidden)]
-pub fn put_votes(buffer: &mut Vec<u8>, votes: &[(ShardId, Vote)]) {
+pub fn put_votes(buffer: &mut Vec<u8>, votes: &[(ShardId, PrepareNumber)]) {
     put_varint(buffer, votes.len() as u64);
     for (shard, vote) in votes {
         put_varint(buffer, shard.0.into());
@@ -367,7 +367,7 @@ pub fn put_votes(buffer: &mut Vec<u8>, votes: &[(ShardId, Vote)]) {
 
 /// Reads what [`put_votes`] wrote.
 #[doc(hidden)]
-pub fn read_votes(cursor: &mut Cursor<'_>) -> Option<Votes> {
+pub fn read_votes(cursor: &mut Cursor<'_>) -> Option<PrepareNumbers> {
     many(cursor, |cursor| Some((read_shard(cursor)?, cursor.varint()?)))
 }
 
@@ -419,7 +419,7 @@ fn picked(decision: u8) -> Option<bool> {
     (decision != ABORTED).then_some(decision == OPERATIONS)
 }
 
-fn put_foreseen(buffer: &mut Vec<u8>, foreseen: &Foreseen) {
+fn put_foreseen(buffer: &mut Vec<u8>, foreseen: &PreparedResult) {
     match foreseen {
         Ok(result) => {
             buffer.push(RESULT);
@@ -429,15 +429,15 @@ fn put_foreseen(buffer: &mut Vec<u8>, foreseen: &Foreseen) {
     }
 }
 
-fn read_foreseen(tag: u8, cursor: &mut Cursor<'_>) -> Option<Foreseen> {
+fn read_foreseen(tag: u8, cursor: &mut Cursor<'_>) -> Option<PreparedResult> {
     match tag {
         RESULT => Some(Ok(OperationResult::read(cursor)?)),
-        OBSTACLE => Some(Err(Obstacle::of_tag(cursor.u8()?)?)),
+        OBSTACLE => Some(Err(OperationError::of_tag(cursor.u8()?)?)),
         _ => None,
     }
 }
 
-fn read_list(cursor: &mut Cursor<'_>) -> Option<Vec<Option<Foreseen>>> {
+fn read_list(cursor: &mut Cursor<'_>) -> Option<Vec<Option<PreparedResult>>> {
     many(cursor, |cursor| {
         Some(match cursor.u8()? {
             OF_HOME => None,
@@ -471,19 +471,19 @@ pub(super) mod tests {
         any::<u64>().prop_map(Timestamp::from_millis)
     }
 
-    fn all_votes() -> impl Strategy<Value = Votes> {
+    fn all_votes() -> impl Strategy<Value = PrepareNumbers> {
         vec((any::<u32>().prop_map(ShardId), any::<u64>()), 0..4)
     }
 
-    fn foreseen() -> impl Strategy<Value = Foreseen> {
-        prop_oneof![results().prop_map(Ok), Just(Err(Obstacle::Overflow))]
+    fn foreseen() -> impl Strategy<Value = PreparedResult> {
+        prop_oneof![results().prop_map(Ok), Just(Err(OperationError::Overflow))]
     }
 
-    fn rests() -> impl Strategy<Value = Rest> {
+    fn rests() -> impl Strategy<Value = ParticipantResults> {
         let list = || vec(prop::option::of(foreseen()), 0..4);
         let positions = || any::<Vec<u32>>();
         (positions(), positions(), any::<[u64; 2]>(), list(), list()).prop_map(
-            |(conditions, failed, room, operations, otherwise)| Rest {
+            |(conditions, failed, room, operations, otherwise)| ParticipantResults {
                 conditions,
                 failed,
                 room,
@@ -503,8 +503,8 @@ pub(super) mod tests {
                 TxnStep::Commit(Commit { id, age, not_after, fingerprint, votes, part, rest })
             },
         );
-        let decided =
-            (any::<bool>(), any::<u64>()).prop_map(|(succeeded, vote)| Decided { succeeded, vote });
+        let decided = (any::<bool>(), any::<u64>())
+            .prop_map(|(succeeded, vote)| CommitDecision { succeeded, vote });
         prop_oneof![
             prepare,
             commit,
@@ -515,19 +515,19 @@ pub(super) mod tests {
         ]
     }
 
-    pub(in crate::command) fn answers() -> impl Strategy<Value = TxnAnswer> {
+    pub(in crate::command) fn answers() -> impl Strategy<Value = TxnStepResult> {
         let lists = (vec(foreseen(), 0..4), vec(foreseen(), 0..4));
         prop_oneof![
             (any::<u64>(), any::<Vec<u32>>(), lists).prop_map(|(vote, failed, lists)| {
-                TxnAnswer::Prepared { vote, failed, lists: lists.into() }
+                TxnStepResult::Prepared { vote, failed, lists: lists.into() }
             }),
             (any::<bool>(), outcomes())
-                .prop_map(|(committed, outcome)| TxnAnswer::Answered { committed, outcome }),
-            times().prop_map(|clock| TxnAnswer::Late { clock }),
-            Just(TxnAnswer::Over),
+                .prop_map(|(committed, outcome)| TxnStepResult::Answered { committed, outcome }),
+            times().prop_map(|clock| TxnStepResult::Late { clock }),
+            Just(TxnStepResult::Over),
             (any::<Option<bool>>(), all_votes())
-                .prop_map(|(succeeded, votes)| TxnAnswer::Settled { succeeded, votes }),
-            Just(TxnAnswer::Done),
+                .prop_map(|(succeeded, votes)| TxnStepResult::Settled { succeeded, votes }),
+            Just(TxnStepResult::Done),
         ]
     }
 }

@@ -21,9 +21,10 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto;
 
 use super::metrics::{desc, family, labelled};
+pub use crate::compat::telemetry_engine::*;
 
 /// Returns the figures by name. Called when the metrics are read. Must not block for long.
-pub type Figures = Box<dyn Fn() -> BTreeMap<&'static str, f64> + Send + Sync>;
+pub type StatsSource = Box<dyn Fn() -> BTreeMap<&'static str, f64> + Send + Sync>;
 
 /// Families of figures that only grow while an engine is open: the figure, its counter, and the
 /// amount of the figure that counts as 1.
@@ -49,19 +50,19 @@ const COUNTERS: [(&str, &str, f64); 17] = [
 
 /// See the [module](self).
 pub struct EngineCollector {
-    figures: Figures,
-    counted: Mutex<BTreeMap<&'static str, Counted>>,
+    figures: StatsSource,
+    counted: Mutex<BTreeMap<&'static str, MonotonicCounter>>,
 }
 
 /// A figure that is shown as a counter.
 #[derive(Default)]
-struct Counted {
+struct MonotonicCounter {
     last: f64,
     /// The counts of closed engines, which the figures lack.
     closed: f64,
 }
 
-impl Counted {
+impl MonotonicCounter {
     /// Returns the count for the figure `now`. It never decreases, because readers would take that
     /// for a restart.
     fn up_to(&mut self, now: f64) -> f64 {
@@ -76,7 +77,7 @@ type Families = BTreeMap<(String, Option<&'static str>), Vec<proto::Metric>>;
 
 impl EngineCollector {
     /// Creates a collector of `figures`.
-    pub fn new(figures: Figures) -> Self {
+    pub fn new(figures: StatsSource) -> Self {
         Self { figures, counted: Mutex::default() }
     }
 }

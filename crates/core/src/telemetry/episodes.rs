@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+pub use crate::compat::telemetry_episodes::*;
 use parking_lot::Mutex;
 
 /// One state that comes and goes, such as a full disk.
@@ -25,11 +26,11 @@ pub struct Episode {
     quiet: Duration,
     /// Avoids the lock while all is well.
     open: AtomicBool,
-    met: Mutex<Option<Met>>,
+    met: Mutex<Option<OpenEpisode>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Met {
+struct OpenEpisode {
     times: u64,
     first: Instant,
     last: Instant,
@@ -37,7 +38,7 @@ struct Met {
 
 /// A finished episode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ended {
+pub struct EpisodeSummary {
     /// How often the state was met.
     pub times: u64,
     /// Time between the first and the last meeting.
@@ -57,7 +58,7 @@ impl Episode {
 
     /// Notes that the state was not met. Returns its end once. Costs one atomic load while all is
     /// well.
-    pub fn unmet(&self) -> Option<Ended> {
+    pub fn unmet(&self) -> Option<EpisodeSummary> {
         if !self.is_open() {
             return None;
         }
@@ -78,16 +79,19 @@ impl Episode {
             met.last = now;
             return false;
         }
-        *met = Some(Met { times: 1, first: now, last: now });
+        *met = Some(OpenEpisode { times: 1, first: now, last: now });
         true
     }
 
     /// Does the same as [`Self::unmet`] at `now`.
-    pub(super) fn unmet_at(&self, now: Instant) -> Option<Ended> {
+    pub(super) fn unmet_at(&self, now: Instant) -> Option<EpisodeSummary> {
         let mut met = self.met.lock();
         let over = met.take_if(|met| now.saturating_duration_since(met.last) >= self.quiet)?;
         self.open.store(false, Ordering::Relaxed);
-        Some(Ended { times: over.times, lasted: over.last.saturating_duration_since(over.first) })
+        Some(EpisodeSummary {
+            times: over.times,
+            lasted: over.last.saturating_duration_since(over.first),
+        })
     }
 }
 
@@ -117,7 +121,7 @@ mod tests {
         assert_eq!(episode.unmet_at(after(4)), None);
         assert!(!episode.met_at(after(4)));
         assert_eq!(episode.unmet_at(after(8)), None);
-        let ended = Ended { times: 2, lasted: Duration::from_secs(4) };
+        let ended = EpisodeSummary { times: 2, lasted: Duration::from_secs(4) };
         assert_eq!(episode.unmet_at(after(9)), Some(ended));
         assert!(episode.met_at(after(10)), "the next one begins");
     }

@@ -13,6 +13,7 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+pub use crate::compat::telemetry_health::*;
 use parking_lot::RwLock;
 use serde_json::{Map, Value};
 use tokio::sync::watch;
@@ -93,16 +94,16 @@ pub type Check = Box<dyn Fn() -> ComponentHealth + Send + Sync>;
 
 /// Returns a part's objection, in a clause without full stop; `None` when it has none. As cheap as
 /// a [`Check`].
-pub type Objection = Box<dyn Fn() -> Option<String> + Send + Sync>;
+pub type ReadinessCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The health of one server. Starts live and not ready.
 pub struct Health {
     accepting: AtomicBool,
     checks: RwLock<BTreeMap<String, Check>>,
     /// Reasons against requests.
-    unready: RwLock<Vec<Objection>>,
+    unready: RwLock<Vec<ReadinessCheck>>,
     /// Reasons why only a restart helps.
-    broken: RwLock<Vec<Objection>>,
+    broken: RwLock<Vec<ReadinessCheck>>,
     /// The readiness at the last check.
     readiness: watch::Sender<Status>,
     /// The reason why only a restart helps. It is never cleared.
@@ -137,12 +138,12 @@ impl Health {
     }
 
     /// Makes the server ready only while `objection` returns `None`.
-    pub fn ready_unless(&self, objection: Objection) {
+    pub fn ready_unless(&self, objection: ReadinessCheck) {
         self.unready.write().push(objection);
     }
 
     /// Makes the server broken once `objection` returns a reason. Then only a restart helps.
-    pub fn works_unless(&self, objection: Objection) {
+    pub fn works_unless(&self, objection: ReadinessCheck) {
         self.broken.write().push(objection);
     }
 
@@ -263,7 +264,7 @@ mod tests {
     }
 
     /// Returns an objection that holds while the flag is set.
-    fn while_set(flag: &Arc<AtomicBool>, why: &'static str) -> Objection {
+    fn while_set(flag: &Arc<AtomicBool>, why: &'static str) -> ReadinessCheck {
         let flag = Arc::clone(flag);
         Box::new(move || flag.load(Ordering::Acquire).then(|| why.to_owned()))
     }

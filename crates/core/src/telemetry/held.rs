@@ -6,7 +6,7 @@ use super::metrics::{counter, gauges, register};
 
 /// See the [module](self). Clones are handles to the same metrics.
 #[derive(Clone)]
-pub struct Held {
+pub struct OpenResources {
     connections: IntGaugeVec,
     streams: IntGaugeVec,
     watchers: IntGauge,
@@ -17,22 +17,22 @@ pub struct Held {
 }
 
 /// Something that is held open. It counts until it is dropped.
-pub struct Counted(IntGauge);
+pub struct OpenResourceGuard(IntGauge);
 
-impl Counted {
+impl OpenResourceGuard {
     fn new(gauge: IntGauge) -> Self {
         gauge.inc();
         Self(gauge)
     }
 }
 
-impl Drop for Counted {
+impl Drop for OpenResourceGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
-impl Held {
+impl OpenResources {
     /// Creates all metrics at zero.
     pub(super) fn new(registry: &Registry) -> Self {
         let help = "Open connections of callers and nodes, with and without TLS";
@@ -53,19 +53,19 @@ impl Held {
     }
 
     /// Counts a connection.
-    pub fn connection(&self, has_tls: bool) -> Counted {
+    pub fn connection(&self, has_tls: bool) -> OpenResourceGuard {
         let tls = if has_tls { "yes" } else { "no" };
-        Counted::new(self.connections.with_label_values(&[tls]))
+        OpenResourceGuard::new(self.connections.with_label_values(&[tls]))
     }
 
     /// Counts a session, scan or watch over `transport`: `grpc`, `rest`.
-    pub fn stream(&self, transport: &'static str) -> Counted {
-        Counted::new(self.streams.with_label_values(&[transport]))
+    pub fn stream(&self, transport: &'static str) -> OpenResourceGuard {
+        OpenResourceGuard::new(self.streams.with_label_values(&[transport]))
     }
 
     /// Counts a caller who waits for changes.
-    pub fn watcher(&self) -> Counted {
-        Counted::new(self.watchers.clone())
+    pub fn watcher(&self) -> OpenResourceGuard {
+        OpenResourceGuard::new(self.watchers.clone())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Shows what other parts count as metrics. The log counts its syncs by itself (`wal`), because it
 //! knows nothing of metrics. The server copies its counts here right before they are read. Counts
-//! and figures by a label ([`KeptCounters`], [`KeptGauges`]) are asked for instead.
+//! and figures by a label ([`ExternalCounters`], [`ExternalGauges`]) are asked for instead.
 
 use std::sync::Arc;
 
@@ -16,26 +16,26 @@ use super::metrics::{desc, family, labelled};
 /// the last shown bound count as above all. Values are whole numbers of a small unit; bounds and
 /// sum are shown in a larger one.
 #[derive(Clone)]
-pub struct KeptHistogram {
+pub struct ExternalHistogram {
     desc: Desc,
     units_in_one: f64,
     bounded: usize,
-    kept: Arc<Mutex<Kept>>,
+    kept: Arc<Mutex<HistogramState>>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct HistogramState {
     buckets: Vec<u64>,
     sum: u64,
 }
 
-impl Kept {
+impl HistogramState {
     fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 }
 
-impl KeptHistogram {
+impl ExternalHistogram {
     /// Creates an empty histogram with `bounded` buckets and one above. `units_in_one` counted
     /// units make one shown unit.
     pub(super) fn new(name_and_help: (&str, &str), units_in_one: f64, bounded: usize) -> Self {
@@ -47,7 +47,7 @@ impl KeptHistogram {
     pub fn set(&self, buckets: &[u64], sum: u64) {
         let mut kept = self.kept.lock();
         if buckets.iter().sum::<u64>() >= kept.count() {
-            *kept = Kept { buckets: buckets.to_vec(), sum };
+            *kept = HistogramState { buckets: buckets.to_vec(), sum };
         }
     }
 
@@ -71,7 +71,7 @@ impl KeptHistogram {
     }
 }
 
-impl Collector for KeptHistogram {
+impl Collector for ExternalHistogram {
     fn desc(&self) -> Vec<&Desc> {
         vec![&self.desc]
     }
@@ -84,13 +84,13 @@ impl Collector for KeptHistogram {
 }
 
 /// Counters that another part keeps, one for each value of a label. Values come and go.
-pub struct KeptCounters<F> {
+pub struct ExternalCounters<F> {
     desc: Desc,
     label: &'static str,
     read: F,
 }
 
-impl<F: Fn() -> Vec<(Arc<str>, u64)>> KeptCounters<F> {
+impl<F: Fn() -> Vec<(Arc<str>, u64)>> ExternalCounters<F> {
     /// Shows what `read` returns: the values of `label`, each with its count. Their number has to
     /// be bounded.
     pub fn new(name_and_help: (&str, &str), label: &'static str, read: F) -> Self {
@@ -98,7 +98,7 @@ impl<F: Fn() -> Vec<(Arc<str>, u64)>> KeptCounters<F> {
     }
 }
 
-impl<F: Fn() -> Vec<(Arc<str>, u64)> + Send + Sync> Collector for KeptCounters<F> {
+impl<F: Fn() -> Vec<(Arc<str>, u64)> + Send + Sync> Collector for ExternalCounters<F> {
     fn desc(&self) -> Vec<&Desc> {
         vec![&self.desc]
     }
@@ -117,16 +117,16 @@ impl<F: Fn() -> Vec<(Arc<str>, u64)> + Send + Sync> Collector for KeptCounters<F
 }
 
 /// Gauges that another part keeps: `N` families with one label, whose values come and go.
-pub struct KeptGauges<F, const N: usize> {
+pub struct ExternalGauges<F, const N: usize> {
     descs: [Desc; N],
     label: &'static str,
     read: F,
 }
 
 /// A value of the label, with its figure in each family that has one.
-type Figures<const N: usize> = (String, [Option<f64>; N]);
+type LabelValues<const N: usize> = (String, [Option<f64>; N]);
 
-impl<F: Fn() -> Vec<Figures<N>>, const N: usize> KeptGauges<F, N> {
+impl<F: Fn() -> Vec<LabelValues<N>>, const N: usize> ExternalGauges<F, N> {
     /// Shows what `read` returns: the values of `label`, each with its figures. Their number has to
     /// be bounded.
     pub fn new(names_and_help: [(&str, &str); N], label: &'static str, read: F) -> Self {
@@ -134,7 +134,9 @@ impl<F: Fn() -> Vec<Figures<N>>, const N: usize> KeptGauges<F, N> {
     }
 }
 
-impl<F: Fn() -> Vec<Figures<N>> + Send + Sync, const N: usize> Collector for KeptGauges<F, N> {
+impl<F: Fn() -> Vec<LabelValues<N>> + Send + Sync, const N: usize> Collector
+    for ExternalGauges<F, N>
+{
     fn desc(&self) -> Vec<&Desc> {
         self.descs.iter().collect()
     }
@@ -157,7 +159,7 @@ impl<F: Fn() -> Vec<Figures<N>> + Send + Sync, const N: usize> Collector for Kep
 
 #[cfg(test)]
 mod tests {
-    use super::KeptGauges;
+    use super::ExternalGauges;
     use crate::telemetry::Metrics;
 
     #[test]
@@ -166,7 +168,7 @@ mod tests {
         let rows =
             || vec![("7".to_owned(), [Some(1.5), None]), ("8".to_owned(), [Some(2.0), None])];
         let names = [("kvstore_a", "A figure"), ("kvstore_b", "Another one")];
-        metrics.register(Box::new(KeptGauges::new(names, "x", rows))).expect("free names");
+        metrics.register(Box::new(ExternalGauges::new(names, "x", rows))).expect("free names");
         let text = metrics.text(&|name: &str| names.iter().any(|(known, _)| *known == name));
         let expected = "# HELP kvstore_a A figure\n# TYPE kvstore_a gauge\n\
                         kvstore_a{x=\"7\"} 1.5\nkvstore_a{x=\"8\"} 2\n";

@@ -5,7 +5,7 @@
 //!
 //! An operation costs one lookup in an array and two relaxed atomic adds ([`Timings`]).
 //! `kvstore_operations_total` is read from the same cells. Callbacks set the values that other
-//! parts count when the metrics are read: gauges, and histograms ([`KeptHistogram`]).
+//! parts count when the metrics are read: gauges, and histograms ([`ExternalHistogram`]).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use prometheus::core::{Collector, Desc};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, proto};
 
-use super::held::Held;
-use super::kept::KeptHistogram;
+use super::held::OpenResources;
+use super::kept::ExternalHistogram;
 use super::process::ProcessCollector;
 use super::timings::Timings;
 
@@ -141,13 +141,13 @@ pub struct Metrics {
     /// Writes answered from the result of an earlier one with the same request id.
     pub dedup_hits: IntCounter,
     /// Time of each sync of the log to stable storage, in microseconds.
-    pub wal_fsync: KeptHistogram,
+    pub wal_fsync: ExternalHistogram,
     /// Writes that shared one sync.
-    pub wal_group_size: KeptHistogram,
+    pub wal_group_size: ExternalHistogram,
     /// Log lines lost because no destination accepted them.
     pub log_lines_dropped: IntCounter,
     /// Connections, streams and watches that are open.
-    pub held: Held,
+    pub held: OpenResources,
 }
 
 impl Default for Metrics {
@@ -170,9 +170,9 @@ impl Metrics {
             "hop",
         );
         let fsync = ("kvstore_wal_fsync_duration_seconds", "Time of a sync of the log");
-        let wal_fsync = KeptHistogram::new(fsync, 1e6, FSYNC_BOUNDED);
+        let wal_fsync = ExternalHistogram::new(fsync, 1e6, FSYNC_BOUNDED);
         let group_size = ("kvstore_wal_group_size", "Writes that shared one sync of the log");
-        let wal_group_size = KeptHistogram::new(group_size, 1.0, GROUP_BOUNDED);
+        let wal_group_size = ExternalHistogram::new(group_size, 1.0, GROUP_BOUNDED);
         for histogram in [&wal_fsync, &wal_group_size] {
             register(&registry, histogram);
         }
@@ -212,7 +212,7 @@ impl Metrics {
                 "Log lines lost because nobody took them",
             ),
             wal_group_size,
-            held: Held::new(&registry),
+            held: OpenResources::new(&registry),
             registry,
         };
         // Some names must exist from the beginning.

@@ -1,6 +1,6 @@
 //! The present state of a node for people: what it does now, and what is wrong with it.
 //!
-//! Metrics count since the start. Two [`Counts`] give the [`Pace`] of the time between them.
+//! Metrics count since the start. Two [`Counts`] give the [`RecentRates`] of the time between them.
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use crate::util::fs::Space;
 /// Operations that wait for changes. Their time says nothing about the node.
 const WAITING: [Op; 2] = [Op::Watch, Op::Poll];
 
-/// The part of the calls that were faster than [`Pace::p99`].
+/// The part of the calls that were faster than [`RecentRates::p99`].
 const MOST: f64 = 0.99;
 
 /// The newest look at a node.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Observed {
+pub struct Observation {
     /// The alarms, the most urgent first.
     pub alarms: Vec<Alarm>,
     /// How much it does, and how fast.
-    pub pace: Pace,
+    pub pace: RecentRates,
     /// The disk with its data; `None` if it stores nothing on disk.
     pub disk: Option<Space>,
     /// Shards that it leads.
@@ -29,7 +29,7 @@ pub struct Observed {
 
 /// Calls and syncs in a short time.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Pace {
+pub struct RecentRates {
     /// Calls in a second, without those that wait for changes.
     pub calls: f64,
     /// Those of them in a second that the node could not serve.
@@ -65,7 +65,7 @@ impl Counts {
 
     /// Returns the pace since `earlier`, which was `passed` ago.
     #[expect(clippy::cast_precision_loss, reason = "rates, for people")]
-    pub fn pace_since(&self, earlier: &Self, passed: Duration) -> Pace {
+    pub fn pace_since(&self, earlier: &Self, passed: Duration) -> RecentRates {
         let between = |now: &[u64], then: &[u64]| -> Vec<u64> {
             let then = then.iter().copied().chain(std::iter::repeat(0));
             now.iter().zip(then).map(|(now, then)| now.saturating_sub(then)).collect()
@@ -75,7 +75,7 @@ impl Counts {
         let rate = |count: u64| {
             if passed.is_zero() { 0.0 } else { count as f64 / passed.as_secs_f64() }
         };
-        Pace {
+        RecentRates {
             calls: rate(calls.iter().sum()),
             errors: rate(self.errors.saturating_sub(earlier.errors)),
             p99: quantile(&calls, MOST),
@@ -129,7 +129,7 @@ mod tests {
         record(Op::Put, Outcome::Error, 7);
         let before = Counts::new(&metrics, &[0, 5]);
         let still = before.pace_since(&before, Duration::from_secs(10));
-        assert_eq!(still, Pace::default());
+        assert_eq!(still, RecentRates::default());
         record(Op::Get, Outcome::Ok, 90);
         record(Op::Get, Outcome::Error, 10);
         // These have waited for a change, however long.

@@ -49,7 +49,7 @@ pub enum Measurements {
 
 /// The reason why there is no [`Reading`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ReadingError {
     /// No metric of this name.
     UnknownName,
     /// No series with these tags.
@@ -85,10 +85,12 @@ impl Metrics {
     }
 
     /// Returns one metric, summed over the series that carry all `tags` (name and value).
-    pub fn reading(&self, name: &str, tags: &[(&str, &str)]) -> Result<Reading, Refusal> {
+    pub fn reading(&self, name: &str, tags: &[(&str, &str)]) -> Result<Reading, ReadingError> {
         let families = self.gather();
-        let family =
-            families.iter().find(|family| family.name() == name).ok_or(Refusal::UnknownName)?;
+        let family = families
+            .iter()
+            .find(|family| family.name() == name)
+            .ok_or(ReadingError::UnknownName)?;
         let matches = |metric: &&Metric| {
             tags.iter().all(|(tag, value)| {
                 metric.get_label().iter().any(|pair| pair.name() == *tag && pair.value() == *value)
@@ -96,7 +98,7 @@ impl Metrics {
         };
         let series: Vec<&Metric> = family.get_metric().iter().filter(matches).collect();
         if series.is_empty() {
-            return Err(Refusal::UnknownTag);
+            return Err(ReadingError::UnknownTag);
         }
         let mut available_tags: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for pair in series.iter().flat_map(|metric| metric.get_label()) {
@@ -243,9 +245,9 @@ mod tests {
         let get = metrics.reading("kvstore_operations_total", &tags).expect("it exists");
         assert_eq!(get.measurements, Measurements::Count(3.0));
         assert!(get.available_tags.is_empty());
-        assert_eq!(metrics.reading("nothing", &[]), Err(Refusal::UnknownName));
+        assert_eq!(metrics.reading("nothing", &[]), Err(ReadingError::UnknownName));
         let unknown = metrics.reading("kvstore_operations_total", &[("op", "fly")]);
-        assert_eq!(unknown, Err(Refusal::UnknownTag));
+        assert_eq!(unknown, Err(ReadingError::UnknownTag));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::metrics::Op;
 use super::stages::Stages;
+pub use crate::compat::telemetry_slow::*;
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Most calls that are kept.
@@ -55,7 +56,7 @@ impl Subject {
 
 /// A call that is over.
 #[derive(Debug, Clone, Copy)]
-pub struct Finished {
+pub struct FinishedCall {
     /// The operation.
     pub op: Op,
     /// Its beginning.
@@ -81,9 +82,9 @@ pub struct SlowCall {
     pub began: Timestamp,
     /// Its time on this node.
     pub took: Duration,
-    /// See [`Finished::stages`].
+    /// See [`FinishedCall::stages`].
     pub stages: Option<Stages>,
-    /// See [`Finished::reason`].
+    /// See [`FinishedCall::reason`].
     pub reason: Option<&'static str>,
 }
 
@@ -96,13 +97,13 @@ pub struct SlowList {
     /// Seconds after `origin` at which a kept call is too old.
     outdated_at: AtomicU64,
     /// The slowest first.
-    kept: Mutex<Vec<Kept>>,
+    kept: Mutex<Vec<RetainedCalls>>,
     /// Calls from this time on get a line in the log.
     line_from: Option<Duration>,
     lines: Mutex<Lines>,
 }
 
-struct Kept {
+struct RetainedCalls {
     call: SlowCall,
     ended: Instant,
 }
@@ -143,7 +144,7 @@ impl SlowList {
 
     /// Notes a call. Keeps it if it is among the slowest, with the keys that `subject` names.
     #[inline]
-    pub fn note(&self, call: &Finished, subject: impl FnOnce() -> Subject) {
+    pub fn note(&self, call: &FinishedCall, subject: impl FnOnce() -> Subject) {
         if self.line_from.is_some_and(|least| call.took >= least) {
             self.tell(call);
         }
@@ -162,7 +163,7 @@ impl SlowList {
     }
 
     #[cold]
-    fn keep(&self, call: &Finished, subject: &Subject) {
+    fn keep(&self, call: &FinishedCall, subject: &Subject) {
         let ended = call.started + call.took;
         let mut kept = self.kept.lock();
         self.tidy(&mut kept, ended);
@@ -182,12 +183,12 @@ impl SlowList {
             reason: call.reason,
         };
         kept.truncate(KEPT_MAX - 1);
-        kept.insert(position, Kept { call, ended });
+        kept.insert(position, RetainedCalls { call, ended });
         self.tidy(&mut kept, ended);
     }
 
     /// Removes calls that are too old at `now`, and notes which calls are to be kept from here on.
-    fn tidy(&self, kept: &mut Vec<Kept>, now: Instant) {
+    fn tidy(&self, kept: &mut Vec<RetainedCalls>, now: Instant) {
         kept.retain(|kept| now.saturating_duration_since(kept.ended) < KEPT_FOR);
         let last = kept.last().filter(|_| kept.len() == KEPT_MAX);
         self.shortest.store(last.map_or(0, |last| nanos(last.call.took)), Ordering::Relaxed);
@@ -198,7 +199,7 @@ impl SlowList {
 
     /// Writes a line, unless there was one within the last second.
     #[cold]
-    fn tell(&self, call: &Finished) {
+    fn tell(&self, call: &FinishedCall) {
         let Some(passed_over) = self.lines.lock().next(call.started + call.took) else { return };
         let stage = |time: fn(&Stages) -> Duration| {
             call.stages.as_ref().map(|stages| tracing::field::debug(time(stages)))
@@ -235,7 +236,7 @@ mod tests {
     fn note(list: &SlowList, started: Instant, ms: u32) {
         let subject = Subject::of(&ms.to_string());
         let (op, took) = (Op::Put, MS * ms);
-        let call = Finished { op, started, took, stages: None, reason: None };
+        let call = FinishedCall { op, started, took, stages: None, reason: None };
         list.note(&call, || subject);
     }
 

@@ -7,7 +7,7 @@
 //! | `majority` | a majority has it on disk, so it is committed |
 //! | `apply` | the leader has applied it |
 //!
-//! All commands of an entry share its [`Passage`], which has the last three. So a command costs one
+//! All commands of an entry share its [`EntryTimings`], which has the last three. So a command costs one
 //! subtraction and two relaxed adds, without a lock or an allocation.
 //!
 //! A call learns the stages of the write that it has waited for from [`timed`]. The ticket of the
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::metrics::{desc, family, labelled};
 use super::timings::Timings;
+pub use crate::compat::telemetry_stages::*;
 
 /// The values of the label `stage`, in the order of the way.
 const NAMES: [&str; 4] = ["queue", "log", "majority", "apply"];
@@ -49,13 +50,13 @@ impl Stages {
 
 /// The way of one entry through the log.
 #[derive(Debug, Clone, Copy)]
-pub struct Passage {
+pub struct EntryTimings {
     taken: Instant,
     /// The queue is that of each command, so it is zero here.
     stages: Stages,
 }
 
-impl Passage {
+impl EntryTimings {
     /// An entry that the leader made at `taken`, and had on disk at `durable`. The group had
     /// committed it at `committed`, and the leader had applied it at `applied`.
     pub fn new(taken: Instant, durable: Instant, committed: Instant, applied: Instant) -> Self {
@@ -124,7 +125,7 @@ impl Default for StageTimings {
 
 impl StageTimings {
     /// Counts the commands of an entry. `queued` tells how many were queued at which moment.
-    pub fn count(&self, passage: &Passage, queued: impl Iterator<Item = (Instant, u64)>) {
+    pub fn count(&self, passage: &EntryTimings, queued: impl Iterator<Item = (Instant, u64)>) {
         let [queue, log, majority, apply] = &*self.timings;
         let mut all = 0;
         for (since, commands) in queued {
@@ -164,7 +165,7 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + MS * ms;
         for (durable, committed, log, majority, apply) in [(5, 9, 3, 4, 3), (9, 5, 7, 0, 3)] {
-            let passage = Passage::new(at(2), at(durable), at(committed), at(12));
+            let passage = EntryTimings::new(at(2), at(durable), at(committed), at(12));
             let stages = passage.stages_since(start);
             let expected = [2, log, majority, apply].map(|ms| MS * ms);
             assert_eq!([stages.queue, stages.log, stages.majority, stages.apply], expected);
@@ -178,7 +179,7 @@ mod tests {
         let queued = Instant::now();
         tokio::time::advance(MS * 20).await;
         let told = Stages { queue: MS, log: MS * 2, majority: MS * 3, apply: MS * 4 };
-        let stages = Passage::elsewhere(told).stages_since(queued);
+        let stages = EntryTimings::elsewhere(told).stages_since(queued);
         assert_eq!(stages, Stages { queue: MS * 11, ..told });
     }
 
@@ -205,7 +206,7 @@ mod tests {
         metrics.register(Box::new(timings.clone())).expect("the name is free");
         let start = Instant::now();
         let at = |ms| start + MS * ms;
-        let passage = Passage::new(at(8), at(12), at(28), at(29));
+        let passage = EntryTimings::new(at(8), at(12), at(28), at(29));
         timings.count(&passage, [(start, 2), (at(7), 1)].into_iter());
         let name = "kvstore_stage_duration_seconds";
         let text = metrics.text(&|known: &str| known == name);

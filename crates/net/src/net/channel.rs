@@ -33,7 +33,7 @@ pub async fn open(endpoint: &Endpoint, keep_alive: KeepAlive) -> Result<Channel,
     address.connect_with_connector(connector).await.map_err(|error| root(&error))
 }
 
-/// Speaks gRPC over `stream`, an open connection to `endpoint`. Calls fail with [`Over`] once it
+/// Speaks gRPC over `stream`, an open connection to `endpoint`. Calls fail with [`ChannelClosed`] once it
 /// has ended. tonic would open another connection, on which nobody has proven anything.
 pub async fn open_over<S>(
     endpoint: &Endpoint,
@@ -46,7 +46,7 @@ where
     let stream = Arc::new(Mutex::new(Some(stream)));
     let connector = service_fn(move |_| {
         let stream = stream.lock().take();
-        async move { stream.map(TokioIo::new).ok_or(Over) }
+        async move { stream.map(TokioIo::new).ok_or(ChannelClosed) }
     });
     let address = address(endpoint, keep_alive)?;
     address.connect_with_connector(connector).await.map_err(|error| root(&error))
@@ -55,7 +55,7 @@ where
 /// The connection of a channel has ended. The call was not sent.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("the connection has ended")]
-pub struct Over;
+pub struct ChannelClosed;
 
 fn address(endpoint: &Endpoint, keep_alive: KeepAlive) -> Result<transport::Endpoint, String> {
     let address = transport::Endpoint::from_shared(endpoint.url()).map_err(|error| root(&error))?;

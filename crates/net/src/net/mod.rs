@@ -9,6 +9,7 @@ mod client;
 mod endpoint;
 pub mod tls;
 
-pub use self::channel::{KeepAlive, Over, open, open_over, root};
+pub use self::channel::{ChannelClosed, KeepAlive, open, open_over, root};
 pub use self::client::{BackupFile, Client, Failure, Scan, Watch};
 pub use self::endpoint::{Endpoint, connect};
+pub use crate::compat::net::*;

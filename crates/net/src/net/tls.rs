@@ -31,11 +31,14 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
-pub use self::caller::{CallerSecurity, Connected, Credential, connect_as, operator_proof};
-pub use self::certificate::{Facts, facts};
+pub use self::caller::{CallerSecurity, ClientConnection, Credential, connect_as, operator_proof};
+pub use self::certificate::{CertificateInfo, facts};
 pub use self::dial::{Stream, channel_key, connect_secured, key_of, speaks_no_tls};
-pub use self::issue::{Authority, Issued, Subject};
-pub use self::node::{Expected, NodeFiles, NodeSecurity, PEER_PROTOCOL, SECRETS_MAX, is_of_node};
+pub use self::issue::{Authority, IssuedCertificate, Subject};
+pub use self::node::{
+    NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, SECRETS_MAX, is_of_node,
+};
+pub use crate::compat::net_tls::*;
 
 /// Name of the file with the certificates of CAs.
 pub const CA: &str = "ca.crt";
@@ -61,7 +64,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The reason why a security directory cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {why}", path.display())]
-pub struct Unfit {
+pub struct SecurityDirError {
     /// The file or directory.
     pub path: PathBuf,
     /// The reason, and what to do.
@@ -88,8 +91,9 @@ impl fmt::Debug for Files {
 
 impl Files {
     /// Reads `directory`. Blocks.
-    pub fn read(directory: &Path) -> Result<Self, Unfit> {
-        let unfit = |path: PathBuf, error: io::Error| Unfit { path, why: error.to_string() };
+    pub fn read(directory: &Path) -> Result<Self, SecurityDirError> {
+        let unfit =
+            |path: PathBuf, error: io::Error| SecurityDirError { path, why: error.to_string() };
         std::fs::read_dir(directory).map_err(|error| unfit(directory.to_owned(), error))?;
         let read = |name: &str| {
             let path = directory.join(name);
@@ -97,9 +101,10 @@ impl Files {
             match File::open(&path)
                 .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
             {
-                Ok(_) if bytes.len() as u64 > FILE_BYTES_MAX => {
-                    Err(Unfit { path, why: format!("has more than {FILE_BYTES_MAX} bytes") })
-                }
+                Ok(_) if bytes.len() as u64 > FILE_BYTES_MAX => Err(SecurityDirError {
+                    path,
+                    why: format!("has more than {FILE_BYTES_MAX} bytes"),
+                }),
                 Ok(_) => Ok(Some(bytes)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
                 Err(error) => Err(unfit(path, error)),
@@ -116,12 +121,12 @@ impl Files {
         })
     }
 
-    fn unfit(&self, name: &str, why: impl fmt::Display) -> Unfit {
-        Unfit { path: self.directory.join(name), why: why.to_string() }
+    fn unfit(&self, name: &str, why: impl fmt::Display) -> SecurityDirError {
+        SecurityDirError { path: self.directory.join(name), why: why.to_string() }
     }
 
     /// The certificates of `ca.crt`; `None` without that file.
-    fn authorities(&self) -> Result<Option<Arc<RootCertStore>>, Unfit> {
+    fn authorities(&self) -> Result<Option<Arc<RootCertStore>>, SecurityDirError> {
         let Some(pem) = &self.ca else { return Ok(None) };
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates(CA, pem)? {
@@ -131,7 +136,11 @@ impl Files {
         Ok(Some(Arc::new(roots)))
     }
 
-    fn certificates(&self, name: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Unfit> {
+    fn certificates(
+        &self,
+        name: &str,
+        pem: &[u8],
+    ) -> Result<Vec<CertificateDer<'static>>, SecurityDirError> {
         let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
         match read {
             Ok(all) if all.is_empty() => Err(self.unfit(name, "has no certificate in PEM")),
@@ -141,7 +150,7 @@ impl Files {
     }
 
     /// The own certificate, with those between it and the CA, and its key. `None` without both.
-    fn identity(&self) -> Result<Option<Identity>, Unfit> {
+    fn identity(&self) -> Result<Option<Identity>, SecurityDirError> {
         let (certificate, key) = match (&self.certificate, &self.key) {
             (None, None) => return Ok(None),
             (Some(_), None) => return Err(self.unfit(KEY, "is missing beside tls.crt")),
@@ -165,12 +174,12 @@ impl Files {
     }
 
     /// The facts of the own certificate; `None` if there is none.
-    pub fn certificate(&self) -> Result<Option<Facts>, Unfit> {
+    pub fn certificate(&self) -> Result<Option<CertificateInfo>, SecurityDirError> {
         Ok(self.identity()?.map(|identity| identity.facts))
     }
 
     /// The facts of all certificates, each with its file.
-    pub fn inspect(&self) -> Result<Vec<(PathBuf, Facts)>, Unfit> {
+    pub fn inspect(&self) -> Result<Vec<(PathBuf, CertificateInfo)>, SecurityDirError> {
         let mut found = Vec::new();
         if let Some(pem) = &self.ca {
             for certificate in self.certificates(CA, pem)? {
@@ -184,13 +193,13 @@ impl Files {
     }
 
     /// The lines of `cluster-secret` that are not empty.
-    fn secrets(&self) -> Result<Vec<String>, Unfit> {
+    fn secrets(&self) -> Result<Vec<String>, SecurityDirError> {
         let text = self.text(SECRET, self.secret.as_deref())?;
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         Ok(lines.map(str::to_owned).collect())
     }
 
-    fn text<'a>(&self, name: &str, bytes: Option<&'a [u8]>) -> Result<&'a str, Unfit> {
+    fn text<'a>(&self, name: &str, bytes: Option<&'a [u8]>) -> Result<&'a str, SecurityDirError> {
         std::str::from_utf8(bytes.unwrap_or_default()).map_err(|_| self.unfit(name, "is not UTF-8"))
     }
 }
@@ -204,7 +213,7 @@ pub fn is_host(host: &str) -> bool {
 struct Identity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    facts: Facts,
+    facts: CertificateInfo,
 }
 
 /// The cryptography of all connections. rustls has no default in a build with two providers.

@@ -24,10 +24,10 @@
 mod receive;
 mod send;
 
-pub(super) use self::receive::{Receiving, Transfer};
-pub(super) use self::send::Sending;
+pub(super) use self::receive::{IncomingTransfers, Transfer};
+pub(super) use self::send::OutgoingTransfers;
 
-use super::refusal::{Reason, Refusal};
+use super::refusal::{PeerRejection, Reason};
 
 /// Most transfers at a time, in each direction.
 const TRANSFERS_MAX: usize = 2;
@@ -45,7 +45,7 @@ const FILES_MAX: usize = 100_000;
 const NAME_BYTES_MAX: usize = 128;
 
 /// Refuses a name that could lead out of the directory, or that no engine uses.
-fn check_name(name: &str) -> Result<(), Refusal> {
+fn check_name(name: &str) -> Result<(), PeerRejection> {
     let plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     if plain && (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') {
         return Ok(());
@@ -54,7 +54,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
     let message = format!(
         "a file named {shown:?} is not taken; a name has 1 to {NAME_BYTES_MAX} characters of A-Z a-z 0-9 . _ - and does not begin with a dot"
     );
-    Err(Refusal::new(Reason::BadFile, message))
+    Err(PeerRejection::new(Reason::BadFile, message))
 }
 
 #[cfg(test)]

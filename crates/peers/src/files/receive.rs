@@ -22,7 +22,7 @@ use crate::proto::raft::{
     Chunk, Complete, Done, FileInfo, FileList, SendFilesRequest, Wanted, send_files_request,
     send_files_response,
 };
-use crate::refusal::{Reason, Refusal};
+use crate::refusal::{PeerRejection, Reason};
 use crate::transport::Receiver;
 use crate::util::fs::{File, FileSystem};
 
@@ -41,7 +41,7 @@ const READ_BYTES: usize = 1 << 20;
 
 /// The transfers that come in.
 #[derive(Debug)]
-pub(crate) struct Receiving {
+pub(crate) struct IncomingTransfers {
     fs: Arc<dyn FileSystem>,
     permits: Arc<Semaphore>,
     running: Mutex<HashSet<Key>>,
@@ -51,20 +51,20 @@ pub(crate) struct Receiving {
 type Key = (NodeName, Bytes);
 
 /// The slot of a transfer. Dropping it frees the slot.
-struct Place {
-    receiving: Arc<Receiving>,
+struct TransferSlot {
+    receiving: Arc<IncomingTransfers>,
     key: Key,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for Place {
+impl Drop for TransferSlot {
     fn drop(&mut self) {
         self.receiving.running.lock().remove(&self.key);
         self.receiving.ended.notify_waiters();
     }
 }
 
-impl Receiving {
+impl IncomingTransfers {
     pub(crate) fn new(fs: Arc<dyn FileSystem>) -> Arc<Self> {
         Arc::new(Self {
             fs,
@@ -74,8 +74,8 @@ impl Receiving {
         })
     }
 
-    async fn place(self: &Arc<Self>, key: Key) -> Result<Arc<Place>, Refusal> {
-        let busy = |message: String| Refusal::new(Reason::Busy, message);
+    async fn place(self: &Arc<Self>, key: Key) -> Result<Arc<TransferSlot>, PeerRejection> {
+        let busy = |message: String| PeerRejection::new(Reason::Busy, message);
         let turn = async {
             loop {
                 let ended = self.ended.notified();
@@ -91,13 +91,13 @@ impl Receiving {
             self.running.lock().remove(&key);
             return Err(busy(format!("{TRANSFERS_MAX} transfers of files are going on")));
         };
-        Ok(Arc::new(Place { receiving: Arc::clone(self), key, _permit: permit }))
+        Ok(Arc::new(TransferSlot { receiving: Arc::clone(self), key, _permit: permit }))
     }
 }
 
 /// One transfer, step by step.
 pub(crate) struct Transfer {
-    receiving: Arc<Receiving>,
+    receiving: Arc<IncomingTransfers>,
     from: NodeName,
     receiver: Arc<dyn Receiver>,
     steps: Streaming<SendFilesRequest>,
@@ -110,7 +110,7 @@ enum Phase {
     /// The file at this position of the list is next.
     Next(Staging, usize),
     /// Chunks of a file are next.
-    Chunks(Staging, Staged),
+    Chunks(Staging, StagedFile),
     /// All files have arrived.
     Install(Staging),
     End,
@@ -118,14 +118,14 @@ enum Phase {
 
 /// The files of a transfer, and their directory.
 struct Staging {
-    place: Arc<Place>,
+    place: Arc<TransferSlot>,
     header: Bytes,
     directory: PathBuf,
     files: Arc<Vec<FileInfo>>,
 }
 
 /// The file that is being received.
-struct Staged {
+struct StagedFile {
     /// Its position in the list.
     position: usize,
     file: Arc<dyn File>,
@@ -138,7 +138,7 @@ struct Staged {
 
 impl Transfer {
     pub(crate) fn new(
-        receiving: Arc<Receiving>,
+        receiving: Arc<IncomingTransfers>,
         from: NodeName,
         receiver: Arc<dyn Receiver>,
         steps: Streaming<SendFilesRequest>,
@@ -147,13 +147,15 @@ impl Transfer {
     }
 
     /// The next message to the sender; `None` at the end.
-    pub(crate) async fn step(&mut self) -> Result<Option<send_files_response::Step>, Refusal> {
+    pub(crate) async fn step(
+        &mut self,
+    ) -> Result<Option<send_files_response::Step>, PeerRejection> {
         use send_files_response::Step;
         loop {
             match std::mem::replace(&mut self.phase, Phase::End) {
                 Phase::Begin => {
                     let send_files_request::Step::List(list) = self.next().await? else {
-                        return Err(Refusal::malformed("a transfer of files"));
+                        return Err(PeerRejection::malformed("a transfer of files"));
                     };
                     if let Some(reply) = self.begin(list).await? {
                         return Ok(Some(Step::Done(Done { reply })));
@@ -179,7 +181,7 @@ impl Transfer {
                     let position = staged.position;
                     while staged.offset < staging.files[position].size {
                         let send_files_request::Step::Chunk(chunk) = self.next().await? else {
-                            return Err(Refusal::malformed("a transfer of files"));
+                            return Err(PeerRejection::malformed("a transfer of files"));
                         };
                         check_chunk(&staging.files[position], staged.offset, &chunk)?;
                         let write = move |_: &dyn FileSystem, s: &Work| write(s, staged, &chunk);
@@ -199,17 +201,20 @@ impl Transfer {
     }
 
     /// Waits for the sender's next step.
-    async fn next(&mut self) -> Result<send_files_request::Step, Refusal> {
+    async fn next(&mut self) -> Result<send_files_request::Step, PeerRejection> {
         let late = |_| {
-            Refusal::new(Reason::Busy, format!("nothing came of the files for {STEP_TIMEOUT:?}"))
+            PeerRejection::new(
+                Reason::Busy,
+                format!("nothing came of the files for {STEP_TIMEOUT:?}"),
+            )
         };
         let step = timeout(STEP_TIMEOUT, self.steps.message()).await.map_err(late)?;
         let step = step.ok().flatten().and_then(|request| request.step);
-        step.ok_or_else(|| Refusal::malformed("a transfer of files"))
+        step.ok_or_else(|| PeerRejection::malformed("a transfer of files"))
     }
 
     /// Takes the list. Returns the reply if the receiver wants none of it.
-    async fn begin(&mut self, list: FileList) -> Result<Option<Bytes>, Refusal> {
+    async fn begin(&mut self, list: FileList) -> Result<Option<Bytes>, PeerRejection> {
         check_list(&list.files)?;
         let place = self.receiving.place((self.from.clone(), list.header.clone())).await?;
         let directory = match self.receiver.staging(&self.from, &list.header) {
@@ -241,22 +246,24 @@ impl Staging {
     /// then the slot is free.
     async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&dyn FileSystem, &Work) -> Result<T, Refusal> + Send + 'static,
-    ) -> Result<T, Refusal> {
+        work: impl FnOnce(&dyn FileSystem, &Work) -> Result<T, PeerRejection> + Send + 'static,
+    ) -> Result<T, PeerRejection> {
         let place = Arc::clone(&self.place);
         let on = Work { directory: self.directory.clone(), files: Arc::clone(&self.files) };
         tokio::task::spawn_blocking(move || work(&*place.receiving.fs, &on))
             .await
-            .unwrap_or_else(|error| Err(Refusal::new(Reason::Disk, error)))
+            .unwrap_or_else(|error| Err(PeerRejection::new(Reason::Disk, error)))
     }
 }
 
-fn failed<'a>(what: &'static str, path: &'a Path) -> impl Fn(io::Error) -> Refusal + 'a {
-    move |error| Refusal::new(Reason::Disk, format!("cannot {what} {}: {error}", path.display()))
+fn failed<'a>(what: &'static str, path: &'a Path) -> impl Fn(io::Error) -> PeerRejection + 'a {
+    move |error| {
+        PeerRejection::new(Reason::Disk, format!("cannot {what} {}: {error}", path.display()))
+    }
 }
 
-fn check_list(files: &[FileInfo]) -> Result<(), Refusal> {
-    let bad = |message: String| Err(Refusal::new(Reason::BadFile, message));
+fn check_list(files: &[FileInfo]) -> Result<(), PeerRejection> {
+    let bad = |message: String| Err(PeerRejection::new(Reason::BadFile, message));
     if files.len() > FILES_MAX {
         return bad(format!("{} files are too many; at most {FILES_MAX} are taken", files.len()));
     }
@@ -271,7 +278,7 @@ fn check_list(files: &[FileInfo]) -> Result<(), Refusal> {
 }
 
 /// Makes the directory, removes other files from it, and checks that the rest has room.
-fn clear(fs: &dyn FileSystem, work: &Work) -> Result<(), Refusal> {
+fn clear(fs: &dyn FileSystem, work: &Work) -> Result<(), PeerRejection> {
     let directory = &work.directory;
     fs.create_dir_all(directory).map_err(failed("create", directory))?;
     let names: HashSet<&str> = work.files.iter().map(|file| file.name.as_str()).collect();
@@ -292,18 +299,22 @@ fn clear(fs: &dyn FileSystem, work: &Work) -> Result<(), Refusal> {
     if missing > space.available {
         let (directory, available) = (directory.display(), space.available);
         let message = format!("{missing} bytes are to come, {directory} has room for {available}");
-        return Err(Refusal::new(Reason::Disk, message));
+        return Err(PeerRejection::new(Reason::Disk, message));
     }
     Ok(())
 }
 
 /// The file at `position`, as far as it has arrived; `None` if it is complete and durable.
-fn stage(fs: &dyn FileSystem, work: &Work, position: usize) -> Result<Option<Staged>, Refusal> {
+fn stage(
+    fs: &dyn FileSystem,
+    work: &Work,
+    position: usize,
+) -> Result<Option<StagedFile>, PeerRejection> {
     let (path, info) = (work.path(position), &work.files[position]);
     let there = fs.exists(&path).map_err(failed("find", &path))?;
     let file = if there { fs.open_write(&path) } else { fs.create(&path) };
     let file = file.map_err(failed("open", &path))?;
-    let mut staged = Staged { position, file, hasher: Box::default(), offset: 0, unsynced: 0 };
+    let mut staged = StagedFile { position, file, hasher: Box::default(), offset: 0, unsynced: 0 };
     let size = staged.file.size().map_err(failed("open", &path))?;
     if size <= info.size {
         staged.hash_to(size).map_err(failed("read", &path))?;
@@ -324,10 +335,10 @@ fn stage(fs: &dyn FileSystem, work: &Work, position: usize) -> Result<Option<Sta
     Ok(Some(staged))
 }
 
-fn check_chunk(info: &FileInfo, offset: u64, chunk: &Chunk) -> Result<(), Refusal> {
+fn check_chunk(info: &FileInfo, offset: u64, chunk: &Chunk) -> Result<(), PeerRejection> {
     let bad = |what: &str| {
         let message = format!("file {} at offset {offset}: {what}", info.name);
-        Err(Refusal::new(Reason::BadFile, message))
+        Err(PeerRejection::new(Reason::BadFile, message))
     };
     let bytes = chunk.data.len();
     if chunk.offset != offset {
@@ -342,7 +353,7 @@ fn check_chunk(info: &FileInfo, offset: u64, chunk: &Chunk) -> Result<(), Refusa
     Ok(())
 }
 
-fn write(work: &Work, mut staged: Staged, chunk: &Chunk) -> Result<Staged, Refusal> {
+fn write(work: &Work, mut staged: StagedFile, chunk: &Chunk) -> Result<StagedFile, PeerRejection> {
     let path = work.path(staged.position);
     staged.file.write_at(&chunk.data, staged.offset).map_err(failed("write", &path))?;
     staged.hasher.update(&chunk.data);
@@ -355,7 +366,7 @@ fn write(work: &Work, mut staged: Staged, chunk: &Chunk) -> Result<Staged, Refus
     Ok(staged)
 }
 
-fn finish(work: &Work, staged: Staged) -> Result<(), Refusal> {
+fn finish(work: &Work, staged: StagedFile) -> Result<(), PeerRejection> {
     let (path, info) = (work.path(staged.position), &work.files[staged.position]);
     if staged.hasher.digest() != info.checksum {
         staged.file.truncate(0).map_err(failed("truncate", &path))?;
@@ -364,19 +375,19 @@ fn finish(work: &Work, staged: Staged) -> Result<(), Refusal> {
     staged.file.sync_data().map_err(failed("sync", &path))
 }
 
-fn wrong_checksum(info: &FileInfo) -> Refusal {
+fn wrong_checksum(info: &FileInfo) -> PeerRejection {
     let message = format!(
         "file {} has not the checksum that was announced; the next attempt sends it whole",
         info.name
     );
-    Refusal::new(Reason::BadFile, message)
+    PeerRejection::new(Reason::BadFile, message)
 }
 
-fn sync_directory(fs: &dyn FileSystem, work: &Work) -> Result<(), Refusal> {
+fn sync_directory(fs: &dyn FileSystem, work: &Work) -> Result<(), PeerRejection> {
     fs.sync_dir(&work.directory).map_err(failed("sync", &work.directory))
 }
 
-impl Staged {
+impl StagedFile {
     /// Adds the bytes up to `size` to the checksum.
     fn hash_to(&mut self, size: u64) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];

@@ -16,8 +16,8 @@ use xxhash_rust::xxh3::Xxh3;
 use super::{CHUNK_BYTES, TRANSFERS_MAX};
 use crate::cluster::NodeName;
 use crate::dial::{DialError, dial, within};
-use crate::grpc::Sent;
-use crate::local::Local;
+use crate::grpc::SentBytes;
+use crate::local::LocalPeer;
 use crate::progress::Progress;
 use crate::proto::raft::{
     Chunk, FileInfo, FileList, SendFilesRequest, SendFilesResponse, Wanted, send_files_request,
@@ -34,12 +34,12 @@ const CHUNKS_AHEAD: usize = 2;
 
 /// The transfers that go out.
 #[derive(Debug)]
-pub(crate) struct Sending {
+pub(crate) struct OutgoingTransfers {
     fs: Arc<dyn FileSystem>,
     permits: Semaphore,
     /// Most bytes a second, for each transfer.
     rate: Option<NonZeroU64>,
-    sent: Arc<Sent>,
+    sent: Arc<SentBytes>,
 }
 
 /// The files of a transfer, open.
@@ -48,11 +48,11 @@ struct Files {
     files: Vec<Arc<dyn File>>,
 }
 
-impl Sending {
+impl OutgoingTransfers {
     pub(crate) fn new(
         fs: Arc<dyn FileSystem>,
         rate: Option<NonZeroU64>,
-        sent: Arc<Sent>,
+        sent: Arc<SentBytes>,
     ) -> Arc<Self> {
         Arc::new(Self { fs, permits: Semaphore::new(TRANSFERS_MAX), rate, sent })
     }
@@ -60,7 +60,7 @@ impl Sending {
     /// See [`Transport::send_files`](crate::transport::Transport::send_files).
     pub(crate) async fn send(
         self: Arc<Self>,
-        local: Arc<Local>,
+        local: Arc<LocalPeer>,
         node: NodeName,
         header: Bytes,
         directory: PathBuf,
@@ -134,7 +134,7 @@ struct Steps {
     began: Instant,
     sent: u64,
     /// Counts the bytes of all transfers.
-    total: Arc<Sent>,
+    total: Arc<SentBytes>,
     /// Counts the bytes of this transfer.
     progress: Arc<Progress>,
 }

@@ -5,15 +5,15 @@ use prost::Message as _;
 
 use super::*;
 
-fn who(node: &str, incarnation: u128) -> Who {
+fn who(node: &str, incarnation: u128) -> PeerIdentity {
     let incarnation = Incarnation(Uuid::from_u128(incarnation));
-    Who { node: node.into(), incarnation, shards: 4 }
+    PeerIdentity { node: node.into(), incarnation, shards: 4 }
 }
 
-fn formed() -> Standing {
+fn formed() -> MembershipState {
     let members = [("n1", 1), ("n2", 2)];
     let members = members.map(|(node, number)| (node.into(), Incarnation(Uuid::from_u128(number))));
-    Standing::Formed(Formed::new(members.into(), 4))
+    MembershipState::Formed(ClusterIdentity::new(members.into(), 4))
 }
 
 fn id() -> Bytes {
@@ -22,24 +22,24 @@ fn id() -> Bytes {
 
 /// A node that calls n2, in `standing`.
 struct Talk {
-    calling: Calling,
-    standing: Standing,
-    n2: Who,
+    calling: ClientHandshake,
+    standing: MembershipState,
+    n2: PeerIdentity,
     secret: Secret,
 }
 
 impl Talk {
     /// The judgement of n2 on a hello that was changed on its way.
-    fn heard(&self, change: impl Fn(&mut Hello)) -> Result<Called, Refusal> {
+    fn heard(&self, change: impl Fn(&mut Hello)) -> Result<ServerHandshake, PeerRejection> {
         let mut hello = self.calling.hello();
         change(&mut hello);
-        let called = Called::new(hello, false).expect("well formed");
+        let called = ServerHandshake::new(hello, false).expect("well formed");
         let proof = self.calling.prove(&self.secret, &called.challenge()).expect("a challenge");
         called.check(&self.secret, &self.n2, &formed(), &proof).map(|()| called)
     }
 
     /// The judgement of the caller on a welcome that was changed on its way.
-    fn welcomed(&self, change: impl Fn(&mut Welcome)) -> Result<Peer, Refusal> {
+    fn welcomed(&self, change: impl Fn(&mut Welcome)) -> Result<Peer, PeerRejection> {
         let called = self.heard(|_| {})?;
         let age = Some(Duration::from_secs(9));
         let token = random_bytes();
@@ -54,9 +54,9 @@ impl Talk {
 #[test]
 fn changed_message_is_refused() {
     for (name, standing, to) in
-        [("n1", formed(), Some("n2".into())), ("n3", Standing::Joining, None)]
+        [("n1", formed(), Some("n2".into())), ("n3", MembershipState::Joining, None)]
     {
-        let calling = Calling::new(&who(name, 1), &standing, to.as_ref());
+        let calling = ClientHandshake::new(&who(name, 1), &standing, to.as_ref());
         let talk = Talk { calling, standing, n2: who("n2", 2), secret: Secret::new("s") };
         let mut changes: Vec<&dyn Fn(&mut Hello)> = vec![
             &|hello| hello.node = "n2".into(),
@@ -98,11 +98,11 @@ fn changed_message_is_refused() {
 
 #[test]
 fn node_without_a_cluster_is_neither_host_nor_member() {
-    for (standing, to) in [(Standing::Joining, None), (formed(), Some("n2".into()))] {
-        let calling = Calling::new(&who("n1", 1), &standing, to.as_ref());
+    for (standing, to) in [(MembershipState::Joining, None), (formed(), Some("n2".into()))] {
+        let calling = ClientHandshake::new(&who("n1", 1), &standing, to.as_ref());
         let (n2, secret) = (who("n2", 2), Secret::new("s"));
-        let called = Called::new(calling.hello(), false).expect("well formed");
-        for theirs in [Standing::Joining, Standing::Forming(["n2".into()].into())] {
+        let called = ServerHandshake::new(calling.hello(), false).expect("well formed");
+        for theirs in [MembershipState::Joining, MembershipState::Forming(["n2".into()].into())] {
             let welcome = called.welcome(&secret, &n2, &theirs, random_bytes(), None);
             let reached = calling.check(&secret, &standing, &called.challenge(), &welcome);
             assert_eq!(reached, Err(not_formed(&n2.node)));
@@ -112,7 +112,7 @@ fn node_without_a_cluster_is_neither_host_nor_member() {
 
 #[test]
 fn newer_list_of_members_decides() {
-    let Standing::Formed(mut ours) = formed() else { unreachable!("it is formed") };
+    let MembershipState::Formed(mut ours) = formed() else { unreachable!("it is formed") };
     ours.revision = 7;
     let is = |node: &str, number: u128, claim| {
         let known = check(&ours, &node.into(), Incarnation(Uuid::from_u128(number)), claim);
@@ -138,8 +138,8 @@ fn newer_list_of_members_decides() {
 #[test]
 fn proof_holds_on_its_own_channel_only() {
     let (n2, secret) = (who("n2", 2), Secret::new("s"));
-    let calling = Calling::new(&who("n1", 1), &formed(), Some(&"n2".into())).over_tls();
-    let called = Called::new(calling.hello(), true).expect("well formed");
+    let calling = ClientHandshake::new(&who("n1", 1), &formed(), Some(&"n2".into())).over_tls();
+    let called = ServerHandshake::new(calling.hello(), true).expect("well formed");
     let here = secret.clone().over([7; 32]);
     let proof = calling.prove(&here, &called.challenge()).expect("a challenge");
     called.check(&here, &n2, &formed(), &proof).expect("one channel");
@@ -155,9 +155,9 @@ fn proof_holds_on_its_own_channel_only() {
         assert_eq!(check(&elsewhere), Err(Reason::SecretsDiffer));
     }
     // Each kind of connection has its own version.
-    assert!(Called::new(calling.hello(), false).is_err());
-    let plain = Calling::new(&who("n1", 1), &formed(), Some(&"n2".into()));
-    assert!(Called::new(plain.hello(), true).is_err());
+    assert!(ServerHandshake::new(calling.hello(), false).is_err());
+    let plain = ClientHandshake::new(&who("n1", 1), &formed(), Some(&"n2".into()));
+    assert!(ServerHandshake::new(plain.hello(), true).is_err());
 }
 
 #[test]
@@ -170,11 +170,11 @@ proptest! {
     #[test]
     fn any_hello_is_read_or_refused(bytes: Vec<u8>, node in "[a-z]{1,3}|\\PC*", cluster: Vec<u8>, members: Vec<String>) {
         if let Ok(hello) = Hello::decode(&bytes[..]) {
-            let _ = Called::new(hello, false);
+            let _ = ServerHandshake::new(hello, false);
         }
-        let calling = Calling::new(&who("n1", 1), &formed(), Some(&"n2".into()));
+        let calling = ClientHandshake::new(&who("n1", 1), &formed(), Some(&"n2".into()));
         let hello = Hello { node, cluster: cluster.into(), members, ..calling.hello() };
-        if let Ok(called) = Called::new(hello, false) {
+        if let Ok(called) = ServerHandshake::new(hello, false) {
             let proof = Proof { proof: bytes.into() };
             let refused = called.check(&Secret::new("s"), &who("n2", 2), &formed(), &proof);
             prop_assert_eq!(refused, Err(secrets_differ()));

@@ -9,7 +9,7 @@ use tonic::Status;
 use super::PeerService;
 use super::handshakes::{HANDSHAKE_TIMEOUT, Handshake};
 use crate::proto::raft::{ExchangeResponse, handshake_response};
-use crate::secured::Secured;
+use crate::secured::TlsInfo;
 use crate::wire::{Io, Reader, Writer, greet};
 
 /// Silence after which a lane is closed. Its sender gives up much earlier.
@@ -21,7 +21,7 @@ const LINGER_MAX: Duration = Duration::from_secs(1);
 impl PeerService {
     /// Serves a connection that begins with [`GREETING`](crate::GREETING), until it ends or
     /// the node stops. `secured` has its facts, if it has TLS.
-    pub async fn serve_direct(self, io: Box<dyn Io>, secured: Option<Secured>) {
+    pub async fn serve_direct(self, io: Box<dyn Io>, secured: Option<TlsInfo>) {
         let stopping = &self.0.stopping;
         let greeted = timeout(HANDSHAKE_TIMEOUT, greet(io, SILENCE_MAX));
         let Some(Ok(Some((mut reader, mut writer)))) = stopping.run_until_cancelled(greeted).await
@@ -53,7 +53,7 @@ impl PeerService {
         &self,
         reader: &mut Reader,
         writer: &mut Writer,
-        secured: Option<Secured>,
+        secured: Option<TlsInfo>,
     ) -> Result<Bytes, Status> {
         let mut handshake = Handshake::begin(&self.0, secured)?;
         let mut token = Bytes::new();

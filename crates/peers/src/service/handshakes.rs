@@ -11,12 +11,12 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::Inner;
-use crate::handshake::{Called, Claim};
+use crate::handshake::{Claim, ServerHandshake};
 use crate::proto::raft::{
     HandshakeRequest, HandshakeResponse, Proof, handshake_request, handshake_response,
 };
-use crate::refusal::{Reason, Refusal};
-use crate::secured::Secured;
+use crate::refusal::{PeerRejection, Reason};
+use crate::secured::TlsInfo;
 use crate::sessions::Session;
 
 /// Most handshakes at a time.
@@ -28,9 +28,9 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// One handshake, between its steps.
 pub(super) struct Handshake {
     service: Arc<Inner>,
-    called: Option<Called>,
+    called: Option<ServerHandshake>,
     /// The TLS connection, if it is one.
-    secured: Option<Secured>,
+    secured: Option<TlsInfo>,
     deadline: Instant,
     over: bool,
     _permit: OwnedSemaphorePermit,
@@ -38,10 +38,13 @@ pub(super) struct Handshake {
 
 impl Handshake {
     /// Begins one, unless too many run or the node stops.
-    pub(super) fn begin(service: &Arc<Inner>, secured: Option<Secured>) -> Result<Self, Refusal> {
+    pub(super) fn begin(
+        service: &Arc<Inner>,
+        secured: Option<TlsInfo>,
+    ) -> Result<Self, PeerRejection> {
         let Ok(permit) = Arc::clone(&service.handshakes).try_acquire_owned() else {
             let message = format!("{HANDSHAKES_MAX} handshakes are going on");
-            return Err(Refusal::new(Reason::Busy, message));
+            return Err(PeerRejection::new(Reason::Busy, message));
         };
         if service.stopping.is_cancelled() {
             return Err(service.stops());
@@ -60,12 +63,13 @@ impl Handshake {
     pub(super) async fn answer(
         &mut self,
         steps: &mut (impl Stream<Item = Result<HandshakeRequest, Status>> + Unpin),
-    ) -> Result<Option<HandshakeResponse>, Refusal> {
+    ) -> Result<Option<HandshakeResponse>, PeerRejection> {
         if self.over {
             return Ok(None);
         }
-        let late =
-            |_| Refusal::new(Reason::Busy, format!("no handshake within {HANDSHAKE_TIMEOUT:?}"));
+        let late = |_| {
+            PeerRejection::new(Reason::Busy, format!("no handshake within {HANDSHAKE_TIMEOUT:?}"))
+        };
         let step = timeout_at(self.deadline, steps.next()).await.map_err(late);
         let step = step.and_then(|step| self.step(step.and_then(Result::ok)));
         let step = step.inspect_err(|refusal| self.service.log(refusal))?;
@@ -75,10 +79,10 @@ impl Handshake {
     fn step(
         &mut self,
         step: Option<HandshakeRequest>,
-    ) -> Result<handshake_response::Step, Refusal> {
+    ) -> Result<handshake_response::Step, PeerRejection> {
         match (step.and_then(|request| request.step), self.called.take()) {
             (Some(handshake_request::Step::Hello(hello)), None) => {
-                let called = Called::new(hello, self.secured.is_some())?;
+                let called = ServerHandshake::new(hello, self.secured.is_some())?;
                 let challenge = called.challenge();
                 self.called = Some(called);
                 Ok(handshake_response::Step::Challenge(challenge))
@@ -87,11 +91,15 @@ impl Handshake {
                 self.over = true;
                 self.welcome(&called, &proof)
             }
-            _ => Err(Refusal::malformed("the handshake")),
+            _ => Err(PeerRejection::malformed("the handshake")),
         }
     }
 
-    fn welcome(&self, called: &Called, proof: &Proof) -> Result<handshake_response::Step, Refusal> {
+    fn welcome(
+        &self,
+        called: &ServerHandshake,
+        proof: &Proof,
+    ) -> Result<handshake_response::Step, PeerRejection> {
         let service = &self.service;
         let (local, standing) = (&service.local, service.local.standing());
         let secrets = local.secrets(self.secured.as_ref());
@@ -104,7 +112,7 @@ impl Handshake {
         called.check(secret, &local.who, &standing, proof)?;
         local.check_certificate(&called.node, self.secured.as_ref())?;
         if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
-            return Err(Refusal::new(Reason::NotAdmitted, why));
+            return Err(PeerRejection::new(Reason::NotAdmitted, why));
         }
         // Founders take over the cluster that they are told of, and come again as members.
         let token = if called.claim() == Claim::Founder {

@@ -9,7 +9,7 @@ use tonic::{Code, Request, Status, Streaming};
 
 use super::handshake::{connect, shake};
 use super::*;
-use crate::handshake::Calling;
+use crate::handshake::ClientHandshake;
 use crate::progress::Progress;
 use crate::proto::raft::{
     Chunk, FileInfo, FileList, SendFilesRequest, SendFilesResponse, Wanted, send_files_request,
@@ -75,7 +75,7 @@ impl World {
     /// A manual transfer that has sent its list.
     async fn by_hand(&self, header: &'static str, files: Vec<FileInfo>) -> Result<ByHand, Status> {
         let local = &self.sender.local;
-        let calling = Calling::new(&local.who, &local.standing(), Some(&name("n2")));
+        let calling = ClientHandshake::new(&local.who, &local.standing(), Some(&name("n2")));
         let mut client = connect(&self.receiving).await;
         let prove = |challenge| calling.prove(&local.secret, &challenge).expect("a challenge");
         let welcome = shake(&mut client, calling.hello(), prove).await?;
@@ -149,7 +149,7 @@ async fn interrupted_transfer_goes_on_where_it_was() {
     let slow = {
         let runtime = world.sender.runtime.as_ref().expect("it runs");
         let _inside = runtime.enter();
-        GrpcTransport::new(Arc::clone(&world.sender.local), fs(), NonZeroU64::new(8 << 20))
+        PeerTransport::new(Arc::clone(&world.sender.local), fs(), NonZeroU64::new(8 << 20))
     };
     let header = Bytes::from_static(b"snapshot 7");
     let (directory, progress) = (world.source.path().to_owned(), Arc::<Progress>::default());

@@ -8,12 +8,15 @@ const THREE: [&str; 3] = ["n1", "n2", "n3"];
 
 /// A node that forms a cluster of `members`.
 fn forming(name: &'static str, incarnation: u128, members: &[&str]) -> Setup {
-    let standing = Standing::Forming(names(members));
+    let standing = MembershipState::Forming(names(members));
     Setup { standing, ..member(name, incarnation) }
 }
 
 /// Starts a node that knows all addresses, and forms the cluster.
-fn start(setup: Setup, ports: &[SocketAddr]) -> (Node, JoinHandle<Result<Formed, Refusal>>) {
+fn start(
+    setup: Setup,
+    ports: &[SocketAddr],
+) -> (Node, JoinHandle<Result<ClusterIdentity, PeerRejection>>) {
     let position = THREE.iter().position(|one| *one == setup.name).expect("one of the three");
     let node = Node::start_at(setup, ports[position]);
     let addresses = THREE
@@ -31,7 +34,9 @@ fn start(setup: Setup, ports: &[SocketAddr]) -> (Node, JoinHandle<Result<Formed,
     (node, task)
 }
 
-async fn outcome(task: JoinHandle<Result<Formed, Refusal>>) -> Result<Formed, Refusal> {
+async fn outcome(
+    task: JoinHandle<Result<ClusterIdentity, PeerRejection>>,
+) -> Result<ClusterIdentity, PeerRejection> {
     tokio::time::timeout(PATIENCE, task).await.expect("in time").expect("it lives")
 }
 
@@ -117,7 +122,7 @@ async fn disagreeing_nodes_are_told_both_lists() {
 async fn node_outside_the_formed_cluster_is_refused() {
     let ports = ports(3);
     let two = formed(&[("n1", 1), ("n2", 2)]);
-    let first = Setup { standing: Standing::Formed(two), ..member("n1", 1) };
+    let first = Setup { standing: MembershipState::Formed(two), ..member("n1", 1) };
     let _first = Node::start_at(first, ports[0]);
     let (_third, refused) = start(forming("n3", 3, &THREE), &ports);
     let refusal = outcome(refused).await.expect_err("it is none of them");

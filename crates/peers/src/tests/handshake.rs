@@ -5,7 +5,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
-use super::super::handshake::Calling;
+use super::super::handshake::ClientHandshake;
 use super::*;
 use crate::net::{KeepAlive, open};
 use crate::proto::raft::raft_service_client::RaftServiceClient;
@@ -37,8 +37,10 @@ async fn stranger_is_told_why_and_what_to_do() {
     assert_eq!(refusal(none, member("n2", 2)).await, differ);
 
     let (ours, theirs) = (three().cluster, formed(&[("n1", 1), ("n2", 7)]).cluster);
-    let elsewhere =
-        Setup { standing: Standing::Formed(formed(&[("n1", 1), ("n2", 7)])), ..member("n1", 1) };
+    let elsewhere = Setup {
+        standing: MembershipState::Formed(formed(&[("n1", 1), ("n2", 7)])),
+        ..member("n1", 1)
+    };
     assert_eq!(
         refusal(elsewhere, member("n2", 2)).await,
         format!(
@@ -65,7 +67,7 @@ async fn stranger_is_told_why_and_what_to_do() {
         "this is node n3, not n2; correct the address of n2 in kvstore.cluster.members"
     );
 
-    let forming = Standing::Forming(names(&["n1", "n2", "n3"]));
+    let forming = MembershipState::Forming(names(&["n1", "n2", "n3"]));
     let early = Setup { standing: forming, ..member("n2", 2) };
     assert_eq!(refusal(member("n1", 1), early).await, "node n2 has not formed its cluster yet");
 }
@@ -76,7 +78,7 @@ async fn callee_has_to_prove_the_secret_too() {
     let replaced = formed(&[("n1", 1), ("n2", 8), ("n3", 3)]);
     let mut table = three();
     table.members = replaced.members;
-    let impostor = Setup { standing: Standing::Formed(table), ..member("n2", 8) };
+    let impostor = Setup { standing: MembershipState::Formed(table), ..member("n2", 8) };
     assert_eq!(
         refusal(member("n1", 1), impostor).await,
         format!(
@@ -141,7 +143,8 @@ pub(super) async fn shake(
 async fn overheard_proof_is_refused() {
     let node = Node::start(member("n2", 2), &Double::new());
     let caller = Node::start(member("n1", 1), &Double::new());
-    let calling = Calling::new(&caller.local.who, &caller.local.standing(), Some(&name("n2")));
+    let calling =
+        ClientHandshake::new(&caller.local.who, &caller.local.standing(), Some(&name("n2")));
     let secret = &caller.local.secret;
     let mut client = connect(&node).await;
     let mut overheard = None;
@@ -195,7 +198,8 @@ async fn stream_without_its_own_handshake_is_refused() {
     }
     assert!(receiver.received().is_empty());
 
-    let calling = Calling::new(&caller.local.who, &caller.local.standing(), Some(&name("n2")));
+    let calling =
+        ClientHandshake::new(&caller.local.who, &caller.local.standing(), Some(&name("n2")));
     let secret = &caller.local.secret;
     let prove = |challenge| calling.prove(secret, &challenge).expect("a challenge");
     let welcome = shake(&mut client, calling.hello(), prove).await.expect("let in");
@@ -205,8 +209,8 @@ async fn stream_without_its_own_handshake_is_refused() {
     assert_eq!(refused.code(), Code::Unauthenticated);
 
     // A node that forms a cluster hears of it if it is a member, and gets no stream.
-    let forming = Standing::Forming(names(&["n1", "n2", "n3"]));
-    let calling = Calling::new(&caller.local.who, &forming, Some(&name("n2")));
+    let forming = MembershipState::Forming(names(&["n1", "n2", "n3"]));
+    let calling = ClientHandshake::new(&caller.local.who, &forming, Some(&name("n2")));
     let prove = |challenge| calling.prove(secret, &challenge).expect("a challenge");
     let welcome = shake(&mut client, calling.hello(), prove).await.expect("a member");
     assert_eq!((welcome.token.len(), welcome.members.len()), (0, 3));
@@ -217,7 +221,8 @@ async fn malformed_handshake_is_refused() {
     let node = Node::start(member("n2", 2), &Double::new());
     let caller = Node::start(member("n1", 1), &Double::new());
     let mut client = connect(&node).await;
-    let good = Calling::new(&caller.local.who, &caller.local.standing(), Some(&name("n2"))).hello();
+    let good = ClientHandshake::new(&caller.local.who, &caller.local.standing(), Some(&name("n2")))
+        .hello();
     for broken in [
         Hello { version: 3, ..good.clone() },
         Hello { nonce: Bytes::from_static(b"short"), ..good.clone() },

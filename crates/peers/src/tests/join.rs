@@ -8,27 +8,27 @@ use tonic::{Code, Request, Status};
 
 use super::handshake::{Client, connect, exchange, shake};
 use super::*;
-use crate::cluster::{Newcomer, Program, Weight, Zone};
-use crate::handshake::Calling;
+use crate::cluster::{JoiningNode, Release, Weight, Zone};
+use crate::handshake::ClientHandshake;
 use crate::proto::raft::{JoinRequest, JoinResponse};
 
 /// The list of members, as if it were replicated. Every node that asks is put on it, and all
 /// followers learn of it at once.
 struct List {
-    state: Mutex<Admitted>,
+    state: Mutex<AdmissionResult>,
     /// The nodes that were put on it, in order.
-    newcomers: Mutex<Vec<Newcomer>>,
-    followers: Mutex<Vec<Arc<Local>>>,
+    newcomers: Mutex<Vec<JoiningNode>>,
+    followers: Mutex<Vec<Arc<LocalPeer>>>,
     /// True while it gives no member's name to another data directory.
     keeps_names: AtomicBool,
 }
 
 impl List {
     /// The list of the members of `cluster`, which are at `addresses`.
-    fn new(cluster: &Formed, addresses: &[SocketAddr]) -> Arc<Self> {
+    fn new(cluster: &ClusterIdentity, addresses: &[SocketAddr]) -> Arc<Self> {
         let members = cluster.members.iter().zip(addresses);
         let members = members.map(|((name, it), port)| (name.clone(), (*it, port.to_string())));
-        let state = Admitted { revision: 0, members: members.collect(), meta_replica: 0 };
+        let state = AdmissionResult { revision: 0, members: members.collect(), meta_replica: 0 };
         Arc::new(Self {
             state: Mutex::new(state),
             newcomers: Mutex::default(),
@@ -40,36 +40,39 @@ impl List {
     /// Makes `node` follow the list and let nodes in.
     fn serve(self: &Arc<Self>, node: &Node) {
         self.followers.lock().push(Arc::clone(&node.local));
-        node.service.admit_with(Arc::clone(self) as Arc<dyn Admits>);
+        node.service.admit_with(Arc::clone(self) as Arc<dyn AdmissionHandler>);
     }
 
-    fn newcomers(&self) -> Vec<Newcomer> {
+    fn newcomers(&self) -> Vec<JoiningNode> {
         self.newcomers.lock().clone()
     }
 }
 
-impl Admits for List {
-    fn admit(&self, newcomer: Newcomer) -> BoxFuture<'static, Result<Admitted, Refusal>> {
+impl AdmissionHandler for List {
+    fn admit(
+        &self,
+        newcomer: JoiningNode,
+    ) -> BoxFuture<'static, Result<AdmissionResult, PeerRejection>> {
         let mut state = self.state.lock();
         let known = state.members.get(&newcomer.name);
         let is_other = known.is_some_and(|(known, _)| *known != newcomer.incarnation);
         if is_other && self.keeps_names.load(Ordering::SeqCst) {
             let why = format!("renew {}", newcomer.name);
-            let refusal = Refusal::new(Reason::AnotherIncarnation, why);
+            let refusal = PeerRejection::new(Reason::AnotherIncarnation, why);
             return Box::pin(std::future::ready(Err(refusal)));
         }
         if newcomer.returns && known.is_none() {
-            let refusal = Refusal::new(Reason::NotAdmitted, "it was removed while it waited");
+            let refusal = PeerRejection::new(Reason::NotAdmitted, "it was removed while it waited");
             return Box::pin(std::future::ready(Err(refusal)));
         }
         self.newcomers.lock().push(newcomer.clone());
-        let Newcomer { name: node, incarnation, address, .. } = newcomer;
+        let JoiningNode { name: node, incarnation, address, .. } = newcomer;
         let known = state.members.insert(node.clone(), (incarnation, address.clone()));
         if known != Some((incarnation, address)) {
             state.revision += 1;
         }
         for local in &*self.followers.lock() {
-            let Standing::Formed(mut formed) = local.standing() else { continue };
+            let MembershipState::Formed(mut formed) = local.standing() else { continue };
             formed.revision = state.revision;
             formed.members = state.members.iter().map(|(node, it)| (node.clone(), it.0)).collect();
             local.set_formed(formed);
@@ -78,43 +81,45 @@ impl Admits for List {
             local.set_addresses(all.collect());
         }
         let number = node.0.trim_start_matches('n').parse().expect("a number");
-        let admitted = Admitted { meta_replica: number, ..state.clone() };
+        let admitted = AdmissionResult { meta_replica: number, ..state.clone() };
         Box::pin(std::future::ready(Ok(admitted)))
     }
 }
 
 /// The founders n1 and n2 with incarnations 1 and 2.
-fn founders() -> Formed {
+fn founders() -> ClusterIdentity {
     formed(&[("n1", 1), ("n2", 2)])
 }
 
 fn founder(name: &'static str, incarnation: u128) -> Setup {
-    Setup { standing: Standing::Formed(founders()), ..member(name, incarnation) }
+    Setup { standing: MembershipState::Formed(founders()), ..member(name, incarnation) }
 }
 
 /// n3, which wants to be a member.
 fn joiner() -> Setup {
-    Setup { standing: Standing::Joining, ..member("n3", 3) }
+    Setup { standing: MembershipState::Joining, ..member("n3", 3) }
 }
 
 fn seeds(ports: &[SocketAddr]) -> Vec<Endpoint> {
     ports.iter().map(|port| port.to_string().parse().expect("a loopback address")).collect()
 }
 
-fn about(node: &Node) -> About {
+fn about(node: &Node) -> JoinInfo {
     let address = node.endpoint.to_string();
     let zone = Some("rack-7".to_owned());
-    About { address, weight: 200, zone, program: Program::this(None), lost_meta: None }
+    JoinInfo { address, weight: 200, zone, program: Release::this(None), lost_meta: None }
 }
 
 /// Asks to put the node on the list.
-fn start_join(node: &Node, ports: &[SocketAddr]) -> JoinHandle<Result<Joined, Refusal>> {
+fn start_join(node: &Node, ports: &[SocketAddr]) -> JoinHandle<Result<JoinResult, PeerRejection>> {
     let (local, seeds, about) = (Arc::clone(&node.local), seeds(ports), about(node));
     let runtime = node.runtime.as_ref().expect("it runs");
     runtime.spawn(async move { join(&local, &seeds, &about).await })
 }
 
-async fn outcome(task: JoinHandle<Result<Joined, Refusal>>) -> Result<Joined, Refusal> {
+async fn outcome(
+    task: JoinHandle<Result<JoinResult, PeerRejection>>,
+) -> Result<JoinResult, PeerRejection> {
     tokio::time::timeout(PATIENCE, task).await.expect("in time").expect("it lives")
 }
 
@@ -132,7 +137,7 @@ fn cluster(ports: &[SocketAddr]) -> (Vec<Node>, Arc<List>) {
 }
 
 /// The refusal that a node with `setup` hears.
-async fn refusal(setup: Setup) -> Refusal {
+async fn refusal(setup: Setup) -> PeerRejection {
     let ports = ports(3);
     let (_nodes, list) = cluster(&ports);
     let node = Node::start_at(setup, ports[2]);
@@ -153,20 +158,20 @@ async fn node_joins_through_a_seed_that_starts_later() {
     list.serve(&first);
 
     let joined = outcome(joining).await.expect("n1 lets it in");
-    let Joined { formed, addresses, meta_replica, via } = joined;
+    let JoinResult { formed, addresses, meta_replica, via } = joined;
     assert_eq!((formed.cluster, formed.revision), (founders().cluster, 1));
     assert_eq!(formed.members, three().members);
     assert_eq!((meta_replica, via), (3, name("n1")));
     let mut expected = seeds(&ports[..2]);
     expected.push(third.endpoint.clone());
     assert_eq!(addresses.values().cloned().collect::<Vec<_>>(), expected);
-    let newcomer = Newcomer {
+    let newcomer = JoiningNode {
         name: name("n3"),
         incarnation: incarnation(3),
         address: third.endpoint.to_string(),
         weight: Weight(200),
         zone: Some(Zone("rack-7".to_owned())),
-        program: Some(Program::this(None)),
+        program: Some(Release::this(None)),
         lost_meta: None,
         returns: false,
     };
@@ -182,7 +187,7 @@ async fn node_joins_through_a_seed_that_starts_later() {
 #[tokio::test]
 async fn node_joins_through_a_seed_that_is_still_forming() {
     let ports = ports(3);
-    let forming = Standing::Forming(names(&["n1", "n2"]));
+    let forming = MembershipState::Forming(names(&["n1", "n2"]));
     let first = Node::start_at(Setup { standing: forming, ..founder("n1", 1) }, ports[0]);
     let third = Node::start_at(joiner(), ports[2]);
     // The node is among its own seeds, because all nodes may have the same ones.
@@ -225,8 +230,8 @@ async fn unfit_node_is_told_what_to_do() {
         )
     );
     // The node was a member before, and is on no list.
-    let removed = Formed { members: three().members, ..founders() };
-    let removed = refusal(Setup { standing: Standing::Formed(removed), ..joiner() }).await;
+    let removed = ClusterIdentity { members: three().members, ..founders() };
+    let removed = refusal(Setup { standing: MembershipState::Formed(removed), ..joiner() }).await;
     assert_eq!(removed.reason, Reason::NotAMember);
     assert_eq!(
         removed.message,
@@ -245,7 +250,7 @@ async fn node_that_crashed_while_joining_gets_the_same_answer() {
     nodes.remove(0).kill();
     let third = Node::start_at(joiner(), ports[2]);
     let again = outcome(start_join(&third, &ports[..2])).await.expect("n2 knows it");
-    assert_eq!(again, Joined { via: name("n2"), ..first });
+    assert_eq!(again, JoinResult { via: name("n2"), ..first });
     assert_eq!(list.newcomers().len(), 2);
 }
 
@@ -255,7 +260,7 @@ async fn wiped_node_waits_until_it_is_renewed() {
     let ports = ports(2);
     let (mut nodes, list) = cluster(&ports);
     nodes.pop().expect("n2").kill();
-    let wiped = Setup { standing: Standing::Joining, ..member("n2", 9) };
+    let wiped = Setup { standing: MembershipState::Joining, ..member("n2", 9) };
     let wiped = Node::start_at(wiped, ports[1]);
     list.keeps_names.store(true, Ordering::SeqCst);
     let joining = start_join(&wiped, &ports[..1]);
@@ -273,7 +278,7 @@ async fn wiped_node_waits_until_it_is_renewed() {
 
     // One that is removed while it waits does not come back as a new node.
     list.keeps_names.store(true, Ordering::SeqCst);
-    let again = Setup { standing: Standing::Joining, ..member("n2", 10) };
+    let again = Setup { standing: MembershipState::Joining, ..member("n2", 10) };
     wiped.kill();
     let again = Node::start_at(again, ports[1]);
     let joining = start_join(&again, &ports[..1]);
@@ -295,8 +300,8 @@ async fn member_that_moved_updates_its_address() {
     let receiver = Double::new();
     let moved = Node::start(founder("n2", 2), &receiver);
     // A seed of another cluster is no reason to end. Known members are asked first.
-    let other = Formed::new([(name("n7"), incarnation(7))].into(), SHARDS);
-    let elsewhere = Setup { standing: Standing::Formed(other), ..member("n7", 7) };
+    let other = ClusterIdentity::new([(name("n7"), incarnation(7))].into(), SHARDS);
+    let elsewhere = Setup { standing: MembershipState::Formed(other), ..member("n7", 7) };
     let elsewhere = Node::start_at(elsewhere, ports[2]);
     moved.local.set_addresses([(name("n7"), elsewhere.endpoint.clone())].into());
     let told = outcome(start_join(&moved, &ports[..1])).await.expect("n1 takes it over");
@@ -311,22 +316,25 @@ async fn member_that_moved_updates_its_address() {
 async fn returning_node_lets_newer_members_in() {
     let receiver = Double::new();
     let away = Node::start(founder("n2", 2), &receiver);
-    let newer =
-        Formed { revision: 5, members: [(name("n1"), incarnation(9))].into(), ..founders() };
-    let mut newer = Setup { standing: Standing::Formed(newer), ..member("n1", 9) };
+    let newer = ClusterIdentity {
+        revision: 5,
+        members: [(name("n1"), incarnation(9))].into(),
+        ..founders()
+    };
+    let mut newer = Setup { standing: MembershipState::Formed(newer), ..member("n1", 9) };
     // n1 has another data directory by now, and n2 was removed. A node that was away cannot know
     // that yet.
     let came = Node::start(newer.clone(), &Double::new());
     came.knows(&[&away]);
     let why = came.refusal("n2").await;
     assert!(why.contains("node n2 was removed from this cluster"), "{why}");
-    let Standing::Formed(formed) = &mut newer.standing else { unreachable!("it is formed") };
+    let MembershipState::Formed(formed) = &mut newer.standing else { unreachable!("it is formed") };
     formed.members.insert(name("n2"), incarnation(2));
     let came = Node::start(newer.clone(), &Double::new());
     came.knows(&[&away]);
     assert_eq!(came.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
     // Once the node knows that list, it uses it, and ends nodes that are not on the next one.
-    let Standing::Formed(mut known) = newer.standing else { unreachable!("it is formed") };
+    let MembershipState::Formed(mut known) = newer.standing else { unreachable!("it is formed") };
     away.local.set_formed(known.clone());
     assert_eq!(came.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
     known.revision += 1;
@@ -345,7 +353,7 @@ async fn returning_node_lets_newer_members_in() {
 async fn outdated_directory_is_refused_and_expels_nobody() {
     let old = Node::start(founder("n2", 2), &Double::new());
     let members = [(name("n1"), incarnation(1)), (name("n2"), incarnation(9))].into();
-    let renewed = Standing::Formed(Formed { revision: 1, members, ..founders() });
+    let renewed = MembershipState::Formed(ClusterIdentity { revision: 1, members, ..founders() });
     let first = Node::start(Setup { standing: renewed, ..member("n1", 1) }, &Double::new());
     first.knows(&[&old]);
     let why = first.refusal("n2").await;
@@ -386,7 +394,7 @@ async fn token_of_a_joining_node_allows_one_join_only() {
     assert_eq!(refused.code(), Code::OutOfRange, "{refused}");
 
     let third = Node::start(joiner(), &Double::new());
-    let calling = Calling::new(&third.local.who, &third.local.standing(), None);
+    let calling = ClientHandshake::new(&third.local.who, &third.local.standing(), None);
     let prove = |challenge| calling.prove(&third.local.secret, &challenge).expect("a challenge");
     let welcome = shake(&mut client, calling.hello(), prove).await.expect("the secret is right");
     let refused = exchange(&mut client, Some(&welcome.token)).await.expect_err("no stream");
@@ -407,7 +415,7 @@ async fn token_of_a_joining_node_allows_one_join_only() {
     for (to, streams) in [(None, false), (Some(name("n2")), true)] {
         let mut tokens = Vec::new();
         for _ in 0..2 {
-            let calling = Calling::new(&first.who, &first.standing(), to.as_ref());
+            let calling = ClientHandshake::new(&first.who, &first.standing(), to.as_ref());
             let prove = |challenge| calling.prove(&first.secret, &challenge).expect("a challenge");
             let welcome = shake(&mut client, calling.hello(), prove).await.expect("a member");
             tokens.push(welcome.token);

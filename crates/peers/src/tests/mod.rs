@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::*;
-use crate::cluster::{Formed, Incarnation, NodeName, Standing};
+use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use crate::net::Endpoint;
 use crate::transport::{Failure, Lane, Receiver, Transport as _};
 use crate::util::fs::{FileSystem, RealFileSystem};
@@ -44,7 +44,7 @@ struct Setup {
     incarnation: u128,
     secret: &'static str,
     shards: u32,
-    standing: Standing,
+    standing: MembershipState,
     connection_age: Option<Duration>,
     /// False for an older node, which speaks gRPC only.
     has_direct_lanes: bool,
@@ -63,13 +63,13 @@ fn names(list: &[&str]) -> BTreeSet<NodeName> {
 }
 
 /// A formed cluster of members with their incarnations.
-fn formed(members: &[(&str, u128)]) -> Formed {
+fn formed(members: &[(&str, u128)]) -> ClusterIdentity {
     let members = members.iter().map(|(one, number)| (name(one), incarnation(*number)));
-    Formed::new(members.collect(), SHARDS)
+    ClusterIdentity::new(members.collect(), SHARDS)
 }
 
 /// The cluster of n1, n2 and n3 with incarnations 1, 2 and 3.
-fn three() -> Formed {
+fn three() -> ClusterIdentity {
     formed(&[("n1", 1), ("n2", 2), ("n3", 3)])
 }
 
@@ -86,7 +86,7 @@ fn fs() -> Arc<dyn FileSystem> {
 
 /// A member of [`three`].
 fn member(name: &'static str, incarnation: u128) -> Setup {
-    let standing = Standing::Formed(three());
+    let standing = MembershipState::Formed(three());
     let (connection_age, has_direct_lanes) = (None, true);
     Setup {
         name,
@@ -102,9 +102,9 @@ fn member(name: &'static str, incarnation: u128) -> Setup {
 /// A node that is served.
 struct Node {
     runtime: Option<Runtime>,
-    local: Arc<Local>,
+    local: Arc<LocalPeer>,
     service: PeerService,
-    transport: GrpcTransport,
+    transport: PeerTransport,
     endpoint: Endpoint,
     stopping: CancellationToken,
 }
@@ -161,13 +161,13 @@ impl Node {
         let listener = bind(address);
         listener.set_nonblocking(true).expect("a socket");
         let endpoint = listener.local_addr().expect("it is bound").to_string();
-        let who = Who {
+        let who = PeerIdentity {
             node: name(setup.name),
             incarnation: incarnation(setup.incarnation),
             shards: setup.shards,
         };
         let secret = Secret::new(setup.secret);
-        let local = Local::new(who, secret, setup.standing, BTreeMap::new(), None);
+        let local = LocalPeer::new(who, secret, setup.standing, BTreeMap::new(), None);
         let stopping = CancellationToken::new();
         let service =
             PeerService::new(Arc::clone(&local), fs(), setup.connection_age, stopping.clone());
@@ -177,7 +177,7 @@ impl Node {
             .add_service(service.clone().into_server())
             .serve_with_incoming_shutdown(incoming, stopping.clone().cancelled_owned());
         runtime.spawn(serving);
-        let transport = GrpcTransport::new(Arc::clone(&local), fs(), None);
+        let transport = PeerTransport::new(Arc::clone(&local), fs(), None);
         drop(inside);
         let endpoint = endpoint.parse().expect("an address");
         Self { runtime: Some(runtime), local, service, transport, endpoint, stopping }

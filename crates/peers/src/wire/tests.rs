@@ -32,7 +32,7 @@ async fn all(reader: &mut Reader) -> Result<Vec<Frame>, String> {
 async fn message_and_refusal_have_the_documented_bytes() {
     let (reader, mut writer, mut far) = lane().await;
     writer.send(&frame(7)).await.expect("it has room");
-    writer.refuse(Refusal::new(Reason::Busy, "no").into()).await.expect("it has room");
+    writer.refuse(PeerRejection::new(Reason::Busy, "no").into()).await.expect("it has room");
     drop((reader, writer));
     let mut bytes = Vec::new();
     far.read_to_end(&mut bytes).await.expect("it ends");

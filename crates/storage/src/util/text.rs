@@ -4,6 +4,7 @@
 //! the mark, or refuse the bytes with a reason. Nothing is guessed. A mark names the encoding.
 //! Without a mark the first character tells it, because JSON begins with ASCII.
 
+pub use crate::compat::util_text::*;
 use std::borrow::Cow;
 use std::io::{self, BufRead, Read};
 use std::str::Utf8Error;
@@ -16,7 +17,7 @@ const MARK_BYTES_MAX: usize = 4;
 
 /// The reason why bytes are no text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NotText {
+pub enum DecodeError {
     /// A byte that UTF-8 does not have there.
     #[error(
         "byte 0x{0:02X} is not UTF-8; save text in an older code page, such as Windows-1252, as UTF-8"
@@ -48,15 +49,15 @@ enum Order {
 
 impl Encoding {
     /// Tells the encoding of a text by its first bytes, and the length of its mark.
-    fn of(start: &[u8]) -> Result<(Self, usize), NotText> {
+    fn of(start: &[u8]) -> Result<(Self, usize), DecodeError> {
         const ASCII: std::ops::RangeInclusive<u8> = b'\t'..=b'~';
         Ok(match *start {
             [0xEF, 0xBB, 0xBF, ..] => (Self::Utf8, 3),
-            [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => return Err(NotText::Utf32),
+            [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => return Err(DecodeError::Utf32),
             [0xFF, 0xFE, ..] => (Self::Utf16(Order::Little), 2),
             [0xFE, 0xFF, ..] => (Self::Utf16(Order::Big), 2),
             [a, 0, 0, 0, ..] | [0, 0, 0, a, ..] if ASCII.contains(&a) => {
-                return Err(NotText::Utf32);
+                return Err(DecodeError::Utf32);
             }
             [a, 0, ..] if ASCII.contains(&a) => (Self::Utf16(Order::Little), 0),
             [0, a, ..] if ASCII.contains(&a) => (Self::Utf16(Order::Big), 0),
@@ -66,7 +67,7 @@ impl Encoding {
 
     /// Decodes the start of `bytes`. Returns the text, the number of bytes that it took, and the
     /// reason if the next character is wrong.
-    fn decode(self, bytes: &[u8]) -> (Cow<'_, str>, usize, Option<NotText>) {
+    fn decode(self, bytes: &[u8]) -> (Cow<'_, str>, usize, Option<DecodeError>) {
         match self {
             Self::Utf8 => match std::str::from_utf8(bytes) {
                 Ok(text) => (Cow::Borrowed(text), bytes.len(), None),
@@ -84,7 +85,7 @@ impl Encoding {
     }
 }
 
-fn decode_utf16(bytes: &[u8], order: Order) -> (String, usize, Option<NotText>) {
+fn decode_utf16(bytes: &[u8], order: Order) -> (String, usize, Option<DecodeError>) {
     let units = bytes.as_chunks::<2>().0.iter().map(|unit| match order {
         Order::Little => u16::from_le_bytes(*unit),
         Order::Big => u16::from_be_bytes(*unit),
@@ -99,7 +100,7 @@ fn decode_utf16(bytes: &[u8], order: Order) -> (String, usize, Option<NotText>) 
             }
             // The second half may be in the bytes that follow.
             Err(half) if half.unpaired_surrogate() < 0xDC00 && taken + 4 > bytes.len() => break,
-            Err(_) => return (text, taken, Some(NotText::Half)),
+            Err(_) => return (text, taken, Some(DecodeError::Half)),
         }
     }
     (text, taken, None)
@@ -110,29 +111,29 @@ fn decode_utf16(bytes: &[u8], order: Order) -> (String, usize, Option<NotText>) 
 /// # Errors
 ///
 /// The position of the first wrong byte, and the reason.
-pub fn decode(mut bytes: Vec<u8>) -> Result<String, (usize, NotText)> {
+pub fn decode(mut bytes: Vec<u8>) -> Result<String, (usize, DecodeError)> {
     let (encoding, mark) = Encoding::of(&bytes).map_err(|wrong| (0, wrong))?;
     let Encoding::Utf16(order) = encoding else {
         bytes.drain(..mark);
         return String::from_utf8(bytes).map_err(|error| {
             let (at, wrong) = not_utf8(error.as_bytes(), error.utf8_error());
-            (mark + at, wrong.unwrap_or(NotText::Cut))
+            (mark + at, wrong.unwrap_or(DecodeError::Cut))
         });
     };
     let (text, taken, wrong) = decode_utf16(&bytes[mark..], order);
     let at = mark + taken;
-    if at == bytes.len() { Ok(text) } else { Err((at, wrong.unwrap_or(NotText::Cut))) }
+    if at == bytes.len() { Ok(text) } else { Err((at, wrong.unwrap_or(DecodeError::Cut))) }
 }
 
 /// Finds the first byte that is not UTF-8, and the reason; `None` if more bytes might complete the
 /// character.
-fn not_utf8(bytes: &[u8], error: Utf8Error) -> (usize, Option<NotText>) {
+fn not_utf8(bytes: &[u8], error: Utf8Error) -> (usize, Option<DecodeError>) {
     let at = error.valid_up_to();
-    (at, error.error_len().map(|_| NotText::Byte(bytes[at])))
+    (at, error.error_len().map(|_| DecodeError::Byte(bytes[at])))
 }
 
 /// Gives the text of `input` as UTF-8. All text before a wrong byte comes first, then an error that
-/// holds a [`NotText`].
+/// holds a [`DecodeError`].
 #[derive(Debug)]
 pub struct Reader<R> {
     input: R,
@@ -167,7 +168,7 @@ impl<R: Read> Reader<R> {
 
     /// Decodes the next bytes. The text stays empty at the end of the input.
     fn refill(&mut self) -> io::Result<()> {
-        let failed = |wrong: NotText| io::Error::new(io::ErrorKind::InvalidData, wrong);
+        let failed = |wrong: DecodeError| io::Error::new(io::ErrorKind::InvalidData, wrong);
         (self.given, self.text) = (0, Vec::new());
         loop {
             let ended = self.read_more()? == 0;
@@ -189,7 +190,7 @@ impl<R: Read> Reader<R> {
             match wrong {
                 Some(wrong) => return Err(failed(wrong)),
                 None if ended && self.bytes.is_empty() => return Ok(()),
-                None if ended => return Err(failed(NotText::Cut)),
+                None if ended => return Err(failed(DecodeError::Cut)),
                 None => {}
             }
         }
@@ -237,7 +238,7 @@ mod tests {
     }
 
     /// Reads `bytes` in pieces of `piece` bytes, and returns the text and the refusal.
-    fn streamed(bytes: &[u8], piece: usize) -> (String, Option<NotText>) {
+    fn streamed(bytes: &[u8], piece: usize) -> (String, Option<DecodeError>) {
         struct Pieces<'a>(&'a [u8], usize);
         impl Read for Pieces<'_> {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -276,12 +277,12 @@ mod tests {
         let mut half = utf16("{\"", true, Order::Little);
         half.extend([0x3D, 0xD8, b'"', 0]);
         for (bytes, at, wrong) in [
-            (b"\"K\xF6ln\"".to_vec(), 2, NotText::Byte(0xF6)),
-            (b"\"K\xC3".to_vec(), 2, NotText::Cut),
-            (b"\x00\xFF\n".to_vec(), 1, NotText::Byte(0xFF)),
-            (utf32, 0, NotText::Utf32),
-            (half, 6, NotText::Half),
-            (utf16("{}", true, Order::Big)[..5].to_vec(), 4, NotText::Cut),
+            (b"\"K\xF6ln\"".to_vec(), 2, DecodeError::Byte(0xF6)),
+            (b"\"K\xC3".to_vec(), 2, DecodeError::Cut),
+            (b"\x00\xFF\n".to_vec(), 1, DecodeError::Byte(0xFF)),
+            (utf32, 0, DecodeError::Utf32),
+            (half, 6, DecodeError::Half),
+            (utf16("{}", true, Order::Big)[..5].to_vec(), 4, DecodeError::Cut),
         ] {
             assert_eq!(decode(bytes.clone()), Err((at, wrong)), "{bytes:x?}");
             assert_eq!(streamed(&bytes, 1).1, Some(wrong), "{bytes:x?}");

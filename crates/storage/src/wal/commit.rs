@@ -62,7 +62,7 @@ const GATHER_MAX: Duration = Duration::from_millis(1);
 
 /// The state of a turn: its target, if it has a leader. Guarded by `state`.
 #[derive(Debug, Default)]
-pub(super) struct Turn {
+pub(super) struct CommitTurn {
     target: Option<Position>,
     /// The half of the [`Turnstile`] that is the group of the present turn, or of the last one.
     parity: usize,
@@ -76,7 +76,7 @@ pub(super) struct Turnstile {
     groups: [Condvar; 2],
 }
 
-impl Turn {
+impl CommitTurn {
     /// Keeps others from leading. It serves no position yet, so newcomers join the group of the
     /// turn that will be taken.
     fn reserve(&mut self) {
@@ -106,7 +106,7 @@ impl Turnstile {
     fn wait(
         &self,
         state: &mut MutexGuard<'_, State>,
-        turn: impl Fn(&State) -> &Turn,
+        turn: impl Fn(&State) -> &CommitTurn,
         position: Position,
     ) {
         let turn = turn(state);
@@ -114,7 +114,7 @@ impl Turnstile {
         self.groups[group].wait(state);
     }
 
-    fn end(&self, turn: &mut Turn) {
+    fn end(&self, turn: &mut CommitTurn) {
         turn.target = None;
         self.groups[turn.parity].notify_all();
         self.groups[turn.parity ^ 1].notify_one();

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::record::{
-    ALIGNMENT, Begin, KIND_BEGIN, RECORD_HEADER_BYTES, RecordHeader, record_bytes, verify,
+    ALIGNMENT, KIND_BEGIN, RECORD_HEADER_BYTES, RecordHeader, SegmentLink, record_bytes, verify,
 };
 use super::segment::{SEGMENT_HEADER_BYTES, encode_header, segment_name};
 use super::{Background, Error, Kind, Level, Options, Owner, Record, Wal};
@@ -37,7 +37,7 @@ fn judge_record(bytes: &[u8]) {
     again.resize(whole.len(), 0);
     assert_eq!(again, whole, "a record is written as it was read");
     if header.kind == KIND_BEGIN
-        && let Some(begin) = Begin::decode(body)
+        && let Some(begin) = SegmentLink::decode(body)
     {
         assert_eq!(begin.encode(), body, "so is the first of a segment");
     }

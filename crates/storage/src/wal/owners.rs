@@ -17,12 +17,12 @@ pub struct Pin {
 /// nothing takes no room.
 #[derive(Debug, Default)]
 pub(super) struct Owners {
-    holdings: BTreeMap<Owner, Holding>,
+    holdings: BTreeMap<Owner, RetainedRange>,
 }
 
 /// Invariant: `needed <= last`.
 #[derive(Debug, Clone, Copy)]
-struct Holding {
+struct RetainedRange {
     /// The first position that is needed.
     needed: Position,
     /// The last record.
@@ -32,7 +32,7 @@ struct Holding {
 impl Owners {
     /// Notes a record of `owner` at `position`, beyond all others.
     pub(super) fn appended(&mut self, owner: Owner, position: Position) {
-        let fresh = Holding { needed: position, last: position };
+        let fresh = RetainedRange { needed: position, last: position };
         self.holdings.entry(owner).or_insert(fresh).last = position;
     }
 

@@ -47,7 +47,7 @@ pub(super) const ALIGNMENT: u32 = 8;
 /// bytes around it.
 pub const BODY_BYTES_MAX: usize = (128 << 20) + (64 << 10);
 
-/// First record of a segment; the body is a [`Begin`].
+/// First record of a segment; the body is a [`SegmentLink`].
 pub(super) const KIND_BEGIN: Kind = Kind(0);
 
 /// No body: stands for the promise in its `synced_upto`.
@@ -68,7 +68,7 @@ const _: () =
     assert!(record_bytes(4) == MARK_RECORD_BYTES, "the last word may also be the next segment");
 
 /// Bytes of a [`KIND_BEGIN`] record.
-pub(super) const BEGIN_RECORD_BYTES: u32 = record_bytes(Begin::BODY_BYTES);
+pub(super) const BEGIN_RECORD_BYTES: u32 = record_bytes(SegmentLink::BODY_BYTES);
 
 /// Returns the bytes that a record with a body of this length takes in a segment. Bodies are at
 /// most [`BODY_BYTES_MAX`].
@@ -161,7 +161,7 @@ pub(super) fn verify<'a>(bytes: &'a [u8], header: &RecordHeader, salt: u32) -> O
 
 /// The link of a segment to the one before it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Begin {
+pub(super) struct SegmentLink {
     /// The segment before; 0: there was none.
     pub(super) previous: u32,
     /// The end of its last record.
@@ -170,7 +170,7 @@ pub(super) struct Begin {
     pub(super) previous_synced: u32,
 }
 
-impl Begin {
+impl SegmentLink {
     const BODY_BYTES: u32 = 12;
 
     pub(super) fn encode(&self) -> [u8; Self::BODY_BYTES as usize] {
@@ -257,7 +257,7 @@ mod tests {
             if let Ok(header) = RecordHeader::plausible(&bytes, 1, offset, size) {
                 let _ = verify(&bytes, &header, 0);
             }
-            let _ = Begin::decode(&bytes);
+            let _ = SegmentLink::decode(&bytes);
         }
     }
 }

@@ -32,18 +32,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::callbacks::Callbacks;
-use super::commit::{Turn, Turnstile};
+use super::commit::{CommitTurn, Turnstile};
 use super::error::{Error, Result};
 use super::files::{salt, small_bytes};
 use super::owners::Owners;
-use super::record::{Begin, KIND_BEGIN, KIND_MARK, KIND_NEXT, RecordHeader};
+use super::record::{KIND_BEGIN, KIND_MARK, KIND_NEXT, RecordHeader, SegmentLink};
 use super::segment::{
     SEGMENT_HEADER_BYTES, Segment, TEMPORARY_SUFFIX, segment_name, segment_number,
 };
 use super::state::{Shared, State};
 use super::status::Counts;
 use super::sync::{Condvar, Mutex};
-use super::tail::{Stop, judge, promise};
+use super::tail::{ReplayEnd, judge, promise};
 use super::window::Window;
 use super::{Kind, Level, Options, Owner, Position, RecordRef};
 use crate::util::fs::{FileSystem, Operation, write_again};
@@ -90,17 +90,17 @@ pub struct TornTail {
 }
 
 /// A segment as it was found.
-struct Found {
+struct DiscoveredSegment {
     segment: Segment,
     /// The link in its first record, or the reason why there is none. Then the segment was never
     /// used, or its beginning is torn.
-    begin: Result<Begin, String>,
+    begin: Result<SegmentLink, String>,
 }
 
 /// The log's files in the directory.
 struct Files {
     /// The segments, ordered by number.
-    found: Vec<Found>,
+    found: Vec<DiscoveredSegment>,
     /// Names of unfinished files.
     temporary: Vec<String>,
 }
@@ -116,11 +116,11 @@ impl Files {
 
 /// The state of a replay.
 #[derive(Debug, Default)]
-struct Replayed {
+struct ReplayState {
     /// Number of segments with records, and the end of the last of these.
     kept: usize,
     end: u32,
-    stop: Stop,
+    stop: ReplayEnd,
     /// True if there are only zeros and segments without records beyond the stop.
     clean: bool,
     /// The highest place that a record vouches for.
@@ -157,7 +157,7 @@ fn read<E: From<Error>>(
     fs: &dyn FileSystem,
     dir: &Path,
     visit: &mut impl FnMut(RecordRef<'_>) -> Result<(), E>,
-) -> Result<(Files, Replayed), E> {
+) -> Result<(Files, ReplayState), E> {
     let files = find_files(fs, dir)?;
     let found = &files.found;
     check_chain(found)?;
@@ -182,16 +182,16 @@ fn find_files(fs: &dyn FileSystem, dir: &Path) -> Result<Files> {
         } else if let Some(number) = segment_number(&name) {
             let segment = Segment::open(fs, &path, number)?;
             let begin = read_begin(&segment)?;
-            found.insert(number, Found { segment, begin });
+            found.insert(number, DiscoveredSegment { segment, begin });
         }
     }
     Ok(Files { found: found.into_values().collect(), temporary })
 }
 
-fn read_begin(segment: &Segment) -> Result<Result<Begin, String>> {
+fn read_begin(segment: &Segment) -> Result<Result<SegmentLink, String>> {
     let mut window = Window::new(segment);
     let begin = match window.record(SEGMENT_HEADER_BYTES)? {
-        Ok((header, body)) if header.kind == KIND_BEGIN => Begin::decode(body),
+        Ok((header, body)) if header.kind == KIND_BEGIN => SegmentLink::decode(body),
         Ok(_) => None,
         Err(reason) => return Ok(Err(reason)),
     };
@@ -202,7 +202,7 @@ fn read_begin(segment: &Segment) -> Result<Result<Begin, String>> {
 
 /// Does step 2. Names are durable before they are used. Segments are removed in order, from the
 /// front and from the back. So a gap before a segment that was used is damage.
-fn check_chain(found: &[Found]) -> Result<()> {
+fn check_chain(found: &[DiscoveredSegment]) -> Result<()> {
     for pair in found.windows(2) {
         let Ok(begin) = &pair[1].begin else { continue };
         if begin.previous != pair[0].segment.number {
@@ -218,22 +218,23 @@ fn check_chain(found: &[Found]) -> Result<()> {
 
 /// Step 3.
 fn replay<E: From<Error>>(
-    found: &[Found],
+    found: &[DiscoveredSegment],
     visit: &mut impl FnMut(RecordRef<'_>) -> Result<(), E>,
-) -> Result<Replayed, E> {
-    let mut replayed = Replayed { clean: true, ..Replayed::default() };
-    for (index, Found { segment, begin }) in found.iter().enumerate() {
+) -> Result<ReplayState, E> {
+    let mut replayed = ReplayState { clean: true, ..ReplayState::default() };
+    for (index, DiscoveredSegment { segment, begin }) in found.iter().enumerate() {
         let at = |offset| Position::new(segment.number, offset);
         let mut window = Window::new(segment);
         if let Err(reason) = begin {
-            replayed.stop = Stop { position: at(SEGMENT_HEADER_BYTES), reason: reason.clone() };
+            replayed.stop =
+                ReplayEnd { position: at(SEGMENT_HEADER_BYTES), reason: reason.clone() };
             check_size(segment)?;
             replayed.clean &= all_unused(&found[index..])?;
             break;
         }
         let (end, reason) = replay_segment(&mut window, segment, &mut replayed, visit)?;
         (replayed.kept, replayed.end) = (index + 1, end);
-        replayed.stop = Stop { position: at(end), reason };
+        replayed.stop = ReplayEnd { position: at(end), reason };
         let next = found.get(index + 1);
         let stated = next.and_then(|next| next.begin.as_ref().ok()).map(|begin| begin.previous_end);
         match stated {
@@ -267,9 +268,9 @@ fn replay<E: From<Error>>(
 /// it up.
 fn check_next(
     dir: &Path,
-    found: &[Found],
+    found: &[DiscoveredSegment],
     temporary: &[String],
-    replayed: &Replayed,
+    replayed: &ReplayState,
 ) -> Result<()> {
     let Some(next) = replayed.next else { return Ok(()) };
     let last = replayed.last.segment;
@@ -302,15 +303,15 @@ fn check_size(segment: &Segment) -> Result<()> {
     Err(Error::corruption(path, *bytes, detail))
 }
 
-fn unsound(found: &Found) -> Error {
+fn unsound(found: &DiscoveredSegment) -> Error {
     let reason = found.begin.as_ref().err().map_or("", String::as_str);
     let detail = format!("{reason}; this segment had begun when the one before it was cut");
     Error::corruption(&found.segment.path, SEGMENT_HEADER_BYTES, detail)
 }
 
 /// True if the segments were made and never written to.
-fn all_unused(found: &[Found]) -> Result<bool> {
-    for Found { segment, .. } in found {
+fn all_unused(found: &[DiscoveredSegment]) -> Result<bool> {
+    for DiscoveredSegment { segment, .. } in found {
         if !Window::new(segment).is_zero_from(SEGMENT_HEADER_BYTES)? {
             return Ok(false);
         }
@@ -322,7 +323,7 @@ fn all_unused(found: &[Found]) -> Result<bool> {
 fn replay_segment<E: From<Error>>(
     window: &mut Window<'_>,
     segment: &Segment,
-    replayed: &mut Replayed,
+    replayed: &mut ReplayState,
     visit: &mut impl FnMut(RecordRef<'_>) -> Result<(), E>,
 ) -> Result<(u32, String), E> {
     let mut offset = SEGMENT_HEADER_BYTES;
@@ -352,7 +353,7 @@ fn replay_segment<E: From<Error>>(
     }
 }
 
-impl Replayed {
+impl ReplayState {
     fn count(&mut self, header: &RecordHeader, position: Position) {
         let owner = header.owner;
         let fresh =
@@ -363,10 +364,10 @@ impl Replayed {
         summary.last = position;
     }
 
-    fn report(&self, segments: &[Found]) -> Recovery {
+    fn report(&self, segments: &[DiscoveredSegment]) -> Recovery {
         let owners: Vec<_> = self.summaries.values().copied().collect();
         let torn = || {
-            let Stop { position, reason } = &self.stop;
+            let ReplayEnd { position, reason } = &self.stop;
             let here = segments.iter().find(|found| found.segment.number == position.segment)?;
             let (file, offset) = (here.segment.path.clone(), u64::from(position.offset));
             Some(TornTail { file, offset, reason: reason.clone() })
@@ -387,7 +388,7 @@ fn repair(
     dir: PathBuf,
     options: Options,
     files: Files,
-    replayed: &Replayed,
+    replayed: &ReplayState,
 ) -> Result<(Shared, Recovery)> {
     let newest = files.newest();
     let number = newest
@@ -412,11 +413,11 @@ fn repair(
         hold_number(&*fs, &dir, beyond.pop())?;
     }
     // Goes from the back, so that there is never a gap in front of a segment that was used.
-    while let Some(Found { segment, .. }) = beyond.pop() {
+    while let Some(DiscoveredSegment { segment, .. }) = beyond.pop() {
         remove(&*fs, &dir, &segment.path)?;
     }
     let mut segments = BTreeMap::new();
-    for Found { segment, .. } in found {
+    for DiscoveredSegment { segment, .. } in found {
         // Later records vouch for the segments before, so those were synced.
         if segment.number >= replayed.vouched.segment {
             secure(&*fs, &segment, replayed)?;
@@ -447,7 +448,7 @@ fn repair(
 }
 
 /// Step 7 for one segment.
-fn secure(fs: &dyn FileSystem, segment: &Segment, replayed: &Replayed) -> Result<()> {
+fn secure(fs: &dyn FileSystem, segment: &Segment, replayed: &ReplayState) -> Result<()> {
     let Segment { number, bytes, path, .. } = segment;
     let is_vouched_in = *number == replayed.vouched.segment;
     let from = if is_vouched_in { replayed.vouched.offset } else { SEGMENT_HEADER_BYTES };
@@ -465,8 +466,8 @@ fn remove(fs: &dyn FileSystem, dir: &Path, path: &Path) -> Result<()> {
 
 /// Keeps the newest number used if there was no room for the next segment. The newest segment that
 /// is to go becomes an empty file under a temporary name. The next opening counts and removes it.
-fn hold_number(fs: &dyn FileSystem, dir: &Path, newest: Option<Found>) -> Result<()> {
-    let Some(Found { segment, .. }) = newest else { return Ok(()) };
+fn hold_number(fs: &dyn FileSystem, dir: &Path, newest: Option<DiscoveredSegment>) -> Result<()> {
+    let Some(DiscoveredSegment { segment, .. }) = newest else { return Ok(()) };
     let path = &segment.path;
     let holder = dir.join(format!("{}{TEMPORARY_SUFFIX}", segment_name(segment.number)));
     fs.rename(path, &holder).map_err(|error| Error::io(Operation::Rename, path, error))?;
@@ -500,7 +501,7 @@ fn recovered_state(
     segments: BTreeMap<u32, Arc<Segment>>,
     ready: Option<Arc<Segment>>,
     next_number: u32,
-    replayed: &Replayed,
+    replayed: &ReplayState,
 ) -> State {
     let mut owners = Owners::default();
     for summary in replayed.summaries.values() {
@@ -508,7 +509,7 @@ fn recovered_state(
         owners.appended(summary.owner, summary.last);
     }
     let (previous, end) = (replayed.last.segment, replayed.end);
-    let link = Begin { previous, previous_end: end, previous_synced: end };
+    let link = SegmentLink { previous, previous_end: end, previous_synced: end };
     let end = Position::new(previous, end);
     State {
         active: None,
@@ -525,8 +526,8 @@ fn recovered_state(
         chunk_bytes: 0,
         spares: Vec::new(),
         dirty: Vec::new(),
-        writing: Turn::default(),
-        syncing: Turn::default(),
+        writing: CommitTurn::default(),
+        syncing: CommitTurn::default(),
         sync_requests: 0,
         sync_asked: None,
         peers: 0,

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::callbacks::Callbacks;
-use super::commit::{Turn, Turnstile};
+use super::commit::{CommitTurn, Turnstile};
 use super::error::{Error, Result};
 use super::files::small_bytes;
 use super::owners::Owners;
 use super::record::{
-    ALIGNMENT, BEGIN_RECORD_BYTES, BODY_BYTES_MAX, Begin, KIND_BEGIN, KIND_MARK, KIND_NEXT,
-    MARK_RECORD_BYTES, OWNER_LOG, RECORD_HEADER_BYTES, RecordHeader, record_bytes,
+    ALIGNMENT, BEGIN_RECORD_BYTES, BODY_BYTES_MAX, KIND_BEGIN, KIND_MARK, KIND_NEXT,
+    MARK_RECORD_BYTES, OWNER_LOG, RECORD_HEADER_BYTES, RecordHeader, SegmentLink, record_bytes,
 };
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::status::{Counts, Status};
@@ -65,7 +65,7 @@ pub(super) struct State {
     /// Number of the next segment that is made.
     pub(super) next_number: u32,
     /// The link for the first record of the next segment, while there is no active one.
-    pub(super) link: Begin,
+    pub(super) link: SegmentLink,
     /// All segments with records.
     pub(super) segments: BTreeMap<u32, Arc<Segment>>,
     pub(super) owners: Owners,
@@ -85,8 +85,8 @@ pub(super) struct State {
     /// Segments that were written to since their last sync, in order.
     pub(super) dirty: Vec<Arc<Segment>>,
 
-    pub(super) writing: Turn,
-    pub(super) syncing: Turn,
+    pub(super) writing: CommitTurn,
+    pub(super) syncing: CommitTurn,
     /// Commits and callbacks that the next sync serves.
     pub(super) sync_requests: u64,
     /// The segment that took records when a sync was last asked for.
@@ -322,7 +322,7 @@ impl State {
             let body = Body::new(&[&next]).map(|body| self.push(OWNER_LOG, KIND_NEXT, body));
             body.expect("four bytes are no long record");
         }
-        let begin = self.active.take().map_or(self.link, |active| Begin {
+        let begin = self.active.take().map_or(self.link, |active| SegmentLink {
             previous: active.segment.number,
             previous_end: self.end.offset,
             previous_synced: self.synced_upto(&active),

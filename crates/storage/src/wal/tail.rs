@@ -15,7 +15,7 @@
 
 use super::Position;
 use super::error::{Error, Result};
-use super::record::{ALIGNMENT, Begin, KIND_BEGIN, RECORD_HEADER_BYTES, RecordHeader};
+use super::record::{ALIGNMENT, KIND_BEGIN, RECORD_HEADER_BYTES, RecordHeader, SegmentLink};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::window::Window;
 
@@ -25,7 +25,7 @@ const CHECKED_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 4 << 30 };
 
 /// The place where replay ends.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Stop {
+pub(super) struct ReplayEnd {
     pub(super) position: Position,
     /// The reason why there is no record.
     pub(super) reason: String,
@@ -33,7 +33,7 @@ pub(super) struct Stop {
 
 /// Returns `Ok` if nothing at or beyond `stop` was ever promised. `segments` has the segment of
 /// `stop` and all later ones.
-pub(super) fn judge(segments: &[&Segment], stop: &Stop) -> Result<()> {
+pub(super) fn judge(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
     let mut search = Search { stop, checked_bytes: 0 };
     for &segment in segments {
         let from = if segment.number == stop.position.segment {
@@ -42,8 +42,8 @@ pub(super) fn judge(segments: &[&Segment], stop: &Stop) -> Result<()> {
             SEGMENT_HEADER_BYTES
         };
         let voucher = search.voucher(segment, from).map_err(|error| match error {
-            Searched::Failed(error) => error,
-            Searched::TooLong => search.refuse(
+            SearchResult::Failed(error) => error,
+            SearchResult::TooLong => search.refuse(
                 segments,
                 "whether it is a torn tail or damage cannot be told from what follows",
             ),
@@ -65,7 +65,7 @@ pub(super) fn promise(header: &RecordHeader, body: &[u8]) -> Position {
         0 => Position::BEGINNING,
         upto => Position::new(header.segment, upto),
     };
-    let begin = (header.kind == KIND_BEGIN).then(|| Begin::decode(body)).flatten();
+    let begin = (header.kind == KIND_BEGIN).then(|| SegmentLink::decode(body)).flatten();
     let before = begin.filter(|begin| begin.previous_synced > 0);
     own.max(
         before.map_or(Position::BEGINNING, |begin| {
@@ -75,16 +75,16 @@ pub(super) fn promise(header: &RecordHeader, body: &[u8]) -> Position {
 }
 
 struct Search<'a> {
-    stop: &'a Stop,
+    stop: &'a ReplayEnd,
     checked_bytes: u64,
 }
 
-enum Searched {
+enum SearchResult {
     Failed(Error),
     TooLong,
 }
 
-impl From<Error> for Searched {
+impl From<Error> for SearchResult {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
@@ -93,7 +93,7 @@ impl From<Error> for Searched {
 impl Search<'_> {
     /// Returns the offset in `segment`, from `from` on, of a record that vouches for more than the
     /// stop.
-    fn voucher(&mut self, segment: &Segment, from: u32) -> Result<Option<u32>, Searched> {
+    fn voucher(&mut self, segment: &Segment, from: u32) -> Result<Option<u32>, SearchResult> {
         let mut window = Window::new(segment);
         let mut offset = from;
         loop {
@@ -120,18 +120,18 @@ impl Search<'_> {
         window: &'w mut Window<'_>,
         segment: &Segment,
         offset: u32,
-    ) -> Result<Result<(RecordHeader, &'w [u8]), String>, Searched> {
+    ) -> Result<Result<(RecordHeader, &'w [u8]), String>, SearchResult> {
         let head = window.bytes(offset, RECORD_HEADER_BYTES)?;
         let header = RecordHeader::plausible(head, segment.number, offset, segment.bytes);
         self.checked_bytes += header.map_or(0, |header| u64::from(header.record_bytes()));
         if self.checked_bytes > CHECKED_BYTES_MAX {
-            return Err(Searched::TooLong);
+            return Err(SearchResult::TooLong);
         }
         Ok(window.record(offset)?)
     }
 
     fn refuse(&self, segments: &[&Segment], detail: &str) -> Error {
-        let Stop { position, reason } = self.stop;
+        let ReplayEnd { position, reason } = self.stop;
         let here = segments.iter().find(|segment| segment.number == position.segment);
         let file = here.map_or(std::path::Path::new(""), |segment| segment.path.as_path());
         Error::corruption(file, position.offset, format!("{reason}; {detail}"))

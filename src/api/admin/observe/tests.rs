@@ -11,7 +11,7 @@ use crate::util::fs::Space;
 /// Answers everything with the bytes of an error, as programs do that know no observers.
 struct Older;
 
-impl Answers for Older {
+impl RequestHandler for Older {
     fn answer(&self, _: &NodeName, _: Bytes) -> BoxFuture<'static, Bytes> {
         Box::pin(ready(Bytes::from_static(&[1, 0])))
     }
@@ -21,11 +21,11 @@ impl Answers for Older {
 /// cannot be reached, and all others are observers.
 struct Nodes {
     names: Vec<&'static str>,
-    observed: Observed,
+    observed: Observation,
     asked: Arc<AtomicUsize>,
 }
 
-impl Others for Nodes {
+impl PeerNodes for Nodes {
     fn names(&self) -> Vec<NodeName> {
         self.names.iter().copied().map(NodeName::from).collect()
     }
@@ -60,13 +60,14 @@ fn alarm(name: &'static str, severity: Severity, text: &str) -> telemetry::Alarm
 async fn all_nodes_are_asked_and_silent_ones_are_named() {
     let disk = Some(Space { total: 1_000, available: 400 });
     let late = alarm("backup_late", Severity::Warn, "the newest backup is old");
-    let observed = Observed { alarms: vec![late.clone()], disk, leads: 3, ..Observed::default() };
+    let observed =
+        Observation { alarms: vec![late.clone()], disk, leads: 3, ..Observation::default() };
     let asked = Arc::<AtomicUsize>::default();
     let names = vec!["silent", "n3", "older", "n2", "away"];
     let others = Nodes { names, observed, asked: Arc::clone(&asked) };
     let observer = Observer::new("n1".to_owned(), others);
     let full = alarm("disk_full", Severity::Page, "no room");
-    observer.note(Observed { alarms: vec![full, late], ..Observed::default() });
+    observer.note(Observation { alarms: vec![full, late], ..Observation::default() });
 
     let begun = Instant::now();
     let answer = observer.observe().await;
@@ -102,7 +103,7 @@ fn answer_of_the_largest_cluster_is_short_and_keeps_alarms() {
         } else {
             Vec::new()
         };
-        observer.note(Observed { alarms, ..Observed::default() });
+        observer.note(Observation { alarms, ..Observation::default() });
         Ok(observer.here.answer())
     };
     let merged = merge((0..1_024).map(answer));

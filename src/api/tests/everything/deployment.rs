@@ -15,8 +15,8 @@ use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute};
 use crate::raft::types::{GroupId, spawn};
 use crate::router::maintenance::{end_transactions, keep_histories, move_clocks};
-use crate::router::{Answerer, Router};
-use crate::shard::{HistoryLimits, Shard};
+use crate::router::{RemoteReadServer, Router};
+use crate::shard::{ChangeLogLimits, Shard};
 use crate::storage::memory::MemoryEnvironment;
 use crate::types::{RequestLimits, ShardId};
 
@@ -36,7 +36,7 @@ pub(super) struct Services {
 /// See the [module](self).
 pub(super) struct Deployment {
     pub(super) cluster: Arc<Cluster>,
-    history: HistoryLimits,
+    history: ChangeLogLimits,
     services: Mutex<BTreeMap<NodeIndex, Services>>,
     last_started: Mutex<NodeIndex>,
     started: Notify,
@@ -44,7 +44,7 @@ pub(super) struct Deployment {
 
 impl Deployment {
     /// Creates a cluster whose nodes do not run yet.
-    pub(super) fn new(shape: Shape, history: HistoryLimits, seed: u64) -> Arc<Self> {
+    pub(super) fn new(shape: Shape, history: ChangeLogLimits, seed: u64) -> Arc<Self> {
         let deployment = Arc::new(Self {
             cluster: Cluster::new(shape, seed),
             history,
@@ -93,7 +93,10 @@ impl Deployment {
         let cell = Arc::new(OnceLock::from(Arc::clone(node)));
         let fs = Arc::new(self.cluster.fs(index));
         let agent = Agent::new(Arc::clone(&cell), fs, COPIES.into(), u64::MAX);
-        node.answer_with(Arc::new(backup::Answering::new(&agent, Answerer::new(router.clone()))));
+        node.answer_with(Arc::new(backup::BackupHandler::new(
+            &agent,
+            RemoteReadServer::new(router.clone()),
+        )));
 
         let stopping = CancellationToken::new();
         let of_task = Arc::clone(node);
@@ -103,7 +106,7 @@ impl Deployment {
         spawn(end_transactions(router.clone(), stopping.clone()));
 
         let member = Arc::new(Member::new(node.name().clone(), cell, |_| true, |_| false));
-        let facts = api::Node {
+        let facts = api::NodeContext {
             id: node.name().0.clone(),
             started: Instant::now(),
             // Only Stats reads the environment.

@@ -9,8 +9,8 @@ use super::Check;
 use super::client::Client;
 use super::run::eventually;
 use super::world::World;
-use crate::api::Operate as _;
-use crate::cluster::Program;
+use crate::api::ClusterAdmin as _;
+use crate::cluster::Release;
 use crate::node::sim::{Appetite, Cluster, Nemesis, NodeIndex, renew};
 use crate::raft::types::GroupId;
 
@@ -221,7 +221,7 @@ impl<'a> Operator<'a> {
         let version = client.until_ok("the upgrade", async || {
             client.call(async |at, _| at.member.finish_upgrade().await).await
         });
-        let (version, newest) = (version.await?, Program::this(None).newest);
+        let (version, newest) = (version.await?, Release::this(None).newest);
         eventually(|| {
             let nodes = self.cluster.all_running().into_iter();
             let mut states = nodes.map(|(_, running)| running.node.meta().state());

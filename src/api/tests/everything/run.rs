@@ -19,7 +19,7 @@ use super::lifecycle::{Extent, Operator};
 use super::world::World;
 use crate::node::LogLimits;
 use crate::node::sim::{Invariants, Shape, panics, shape, simulate};
-use crate::shard::HistoryLimits;
+use crate::shard::ChangeLogLimits;
 
 /// Interval at which conditions and Raft invariants are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -42,7 +42,7 @@ pub(super) struct Report {
 pub(super) fn run(seed: u64, extent: Extent) -> Report {
     simulate(seed, async || {
         let (world, panics_before) = (World::new(seed), panics());
-        let history = HistoryLimits {
+        let history = ChangeLogLimits {
             // With the short retention, watchers fall behind the change log and are reset.
             time: Duration::from_secs(world.pick(&[2, 600, 600])),
             bytes: 1 << 20,

@@ -10,7 +10,7 @@ use tokio::time::{advance, timeout};
 
 use super::*;
 use crate::command::{Change, Outcome};
-use crate::raft::message::Refusal;
+use crate::raft::message::Rejection;
 use crate::raft::queued::{COMMAND_OVERHEAD_BYTES, RETRY_AFTER};
 use crate::types::{Key, RequestId, Value, Version};
 
@@ -58,14 +58,14 @@ fn stored(version: u64) -> Outcome {
 }
 
 /// The keys of the next entry, in its order.
-fn keys(entry: &[Queued]) -> Vec<&str> {
+fn keys(entry: &[QueuedCommands]) -> Vec<&str> {
     let key = |command| match command {
         &Command {
             change: Change::Put { ref key, .. } | Change::Delete { ref key, .. }, ..
         } => key.as_str(),
         other => panic!("{other:?} has no key"),
     };
-    entry.iter().flat_map(Queued::commands).map(key).collect()
+    entry.iter().flat_map(QueuedCommands::commands).map(key).collect()
 }
 
 /// The result of a future that is ready.
@@ -149,7 +149,9 @@ fn entry_is_limited_by_bytes_and_large_command_goes_alone() {
         if entry.is_empty() {
             break;
         }
-        entries.push(entry.iter().flat_map(Queued::commands).map(size_bytes).collect::<Vec<_>>());
+        entries.push(
+            entry.iter().flat_map(QueuedCommands::commands).map(size_bytes).collect::<Vec<_>>(),
+        );
     }
     let expected: [&[usize]; 5] =
         [&[half, half], &[half], &[half + 1], &[3 * ENTRY_BYTES_MAX], &[1000]];
@@ -234,7 +236,7 @@ fn forwarded_command_goes_back_if_another_node_leads() {
     let mut passed_on = queue.push_passed_on(vec![repeatable("theirs")]).expect("room");
     let _own = queue.push(put("own")).expect("room");
     assert_eq!(keys(&queue.take(false)), ["own"]);
-    assert_eq!(reply(&mut passed_on), Reply::Refused(Refusal::NotLeader(None)));
+    assert_eq!(reply(&mut passed_on), Reply::Refused(Rejection::NotLeader(None)));
 }
 
 #[test]
@@ -272,7 +274,7 @@ fn forwarded_command_is_refused_at_once_after_a_failure() {
     let queue = queue();
     let mut passed_on = queue.push_passed_on(vec![repeatable("theirs")]).expect("room");
     queue.put_back(queue.take(true), &no_quorum());
-    assert_eq!(reply(&mut passed_on), Reply::Refused(Refusal::NotLeader(None)));
+    assert_eq!(reply(&mut passed_on), Reply::Refused(Rejection::NotLeader(None)));
     assert!(queue.take(true).is_empty());
 }
 
@@ -286,7 +288,7 @@ fn only_commands_with_request_id_are_sent_again_when_unknown() {
     let _next = queue.push(put("next")).expect("room");
     queue.lost(entry, "the connection broke");
     assert_eq!(refused(&mut once), Reason::OutcomeUnknown);
-    let unknown = Refusal::Unknown("the connection broke".to_owned());
+    let unknown = Rejection::Unknown("the connection broke".to_owned());
     assert_eq!(reply(&mut theirs), Reply::Refused(unknown));
     assert!(waits(&mut again));
     let entry = queue.take(true);
@@ -352,7 +354,7 @@ async fn only_local_callers_wait_without_a_leader() {
     let error = now(&mut early).expect("answered").expect_err("no leader came");
     assert_eq!(error.reason(), Reason::NoLeader);
     assert_eq!(error.message(), "shard 1 has no leader now; the write was not applied");
-    assert_eq!(reply(&mut theirs), Reply::Refused(Refusal::NotLeader(None)));
+    assert_eq!(reply(&mut theirs), Reply::Refused(Rejection::NotLeader(None)));
     assert!(waits(&mut late));
     assert_eq!(keys(&queue.take(true)), ["late"]);
 }
@@ -385,7 +387,7 @@ fn close_refuses_waiting_commands_but_not_those_in_flight() {
 
     queue.close();
     assert_eq!(refused(&mut waiting), Reason::NotServing);
-    let Reply::Refused(Refusal::NotHere(why)) = reply(&mut theirs) else {
+    let Reply::Refused(Rejection::NotHere(why)) = reply(&mut theirs) else {
         panic!("another node is told to look elsewhere")
     };
     assert_eq!(why, "the node is stopping");
@@ -430,7 +432,7 @@ fn only_deletes_make_room_on_a_full_disk() {
     let _theirs = [vec![delete("c"), delete("d")], vec![delete("e"), put("f")]]
         .map(|commands| queue.push_passed_on(commands).expect("room"));
     let entry = queue.take(true);
-    let deletes: Vec<_> = entry.iter().map(Queued::is_delete).collect();
+    let deletes: Vec<_> = entry.iter().map(QueuedCommands::is_delete).collect();
     assert_eq!(deletes, [true, false, true, false]);
 }
 
@@ -438,12 +440,12 @@ fn only_deletes_make_room_on_a_full_disk() {
 fn each_error_has_its_refusal_for_other_nodes() {
     let why = || "why".to_owned();
     for (reason, expected) in [
-        (Reason::NoLeader, Refusal::NotLeader(None)),
-        (Reason::NoQuorum, Refusal::NoQuorum(why())),
-        (Reason::Overloaded, Refusal::Overloaded(why())),
-        (Reason::DiskFull, Refusal::DiskFull(why())),
-        (Reason::FailedPrecondition, Refusal::Precondition(why())),
-        (Reason::NotServing, Refusal::NotHere(why())),
+        (Reason::NoLeader, Rejection::NotLeader(None)),
+        (Reason::NoQuorum, Rejection::NoQuorum(why())),
+        (Reason::Overloaded, Rejection::Overloaded(why())),
+        (Reason::DiskFull, Rejection::DiskFull(why())),
+        (Reason::FailedPrecondition, Rejection::Precondition(why())),
+        (Reason::NotServing, Rejection::NotHere(why())),
     ] {
         let queue = queue();
         let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("room");

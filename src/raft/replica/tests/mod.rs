@@ -18,9 +18,9 @@ use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Transport};
 use crate::raft::log::tests::opened;
 use crate::raft::message::Request;
-use crate::raft::queued::{Origin, Queued};
+use crate::raft::queued::{Origin, QueuedCommands};
 use crate::raft::types::{AppendReply, VoteReply, seeded};
-use crate::raft::{Budget, Committers, Room, Runs};
+use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace};
 use crate::storage::memory::MemoryEnvironment;
 use crate::ticket::{Ticket, ticket};
 use crate::types::{Key, Value};
@@ -83,9 +83,9 @@ impl Fixture {
             stale_max: None,
             follower_reads: true,
             budget: Budget::new(1 << 20),
-            room: Arc::new(Room::new(fs.clone(), "/log".into(), 0)),
+            room: Arc::new(DiskSpace::new(fs.clone(), "/log".into(), 0)),
             safety: Level::Sync,
-            committers: Arc::new(Committers::new(Runs::Tasks)),
+            committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),
             transport: peers.clone(),
             metrics: Arc::default(),
             clock: Arc::new(SystemClock),
@@ -98,11 +98,14 @@ impl Fixture {
     }
 
     /// Returns `change` as a queued command, and the ticket of its client.
-    fn command(&self, change: Change) -> (Queued, Ticket) {
+    fn command(&self, change: Change) -> (QueuedCommands, Ticket) {
         let (caller, ticket) = ticket();
         let command = Command { change, request_id: None };
         let bytes = self.replica.settings.budget.take(1).expect("the budget suffices");
-        (Queued::new(Origin::Caller { command, caller, maybe_applied: false }, bytes), ticket)
+        (
+            QueuedCommands::new(Origin::Caller { command, caller, maybe_applied: false }, bytes),
+            ticket,
+        )
     }
 }
 

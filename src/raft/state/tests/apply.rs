@@ -222,7 +222,7 @@ async fn what_is_not_flushed_is_counted() {
     let environment: Arc<dyn Environment> = lsm(&fs, 0, 1).expect("opens");
     let log = LogStub::new();
     let state = open(&environment, &log);
-    assert_eq!((state.unflushed(), state.flushed()), (Unflushed::default(), None));
+    assert_eq!((state.unflushed(), state.flushed()), (UnflushedEntries::default(), None));
     apply(&state, &history.entries[..30]).await.expect("applies");
     let first = state.unflushed();
     assert_eq!(first.entries, 30);
@@ -232,6 +232,6 @@ async fn what_is_not_flushed_is_counted() {
     let commands: usize = history.outcomes.iter().map(|outcomes| outcomes.0.len()).sum();
     assert_eq!(state.writes(), commands as u64);
     build(&state).await.expect("builds");
-    assert_eq!((state.unflushed(), next(&state)), (Unflushed::default(), 50));
+    assert_eq!((state.unflushed(), next(&state)), (UnflushedEntries::default(), 50));
     assert_eq!(state.flushed(), state.applied());
 }

@@ -2,7 +2,7 @@
 
 use openraft::storage::RaftLogStorage as _;
 
-use super::super::closed::{Held, is_other};
+use super::super::closed::{LocalReplicas, is_other};
 use super::super::hash::view_hash;
 use super::*;
 use crate::raft::log::{ClosedLog, GroupLog, LogOptions, LogStore};
@@ -49,12 +49,15 @@ async fn killed(
     fs.restart_killed()
 }
 
-fn held(replica: ReplicaId) -> Held {
+fn held(replica: ReplicaId) -> LocalReplicas {
     BTreeMap::from([(GROUP, replica), (GroupId::META, 1)])
 }
 
 /// Returns the one engine, and the outcome.
-fn caught_up(fs: &SimFileSystem, held: Option<&Held>) -> Result<(ClosedEngine, CaughtUp)> {
+fn caught_up(
+    fs: &SimFileSystem,
+    held: Option<&LocalReplicas>,
+) -> Result<(ClosedEngine, CatchUpReport)> {
     let fs = Arc::new(fs.clone());
     let log = ClosedLog::open(fs.clone(), "/log".into())?;
     let mut engines = Inspection::open(fs, "/node-0")?.engines()?;
@@ -104,7 +107,7 @@ async fn engine_without_documents_of_this_node_is_told_apart() {
     let (_store, log) = opened_log(&fs);
     log.set_generation(2).await.expect("is written");
     let log = ClosedLog::open(Arc::new(fs.restart_killed()), "/log".into()).expect("opens");
-    let others = |held: Option<&Held>| -> Vec<&str> {
+    let others = |held: Option<&LocalReplicas>| -> Vec<&str> {
         let names = ["meta", "shard-3", "shard-3-2", "shard-30", "shard-4"].into_iter();
         names.filter(|name| is_other(name, log.groups(), held)).collect()
     };

@@ -10,8 +10,8 @@ use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
 use super::*;
 use crate::command::{
-    self, Commit, Condition, CopiedRow, Decided, Operation, Prepare, Rest, Split, Test, Txn,
-    TxnAnswer, TxnId, TxnStep, Vote,
+    self, Commit, CommitDecision, Condition, CopiedRow, Operation, ParticipantResults, Predicate,
+    Prepare, PrepareNumber, Split, Txn, TxnId, TxnStep, TxnStepResult,
 };
 use crate::state_machine::record::{document_header, document_key};
 use crate::types::{RequestLimits, ShardId};
@@ -80,10 +80,10 @@ pub(super) struct Generator {
     noise: Bytes,
     /// Earlier commands with a request id, for retries.
     sent: Vec<Command>,
-    prepared: Vec<(TxnId, Vote)>,
+    prepared: Vec<(TxnId, PrepareNumber)>,
     last_txn: u128,
     last_version: Version,
-    copying: Option<Copying>,
+    copying: Option<CopyProgress>,
     is_closed: bool,
 }
 
@@ -123,7 +123,7 @@ impl Generator {
     ) {
         for (command, outcome) in commands.iter().zip(&outcomes.0) {
             if let (Change::TxnStep(step), Outcome::TxnStep(answer)) = (&command.change, outcome)
-                && let (TxnStep::Prepare(prepare), TxnAnswer::Prepared { vote, .. }) =
+                && let (TxnStep::Prepare(prepare), TxnStepResult::Prepared { vote, .. }) =
                     (&**step, &**answer)
             {
                 self.prepared.push((prepare.id, *vote));
@@ -184,7 +184,7 @@ impl Generator {
             CommandKind::Txn => Change::Txn(Box::new(self.txn())),
             CommandKind::Tick => Change::Tick,
             CommandKind::Check => Change::Check { id: self.random.random() },
-            CommandKind::History => Change::History(command::History {
+            CommandKind::History => Change::History(command::ChangeLogUpdate {
                 from: self.random.random_range(0..100),
                 expiring: self.keys(8),
                 is_whole: self.random.random(),
@@ -196,7 +196,7 @@ impl Generator {
             CommandKind::Commit => step(TxnStep::Commit(self.commit(not_after))),
             CommandKind::Finish => {
                 let (id, vote) = self.prepared.pop().unwrap_or((self.old_txn(), 1));
-                let decided = Decided { succeeded: self.random.random(), vote };
+                let decided = CommitDecision { succeeded: self.random.random(), vote };
                 let decided = self.random.random_ratio(3, 4).then_some(decided);
                 step(TxnStep::Finish { id, decided })
             }
@@ -228,9 +228,9 @@ impl Generator {
         let keys = (0..self.workload.keys).map(key).take(count);
         let condition = |key| {
             let test = match self.random.random_range(0..20) {
-                0 => Test::Version(self.version().unwrap_or_default()),
-                1 => Test::Value(Value::Json("1".into())),
-                number => Test::Exists(number > 2),
+                0 => Predicate::Version(self.version().unwrap_or_default()),
+                1 => Predicate::Value(Value::Json("1".into())),
+                number => Predicate::Exists(number > 2),
             };
             Condition { key, test }
         };
@@ -259,7 +259,7 @@ impl Generator {
     fn commit(&mut self, not_after: Timestamp) -> Commit {
         let id = if self.random.random_ratio(1, 5) { self.old_txn() } else { self.new_txn() };
         let part = self.txn();
-        let rest = Rest {
+        let rest = ParticipantResults {
             conditions: (0..).take(part.conditions.len()).collect(),
             failed: Vec::new(),
             room: [part.found_bytes_max; 2],

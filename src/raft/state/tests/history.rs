@@ -13,7 +13,8 @@ use rand::{Rng as _, SeedableRng as _};
 use super::super::super::types::{LeaderId, NodeName, Payload};
 use super::*;
 use crate::command::{
-    self, Condition, Found, Obstacle, Operation, OperationResult, Test, Txn, TxnOutcome,
+    self, Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn,
+    TxnOutcome,
 };
 
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
@@ -120,7 +121,8 @@ fn random_command(random: &mut StdRng, model: &Model) -> Command {
         _ => {
             let expiring = KEYS.into_iter().map(named).collect();
             let from = random.random_range(0..200);
-            let change = Change::History(command::History { from, expiring, is_whole: true });
+            let change =
+                Change::History(command::ChangeLogUpdate { from, expiring, is_whole: true });
             return Command { change, request_id: None };
         }
     };
@@ -140,12 +142,12 @@ fn random_txn(random: &mut StdRng, model: &Model) -> Txn {
     for _ in 0..random.random_range(0..3) {
         let name = *KEYS.choose(random).expect("there are some");
         let test = match random.random_range(0..4) {
-            0 => Test::Version(model.version(name)),
-            1 => Test::Version(model.version(name).next()),
-            2 => Test::Exists(random.random()),
+            0 => Predicate::Version(model.version(name)),
+            1 => Predicate::Version(model.version(name).next()),
+            2 => Predicate::Exists(random.random()),
             _ => match model.value(name) {
-                Some(value) if random.random_ratio(3, 4) => Test::Value(value),
-                _ => Test::Value(Value::Raw("no".into())),
+                Some(value) if random.random_ratio(3, 4) => Predicate::Value(value),
+                _ => Predicate::Value(Value::Raw("no".into())),
             },
         };
         conditions.push(Condition { key: named(name), test });
@@ -247,10 +249,10 @@ impl Model {
         Some(if is_json { Value::Json(text.into()) } else { Value::Raw(text.into()) })
     }
 
-    fn found(&self, key: &Key) -> Option<Found> {
+    fn found(&self, key: &Key) -> Option<FoundValue> {
         let (_, version, expires_at) = self.documents().remove(key.as_str())?;
         let lives_ms = expires_at.map(|at| at.as_millis() - self.clock);
-        Some(Found { value: self.value(key.as_str())?, version, lives_ms })
+        Some(FoundValue { value: self.value(key.as_str())?, version, lives_ms })
     }
 
     /// Reads the keys of a repeated transaction anew.
@@ -270,9 +272,9 @@ impl Model {
     /// Tries the operations one after the other on a copy, which it keeps if all of them work.
     fn txn(&mut self, txn: &Txn) -> TxnOutcome {
         let holds = |Condition { key, test }: &Condition| match test {
-            Test::Version(version) => self.version(key.as_str()) == *version,
-            Test::Exists(exists) => self.value(key.as_str()).is_some() == *exists,
-            Test::Value(value) => self.value(key.as_str()).as_ref() == Some(value),
+            Predicate::Version(version) => self.version(key.as_str()) == *version,
+            Predicate::Exists(exists) => self.value(key.as_str()).is_some() == *exists,
+            Predicate::Value(value) => self.value(key.as_str()).as_ref() == Some(value),
         };
         let conditions = (0..).zip(&txn.conditions);
         let failed: Vec<u32> =
@@ -298,18 +300,18 @@ impl Model {
                     found_bytes += key.as_bytes().len();
                     found_bytes += found.as_ref().map_or(0, |found| found.value.bytes().len());
                     if found_bytes as u64 > txn.found_bytes_max {
-                        Err(Obstacle::TooLarge)
+                        Err(OperationError::TooLarge)
                     } else {
                         Ok(OperationResult::Get(found))
                     }
                 }
                 Operation::Add { key, by } => match before.value(key.as_str()) {
-                    Some(Value::Raw(_)) => Err(Obstacle::NoInteger),
+                    Some(Value::Raw(_)) => Err(OperationError::NoInteger),
                     value => {
                         let text = value.map_or("0".into(), |value| value.bytes().clone());
                         let text = String::from_utf8(text.to_vec()).expect("text");
                         let number: i64 = text.parse().expect("all JSON here is a number");
-                        number.checked_add(*by).ok_or(Obstacle::Overflow).map(|sum| {
+                        number.checked_add(*by).ok_or(OperationError::Overflow).map(|sum| {
                             let expires_at = before
                                 .documents()
                                 .get(key.as_str())

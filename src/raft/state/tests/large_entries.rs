@@ -3,7 +3,7 @@
 use super::determinism::apply_now;
 use super::*;
 use crate::command::{
-    Condition, Decided, Operation, Prepare, Test, Txn, TxnAnswer, TxnId, TxnStep,
+    CommitDecision, Condition, Operation, Predicate, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
 };
 use crate::storage::VALUE_BYTES_MAX;
 use crate::types::ShardId;
@@ -54,7 +54,8 @@ fn step(step: TxnStep) -> Command {
 
 /// Prepares a transaction with an `exists` condition on each of `keys`.
 fn prepare(id: u128, keys: std::ops::Range<usize>, operations: Vec<Operation>) -> Command {
-    let conditions = keys.map(|number| Condition { key: key(number), test: Test::Exists(true) });
+    let conditions =
+        keys.map(|number| Condition { key: key(number), test: Predicate::Exists(true) });
     let part = Txn { conditions: conditions.collect(), operations, ..Txn::default() };
     let (id, home, not_after) = (TxnId(id), ShardId(0), Timestamp::NEVER);
     step(TxnStep::Prepare(Prepare { id, age: 1, home, not_after, part }))
@@ -62,7 +63,7 @@ fn prepare(id: u128, keys: std::ops::Range<usize>, operations: Vec<Operation>) -
 
 fn vote_of(outcome: &Outcome) -> u64 {
     let Outcome::TxnStep(answer) = outcome else { panic!("{outcome:?}") };
-    let TxnAnswer::Prepared { vote, .. } = **answer else { panic!("{answer:?}") };
+    let TxnStepResult::Prepared { vote, .. } = **answer else { panic!("{answer:?}") };
     vote
 }
 
@@ -101,7 +102,7 @@ fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
 
     // The first transaction just fits. Its last step writes its values twice, and does not fit.
     shard.apply(&[&[Command {
-        change: Change::History(crate::command::History::default()),
+        change: Change::History(crate::command::ChangeLogUpdate::default()),
         request_id: None,
     }]]);
     let value = Value::Raw(vec![0; MIB].into());
@@ -110,10 +111,10 @@ fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
     let outcomes = shard.apply(&[&[first, prepare(3, 119..140, Vec::new()), small()]]);
     assert_eq!(outcomes[1..], [Outcome::Deferred, Outcome::Deferred]);
 
-    let decided = Some(Decided { succeeded: true, vote: vote_of(&outcomes[0]) });
+    let decided = Some(CommitDecision { succeeded: true, vote: vote_of(&outcomes[0]) });
     let finish = || step(TxnStep::Finish { id: TxnId(2), decided });
     assert_eq!(shard.apply(&[&[small(), finish()]])[1], Outcome::Deferred);
-    let done = Outcome::TxnStep(Box::new(TxnAnswer::Done));
+    let done = Outcome::TxnStep(Box::new(TxnStepResult::Done));
     assert_eq!(shard.apply(&[&[finish(), small()]]), [done, Outcome::Deferred]);
     assert!(!shard.state.has_locks());
     let documents = documents(&shard.state);

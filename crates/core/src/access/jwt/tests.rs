@@ -8,7 +8,8 @@ use serde_json::json;
 
 use super::*;
 use crate::access::{
-    Access, Changed, Connection, Document, LastToken, Need, Role, UserChange, allow, make_token,
+    Access, ChangeRecord, Connection, Document, LastToken, Permission, Role, UserChange, allow,
+    make_token,
 };
 use crate::error::Reason;
 use crate::types::Key as StoredKey;
@@ -122,7 +123,7 @@ fn identify(access: &Access, token: &str) -> Result<Caller, Error> {
 
 fn reads(caller: &Caller, key: &str) -> bool {
     let key = StoredKey::new(key.to_owned()).expect("a legal key");
-    allow(caller, Need::Read(&key)).is_ok()
+    allow(caller, Permission::Read(&key)).is_ok()
 }
 
 #[test]
@@ -142,9 +143,9 @@ fn issuer_names_the_user_and_its_roles_that_exist() {
     // The name of the built-in admin gives no rights: only roles do.
     let named = signers[0].sign(&with("sub", "admin".into()));
     let named = identify(&access, &named).expect("a right token");
-    assert!(allow(&named, Need::Admin).is_err());
+    assert!(allow(&named, Permission::Admin).is_err());
     let admin = signers[0].sign(&with("realm", json!({ "roles": "a admin" })));
-    assert!(allow(&identify(&access, &admin).expect("right"), Need::Admin).is_ok());
+    assert!(allow(&identify(&access, &admin).expect("right"), Permission::Admin).is_ok());
 }
 
 #[test]
@@ -224,7 +225,7 @@ fn change_of_users_counts_for_the_next_call_with_a_jwt() {
         assert!(reads(&caller, "b") && !reads(&caller, "a/1"));
     }
     let change = UserChange { disabled: Some(true), ..UserChange::default() };
-    document.set_user("ada", change, Changed::default(), false).expect("legal");
+    document.set_user("ada", change, ChangeRecord::default(), false).expect("legal");
     access.follow(Some(&document));
     assert!(access.renew(&mut stream, || SystemClock.now()).is_err());
     assert!(identify(&access, &token).is_err(), "ada is disabled");

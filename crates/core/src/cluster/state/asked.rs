@@ -1,12 +1,15 @@
 //! Changes that nodes and operators ask for: who is a member, and the settings.
 
-use super::{ClusterState, Life, NODES_MAX, Newcomer, Node, NodeName, Refused, Settings, refuse};
+use super::{
+    ClusterState, JoiningNode, NODES_MAX, NodeLifecycle, NodeName, NodeRecord, Settings,
+    TransitionError, refuse,
+};
 use crate::cluster::list;
 
 impl ClusterState {
-    pub(super) fn node(&self, name: &NodeName) -> Result<&Node, Refused> {
+    pub(super) fn node(&self, name: &NodeName) -> Result<&NodeRecord, TransitionError> {
         self.members.get(name).ok_or_else(|| {
-            Refused(format!(
+            TransitionError(format!(
                 "there is no node {name}; the members are {}",
                 list(self.members.keys())
             ))
@@ -20,7 +23,7 @@ impl ClusterState {
     /// When another data directory has the node's name, which is not open ([`Self::renew`]), the
     /// node was removed while it waited for its name, its program does not speak the cluster's
     /// version, or the cluster is full.
-    pub fn admit(&mut self, newcomer: Newcomer) -> Result<(), Refused> {
+    pub fn admit(&mut self, newcomer: JoiningNode) -> Result<(), TransitionError> {
         self.check_program(&newcomer)?;
         let known = self.members.get(&newcomer.name);
         if newcomer.returns && known.is_none() {
@@ -40,8 +43,8 @@ impl ClusterState {
             known.weight = newcomer.weight;
             known.zone = newcomer.zone;
             known.program = newcomer.program;
-            if known.life == Life::Lost {
-                known.life = Life::Member;
+            if known.life == NodeLifecycle::Lost {
+                known.life = NodeLifecycle::Member;
             }
         } else {
             if self.members.len() >= NODES_MAX {
@@ -51,7 +54,7 @@ impl ClusterState {
             self.add(newcomer);
             self.revision += 1;
             if let Some(old) = replaced.and_then(|old| self.members.get_mut(&old)) {
-                old.life = Life::Leaving;
+                old.life = NodeLifecycle::Leaving;
             }
         }
         self.decide_version();
@@ -64,15 +67,17 @@ impl ClusterState {
     /// # Errors
     ///
     /// When there is no such node, or it is leaving.
-    pub fn restore(&mut self, name: &NodeName) -> Result<(), Refused> {
+    pub fn restore(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
-            Life::Leaving => {
+            NodeLifecycle::Leaving => {
                 return refuse(format!(
                     "node {name} is being removed; wait until it has gone, and join it under a new name"
                 ));
             }
-            Life::Member => {}
-            Life::Draining | Life::Lost => self.set_life(name, Life::Member),
+            NodeLifecycle::Member => {}
+            NodeLifecycle::Draining | NodeLifecycle::Lost => {
+                self.set_life(name, NodeLifecycle::Member)
+            }
         }
         Ok(())
     }
@@ -82,12 +87,12 @@ impl ClusterState {
     /// # Errors
     ///
     /// When there is no such node, or too few are left to hold the shards.
-    pub fn drain(&mut self, name: &NodeName) -> Result<(), Refused> {
+    pub fn drain(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
-            Life::Draining | Life::Leaving | Life::Lost => {}
-            Life::Member => {
+            NodeLifecycle::Draining | NodeLifecycle::Leaving | NodeLifecycle::Lost => {}
+            NodeLifecycle::Member => {
                 self.check_spare(name, "drained")?;
-                self.set_life(name, Life::Draining);
+                self.set_life(name, NodeLifecycle::Draining);
             }
         }
         Ok(())
@@ -98,13 +103,15 @@ impl ClusterState {
     /// # Errors
     ///
     /// When there is no such node, or too few are left to hold the shards.
-    pub fn remove(&mut self, name: &NodeName) -> Result<(), Refused> {
+    pub fn remove(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
-            Life::Leaving => {}
-            Life::Draining | Life::Lost => self.set_life(name, Life::Leaving),
-            Life::Member => {
+            NodeLifecycle::Leaving => {}
+            NodeLifecycle::Draining | NodeLifecycle::Lost => {
+                self.set_life(name, NodeLifecycle::Leaving)
+            }
+            NodeLifecycle::Member => {
                 self.check_spare(name, "removed")?;
-                self.set_life(name, Life::Leaving);
+                self.set_life(name, NodeLifecycle::Leaving);
             }
         }
         Ok(())
@@ -115,13 +122,13 @@ impl ClusterState {
     /// # Errors
     ///
     /// Those of [`Self::remove`].
-    pub fn give_up(&mut self, name: &NodeName) -> Result<(), Refused> {
+    pub fn give_up(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
-            Life::Leaving | Life::Lost => {}
-            Life::Draining => self.set_life(name, Life::Lost),
-            Life::Member => {
+            NodeLifecycle::Leaving | NodeLifecycle::Lost => {}
+            NodeLifecycle::Draining => self.set_life(name, NodeLifecycle::Lost),
+            NodeLifecycle::Member => {
                 self.check_spare(name, "replaced")?;
-                self.set_life(name, Life::Lost);
+                self.set_life(name, NodeLifecycle::Lost);
             }
         }
         Ok(())
@@ -132,7 +139,7 @@ impl ClusterState {
     /// # Errors
     ///
     /// When there is no node `name`, or both names are equal.
-    pub fn replace(&mut self, name: &NodeName, by: &NodeName) -> Result<(), Refused> {
+    pub fn replace(&mut self, name: &NodeName, by: &NodeName) -> Result<(), TransitionError> {
         self.node(name)?;
         if name == by {
             return refuse(format!(
@@ -152,7 +159,7 @@ impl ClusterState {
     /// # Errors
     ///
     /// When a value is out of range, or there are too few nodes for it.
-    pub fn set(&mut self, settings: Settings) -> Result<(), Refused> {
+    pub fn set(&mut self, settings: Settings) -> Result<(), TransitionError> {
         if !(1..=9).contains(&settings.replication_factor) {
             return refuse(format!(
                 "replication factor {}: it is 1 to 9",
@@ -167,7 +174,7 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn set_life(&mut self, name: &NodeName, life: Life) {
+    pub(super) fn set_life(&mut self, name: &NodeName, life: NodeLifecycle) {
         if let Some(node) = self.members.get_mut(name) {
             node.life = life;
         }
@@ -175,7 +182,7 @@ impl ClusterState {
     }
 
     /// Refuses if a shard could not have all its replicas without `name`.
-    fn check_spare(&self, name: &NodeName, what: &str) -> Result<(), Refused> {
+    fn check_spare(&self, name: &NodeName, what: &str) -> Result<(), TransitionError> {
         let rest: Vec<_> = self.usable().filter(|other| *other != name).collect();
         let wanted = self.settings.replication_factor as usize;
         if rest.len() >= wanted {

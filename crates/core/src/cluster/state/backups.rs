@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Refused, Unknown, refuse};
+use super::{ClusterState, TransitionError, UnknownFields, refuse};
 use crate::util::time::Timestamp;
 
 /// Least and most seconds between two backups: a minute and 31 days.
@@ -10,7 +10,7 @@ const EVERY_SECONDS: std::ops::RangeInclusive<u32> = 60..=31 * 24 * 3_600;
 
 /// The backups to keep. A backup stays if any of the rules keeps it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Keep {
+pub struct RetentionPolicy {
     /// So many of the newest.
     pub last: u32,
     /// The newest of so many hours that have backups.
@@ -23,11 +23,11 @@ pub struct Keep {
 
 /// See the [module](self).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backups {
+pub struct BackupPlan {
     /// Seconds from one to the next, counted from 1970.
     pub every_seconds: u32,
     /// Those that stay. All do if no rule is set.
-    pub keep: Keep,
+    pub keep: RetentionPolicy,
     /// The beginning of the newest one that was finished, in milliseconds since 1970; 0: none was.
     #[serde(default)]
     pub made_ms: u64,
@@ -43,14 +43,14 @@ pub struct Backups {
     /// The failure of the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// See [`Unknown`].
+    /// See [`UnknownFields`].
     #[serde(flatten)]
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A backup that was finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MadeBackup {
+pub struct CompletedBackup {
     /// Its beginning, in milliseconds since 1970.
     pub begun_ms: u64,
     /// The time that it took, in milliseconds.
@@ -59,7 +59,7 @@ pub struct MadeBackup {
     pub added_bytes: u64,
 }
 
-impl Backups {
+impl BackupPlan {
     /// Returns the beginning of the newest one that was finished, if there is one.
     pub fn made(&self) -> Option<Timestamp> {
         (self.made_ms > 0).then(|| Timestamp::from_millis(self.made_ms))
@@ -78,7 +78,11 @@ impl ClusterState {
     /// # Errors
     ///
     /// When the time is out of range.
-    pub fn schedule_backups(&mut self, every_seconds: u32, keep: Keep) -> Result<(), Refused> {
+    pub fn schedule_backups(
+        &mut self,
+        every_seconds: u32,
+        keep: RetentionPolicy,
+    ) -> Result<(), TransitionError> {
         if every_seconds == 0 {
             self.backups = None;
             return Ok(());
@@ -96,11 +100,11 @@ impl ClusterState {
     }
 
     /// Notes a new backup, or that there is none, and what went wrong. The schedule may be gone.
-    pub fn note_backup(&mut self, made: Option<MadeBackup>, trouble: Option<String>) {
+    pub fn note_backup(&mut self, made: Option<CompletedBackup>, trouble: Option<String>) {
         let Some(backups) = &mut self.backups else { return };
         match made {
             Some(made) if made.begun_ms > backups.made_ms => {
-                let MadeBackup { begun_ms, took_ms, added_bytes } = made;
+                let CompletedBackup { begun_ms, took_ms, added_bytes } = made;
                 backups.made_ms = begun_ms;
                 (backups.took_ms, backups.added_bytes) = (took_ms, added_bytes);
             }
@@ -120,7 +124,7 @@ mod tests {
     #[test]
     fn backup_is_due_once_in_each_interval() {
         let mut state = founded(&["n1"]);
-        let keep = Keep { daily: 7, ..Keep::default() };
+        let keep = RetentionPolicy { daily: 7, ..RetentionPolicy::default() };
         for refused in [59, u32::MAX] {
             state.schedule_backups(refused, keep).expect_err("out of range");
         }
@@ -129,7 +133,7 @@ mod tests {
         assert_eq!(is_due(&state, 600_000), Some(true));
         state.note_backup(None, Some("no such bucket".to_owned()));
         assert_eq!(is_due(&state, 600_001), Some(true), "it failed");
-        let made = |begun_ms| Some(MadeBackup { begun_ms, took_ms: 5, added_bytes: 7 });
+        let made = |begun_ms| Some(CompletedBackup { begun_ms, took_ms: 5, added_bytes: 7 });
         state.note_backup(made(600_001), None);
         assert_eq!(is_due(&state, 659_999), Some(false));
         assert_eq!(is_due(&state, 660_000), Some(true));

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, NodeName, Unknown};
+use super::{ClusterState, NodeName, UnknownFields};
 use crate::types::ShardId;
 
 /// The meta group's number among the records. Shards have their own numbers.
@@ -38,7 +38,7 @@ pub(super) struct CheckRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     diverged: Option<Vec<NodeName>>,
     #[serde(flatten)]
-    unknown: Unknown,
+    unknown: UnknownFields,
 }
 
 impl CheckRecord {

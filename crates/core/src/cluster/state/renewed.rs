@@ -19,7 +19,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Change, ClusterState, NodeName, Refused, ReplicaNumber, Shard, refuse};
+use super::{ClusterState, NodeName, ReplicaChange, ReplicaNumber, Shard, TransitionError, refuse};
 use crate::types::ShardId;
 
 impl ClusterState {
@@ -29,7 +29,11 @@ impl ClusterState {
     /// # Errors
     ///
     /// When the other replicas are no majority.
-    pub fn renew_replica(&mut self, id: ShardId, replica: ReplicaNumber) -> Result<(), Refused> {
+    pub fn renew_replica(
+        &mut self,
+        id: ShardId,
+        replica: ReplicaNumber,
+    ) -> Result<(), TransitionError> {
         let Some(shard) = self.shard_mut(id) else { return Ok(()) };
         if !shard.replicas().any(|(other, _)| other == replica) {
             return Ok(());
@@ -43,11 +47,11 @@ impl ClusterState {
         }
         shard.void.insert(replica);
         match &mut shard.change {
-            Some(Change { add: Some((coming, _)), cancelled, .. }) if *coming == replica => {
+            Some(ReplicaChange { add: Some((coming, _)), cancelled, .. }) if *coming == replica => {
                 *cancelled = true;
             }
             // One replica is too many. Without another one the rest could be no majority.
-            Some(Change { add: None, remove, .. }) => *remove = Some(replica),
+            Some(ReplicaChange { add: None, remove, .. }) => *remove = Some(replica),
             _ => {}
         }
         Ok(())
@@ -60,7 +64,11 @@ impl ClusterState {
     /// # Errors
     ///
     /// When there is no such node.
-    pub fn renew_meta(&mut self, name: &NodeName, replica: ReplicaNumber) -> Result<(), Refused> {
+    pub fn renew_meta(
+        &mut self,
+        name: &NodeName,
+        replica: ReplicaNumber,
+    ) -> Result<(), TransitionError> {
         if self.node(name)?.meta == replica {
             let next = self.next_replica();
             if let Some(node) = self.members.get_mut(name) {
@@ -109,7 +117,7 @@ mod tests {
         let new = on(&state, "n2");
         assert!(new > old && state.last_replica == new);
         let expected =
-            Change { add: Some((new, "n2".into())), remove: Some(old), cancelled: false };
+            ReplicaChange { add: Some((new, "n2".into())), remove: Some(old), cancelled: false };
         assert_eq!(state.shards[3].change, Some(expected));
         assert_eq!(settle(&mut state), 1, "nothing else moves");
         assert_eq!(on(&state, "n2"), new);
@@ -125,7 +133,8 @@ mod tests {
         let [first, second] = ["n1", "n2"].map(|node| on(&state, node));
         state.renew_replica(SHARD, first).expect("two are left");
         let before = state.clone();
-        let Refused(why) = state.renew_replica(SHARD, second).expect_err("one of three is left");
+        let TransitionError(why) =
+            state.renew_replica(SHARD, second).expect_err("one of three is left");
         assert!(why.contains("shard-3 has 3 voting replicas; 1 of them"), "{why}");
         assert_eq!(state, before);
         settle(&mut state);
@@ -152,7 +161,7 @@ mod tests {
         // The new replica votes, and its leader has not told yet.
         state.renew_replica(SHARD, on(&state, "n2")).expect("two are left");
         state.plan(&all(&state), &BTreeSet::new());
-        let Some(Change { add: Some((coming, node)), remove: Some(old), .. }) =
+        let Some(ReplicaChange { add: Some((coming, node)), remove: Some(old), .. }) =
             state.shards[3].change.clone()
         else {
             panic!("a replica comes, and one goes")

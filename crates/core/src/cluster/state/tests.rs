@@ -8,14 +8,14 @@ use super::*;
 
 pub(super) const SHARDS: u32 = 8;
 
-pub(super) fn newcomer(name: &str) -> Newcomer {
-    Newcomer {
+pub(super) fn newcomer(name: &str) -> JoiningNode {
+    JoiningNode {
         name: name.into(),
         incarnation: Incarnation(Uuid::from_u128(name.bytes().map(u128::from).sum())),
         address: format!("{name}:9090"),
         weight: Weight::USUAL,
         zone: None,
-        program: Some(Program::this(None)),
+        program: Some(Release::this(None)),
         lost_meta: None,
         returns: false,
     }
@@ -126,10 +126,10 @@ fn nobody_leaves_who_is_needed() {
     for refused in
         [state.remove(&"n1".into()), state.drain(&"n1".into()), state.give_up(&"n1".into())]
     {
-        let Refused(why) = refused.expect_err("two nodes cannot hold three replicas");
+        let TransitionError(why) = refused.expect_err("two nodes cannot hold three replicas");
         assert!(why.contains("3 replicas") && why.contains("n2 and n3"), "{why}");
     }
-    let Refused(why) = state.remove(&"n9".into()).expect_err("nobody");
+    let TransitionError(why) = state.remove(&"n9".into()).expect_err("nobody");
     assert_eq!(why, "there is no node n9; the members are n1, n2 and n3");
     let fewer = Settings { replication_factor: 1, ..state.settings.clone() };
     state.set(fewer).expect("it is in range");
@@ -174,7 +174,7 @@ fn nothing_begins_that_would_leave_a_shard_without_a_majority() {
     let up: BTreeSet<_> = ["n1".into()].into();
     state.plan(&up, &BTreeSet::new());
     for shard in &state.shards {
-        let Some(Change { remove: Some(remove), .. }) = &shard.change else { continue };
+        let Some(ReplicaChange { remove: Some(remove), .. }) = &shard.change else { continue };
         let stay = shard.voters.iter().filter(|(replica, _)| *replica != remove);
         let up_then = stay.clone().filter(|(_, node)| up.contains(*node)).count();
         assert!(2 * up_then > stay.count(), "{shard:?}");
@@ -195,10 +195,10 @@ fn a_report_that_is_late_changes_nothing() {
 #[test]
 fn a_name_belongs_to_one_data_directory() {
     let mut state = founded(&["n1", "n2", "n3"]);
-    let wiped = Newcomer { incarnation: Incarnation(Uuid::from_u128(1)), ..newcomer("n2") };
-    let Refused(why) = state.admit(wiped).expect_err("another directory");
+    let wiped = JoiningNode { incarnation: Incarnation(Uuid::from_u128(1)), ..newcomer("n2") };
+    let TransitionError(why) = state.admit(wiped).expect_err("another directory");
     assert!(why.contains("n2") && why.contains("kvstore node renew n2"), "{why}");
-    let moved = Newcomer { address: "elsewhere:1".to_owned(), ..newcomer("n2") };
+    let moved = JoiningNode { address: "elsewhere:1".to_owned(), ..newcomer("n2") };
     state.admit(moved).expect("the same directory, elsewhere");
     assert_eq!(state.members[&NodeName::from("n2")].address, "elsewhere:1");
     assert_eq!((state.revision, state.is_settled()), (0, true));
@@ -222,14 +222,15 @@ fn the_meta_group_has_an_odd_number_of_voters_over_all_zones() {
     assert!(next.is_superset(&rest) && next.is_disjoint(&first) && next.len() == 5, "{next:?}");
 
     for (name, zone) in [("n2", "a"), ("n3", "a"), ("n4", "b"), ("n5", "c"), ("n6", "a")] {
-        let zoned = Newcomer { zone: Some(Zone(zone.to_owned())), ..newcomer(name) };
+        let zoned = JoiningNode { zone: Some(Zone(zone.to_owned())), ..newcomer(name) };
         state.admit(zoned).expect("it is a member");
     }
     let one_of_a = state.members[&NodeName::from("n2")].meta;
     let chosen = state.meta_voters(&[one_of_a].into());
     for zone in ["a", "b", "c"] {
-        let votes =
-            |node: &&Node| chosen.contains(&node.meta) && node.zone == Some(Zone(zone.to_owned()));
+        let votes = |node: &&NodeRecord| {
+            chosen.contains(&node.meta) && node.zone == Some(Zone(zone.to_owned()))
+        };
         assert!(state.members.values().any(|node| votes(&node)), "zone {zone}");
     }
 }
@@ -358,7 +359,7 @@ fn apply(state: &mut ClusterState, event: &Event) {
             next.note_absence(&reached, &silent);
             let directory =
                 Incarnation(Uuid::from_u128((1 << 64) + u128::from(state.last_replica)));
-            let wiped = Newcomer { incarnation: directory, ..newcomer(&chosen(node).0) };
+            let wiped = JoiningNode { incarnation: directory, ..newcomer(&chosen(node).0) };
             let renewed = next.renew(&chosen(node)).and_then(|()| next.admit(wiped));
             renewed.map(|()| *state = next)
         }

@@ -10,7 +10,7 @@
 //! is refused. So operators can have it grow at their word only
 //! ([`Settings::upgrade_by_hand`](super::Settings)).
 
-use super::{ClusterState, Newcomer, Refused, refuse};
+use super::{ClusterState, JoiningNode, TransitionError, refuse};
 use crate::cluster::features::Feature;
 use crate::cluster::list;
 
@@ -46,9 +46,10 @@ impl ClusterState {
     ///
     /// When some nodes have an older program than others, and no newer version is left without
     /// them.
-    pub fn upgrade(&mut self) -> Result<u32, Refused> {
+    pub fn upgrade(&mut self) -> Result<u32, TransitionError> {
         let next = self.next_version();
-        let newest = |node: &super::Node| node.program.as_ref().map_or(first(), |it| it.newest);
+        let newest =
+            |node: &super::NodeRecord| node.program.as_ref().map_or(first(), |it| it.newest);
         if next == self.version && self.members.values().any(|node| newest(node) > next) {
             let old = self.members.iter().filter(|(_, node)| newest(node) == next);
             return refuse(format!(
@@ -68,7 +69,7 @@ impl ClusterState {
     }
 
     /// Refuses a node whose program does not speak the cluster's version.
-    pub(super) fn check_program(&self, newcomer: &Newcomer) -> Result<(), Refused> {
+    pub(super) fn check_program(&self, newcomer: &JoiningNode) -> Result<(), TransitionError> {
         let program = newcomer.program.clone().unwrap_or_default();
         let version = self.version.max(first());
         if program.speaks(version) {
@@ -86,22 +87,22 @@ mod tests {
     use super::super::tests::newcomer;
     use super::super::{Settings, Weight};
     use super::*;
-    use crate::cluster::Program;
+    use crate::cluster::Release;
     use crate::cluster::features::NEWEST;
 
-    fn speaking(name: &str, newest: u32) -> Newcomer {
-        let program = Program { release: "0.9.0".to_owned(), oldest: 1, newest };
-        Newcomer { program: Some(program), ..newcomer(name) }
+    fn speaking(name: &str, newest: u32) -> JoiningNode {
+        let program = Release { release: "0.9.0".to_owned(), oldest: 1, newest };
+        JoiningNode { program: Some(program), ..newcomer(name) }
     }
 
-    fn founded(founders: &[Newcomer]) -> ClusterState {
+    fn founded(founders: &[JoiningNode]) -> ClusterState {
         ClusterState::found(founders.to_vec(), 4, Settings::default())
     }
 
     #[test]
     fn new_cluster_gets_the_version_that_all_founders_speak() {
         assert_eq!(founded(&[speaking("n1", 3)]).version, 3);
-        let silent = |name| Newcomer { program: None, ..newcomer(name) };
+        let silent = |name| JoiningNode { program: None, ..newcomer(name) };
         let mut state = founded(&[speaking("n1", 3), silent("n2")]);
         assert_eq!(state.version, UNDECIDED);
         assert!(!state.allows(Feature::Transactions));
@@ -116,7 +117,9 @@ mod tests {
         assert_eq!(state.upgrade(), Ok(1), "there is nothing to do");
         for name in ["n1", "n2"] {
             state.admit(speaking(name, 2)).expect("it speaks both");
-            let Err(Refused(why)) = state.upgrade() else { panic!("n3 has an old program") };
+            let Err(TransitionError(why)) = state.upgrade() else {
+                panic!("n3 has an old program")
+            };
             assert!(why.contains("version 1, the newest that") && why.contains("n3"), "{why}");
         }
         // An operator takes a node back to its old program, and upgrades it again.
@@ -126,7 +129,9 @@ mod tests {
         assert_eq!((state.version, state.next_version()), (1, 2));
         assert_eq!(state.upgrade(), Ok(2));
         for late in ["n3", "n4"] {
-            let Err(Refused(why)) = state.admit(speaking(late, 1)) else { panic!("it is old") };
+            let Err(TransitionError(why)) = state.admit(speaking(late, 1)) else {
+                panic!("it is old")
+            };
             assert!(why.starts_with("the cluster has version 2, and the program of"), "{why}");
         }
         assert_eq!(state.members.len(), 3);
@@ -155,7 +160,7 @@ mod tests {
             json.pointer_mut(place).expect("it is there")["of-tomorrow"] = 7.into();
         }
         let mut state = ClusterState::from_json(json.to_string().as_bytes()).expect("a state");
-        let four = Newcomer { weight: Weight::USUAL, ..newcomer("n4") };
+        let four = JoiningNode { weight: Weight::USUAL, ..newcomer("n4") };
         state.admit(four).expect("there is room");
         state.plan(&reached, &gone);
         let json: serde_json::Value = serde_json::from_slice(&state.to_json()).expect("it is JSON");
@@ -166,7 +171,7 @@ mod tests {
 
     #[test]
     fn this_program_speaks_its_newest_version_at_most() {
-        let newest = |asked| Program::this(asked).newest;
+        let newest = |asked| Release::this(asked).newest;
         assert_eq!([newest(None), newest(Some(1)), newest(Some(99))], [NEWEST, 1, NEWEST]);
     }
 }

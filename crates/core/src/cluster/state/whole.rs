@@ -18,13 +18,15 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, FORMAT, FORMAT_WHOLE, NodeName, Refused, Settings, Shard, refuse};
-use crate::cluster::Newcomer;
+use super::{
+    ClusterState, FORMAT, FORMAT_WHOLE, NodeName, Settings, Shard, TransitionError, refuse,
+};
+use crate::cluster::JoiningNode;
 use crate::cluster::placement::Placement;
 
 /// See the [module](self).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Whole {
+pub struct UnsplitShard {
     /// Its present place.
     pub shard: Shard,
     /// Its planned place: a placement of one shard.
@@ -38,7 +40,7 @@ pub struct Whole {
 impl ClusterState {
     /// Returns the state of a new cluster with these nodes, in which one shard has all keys. It can
     /// be split into `shards`.
-    pub fn found_whole(founders: Vec<Newcomer>, shards: u32, settings: Settings) -> Self {
+    pub fn found_whole(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self::empty(founders, shards, settings);
         state.place();
         state.format = FORMAT_WHOLE;
@@ -47,7 +49,7 @@ impl ClusterState {
         for node in placement.shards[0].clone() {
             shard.voters.insert(state.next_replica(), node);
         }
-        state.whole = Some(Whole { shard, placement, is_splitting: false, attempt: 0 });
+        state.whole = Some(UnsplitShard { shard, placement, is_splitting: false, attempt: 0 });
         state
     }
 
@@ -76,7 +78,7 @@ impl ClusterState {
     /// # Errors
     ///
     /// When no shard is being split.
-    pub fn claim_split(&mut self) -> Result<u64, Refused> {
+    pub fn claim_split(&mut self) -> Result<u64, TransitionError> {
         match self.whole.as_mut().filter(|whole| whole.is_splitting) {
             Some(whole) => {
                 whole.attempt += 1;
@@ -92,7 +94,7 @@ impl ClusterState {
     /// # Errors
     ///
     /// When the one shard is being split.
-    pub fn claim_copy(&mut self, newest: u64) -> Result<u64, Refused> {
+    pub fn claim_copy(&mut self, newest: u64) -> Result<u64, TransitionError> {
         if self.is_splitting() {
             return refuse("the cluster's one shard is being split; try again when that is done");
         }
@@ -109,7 +111,7 @@ impl ClusterState {
     /// # Errors
     ///
     /// When there was a later attempt, or the shard has ended.
-    pub fn end_split(&mut self, attempt: u64) -> Result<(), Refused> {
+    pub fn end_split(&mut self, attempt: u64) -> Result<(), TransitionError> {
         if !self.whole.as_ref().is_some_and(|it| it.is_splitting && it.attempt == attempt) {
             return refuse(format!(
                 "the attempt {attempt} to split the shard was not the last one"

@@ -22,7 +22,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Life, Newcomer, NodeName, Refused, ReplicaNumber, Shard, refuse};
+use super::{
+    ClusterState, JoiningNode, NodeLifecycle, NodeName, ReplicaNumber, Shard, TransitionError,
+    refuse,
+};
 use crate::cluster::list;
 use crate::types::ShardId;
 
@@ -63,9 +66,9 @@ impl ClusterState {
     ///
     /// When there is no such node, it was heard lately, it is being removed, or a shard has no
     /// majority without it.
-    pub fn renew(&mut self, name: &NodeName) -> Result<(), Refused> {
+    pub fn renew(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         let node = self.node(name)?;
-        if node.life == Life::Leaving {
+        if node.life == NodeLifecycle::Leaving {
             return refuse(format!(
                 "node {name} is being removed; wait until it has gone, then start it with kvstore.cluster.join"
             ));
@@ -83,7 +86,7 @@ impl ClusterState {
     }
 
     /// Gives the name of a member to another data directory, if the name is open.
-    pub(super) fn readmit(&mut self, newcomer: &Newcomer) -> Result<(), Refused> {
+    pub(super) fn readmit(&mut self, newcomer: &JoiningNode) -> Result<(), TransitionError> {
         let name = &newcomer.name;
         let node = self.node(name)?;
         let (absence, former) = (node.absence, node.meta);
@@ -124,7 +127,7 @@ impl ClusterState {
     }
 
     /// Refuses if a shard in which `name` votes has no majority without it.
-    fn check_majorities(&self, name: &NodeName) -> Result<(), Refused> {
+    fn check_majorities(&self, name: &NodeName) -> Result<(), TransitionError> {
         let mut stuck = 0;
         let mut missing = BTreeSet::new();
         for (_, shard) in self.numbered() {
@@ -173,7 +176,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::super::tests::{all, founded, newcomer, settle};
-    use super::super::{Change, Settings};
+    use super::super::{ReplicaChange, Settings};
     use super::*;
     use crate::cluster::Incarnation;
 
@@ -182,8 +185,8 @@ mod tests {
     }
 
     /// The node with an empty data directory.
-    fn wiped(name: &str) -> Newcomer {
-        Newcomer { incarnation: Incarnation(Uuid::from_u128(99)), ..newcomer(name) }
+    fn wiped(name: &str) -> JoiningNode {
+        JoiningNode { incarnation: Incarnation(Uuid::from_u128(99)), ..newcomer(name) }
     }
 
     fn silence(state: &mut ClusterState, silent: &[&str]) {
@@ -229,12 +232,12 @@ mod tests {
     #[test]
     fn name_is_given_away_only_by_command_after_a_silence() {
         let mut state = founded(&["n1", "n2", "n3"]);
-        let Refused(why) = state.admit(wiped("n3")).expect_err("it was heard lately");
+        let TransitionError(why) = state.admit(wiped("n3")).expect_err("it was heard lately");
         assert!(why.contains("heard that one lately") && why.contains("node renew n3"), "{why}");
-        let Refused(why) = state.renew(&"n3".into()).expect_err("it was heard lately");
+        let TransitionError(why) = state.renew(&"n3".into()).expect_err("it was heard lately");
         assert!(why.contains("node n3 was heard lately"), "{why}");
         silence(&mut state, &["n3"]);
-        let Refused(why) = state.admit(wiped("n3")).expect_err("nobody has said so");
+        let TransitionError(why) = state.admit(wiped("n3")).expect_err("nobody has said so");
         assert!(why.ends_with("give the node its name back: kvstore node renew n3"), "{why}");
         state.renew(&"n3".into()).expect("it is silent");
         // The former directory answers after all.
@@ -245,13 +248,13 @@ mod tests {
         silence(&mut state, &["n3"]);
         state.set(Settings { replication_factor: 2, ..state.settings.clone() }).expect("in range");
         state.remove(&"n3".into()).expect("two are left");
-        let Refused(why) = state.renew(&"n3".into()).expect_err("it leaves");
+        let TransitionError(why) = state.renew(&"n3".into()).expect_err("it leaves");
         assert!(why.contains("is being removed"), "{why}");
 
         // The node waits, and asks again when it has gone.
         state.members.remove(&NodeName::from("n3"));
-        let waited = Newcomer { returns: true, ..wiped("n3") };
-        let Refused(why) = state.admit(waited).expect_err("it was removed");
+        let waited = JoiningNode { returns: true, ..wiped("n3") };
+        let TransitionError(why) = state.admit(waited).expect_err("it was removed");
         assert!(why.contains("removed from this cluster while it waited"), "{why}");
     }
 
@@ -259,18 +262,18 @@ mod tests {
     fn renewal_needs_a_majority_without_the_node() {
         let mut state = founded(&["n1", "n2", "n3"]);
         silence(&mut state, &["n2", "n3"]);
-        let Refused(why) = state.renew(&"n3".into()).expect_err("one of three is left");
+        let TransitionError(why) = state.renew(&"n3".into()).expect_err("one of three is left");
         assert!(why.contains("without it 8 shards would need n2 as well"), "{why}");
         silence(&mut state, &["n3"]);
         state.renew(&"n3".into()).expect("n2 is back");
         state.admit(wiped("n3")).expect("its name is open");
         silence(&mut state, &["n2"]);
-        let Refused(why) = state.renew(&"n2".into()).expect_err("n3 has no data yet");
+        let TransitionError(why) = state.renew(&"n2".into()).expect_err("n3 has no data yet");
         assert!(why.contains("would need n3 as well"), "{why}");
 
         let mut two = founded(&["n1", "n2"]);
         silence(&mut two, &["n2"]);
-        let Refused(why) = two.renew(&"n2".into()).expect_err("one of two is no majority");
+        let TransitionError(why) = two.renew(&"n2".into()).expect_err("one of two is no majority");
         assert!(why.contains("had too few replicas elsewhere"), "{why}");
     }
 
@@ -289,7 +292,7 @@ mod tests {
         state.admit(wiped("n4")).expect("its name is open");
         assert_eq!(state.replica_on(id, &"n4".into()), None);
         let change = state.shard(id).and_then(|shard| shard.change.as_ref());
-        assert!(matches!(change, Some(Change { cancelled: true, .. })), "{change:?}");
+        assert!(matches!(change, Some(ReplicaChange { cancelled: true, .. })), "{change:?}");
         settle(&mut state);
         assert!(state.numbered().all(|(id, _)| state.replica_on(id, &"n4".into()) != Some(coming)));
     }
@@ -301,7 +304,7 @@ mod tests {
         state.give_up(&"n4".into()).expect("three are left");
         state.renew(&"n4".into()).expect("three are left");
         state.admit(wiped("n4")).expect("its name is open");
-        assert_eq!(state.members[&NodeName::from("n4")].life, Life::Member);
+        assert_eq!(state.members[&NodeName::from("n4")].life, NodeLifecycle::Member);
         settle(&mut state);
         assert!(state.numbered().any(|(id, _)| state.replica_on(id, &"n4".into()).is_some()));
     }

@@ -1,6 +1,6 @@
 //! Alarms: what is wrong with a node or its cluster, and what to do about it.
 //!
-//! [`table`] has all of them. The server gathers the [`Figures`] of a moment and hands them to
+//! [`table`] has all of them. The server gathers the [`AlarmInputs`] of a moment and hands them to
 //! [`Alarms::look`] every few seconds. One that is raised feeds the log, `kvstore status`, health,
 //! `kvstore_alarms` and `AdminService.Observe`.
 //!
@@ -16,11 +16,12 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
-pub use self::table::{Figures, Scheduled};
 #[doc(hidden)]
-pub use self::table::{Row, TABLE};
+pub use self::table::{AlarmDefinition, TABLE};
+pub use self::table::{AlarmInputs, ScheduledBackups};
 pub use self::trend::Trend;
 use super::Episode;
+pub use crate::compat::telemetry_alarms::*;
 
 /// Time without its condition after which an alarm is over.
 const CALM: Duration = Duration::from_secs(10);
@@ -62,11 +63,11 @@ pub struct Alarm {
 
 /// The alarms of one node over time.
 #[derive(Debug)]
-pub struct Alarms(Vec<Standing>);
+pub struct Alarms(Vec<AlarmState>);
 
 /// One alarm over time.
 #[derive(Debug)]
-struct Standing {
+struct AlarmState {
     /// Since when the condition holds.
     since: Option<Instant>,
     raised: Episode,
@@ -75,8 +76,11 @@ struct Standing {
 
 impl Default for Alarms {
     fn default() -> Self {
-        let new =
-            |_: &Row| Standing { since: None, raised: Episode::new(CALM), text: String::new() };
+        let new = |_: &AlarmDefinition| AlarmState {
+            since: None,
+            raised: Episode::new(CALM),
+            text: String::new(),
+        };
         Self(TABLE.iter().map(new).collect())
     }
 }
@@ -89,7 +93,7 @@ impl Alarms {
 
     /// Compares `figures` with the table, and logs what begins and what ends. Returns the raised
     /// alarms, the most urgent first.
-    pub fn look(&mut self, figures: &Figures, now: Instant) -> Vec<Alarm> {
+    pub fn look(&mut self, figures: &AlarmInputs, now: Instant) -> Vec<Alarm> {
         for (row, alarm) in TABLE.iter().zip(&mut self.0) {
             alarm.look(row, figures, now);
         }
@@ -107,10 +111,10 @@ impl Alarms {
     }
 }
 
-impl Standing {
-    fn look(&mut self, row: &Row, figures: &Figures, now: Instant) {
+impl AlarmState {
+    fn look(&mut self, row: &AlarmDefinition, figures: &AlarmInputs, now: Instant) {
         let is_raised = self.raised.is_open();
-        let Row { name, remedy, .. } = row;
+        let AlarmDefinition { name, remedy, .. } = row;
         let Some(text) = (row.condition)(figures, is_raised) else {
             self.since = None;
             if let Some(ended) = self.raised.unmet_at(now) {

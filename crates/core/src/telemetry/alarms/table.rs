@@ -31,7 +31,7 @@ const ENDS_WITHIN: Duration = Duration::from_hours(14 * 24);
 /// The facts about a node and its cluster from which alarms follow. Those that are not known keep
 /// their default, which is no alarm.
 #[derive(Debug, Clone, Default)]
-pub struct Figures {
+pub struct AlarmInputs {
     /// The time of these figures.
     pub now: Timestamp,
     /// Shards on the node without a leader.
@@ -57,7 +57,7 @@ pub struct Figures {
     /// Time within which 99 of 100 syncs of the log end.
     pub sync_p99: Option<Duration>,
     /// The backups that the cluster makes by itself.
-    pub backups: Option<Scheduled>,
+    pub backups: Option<ScheduledBackups>,
     /// Releases of the programs of all nodes, each once. Empty: a node that does not tell.
     pub releases: Vec<String>,
     /// Files with certificates, each with its end.
@@ -72,7 +72,7 @@ pub struct Figures {
 
 /// Backups by a schedule.
 #[derive(Debug, Clone, Default)]
-pub struct Scheduled {
+pub struct ScheduledBackups {
     /// Time from one to the next.
     pub every: Duration,
     /// The beginning of the newest one that was finished.
@@ -83,7 +83,7 @@ pub struct Scheduled {
 
 /// An alarm that may be raised.
 #[doc(hidden)]
-pub struct Row {
+pub struct AlarmDefinition {
     pub name: &'static str,
     /// The condition, for the alarm reference.
     pub description: &'static str,
@@ -91,14 +91,14 @@ pub struct Row {
     /// How long the condition has to hold.
     pub after: Duration,
     /// Returns the text while the condition holds. It gets true if the alarm is raised.
-    pub(super) condition: fn(&Figures, bool) -> Option<String>,
+    pub(super) condition: fn(&AlarmInputs, bool) -> Option<String>,
     pub remedy: &'static str,
 }
 
 /// All alarms.
 #[doc(hidden)]
-pub static TABLE: [Row; 18] = [
-    Row {
+pub static TABLE: [AlarmDefinition; 18] = [
+    AlarmDefinition {
         name: "no_leader",
         description: "A shard has no leader.",
         severity: Page,
@@ -109,7 +109,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "start the nodes that are down: kvstore node list; if they are lost for good: kvstore cluster recover",
     },
-    Row {
+    AlarmDefinition {
         name: "at_risk",
         description: "A shard would lose its quorum if one more node failed.",
         severity: Page,
@@ -120,7 +120,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "start the node that is down: kvstore node list; if it is lost for good: kvstore node remove --force",
     },
-    Row {
+    AlarmDefinition {
         name: "read_only",
         description: "A disk write or sync failed, so the node rejects writes.",
         severity: Page,
@@ -130,7 +130,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "look at its disk, then restart the node",
     },
-    Row {
+    AlarmDefinition {
         name: "disk_full",
         description: "Free disk space is at or below the reserve, so the node rejects writes.",
         severity: Page,
@@ -145,7 +145,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "make room on the disk, or delete keys and run kvstore compact",
     },
-    Row {
+    AlarmDefinition {
         name: "disk_filling",
         description: "At the rate of the last hour, the disk will be full within 24 hours.",
         severity: Warn,
@@ -158,7 +158,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "give the node a larger disk, or the cluster more nodes: kvstore node add",
     },
-    Row {
+    AlarmDefinition {
         name: "slow_disk",
         description: "The p99 latency of log syncs exceeds 100 ms.",
         severity: Warn,
@@ -170,7 +170,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "look for other programs that use the disk, or give the node a faster one",
     },
-    Row {
+    AlarmDefinition {
         name: "behind",
         description: "A replica lags far behind its leader's log.",
         severity: Warn,
@@ -181,7 +181,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "look at the processor, disk and network of that node",
     },
-    Row {
+    AlarmDefinition {
         name: "damaged",
         description: "A replica on the node has corrupt files.",
         severity: Warn,
@@ -194,7 +194,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "kvstore status lists them; the manual of operations tells what to do",
     },
-    Row {
+    AlarmDefinition {
         name: "diverged",
         description: "A consistency check found a replica that differs from the majority.",
         severity: Warn,
@@ -207,7 +207,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "they are replaced automatically; run kvstore cluster check to confirm the repair and clear this alarm",
     },
-    Row {
+    AlarmDefinition {
         name: "inconsistent",
         description: "A consistency check found that replicas differ and no state has a majority.",
         severity: Page,
@@ -218,7 +218,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "start any node that is down and run kvstore cluster check; if the alarm stays, see docs/operations.md, Consistency checks",
     },
-    Row {
+    AlarmDefinition {
         name: "backup_failed",
         description: "The last scheduled backup failed.",
         severity: Warn,
@@ -229,20 +229,20 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "mend the cause: the cluster tries again every 5 minutes",
     },
-    Row {
+    AlarmDefinition {
         name: "backup_late",
         description: "No scheduled backup has finished within twice the backup interval.",
         severity: Warn,
         after: Duration::from_mins(10),
         condition: |figures, _| {
-            let Scheduled { every, made, .. } = figures.backups.as_ref()?;
+            let ScheduledBackups { every, made, .. } = figures.backups.as_ref()?;
             let Some(made) = made else { return Some("no backup was finished yet".to_owned()) };
             let is_late = figures.now.saturating_since(*made) > *every * 2;
             is_late.then(|| format!("the newest backup is of {}", time(*made)))
         },
         remedy: "kvstore backup schedule shows when backups are due; the log of the nodes tells more",
     },
-    Row {
+    AlarmDefinition {
         name: "mixed_versions",
         description: "The nodes run different releases.",
         severity: Warn,
@@ -256,7 +256,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "upgrade the other nodes: kvstore cluster upgrade tells which",
     },
-    Row {
+    AlarmDefinition {
         name: "clocks_apart",
         description: "The clocks of two nodes differ by more than 2 seconds.",
         severity: Warn,
@@ -270,7 +270,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "let all machines follow a time server: tokens, certificates and backups go by the clock",
     },
-    Row {
+    AlarmDefinition {
         name: "certificate_ended",
         description: "A certificate of the node has expired.",
         severity: Page,
@@ -282,7 +282,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "put a new one into kvstore.security.dir: kvstore cert; no restart is needed",
     },
-    Row {
+    AlarmDefinition {
         name: "certificate_ends",
         description: "A certificate of the node expires within 14 days.",
         severity: Warn,
@@ -295,7 +295,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "put a new one into kvstore.security.dir: kvstore cert; no restart is needed",
     },
-    Row {
+    AlarmDefinition {
         name: "few_files",
         description: "The process uses more than 80 % of its open file limit.",
         severity: Warn,
@@ -307,7 +307,7 @@ pub static TABLE: [Row; 18] = [
         },
         remedy: "raise the limit (ulimit -n, or LimitNOFILE of systemd), and restart the node",
     },
-    Row {
+    AlarmDefinition {
         name: "no_secret",
         description: "The node is reachable from other machines and has neither TLS nor a cluster secret.",
         severity: Warn,

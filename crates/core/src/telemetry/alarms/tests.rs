@@ -13,14 +13,14 @@ const DAY: Duration = Duration::from_hours(24);
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
 /// The figures of a node that is well, and all of them known.
-fn well() -> Figures {
-    Figures {
+fn well() -> AlarmInputs {
+    AlarmInputs {
         now: NOW,
         disk: Some(Space { total: 1_000 << 20, available: 500 << 20 }),
         disk_reserve: 100 << 20,
         disk_full_in: Some(40 * DAY),
         sync_p99: Some(Duration::from_millis(2)),
-        backups: Some(Scheduled {
+        backups: Some(ScheduledBackups {
             every: DAY,
             made: Some(Timestamp::from_millis(NOW.as_millis() - 1_000)),
             trouble: None,
@@ -29,12 +29,12 @@ fn well() -> Figures {
         certificates: vec![("tls.crt", NOW.saturating_add(90 * DAY))],
         clock_offsets: vec![("n2".to_owned(), -0.5)],
         handles: Some(Handles { open: 100.0, max: 1_000.0 }),
-        ..Figures::default()
+        ..AlarmInputs::default()
     }
 }
 
 /// The figures of a node that is well but for what `change` does.
-fn but(change: impl FnOnce(&mut Figures)) -> Figures {
+fn but(change: impl FnOnce(&mut AlarmInputs)) -> AlarmInputs {
     let mut figures = well();
     change(&mut figures);
     figures
@@ -45,11 +45,11 @@ fn names(raised: &[Alarm]) -> Vec<&'static str> {
 }
 
 /// The figures that raise each alarm, with a part of its text.
-fn troubles() -> Vec<(&'static str, &'static str, Figures)> {
+fn troubles() -> Vec<(&'static str, &'static str, AlarmInputs)> {
     let some = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let disk = |mebibytes: u64| Some(Space { total: 1_000 << 20, available: mebibytes << 20 });
     let ends = |at| vec![("tls.crt", at)];
-    let backups = |change: fn(&mut Scheduled)| {
+    let backups = |change: fn(&mut ScheduledBackups)| {
         but(|figures| change(figures.backups.as_mut().expect("there is a schedule")))
     };
     let yesterday = Timestamp::from_millis(NOW.as_millis() - 86_400_000);

@@ -181,7 +181,7 @@ fn member_key(member: &[u8]) -> Option<&[u8]> {
 
 /// A sampled call, as it goes on to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Traced {
+pub struct TraceContext {
     /// The trace.
     pub trace: TraceId,
     /// The work of this node, below which another node's work belongs.
@@ -190,7 +190,7 @@ pub struct Traced {
     pub state: String,
 }
 
-impl Traced {
+impl TraceContext {
     /// Writes the calls for which a message is sent to another node. Empty without any, which costs
     /// nothing.
     pub fn write<'a>(calls: impl Iterator<Item = &'a Self>) -> Bytes {
@@ -249,13 +249,13 @@ mod tests {
         read_state(values.iter().map(|value| value.as_bytes()))
     }
 
-    fn traced() -> impl Strategy<Value = Traced> {
+    fn traced() -> impl Strategy<Value = TraceContext> {
         let member = "[a-z0-9][a-z0-9_*/@-]{0,9}=[!-+.-<>-~ ]{0,9}[!-+.-<>-~]";
         let members = proptest::collection::btree_map("[a-z]{1,8}", member, 0..4);
         (any::<[u8; 16]>(), any::<[u8; 8]>(), members).prop_map(|(trace, span, members)| {
             // The prefix makes keys differ.
             let members = members.into_iter().map(|(prefix, member)| format!("{prefix}_{member}"));
-            Traced {
+            TraceContext {
                 trace: TraceId::new(trace).unwrap_or_else(TraceId::random),
                 span: SpanId::new(span).unwrap_or_else(SpanId::random),
                 state: members.collect::<Vec<_>>().join(","),
@@ -340,11 +340,12 @@ mod tests {
 
     #[test]
     fn message_names_a_bounded_number_of_calls() {
-        let call = Traced { trace: TraceId::random(), span: SpanId::random(), state: "a=1".into() };
-        let lines = Traced::write(std::iter::repeat_n(&call, 3 * CALLS_MAX));
-        assert_eq!(Traced::read(&lines).len(), CALLS_MAX);
-        assert_eq!(Traced::read(&lines.repeat(2)).len(), CALLS_MAX);
-        assert!(Traced::write(std::iter::empty()).is_empty());
+        let call =
+            TraceContext { trace: TraceId::random(), span: SpanId::random(), state: "a=1".into() };
+        let lines = TraceContext::write(std::iter::repeat_n(&call, 3 * CALLS_MAX));
+        assert_eq!(TraceContext::read(&lines).len(), CALLS_MAX);
+        assert_eq!(TraceContext::read(&lines.repeat(2)).len(), CALLS_MAX);
+        assert!(TraceContext::write(std::iter::empty()).is_empty());
     }
 
     proptest! {
@@ -352,7 +353,7 @@ mod tests {
         fn calls_arrive_at_other_nodes_as_they_were(
             calls in proptest::collection::vec(traced(), 0..5),
         ) {
-            prop_assert_eq!(Traced::read(&Traced::write(calls.iter())), calls);
+            prop_assert_eq!(TraceContext::read(&TraceContext::write(calls.iter())), calls);
         }
 
         #[test]
@@ -369,7 +370,7 @@ mod tests {
 
         #[test]
         fn any_bytes_are_read_or_ignored(bytes: Vec<u8>) {
-            let _ = (Parent::parse(&bytes), TraceId::from_hex(&bytes), Traced::read(&bytes));
+            let _ = (Parent::parse(&bytes), TraceId::from_hex(&bytes), TraceContext::read(&bytes));
             let state = read_state([&bytes[..]].into_iter());
             prop_assert!(state.len() <= STATE_BYTES_MAX);
             prop_assert_eq!(read_state([state.as_bytes()].into_iter()), state);

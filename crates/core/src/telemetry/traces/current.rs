@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use tokio::task::futures::TaskLocalFuture;
 
-use super::{TraceId, Traced};
+use super::{TraceContext, TraceId};
 
 tokio::task_local! {
     static CURRENT: Call;
@@ -24,13 +24,13 @@ pub type InCall<F> = TaskLocalFuture<Call, F>;
 #[derive(Debug, Clone, Default)]
 pub struct Call {
     id: Cell<Option<TraceId>>,
-    traced: Option<Arc<Traced>>,
+    traced: Option<Arc<TraceContext>>,
 }
 
 impl Call {
     /// A call whose caller has named its trace, or not. `traced` is what goes on to other nodes, if
     /// the call is sampled.
-    pub fn new(id: Option<TraceId>, traced: Option<Arc<Traced>>) -> Self {
+    pub fn new(id: Option<TraceId>, traced: Option<Arc<TraceContext>>) -> Self {
         Self { id: Cell::new(id), traced }
     }
 
@@ -63,7 +63,7 @@ pub fn known_trace_id() -> Option<TraceId> {
 }
 
 /// Returns the present call as it goes on to other nodes; `None` unless it is sampled.
-pub fn traced() -> Option<Arc<Traced>> {
+pub fn traced() -> Option<Arc<TraceContext>> {
     CURRENT.try_with(|call| call.traced.clone()).ok().flatten()
 }
 

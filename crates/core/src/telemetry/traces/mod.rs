@@ -3,7 +3,7 @@
 //!
 //! 1. `api/traced` finds a call's place in its trace. It asks [`Tracer::samples`], which is one
 //!    comparison for a call that is not sampled.
-//! 2. A sampled call has a [`Running`] span on each node that it passes. [`Traced`] goes along, so
+//! 2. A sampled call has a [`ActiveSpan`] span on each node that it passes. [`TraceContext`] goes along, so
 //!    that the spans belong together.
 //! 3. Ended spans wait in a bounded queue for `server/traces`, which sends them. Spans that do not
 //!    fit are dropped and counted.
@@ -25,7 +25,8 @@ use std::time::Instant;
 use prometheus::IntCounter;
 use tokio::sync::mpsc;
 
-pub use self::context::{Parent, SpanId, TraceId, Traced, read_state};
+pub use self::context::{Parent, SpanId, TraceContext, TraceId, read_state};
+pub use crate::compat::telemetry_traces::*;
 
 /// Most spans that wait to be sent.
 const SPANS_MAX: usize = 8_192;
@@ -37,7 +38,7 @@ const ASKED_MAX: u64 = 100;
 #[derive(Debug, Clone)]
 pub struct Span {
     /// Its place in its trace, with its own id.
-    pub place: Traced,
+    pub place: TraceContext,
     /// The work that it belongs to; `None` for the first of a trace.
     pub parent: Option<SpanId>,
     /// The kind of work. Never a key or anything else that callers choose.
@@ -49,12 +50,12 @@ pub struct Span {
     /// True if the node, and not its caller, is to blame for a failure.
     pub has_failed: bool,
     /// Facts, by their names in the conventions of OpenTelemetry.
-    pub facts: Vec<(&'static str, Fact)>,
+    pub facts: Vec<(&'static str, AttributeValue)>,
 }
 
 /// A fact about a span.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fact {
+pub enum AttributeValue {
     /// A text.
     Text(String),
     /// A number, such as a status code.
@@ -69,7 +70,7 @@ pub struct Tracer(Option<Arc<Recorder>>);
 struct Recorder {
     /// The part of the calls without a `traceparent` that is sampled, of `u64::MAX`.
     part: u64,
-    asked: Asked,
+    asked: SamplingBudget,
     begun: Instant,
     spans: mpsc::Sender<Span>,
     dropped: IntCounter,
@@ -80,7 +81,7 @@ impl Tracer {
     /// `dropped`. Its spans come out of the queue.
     pub fn new(part: u64, dropped: IntCounter) -> (Self, mpsc::Receiver<Span>) {
         let (spans, queue) = mpsc::channel(SPANS_MAX);
-        let (asked, begun) = (Asked::default(), Instant::now());
+        let (asked, begun) = (SamplingBudget::default(), Instant::now());
         (Self(Some(Arc::new(Recorder { part, asked, begun, spans, dropped }))), queue)
     }
 
@@ -100,14 +101,14 @@ impl Tracer {
     /// Begins a span at `place`. It belongs to `parent`.
     pub fn begin(
         &self,
-        place: Traced,
+        place: TraceContext,
         parent: Option<SpanId>,
         name: impl Into<Cow<'static, str>>,
-    ) -> Running {
+    ) -> ActiveSpan {
         let (begun, name) = (Instant::now(), name.into());
         let (has_failed, facts) = (false, Vec::new());
         let span = Span { place, parent, name, begun, ended: begun, has_failed, facts };
-        Running { tracer: self.clone(), span: Some(span) }
+        ActiveSpan { tracer: self.clone(), span: Some(span) }
     }
 
     /// Hands over a span, or drops it if too many wait.
@@ -121,15 +122,15 @@ impl Tracer {
 }
 
 /// A span whose work goes on. Dropping it is its end.
-pub struct Running {
+pub struct ActiveSpan {
     tracer: Tracer,
     /// Set until the end.
     span: Option<Span>,
 }
 
-impl Running {
+impl ActiveSpan {
     /// Adds a fact.
-    pub fn tell(&mut self, name: &'static str, fact: Fact) {
+    pub fn tell(&mut self, name: &'static str, fact: AttributeValue) {
         if let Some(span) = &mut self.span {
             span.facts.push((name, fact));
         }
@@ -143,7 +144,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for ActiveSpan {
     fn drop(&mut self) {
         if let Some(mut span) = self.span.take() {
             span.ended = Instant::now();
@@ -155,9 +156,9 @@ impl Drop for Running {
 /// Counts the callers that got the sampling they asked for: the second in the upper half, and their
 /// number in it in the lower.
 #[derive(Default)]
-struct Asked(AtomicU64);
+struct SamplingBudget(AtomicU64);
 
-impl Asked {
+impl SamplingBudget {
     /// Lets one more caller in, if there is room in this `second`.
     fn admit(&self, second: u64) -> bool {
         let count = |now: u64| match now >> 32 {
@@ -179,18 +180,18 @@ mod tests {
         (tracer, queue, dropped)
     }
 
-    fn place() -> Traced {
-        Traced { trace: TraceId::random(), span: SpanId::random(), state: String::new() }
+    fn place() -> TraceContext {
+        TraceContext { trace: TraceId::random(), span: SpanId::random(), state: String::new() }
     }
 
     fn parent(is_sampled: bool) -> Parent {
-        let Traced { trace, span, .. } = place();
+        let TraceContext { trace, span, .. } = place();
         Parent { trace, span, is_sampled }
     }
 
     #[test]
     fn callers_who_ask_are_sampled_100_times_a_second() {
-        let asked = Asked::default();
+        let asked = SamplingBudget::default();
         for second in [0, 1, 2, 7] {
             let admitted = (0..3 * ASKED_MAX).filter(|_| asked.admit(second)).count();
             assert_eq!(admitted as u64, ASKED_MAX, "second {second}");
@@ -220,13 +221,16 @@ mod tests {
         let (tracer, mut queue, _) = tracer(0);
         let (place, above) = (place(), SpanId::random());
         let mut running = tracer.begin(place.clone(), Some(above), "work");
-        running.tell("code", Fact::Number(14));
+        running.tell("code", AttributeValue::Number(14));
         running.fail();
         assert!(queue.try_recv().is_err(), "it goes on");
         drop(running);
         let span = queue.try_recv().expect("it has ended");
         assert_eq!((span.place, span.parent, &*span.name), (place, Some(above), "work"));
-        assert_eq!((span.has_failed, span.facts), (true, vec![("code", Fact::Number(14))]));
+        assert_eq!(
+            (span.has_failed, span.facts),
+            (true, vec![("code", AttributeValue::Number(14))])
+        );
         assert!(span.begun <= span.ended);
     }
 

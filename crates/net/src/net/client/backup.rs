@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Streaming};
 
-use super::call::{Calling, Waits};
+use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, admin};
 use crate::proto::admin::{ReadBackupRequest, ReadBackupResponse};
 
@@ -14,12 +14,12 @@ pub struct BackupFile<'a> {
     /// The part that is still to be read.
     request: ReadBackupRequest,
     stream: Option<Streaming<ReadBackupResponse>>,
-    waits: Waits,
+    waits: Backoff,
 }
 
 impl<'a> BackupFile<'a> {
     pub(super) fn new(client: &'a Client, request: ReadBackupRequest) -> Self {
-        Self { client, request, stream: None, waits: Waits::default() }
+        Self { client, request, stream: None, waits: Backoff::default() }
     }
 
     /// Returns the next bytes, whose checksum was right, and `None` at the end of the file.
@@ -28,7 +28,7 @@ impl<'a> BackupFile<'a> {
             match self.step().await {
                 Ok(Some(part)) if part.data.is_empty() => {}
                 Ok(Some(part)) => {
-                    self.waits = Waits::default();
+                    self.waits = Backoff::default();
                     self.request.offset += part.data.len() as u64;
                     return Ok(Some(part.data));
                 }
@@ -46,7 +46,7 @@ impl<'a> BackupFile<'a> {
     async fn step(&mut self) -> Result<Option<ReadBackupResponse>, Failure> {
         let client = self.client;
         if self.stream.is_none() {
-            let calling = Calling::stream(client.timeout);
+            let calling = CallPolicy::stream(client.timeout);
             let read = async |channel, request| admin(channel).read_backup(request).await;
             self.stream = Some(client.call(calling, &self.request, read).await?);
         }

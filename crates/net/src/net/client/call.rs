@@ -43,8 +43,8 @@ type Sender<'a> = dyn Fn(Channel, Request<()>) -> BoxFuture<'a, Result<(), Statu
 
 /// The rules of a call: retries and deadline.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Calling {
-    repeat: Repeat,
+pub(super) struct CallPolicy {
+    repeat: RetryCondition,
     /// Bounds all tries together.
     timeout: Option<Duration>,
     /// True if the node is told the deadline. It would cut off a stream at it.
@@ -53,7 +53,7 @@ pub(super) struct Calling {
 
 /// The condition for repeating a failed call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Repeat {
+enum RetryCondition {
     /// Repeats whenever it may help: a read changes nothing.
     Read,
     /// Repeats whenever it may help: the request id keeps the write from being applied twice.
@@ -63,53 +63,53 @@ enum Repeat {
     Never,
 }
 
-impl Calling {
+impl CallPolicy {
     pub(super) const fn read(timeout: Duration) -> Self {
-        Self { repeat: Repeat::Read, timeout: Some(timeout), announce: true }
+        Self { repeat: RetryCondition::Read, timeout: Some(timeout), announce: true }
     }
 
     pub(super) const fn write(timeout: Duration) -> Self {
-        Self { repeat: Repeat::Write, timeout: Some(timeout), announce: true }
+        Self { repeat: RetryCondition::Write, timeout: Some(timeout), announce: true }
     }
 
     /// Rules of a change without a request id.
     pub(super) const fn order(timeout: Duration) -> Self {
-        Self { repeat: Repeat::Unsent, timeout: Some(timeout), announce: true }
+        Self { repeat: RetryCondition::Unsent, timeout: Some(timeout), announce: true }
     }
 
     /// Rules of an [`order`](Self::order) that may take hours.
     pub(super) const fn work(_: Duration) -> Self {
-        Self { repeat: Repeat::Unsent, timeout: None, announce: false }
+        Self { repeat: RetryCondition::Unsent, timeout: None, announce: false }
     }
 
     /// Rules of a change that may be repeated at any time, and may take some minutes.
     pub(super) const fn patient(_: Duration) -> Self {
-        Self { repeat: Repeat::Write, timeout: Some(PATIENCE), announce: false }
+        Self { repeat: RetryCondition::Write, timeout: Some(PATIENCE), announce: false }
     }
 
     /// Rules of a part of a long change. The caller goes on with the rest.
     pub(super) const fn part() -> Self {
-        Self { repeat: Repeat::Unsent, timeout: Some(PATIENCE), announce: false }
+        Self { repeat: RetryCondition::Unsent, timeout: Some(PATIENCE), announce: false }
     }
 
     pub(super) const fn once(timeout: Duration) -> Self {
-        Self { repeat: Repeat::Never, timeout: Some(timeout), announce: true }
+        Self { repeat: RetryCondition::Never, timeout: Some(timeout), announce: true }
     }
 
     /// Rules of opening a stream.
     pub(super) const fn stream(timeout: Duration) -> Self {
-        Self { repeat: Repeat::Read, timeout: Some(timeout), announce: false }
+        Self { repeat: RetryCondition::Read, timeout: Some(timeout), announce: false }
     }
 
     const fn is_change(self) -> bool {
-        matches!(self.repeat, Repeat::Write | Repeat::Unsent)
+        matches!(self.repeat, RetryCondition::Write | RetryCondition::Unsent)
     }
 
     fn allows_repeat(self, failure: &Failure) -> bool {
         let again = match self.repeat {
-            Repeat::Read | Repeat::Write => true,
-            Repeat::Unsent => !failure.maybe_applied,
-            Repeat::Never => false,
+            RetryCondition::Read | RetryCondition::Write => true,
+            RetryCondition::Unsent => !failure.maybe_applied,
+            RetryCondition::Never => false,
         };
         again && failure.is_passing()
     }
@@ -117,11 +117,11 @@ impl Calling {
 
 /// The waits between tries. Full jitter keeps clients that failed together from returning together.
 #[derive(Debug, Default)]
-pub(super) struct Waits {
+pub(super) struct Backoff {
     retries: u32,
 }
 
-impl Waits {
+impl Backoff {
     /// Returns the wait before the next try, at least as long as the node asked for. `None` after
     /// the last try.
     pub(super) fn next(&mut self, failure: &Failure) -> Option<Duration> {
@@ -139,12 +139,12 @@ impl Waits {
 pub(super) struct Peer {
     pub(super) endpoint: Endpoint,
     security: Option<CallerSecurity>,
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<OpenConnection>>,
 }
 
 /// An open connection, and the credential that its requests carry.
 #[derive(Clone)]
-struct Open {
+struct OpenConnection {
     channel: Channel,
     authorization: Option<MetadataValue<Ascii>>,
 }
@@ -160,7 +160,7 @@ impl Peer {
     }
 
     /// Returns the open connection, or opens one.
-    async fn open(&self) -> Result<Open, Failure> {
+    async fn open(&self) -> Result<OpenConnection, Failure> {
         let mut open = self.open.lock().await;
         if let Some(open) = &*open {
             return Ok(open.clone());
@@ -174,7 +174,7 @@ impl Peer {
         Ok(open.insert(opened).clone())
     }
 
-    async fn connect(&self) -> Result<Open, Failure> {
+    async fn connect(&self) -> Result<OpenConnection, Failure> {
         let endpoint = &self.endpoint;
         let failed = |why: String| Failure::unconnected(endpoint, why);
         let security = self.security.as_ref();
@@ -195,7 +195,7 @@ impl Peer {
         // nobody who cannot guess all of it.
         let authorization = shown.map(MetadataValue::try_from).transpose();
         let authorization = authorization.map_err(|error| failed(error.to_string()))?;
-        Ok(Open { channel, authorization })
+        Ok(OpenConnection { channel, authorization })
     }
 
     async fn forget(&self) {
@@ -231,7 +231,7 @@ impl Client {
     /// Sends `message` until it is answered, must not be sent again, or the time is over.
     pub(super) async fn call<M, A, C, F>(
         &self,
-        calling: Calling,
+        calling: CallPolicy,
         message: &M,
         method: C,
     ) -> Result<A, Failure>
@@ -255,9 +255,9 @@ impl Client {
     }
 
     /// Makes the tries of a call. It knows no messages, so all methods share its code.
-    async fn until_answered(&self, calling: Calling, send: &Sender<'_>) -> Result<(), Failure> {
+    async fn until_answered(&self, calling: CallPolicy, send: &Sender<'_>) -> Result<(), Failure> {
         let deadline = calling.timeout.map(|timeout| Instant::now() + timeout);
-        let (mut waits, mut maybe_applied) = (Waits::default(), false);
+        let (mut waits, mut maybe_applied) = (Backoff::default(), false);
         let (mut unheard, give_up) = (0, self.connects_within.map(|time| Instant::now() + time));
         loop {
             let (turn, peer) = self.peer();
@@ -294,11 +294,11 @@ impl Client {
 
     async fn attempt(
         peer: &Peer,
-        calling: Calling,
+        calling: CallPolicy,
         deadline: Option<Instant>,
         send: &Sender<'_>,
     ) -> Result<(), Failure> {
-        let Open { channel, authorization } = match by(deadline, peer.open()).await {
+        let OpenConnection { channel, authorization } = match by(deadline, peer.open()).await {
             Some(open) => open?,
             None => return Err(Failure::unconnected(&peer.endpoint, "the time is over")),
         };

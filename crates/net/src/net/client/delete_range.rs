@@ -5,24 +5,24 @@
 
 use tokio::time::sleep;
 
-use super::call::{Calling, Waits};
+use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
 use crate::proto::v1::DeleteRangeRequest;
 
 impl Client {
     /// Removes the keys of a range. Returns how many the nodes have told.
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<u64, Failure> {
-        let (mut deleted, mut waits) = (0, Waits::default());
+        let (mut deleted, mut waits) = (0, Backoff::default());
         loop {
             let delete = async |channel, request| kv(channel).delete_range(request).await;
-            let mut failure = match self.call(Calling::part(), &request, delete).await {
+            let mut failure = match self.call(CallPolicy::part(), &request, delete).await {
                 Ok(answer) => return Ok(deleted + answer.deleted),
                 Err(failure) => failure,
             };
             let more = failure.metadata.get("deleted").and_then(|text| text.parse::<u64>().ok());
             if let Some(more @ 1..) = more {
                 deleted += more;
-                waits = Waits::default();
+                waits = Backoff::default();
             }
             let Some(wait) = waits.next(&failure).filter(|_| failure.maybe_applied) else {
                 if deleted > 0 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tonic::{Code, Status, TimeoutExpired};
 use tonic_types::StatusExt as _;
 
-use crate::net::{Endpoint, Over};
+use crate::net::{ChannelClosed, Endpoint};
 
 /// `ErrorInfo.domain` of every error that a node itself answers.
 const DOMAIN: &str = "kvstore";
@@ -70,7 +70,7 @@ impl Failure {
         let details = status.get_error_details();
         let Some(info) = details.error_info().filter(|info| info.domain == DOMAIN) else {
             if is_over(status) {
-                return Self::unconnected(endpoint, Over);
+                return Self::unconnected(endpoint, ChannelClosed);
             }
             let message = one_line(&format!("{}: {}", endpoint.url(), with_root(status)));
             // A node that lacks the method has not run it.
@@ -165,7 +165,7 @@ impl std::error::Error for Failure {}
 fn is_over(status: &Status) -> bool {
     let mut next = status.source();
     while let Some(error) = next {
-        if error.is::<Over>() {
+        if error.is::<ChannelClosed>() {
             return true;
         }
         next = error.source();

@@ -29,7 +29,7 @@ use tonic_health::pb::health_client::HealthClient;
 use uuid::Uuid;
 
 pub use self::backup::BackupFile;
-use self::call::{Calling, Peer};
+use self::call::{CallPolicy, Peer};
 pub use self::failure::Failure;
 pub use self::scan::Scan;
 pub use self::watch::Watch;
@@ -83,7 +83,7 @@ macro_rules! unary {
             pub fn $name(&self, request: $request) -> BoxFuture<'_, Result<$response, Failure>> {
                 // Boxed, the call is compiled once and not for each command that makes it.
                 Box::pin(async move {
-                    let calling = Calling::$calling(self.timeout);
+                    let calling = CallPolicy::$calling(self.timeout);
                     self.call(calling, &request, |channel, request| async move {
                         $service(channel).$name(request).await
                     })
@@ -126,7 +126,7 @@ impl Client {
     /// Stores one value. Adds a `request_id` if there is none.
     pub async fn put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
         request.request_id.get_or_insert_with(request_id);
-        self.call(Calling::write(self.timeout), &request, |channel, request| async move {
+        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
             kv(channel).put(request).await
         })
         .await
@@ -135,7 +135,7 @@ impl Client {
     /// Reads one key; `None` when it is not there.
     pub async fn get(&self, request: GetRequest) -> Result<Option<GetResponse>, Failure> {
         let answer = self
-            .call(Calling::read(self.timeout), &request, |channel, request| async move {
+            .call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
                 kv(channel).get(request).await
             })
             .await;
@@ -148,7 +148,7 @@ impl Client {
     /// Removes one key. Adds a `request_id` if there is none.
     pub async fn delete(&self, mut request: DeleteRequest) -> Result<DeleteResponse, Failure> {
         request.request_id.get_or_insert_with(request_id);
-        self.call(Calling::write(self.timeout), &request, |channel, request| async move {
+        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
             kv(channel).delete(request).await
         })
         .await
@@ -157,7 +157,7 @@ impl Client {
     /// Does a transaction. Adds a `request_id` if there is none.
     pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
         request.request_id.get_or_insert_with(request_id);
-        self.call(Calling::write(self.timeout), &request, |channel, request| async move {
+        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
             kv(channel).txn(request).await
         })
         .await
@@ -169,7 +169,7 @@ impl Client {
         mut request: BatchPutRequest,
     ) -> Result<BatchPutResponse, Failure> {
         request.request_id.get_or_insert_with(request_id);
-        self.call(Calling::write(self.timeout), &request, |channel, request| async move {
+        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
             kv(channel).batch_put(request).await
         })
         .await
@@ -178,9 +178,10 @@ impl Client {
     /// Returns true if a node is ready. Needs no credential.
     pub async fn is_ready(&self) -> Result<bool, Failure> {
         let request = HealthCheckRequest::default();
-        let answer = self.call(Calling::read(self.timeout), &request, |channel, request| async {
-            HealthClient::new(channel).check(request).await
-        });
+        let answer =
+            self.call(CallPolicy::read(self.timeout), &request, |channel, request| async {
+                HealthClient::new(channel).check(request).await
+            });
         Ok(answer.await?.status() == ServingStatus::Serving)
     }
 

@@ -7,7 +7,7 @@
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
-use super::call::{Calling, Waits};
+use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
 use crate::proto::v1::{Consistency, ScanRequest, ScanResponse};
 
@@ -18,12 +18,12 @@ pub struct Scan<'a> {
     stream: Option<Streaming<ScanResponse>>,
     /// The last key received.
     last: Option<String>,
-    waits: Waits,
+    waits: Backoff,
 }
 
 impl<'a> Scan<'a> {
     pub(super) fn new(client: &'a Client, request: ScanRequest) -> Self {
-        Self { client, request, stream: None, last: None, waits: Waits::default() }
+        Self { client, request, stream: None, last: None, waits: Backoff::default() }
     }
 
     /// Returns the next item, and `None` at the end of the range. The client's timeout bounds the
@@ -39,7 +39,7 @@ impl<'a> Scan<'a> {
             match self.step().await {
                 Ok(Some(item)) if self.last.as_ref() == Some(&item.key) => {}
                 Ok(Some(item)) => {
-                    self.waits = Waits::default();
+                    self.waits = Backoff::default();
                     self.last = Some(item.key.clone());
                     self.request.limit = self.request.limit.map(|limit| limit.saturating_sub(1));
                     return Ok(Some(item));
@@ -59,7 +59,7 @@ impl<'a> Scan<'a> {
 
     /// Opens a stream of the remaining items. The call has its own tries.
     async fn open(&self) -> Result<Streaming<ScanResponse>, Failure> {
-        let calling = Calling::stream(self.client.timeout);
+        let calling = CallPolicy::stream(self.client.timeout);
         let scan = async |channel, request| kv(channel).scan(request).await;
         self.client.call(calling, &self.rest(), scan).await
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
-use super::call::{Calling, Waits};
+use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
 use crate::proto::v1::{WatchRequest, WatchResponse};
 
@@ -24,12 +24,12 @@ pub struct Watch<'a> {
     has_begun: bool,
     /// True if a part of the state came, and no token behind it.
     is_partial: bool,
-    waits: Waits,
+    waits: Backoff,
 }
 
 impl<'a> Watch<'a> {
     pub(super) fn new(client: &'a Client, request: WatchRequest) -> Self {
-        let (has_begun, is_partial, waits) = (false, false, Waits::default());
+        let (has_begun, is_partial, waits) = (false, false, Backoff::default());
         Self { client, request, stream: None, has_begun, is_partial, waits }
     }
 
@@ -55,7 +55,7 @@ impl<'a> Watch<'a> {
     async fn step(&mut self) -> Result<Option<WatchResponse>, Failure> {
         let Some(stream) = &mut self.stream else {
             let watch = async |channel, request| kv(channel).watch(request).await;
-            let calling = Calling::stream(self.client.timeout);
+            let calling = CallPolicy::stream(self.client.timeout);
             self.stream = Some(self.client.call(calling, &self.request, watch).await?);
             self.has_begun = true;
             // The state comes once more, from its beginning.
@@ -72,7 +72,7 @@ impl<'a> Watch<'a> {
             self.client.move_on().await;
             return Ok(None);
         };
-        self.waits = Waits::default();
+        self.waits = Backoff::default();
         if message.reset {
             // The caller forgets all keys, so changes behind the old token are not enough.
             self.request.token.clear();

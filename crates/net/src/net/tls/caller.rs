@@ -16,7 +16,7 @@ use sha2::Sha256;
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
-use super::{CA, Files, Stream, TOKEN, Unfit, connect_secured, key_of, provider};
+use super::{CA, Files, SecurityDirError, Stream, TOKEN, connect_secured, key_of, provider};
 use crate::net::endpoint::{Endpoint, connect};
 
 /// The protocol of the public API in TLS (ALPN).
@@ -70,7 +70,7 @@ pub struct CallerSecurity {
 
 impl CallerSecurity {
     /// Reads the security directory of a caller, or of a node whose operator calls. Blocks.
-    pub fn read(directory: &Path) -> Result<Self, Unfit> {
+    pub fn read(directory: &Path) -> Result<Self, SecurityDirError> {
         let files = Files::read(directory)?;
         let roots = match files.authorities()? {
             Some(roots) => roots,
@@ -129,7 +129,7 @@ impl CallerSecurity {
 }
 
 /// An open connection of a caller.
-pub struct Connected {
+pub struct ClientConnection {
     /// The connection, over TLS to `https://`.
     pub stream: Either<TcpStream, Box<Stream>>,
     /// The value of the header `authorization` for its requests.
@@ -144,7 +144,7 @@ pub struct Connected {
 pub async fn connect_as(
     endpoint: &Endpoint,
     security: Option<&CallerSecurity>,
-) -> io::Result<Connected> {
+) -> io::Result<ClientConnection> {
     let (stream, channel) = if endpoint.is_secure() {
         let client = match security {
             Some(security) => Arc::clone(&security.client),
@@ -158,7 +158,7 @@ pub async fn connect_as(
     };
     let authorization =
         security.and_then(|security| security.authorization(endpoint, channel.as_ref()));
-    Ok(Connected { stream, authorization })
+    Ok(ClientConnection { stream, authorization })
 }
 
 fn builder(

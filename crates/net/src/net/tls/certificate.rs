@@ -8,7 +8,7 @@ use crate::util::time::Timestamp;
 
 /// The facts of one certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Facts {
+pub struct CertificateInfo {
     /// Its alternative names, with their kind: `DNS:localhost`, `IP:::1`, `URI:kvstore:user:ada`.
     pub names: Vec<String>,
     /// The time from which it holds.
@@ -19,7 +19,7 @@ pub struct Facts {
     pub issuer: String,
 }
 
-impl Facts {
+impl CertificateInfo {
     /// The user or node in its names: the rest of the first one that begins with `kind`.
     pub fn named(&self, kind: &str) -> Option<&str> {
         self.names.iter().find_map(|name| name.strip_prefix(kind))
@@ -38,7 +38,7 @@ impl Facts {
 /// # Errors
 ///
 /// When it is damaged, in a sentence.
-pub fn facts(certificate: &CertificateDer<'_>) -> Result<Facts, String> {
+pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, String> {
     let damaged = || "has a certificate that cannot be read".to_owned();
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| damaged())?;
     let names = parsed.subject_alternative_name().map_err(|_| damaged())?;
@@ -47,7 +47,7 @@ pub fn facts(certificate: &CertificateDer<'_>) -> Result<Facts, String> {
     let time = |seconds: i64| {
         Timestamp::from_millis(u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000))
     };
-    Ok(Facts {
+    Ok(CertificateInfo {
         names: names.iter().filter_map(written).collect(),
         begins: time(validity.not_before.timestamp()),
         ends: time(validity.not_after.timestamp()),

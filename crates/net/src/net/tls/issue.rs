@@ -36,7 +36,7 @@ pub struct Authority {
 }
 
 /// A certificate and its key, in PEM.
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate.
     pub certificate: String,
     /// Its key.
@@ -104,7 +104,7 @@ impl Authority {
     }
 
     /// Makes a key and a certificate for `subject`, which holds from `now` on.
-    pub fn issue(&self, subject: &Subject, now: Timestamp) -> Result<Issued, String> {
+    pub fn issue(&self, subject: &Subject, now: Timestamp) -> Result<IssuedCertificate, String> {
         let failed = |error: rcgen::Error| error.to_string();
         let (name, hosts) = match subject {
             Subject::Node(name, hosts) => (name, hosts.as_slice()),
@@ -130,7 +130,7 @@ impl Authority {
         parameters.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate_for(KIND).map_err(failed)?;
         let certificate = parameters.signed_by(&key, &self.issuer).map_err(failed)?;
-        Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
+        Ok(IssuedCertificate { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 }
 

@@ -23,7 +23,9 @@ use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme, version,
 };
 
-use super::{CA, CERTIFICATE, Facts, Files, Identity, SECRET, Unfit, provider};
+use super::{
+    CA, CERTIFICATE, CertificateInfo, Files, Identity, SECRET, SecurityDirError, provider,
+};
 use crate::util::time::Timestamp;
 
 /// The protocol that nodes offer to each other in TLS (ALPN).
@@ -40,7 +42,7 @@ const SECRET_LENGTH_SAFE: usize = 22;
 
 /// The facts about a node that its directory has to fit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Expected {
+pub struct NodeRequirements {
     /// `kvstore.node.id`.
     pub node: String,
     /// `kvstore.node.host`.
@@ -71,7 +73,7 @@ impl fmt::Debug for NodeFiles {
 impl NodeFiles {
     /// Checks the files of a node. Its certificate may have ended: nodes do without, and callers
     /// decide for themselves.
-    pub fn check(files: &Files, expected: &Expected) -> Result<Self, Unfit> {
+    pub fn check(files: &Files, expected: &NodeRequirements) -> Result<Self, SecurityDirError> {
         let identity = files.identity()?.ok_or_else(|| {
             let node = &expected.node;
             let advice = format!(
@@ -128,7 +130,7 @@ impl NodeFiles {
     }
 
     /// The facts of the node's certificate.
-    pub fn facts(&self) -> &Facts {
+    pub fn facts(&self) -> &CertificateInfo {
         &self.identity.facts
     }
 
@@ -274,7 +276,7 @@ impl ServerCertVerifier for PeerVerifier {
 
 /// The security of a running node.
 pub struct NodeSecurity {
-    expected: Expected,
+    expected: NodeRequirements,
     current: ArcSwap<NodeFiles>,
     /// Hears each state that is used.
     listener: OnceLock<Listener>,
@@ -291,7 +293,10 @@ impl fmt::Debug for NodeSecurity {
 impl NodeSecurity {
     /// Reads and checks `directory`. Blocks. Returns the bytes, too, with which later states are
     /// compared.
-    pub fn open(directory: &Path, expected: Expected) -> Result<(Self, Files), Unfit> {
+    pub fn open(
+        directory: &Path,
+        expected: NodeRequirements,
+    ) -> Result<(Self, Files), SecurityDirError> {
         let files = Files::read(directory)?;
         let current = ArcSwap::from_pointee(NodeFiles::check(&files, &expected)?);
         Ok((Self { expected, current, listener: OnceLock::new() }, files))
@@ -306,7 +311,7 @@ impl NodeSecurity {
     }
 
     /// The facts that every state has to fit.
-    pub fn expected(&self) -> &Expected {
+    pub fn expected(&self) -> &NodeRequirements {
         &self.expected
     }
 

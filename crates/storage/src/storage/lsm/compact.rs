@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering;
 
 use super::compaction::job::Job;
 use super::compaction::picker::{
-    Choice, Hints, JobNumber, Manual, ManualStep, Reason, Running, Scope, choose, choose_manual,
+    CompactionPlan, CompactionReason, JobNumber, ManualCompaction, ManualStep, PickerContext,
+    RunningCompactions, Scope, choose, choose_manual,
 };
 use super::compaction::range_deletions;
 use super::compaction::rules::Readers;
@@ -20,21 +21,21 @@ use crate::storage::{KeyRange, Result};
 
 /// A compaction that was picked, with the version it was picked from. It counts as running until it
 /// is dropped.
-struct Picked<'a> {
+struct PickedCompaction<'a> {
     version: Arc<Version>,
-    reason: Reason,
-    choice: Choice,
+    reason: CompactionReason,
+    choice: CompactionPlan,
     /// Dropped last, so that a compaction that has ended does not use the merged tables.
-    _turn: Turn<'a>,
+    _turn: RunningGuard<'a>,
 }
 
 /// An entry in the list of running compactions. Dropping it removes the entry.
-struct Turn<'a> {
+struct RunningGuard<'a> {
     engine: &'a Engine,
     number: JobNumber,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         self.engine.running.lock().end(self.number);
         self.engine.note_progress();
@@ -86,24 +87,24 @@ impl Engine {
         while !self.is_aborted() {
             self.check_alive()?;
             match self.pick_manual(&manual)? {
-                Step::Do(picked) => {
+                ManualAction::Do(picked) => {
                     let outcome = self.carry_out(&picked);
                     drop(picked);
                     // Compactions that could not run beside this one may run after it.
                     self.shared.queue.compaction_due(self.id());
                     outcome?;
                 }
-                Step::Wait => self.wait_for_compaction(),
-                Step::Done => break,
+                ManualAction::Wait => self.wait_for_compaction(),
+                ManualAction::Done => break,
             }
         }
         self.directory.remove_garbage().map(drop)
     }
 
     /// Describes a compaction of `range` over all tables that exist at the moment of the call.
-    fn manual(&self, range: KeyRange<'_>) -> Manual {
+    fn manual(&self, range: KeyRange<'_>) -> ManualCompaction {
         let (before, _) = self.directory.allocate();
-        Manual {
+        ManualCompaction {
             start: range.start.to_vec(),
             end: range.end.map(<[u8]>::to_vec),
             upto: self.tree().version.flushed().seqno,
@@ -111,7 +112,7 @@ impl Engine {
         }
     }
 
-    fn pick(&self, scope: Scope) -> Result<Option<Picked<'_>>> {
+    fn pick(&self, scope: Scope) -> Result<Option<PickedCompaction<'_>>> {
         self.pick_by(scope, |version, hints, running| {
             let choice = choose(version, &self.shared.options.picker, hints);
             if choice.is_none() && scope == Scope::Space && running.is_empty() {
@@ -121,38 +122,43 @@ impl Engine {
         })
     }
 
-    fn pick_manual(&self, manual: &Manual) -> Result<Step<'_>> {
-        let mut step = Step::Done;
+    fn pick_manual(&self, manual: &ManualCompaction) -> Result<ManualAction<'_>> {
+        let mut step = ManualAction::Done;
         let picked = self.pick_by(Scope::Space, |version, hints, running| {
             match choose_manual(version, &self.shared.options.picker, hints, manual) {
-                ManualStep::Do(choice) => return Some((Reason::Manual, choice)),
+                ManualStep::Do(choice) => return Some((CompactionReason::Manual, choice)),
                 // Another thread still holds tables that it has merged. They take space on the disk
                 // until then.
-                ManualStep::Done if running.has_obsolete() => step = Step::Wait,
-                ManualStep::Wait => step = Step::Wait,
-                ManualStep::Done => step = Step::Done,
+                ManualStep::Done if running.has_obsolete() => step = ManualAction::Wait,
+                ManualStep::Wait => step = ManualAction::Wait,
+                ManualStep::Done => step = ManualAction::Done,
             }
             None
         });
-        Ok(picked?.map_or(step, Step::Do))
+        Ok(picked?.map_or(step, ManualAction::Do))
     }
 
     /// Registers the choice of `choose` as a running compaction, and returns it.
     fn pick_by(
         &self,
         scope: Scope,
-        choose: impl FnOnce(&Version, &Hints<'_>, &Running) -> Option<(Reason, Choice)>,
-    ) -> Result<Option<Picked<'_>>> {
+        choose: impl FnOnce(
+            &Version,
+            &PickerContext<'_>,
+            &RunningCompactions,
+        ) -> Option<(CompactionReason, CompactionPlan)>,
+    ) -> Result<Option<PickedCompaction<'_>>> {
         let mut running = self.running.lock();
         // Loaded under the lock, so that it has the results of all compactions that have ended.
         let version = Arc::clone(&self.tree().version);
         let readers = present(&version);
         let deletions = range_deletions(&version)?;
-        let hints = Hints { running: &running, readers: &readers, deletions: &deletions, scope };
+        let hints =
+            PickerContext { running: &running, readers: &readers, deletions: &deletions, scope };
         let Some((reason, choice)) = choose(&version, &hints, &running) else { return Ok(None) };
-        let turn = Turn { engine: self, number: running.begin(choice.clone()) };
+        let turn = RunningGuard { engine: self, number: running.begin(choice.clone()) };
         drop(running);
-        Ok(Some(Picked { version, reason, choice, _turn: turn }))
+        Ok(Some(PickedCompaction { version, reason, choice, _turn: turn }))
     }
 
     /// Waits for progress if a compaction of another thread runs.
@@ -163,16 +169,16 @@ impl Engine {
         }
     }
 
-    fn carry_out(&self, picked: &Picked<'_>) -> Result<()> {
+    fn carry_out(&self, picked: &PickedCompaction<'_>) -> Result<()> {
         let done = self.try_carry_out(picked);
         let _ = self.directory.remove_garbage();
         done.map_err(|error| self.judge(error))
     }
 
-    fn try_carry_out(&self, picked: &Picked<'_>) -> Result<()> {
-        let Picked { version, choice, reason, .. } = picked;
+    fn try_carry_out(&self, picked: &PickedCompaction<'_>) -> Result<()> {
+        let PickedCompaction { version, choice, reason, .. } = picked;
         let edit = match choice {
-            Choice::Merge { inputs, to } => {
+            CompactionPlan::Merge { inputs, to } => {
                 let options = &self.shared.options;
                 let job = Job {
                     directory: &self.directory,
@@ -187,13 +193,15 @@ impl Engine {
                 };
                 job.run()?
             }
-            Choice::Move { .. } | Choice::Delete(_) => Some(choice.edit()),
+            CompactionPlan::Move { .. } | CompactionPlan::Delete(_) => Some(choice.edit()),
         };
         let Some(edit) = edit else { return Ok(()) };
-        let written = edit.added.iter().filter(|_| matches!(choice, Choice::Merge { .. }));
+        let written = edit.added.iter().filter(|_| matches!(choice, CompactionPlan::Merge { .. }));
         let written = written.map(|added| added.metadata.size_bytes).sum();
         let committed = self.commit_edit(&edit);
-        if committed.is_err() && self.manifest_is_sound() && matches!(choice, Choice::Merge { .. })
+        if committed.is_err()
+            && self.manifest_is_sound()
+            && matches!(choice, CompactionPlan::Merge { .. })
         {
             for added in &edit.added {
                 let _ = self.shared.fs.remove(&self.directory.table_path(added.number));
@@ -206,8 +214,8 @@ impl Engine {
 }
 
 /// The next step of a manual compaction.
-enum Step<'a> {
-    Do(Picked<'a>),
+enum ManualAction<'a> {
+    Do(PickedCompaction<'a>),
     Wait,
     Done,
 }
@@ -235,11 +243,11 @@ mod tests {
             engine.flush().expect("flushes");
         }
         let manual = engine.manual(KeyRange::ALL);
-        while let Step::Do(picked) = engine.pick_manual(&manual).expect("sound") {
+        while let ManualAction::Do(picked) = engine.pick_manual(&manual).expect("sound") {
             engine.carry_out(&picked).expect("merges");
             // This is as if another thread had merged the tables and still held them.
-            assert!(!matches!(engine.pick_manual(&manual), Ok(Step::Done)));
+            assert!(!matches!(engine.pick_manual(&manual), Ok(ManualAction::Done)));
         }
-        assert!(matches!(engine.pick_manual(&manual), Ok(Step::Done)));
+        assert!(matches!(engine.pick_manual(&manual), Ok(ManualAction::Done)));
     }
 }

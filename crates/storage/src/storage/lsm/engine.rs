@@ -22,12 +22,12 @@ use parking_lot::{Condvar, Mutex};
 
 use super::catalogue::EngineId;
 use super::compaction::pacer::{Load, Pacer};
-use super::compaction::picker::{Running, debt_bytes};
+use super::compaction::picker::{RunningCompactions, debt_bytes};
 use super::files::TableDirectory;
 use super::manifest::Manifest;
-use super::memtable::{Memtable, Moment};
+use super::memtable::{Memtable, ReadPoint};
 use super::shared::{Failure, Shared, changed_nothing};
-use super::status::Figures;
+use super::status::EngineCounters;
 use super::tree::Tree;
 use super::version::VersionEdit;
 use crate::storage::{Error, Result, Seqno};
@@ -49,12 +49,12 @@ pub(super) struct Engine {
     aborted: AtomicBool,
     pub(super) wants_space: AtomicBool,
     pub(super) wants_flush: AtomicBool,
-    pub(super) figures: Figures,
+    pub(super) figures: EngineCounters,
     pub(super) pacer: Pacer,
     // Locks, see above.
     pub(super) flushing: Mutex<()>,
     /// The compactions that run.
-    pub(super) running: Mutex<Running>,
+    pub(super) running: Mutex<RunningCompactions>,
     pub(super) writer: Mutex<Writer>,
     manifest: Mutex<Manifest>,
     switch: Mutex<()>,
@@ -63,14 +63,14 @@ pub(super) struct Engine {
     pub(super) trouble: Mutex<Option<Error>>,
     pub(super) progress: Condvar,
     /// The first damage that was met.
-    pub(super) damage: Arc<Damage>,
+    pub(super) damage: Arc<FirstCorruption>,
 }
 
 /// The first damage that calls or background work have met.
 #[derive(Debug, Default)]
-pub(super) struct Damage(OnceLock<Error>);
+pub(super) struct FirstCorruption(OnceLock<Error>);
 
-impl Damage {
+impl FirstCorruption {
     /// Remembers the error if it is the first one that tells of damage.
     #[cold]
     pub(super) fn note(&self, error: &Error) {
@@ -103,7 +103,7 @@ impl Engine {
     ) -> Arc<Self> {
         let version = Arc::clone(manifest.version());
         let flushed = version.flushed();
-        let moment = Moment { seqno: flushed.seqno, clock: flushed.clock };
+        let moment = ReadPoint { seqno: flushed.seqno, clock: flushed.clock };
         let active = Arc::new(Memtable::new(moment, shared.options.memtable_bytes));
         let pacer = Pacer::new(shared.options.pacer.clone());
         let engine = Arc::new(Self {
@@ -116,7 +116,7 @@ impl Engine {
             aborted: AtomicBool::new(false),
             wants_space: AtomicBool::new(false),
             wants_flush: AtomicBool::new(false),
-            figures: Figures::default(),
+            figures: EngineCounters::default(),
             pacer,
             flushing: Mutex::new(()),
             running: Mutex::default(),
@@ -149,7 +149,7 @@ impl Engine {
     /// Returns the tree and the moment to read at, for a short read. The tree comes first, see
     /// [`Tree`].
     #[inline]
-    pub(super) fn pin(&self) -> (arc_swap::Guard<Arc<Tree>>, Moment) {
+    pub(super) fn pin(&self) -> (arc_swap::Guard<Arc<Tree>>, ReadPoint) {
         let tree = self.tree();
         interleave::at("tree");
         let moment = tree.moment();
@@ -158,7 +158,7 @@ impl Engine {
     }
 
     /// Returns the tree and the moment to read at, to keep.
-    pub(super) fn pin_owned(&self) -> (Arc<Tree>, Moment) {
+    pub(super) fn pin_owned(&self) -> (Arc<Tree>, ReadPoint) {
         let (tree, moment) = self.pin();
         (arc_swap::Guard::into_inner(tree), moment)
     }

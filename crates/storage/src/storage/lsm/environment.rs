@@ -25,10 +25,10 @@ use parking_lot::Mutex;
 
 use super::catalogue::{Catalogue, EngineId};
 use super::checkpoint;
-use super::engine::{Damage, Engine};
+use super::engine::{Engine, FirstCorruption};
 use super::manifest::Manifest;
-use super::memtable::Moment;
-use super::recovery::{Damaged, engine_directory, erase, open_catalogue, open_engines};
+use super::memtable::ReadPoint;
+use super::recovery::{CorruptEngines, engine_directory, erase, open_catalogue, open_engines};
 use super::scan::TreeScan;
 use super::scrub::TableScrub;
 use super::set_aside::set_aside;
@@ -48,23 +48,23 @@ use crate::util::time::Timestamp;
 /// See the [module](self).
 #[derive(Debug)]
 pub struct LsmEnvironment {
-    node: Arc<Node>,
+    node: Arc<EnvironmentState>,
 }
 
 /// State that lives as long as the environment or any handle of an engine.
 #[derive(Debug)]
-struct Node {
+struct EnvironmentState {
     shared: Arc<Shared>,
     names: NamesInUse,
     catalogue: Mutex<Catalogue>,
     /// Engines in the catalogue that could not be opened.
-    damaged: Damaged,
+    damaged: CorruptEngines,
     threads: Vec<JoinHandle<()>>,
     // Released last.
     _lock: DirLock,
 }
 
-impl Drop for Node {
+impl Drop for EnvironmentState {
     fn drop(&mut self) {
         self.shared.queue.stop(std::mem::take(&mut self.threads));
         // The queue has stopped, so nothing else holds `shared`. A failure here breaks no promise.
@@ -94,10 +94,10 @@ impl LsmEnvironment {
         })?;
         let shared = Arc::new(Shared::new(fs, directory, options));
         let catalogue = open_catalogue(&shared)?;
-        let mut node = Node {
+        let mut node = EnvironmentState {
             names: NamesInUse::default(),
             catalogue: Mutex::new(catalogue),
-            damaged: Damaged::new(),
+            damaged: CorruptEngines::new(),
             threads: Vec::new(),
             _lock: lock,
             shared,
@@ -140,7 +140,7 @@ impl LsmEnvironment {
     }
 }
 
-impl Node {
+impl EnvironmentState {
     /// Returns the engine `name`, which the caller has claimed.
     fn engine(&self, name: &str) -> Result<Arc<Engine>> {
         let mut catalogue = self.catalogue.lock();
@@ -238,7 +238,7 @@ impl Environment for LsmEnvironment {
         let name = self.node.names.claim(name)?;
         let engine = self.node.engine(name.name())?;
         let damage = Arc::clone(&engine.damage);
-        let open = Open { damage, _name: name, _node: Arc::clone(&self.node) };
+        let open = OpenGuard { damage, _name: name, _node: Arc::clone(&self.node) };
         Ok(Arc::new(LsmEngine { engine, open: Arc::new(open) }))
     }
 
@@ -302,25 +302,25 @@ impl Environment for LsmEnvironment {
 
 /// Keeps a name in use and the environment open. The name is released first, while the environment
 /// is still open, so that the engine can be opened again.
-struct Open {
-    damage: Arc<Damage>,
+struct OpenGuard {
+    damage: Arc<FirstCorruption>,
     _name: NameGuard,
-    _node: Arc<Node>,
+    _node: Arc<EnvironmentState>,
 }
 
 /// A scan of an open engine.
 struct OpenScan {
-    scan: TreeScan<Arc<Open>>,
-    damage: Arc<Damage>,
+    scan: TreeScan<Arc<OpenGuard>>,
+    damage: Arc<FirstCorruption>,
 }
 
 impl OpenScan {
     fn new(
         tree: Arc<Tree>,
-        moment: Moment,
+        moment: ReadPoint,
         range: KeyRange<'_>,
         direction: Direction,
-        open: &Arc<Open>,
+        open: &Arc<OpenGuard>,
     ) -> Result<Self> {
         let scan = TreeScan::new(tree, moment, range, direction, Arc::clone(open))
             .inspect_err(|error| open.damage.note(error))?;
@@ -338,7 +338,7 @@ impl Scan for OpenScan {
 struct LsmEngine {
     // Dropped before `open`, which keeps the environment open.
     engine: Arc<Engine>,
-    open: Arc<Open>,
+    open: Arc<OpenGuard>,
 }
 
 impl Reader for LsmEngine {
@@ -417,8 +417,8 @@ impl StorageEngine for LsmEngine {
 /// The state of an engine at one moment, with a tree of its own.
 struct LsmView {
     tree: Arc<Tree>,
-    moment: Moment,
-    open: Arc<Open>,
+    moment: ReadPoint,
+    open: Arc<OpenGuard>,
 }
 
 impl Reader for LsmView {
@@ -444,7 +444,7 @@ impl Reader for LsmView {
 
 pub(super) fn get_many(
     tree: &Tree,
-    moment: Moment,
+    moment: ReadPoint,
     keys: &[&[u8]],
     visit: &mut dyn FnMut(usize, EntryRef<'_>),
 ) -> Result<()> {

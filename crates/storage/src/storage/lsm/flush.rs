@@ -12,10 +12,10 @@ use std::sync::atomic::Ordering;
 
 use super::engine::Engine;
 use super::key::KeyHash;
-use super::memtable::{Memtable, MemtableCursor, Moment};
+use super::memtable::{Memtable, MemtableCursor, ReadPoint};
 use super::table::{TableBuilder, TableMetadata, TableUid};
-use super::tree::Sealed;
-use super::version::{AddedTable, Flushed, Version, VersionEdit};
+use super::tree::SealedMemtable;
+use super::version::{AddedTable, FlushPoint, Version, VersionEdit};
 use crate::storage::{KeyRange, Result, Seqno};
 
 impl Engine {
@@ -82,7 +82,7 @@ impl Engine {
     fn flush_upto(&self, newest: Seqno) -> Result<Arc<Version>> {
         loop {
             let tree = self.tree_owned();
-            let due = |sealed: &&Arc<Sealed>| sealed.memtable.moment().seqno <= newest;
+            let due = |sealed: &&Arc<SealedMemtable>| sealed.memtable.moment().seqno <= newest;
             let Some(oldest) = tree.sealed.last().filter(due) else {
                 return Ok(Arc::clone(&tree.version));
             };
@@ -90,11 +90,13 @@ impl Engine {
         }
     }
 
-    fn flush_one(&self, sealed: &Arc<Sealed>, before: &Flushed) -> Result<()> {
-        let Moment { seqno, clock } = sealed.memtable.moment();
+    fn flush_one(&self, sealed: &Arc<SealedMemtable>, before: &FlushPoint) -> Result<()> {
+        let ReadPoint { seqno, clock } = sealed.memtable.moment();
         let log = sealed.log_end.max(before.log);
-        let mut edit =
-            VersionEdit { flushed: Some(Flushed { seqno, clock, log }), ..VersionEdit::default() };
+        let mut edit = VersionEdit {
+            flushed: Some(FlushPoint { seqno, clock, log }),
+            ..VersionEdit::default()
+        };
         if sealed.memtable.is_empty() {
             self.commit_edit(&edit)?;
         } else {

@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use self::engine::{ClosedEngine, EngineFigures, LevelFigures, RawEntry};
+pub use self::engine::{ClosedEngine, EngineStats, LevelStats, RawEntry};
 use super::cache::BlockCache;
 use super::catalogue::{Catalogue, EngineId};
 use super::checkpoint;
 use super::files::{FileNumber, TableDirectory, TableFile};
 use super::manifest;
 use super::open_files::OpenFiles;
-use super::recovery::{LOG_DIRECTORY, Logged};
+use super::recovery::{LOG_DIRECTORY, LoggedBatch};
 use super::settings::OPEN_FILES_MAX;
 use super::table::Table;
 use super::version::Version;
@@ -114,7 +114,7 @@ impl Inspection {
     /// # Errors
     ///
     /// When manifests or log are damaged; [`Self::verify`] tells more.
-    pub fn stats(&self) -> Result<Vec<EngineFigures>> {
+    pub fn stats(&self) -> Result<Vec<EngineStats>> {
         Ok(self.engines()?.iter().map(ClosedEngine::figures).collect())
     }
 
@@ -186,7 +186,7 @@ impl Inspection {
         }
         self.read_log(|path, record| {
             let Some(engine) = engines.get_mut(&EngineId(record.owner.0)) else { return Ok(()) };
-            if let Some(logged) = Logged::after(engine.newest(), path, &record)? {
+            if let Some(logged) = LoggedBatch::after(engine.newest(), path, &record)? {
                 engine.write(&logged.batch);
             }
             Ok(())
@@ -286,12 +286,12 @@ impl Inspection {
         let read = self.read_log(|path, record| {
             match newest.get_mut(&EngineId(record.owner.0)) {
                 Some(Some(seqno)) => {
-                    if let Some(logged) = Logged::after(*seqno, path, &record)? {
+                    if let Some(logged) = LoggedBatch::after(*seqno, path, &record)? {
                         *seqno = logged.last;
                     }
                 }
                 // The newest write is unknown, so only the record itself can be checked.
-                Some(None) => drop(Logged::read(path, &record)?),
+                Some(None) => drop(LoggedBatch::read(path, &record)?),
                 None => {}
             }
             Ok(())

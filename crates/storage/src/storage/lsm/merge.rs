@@ -166,12 +166,12 @@ impl LevelCursor {
 /// The beginning of a key: its first 16 bytes as a number, and its length, up to 17. Heads that
 /// differ are ordered like their keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Head {
+struct KeyPrefix {
     bytes: u128,
     length: usize,
 }
 
-impl Head {
+impl KeyPrefix {
     const BYTES: usize = size_of::<u128>();
 
     #[inline]
@@ -193,8 +193,8 @@ impl Head {
 
 /// A source that stands on an entry, and the head of its key.
 #[derive(Debug, Clone, Copy)]
-struct Standing {
-    head: Head,
+struct PositionedSource {
+    head: KeyPrefix,
     source: usize,
 }
 
@@ -203,7 +203,7 @@ pub(super) struct Merge {
     sources: Vec<Source>,
     direction: Direction,
     /// By entry, in the direction of the merge.
-    order: Vec<Standing>,
+    order: Vec<PositionedSource>,
 }
 
 impl Merge {
@@ -213,7 +213,9 @@ impl Merge {
         let mut order = Vec::with_capacity(sources.len());
         for (source, cursor) in sources.iter_mut().enumerate() {
             cursor.start(direction)?;
-            order.extend(cursor.user_key().map(|key| Standing { head: Head::of(key), source }));
+            order.extend(
+                cursor.user_key().map(|key| PositionedSource { head: KeyPrefix::of(key), source }),
+            );
         }
         let mut merge = Self { sources, direction, order: Vec::new() };
         order.sort_by(|&a, &b| merge.compare(a, b));
@@ -263,18 +265,19 @@ impl Merge {
     }
 
     #[inline]
-    fn are_on_one_key(&self, a: Standing, b: Standing) -> bool {
+    fn are_on_one_key(&self, a: PositionedSource, b: PositionedSource) -> bool {
         a.head == b.head && (a.head.is_whole() || self.compare_keys(a, b).is_eq())
     }
 
     #[inline]
-    fn compare_keys(&self, a: Standing, b: Standing) -> Ordering {
+    fn compare_keys(&self, a: PositionedSource, b: PositionedSource) -> Ordering {
         self.sources[a.source].user_key().cmp(&self.sources[b.source].user_key())
     }
 
     /// True if the entry of `a` is newer than that of `b`. Both have the same key.
-    fn is_newer(&self, a: Standing, b: Standing) -> bool {
-        let ordinal = |standing: Standing| self.sources[standing.source].key().map(|(_, it)| it);
+    fn is_newer(&self, a: PositionedSource, b: PositionedSource) -> bool {
+        let ordinal =
+            |standing: PositionedSource| self.sources[standing.source].key().map(|(_, it)| it);
         ordinal(a) < ordinal(b)
     }
 
@@ -291,7 +294,7 @@ impl Merge {
             // The last source is compared with no other, so its head is not needed.
             return;
         }
-        let moved = Standing { head: Head::of(key), source };
+        let moved = PositionedSource { head: KeyPrefix::of(key), source };
         self.order[place] = moved;
         let next = self.order.get(place + 1);
         if next.is_some_and(|&next| self.compare(moved, next).is_gt()) {
@@ -304,14 +307,14 @@ impl Merge {
     #[inline(never)]
     fn move_back(&mut self, place: usize) {
         let moved = self.order[place];
-        let later = |&other: &Standing| self.compare(other, moved).is_lt();
+        let later = |&other: &PositionedSource| self.compare(other, moved).is_lt();
         let passed = 1 + self.order[place + 2..].partition_point(later);
         self.order[place..=place + passed].rotate_left(1);
     }
 
     /// Compares the entries of two sources.
     #[inline]
-    fn compare(&self, a: Standing, b: Standing) -> Ordering {
+    fn compare(&self, a: PositionedSource, b: PositionedSource) -> Ordering {
         let mut forward = a.head.cmp(&b.head);
         if forward.is_eq() && !a.head.is_whole() {
             forward = self.compare_keys(a, b);
@@ -342,12 +345,12 @@ mod tests {
 
         #[test]
         fn heads_order_as_keys_do(one in key(), other in key()) {
-            let (a, b) = (Head::of(&one), Head::of(&other));
+            let (a, b) = (KeyPrefix::of(&one), KeyPrefix::of(&other));
             let heads = a.cmp(&b);
             if heads.is_ne() || a.is_whole() {
                 prop_assert_eq!(heads, one.cmp(&other));
             } else {
-                prop_assert!(one.len().min(other.len()) > Head::BYTES);
+                prop_assert!(one.len().min(other.len()) > KeyPrefix::BYTES);
             }
         }
     }

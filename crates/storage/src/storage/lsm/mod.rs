@@ -66,7 +66,8 @@ pub use self::compaction::pacer::PacerOptions;
 pub use self::compaction::picker::PickerOptions;
 pub use self::environment::LsmEnvironment;
 pub use self::inspect::{
-    ClosedEngine, EngineFigures, Inspection, LevelFigures, RawEntry, Verification,
+    ClosedEngine, EngineStats, Inspection, LevelStats, RawEntry, Verification,
 };
 pub use self::options::{Compression, TableOptions};
 pub use self::settings::LsmOptions;
+pub use crate::compat::storage_lsm::*;

@@ -56,14 +56,14 @@ struct TableHandle {
     path: PathBuf,
     this: Weak<Self>,
     /// Changed under the ring's lock only.
-    open: ArcSwapOption<Open>,
+    open: ArcSwapOption<OpenFile>,
     /// True if the file was read since the hand last came by.
     was_read: AtomicBool,
 }
 
 /// An open file behind a thin pointer, which the swap needs.
 #[derive(Debug)]
-struct Open(Arc<dyn File>);
+struct OpenFile(Arc<dyn File>);
 
 impl OpenFiles {
     /// Keeps at most `limit` files of `fs` open, or one if that is zero.
@@ -105,7 +105,7 @@ impl OpenFiles {
 
 impl Ring {
     /// Takes handles off the ring until one more has room. Dropping the returned files closes them.
-    fn make_room(&mut self, limit: usize) -> Vec<Arc<Open>> {
+    fn make_room(&mut self, limit: usize) -> Vec<Arc<OpenFile>> {
         let mut closed = Vec::new();
         // After one round each has had its second chance, however often it is read.
         let mut chances = self.files.len();
@@ -138,9 +138,9 @@ impl TableHandle {
     }
 
     #[cold]
-    fn reopen(&self) -> io::Result<Arc<Open>> {
+    fn reopen(&self) -> io::Result<Arc<OpenFile>> {
         let owner = &self.owner;
-        let open = Arc::new(Open(owner.fs.open(&self.path)?));
+        let open = Arc::new(OpenFile(owner.fs.open(&self.path)?));
         owner.opened.fetch_add(1, Ordering::Relaxed);
         let mut ring = owner.ring.lock();
         // If two threads open the file at the same time, the first one wins.

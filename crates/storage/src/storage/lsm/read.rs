@@ -7,14 +7,14 @@
 use super::files::TableFile;
 use super::key::{InternalEntry, KeyHash, Kind};
 use super::level::Span;
-use super::memtable::{Memtable, Moment};
+use super::memtable::{Memtable, ReadPoint};
 use super::tree::Tree;
 use crate::storage::{EntryRef, Result, Seqno};
 
 /// Hands `visit` the entry under `key` at `moment`; returns whether there is one.
 pub(super) fn get(
     tree: &Tree,
-    moment: Moment,
+    moment: ReadPoint,
     key: &[u8],
     visit: &mut dyn FnMut(EntryRef<'_>),
 ) -> Result<bool> {
@@ -49,7 +49,7 @@ pub(super) fn get(
 pub(super) fn is_visible(
     entry: &InternalEntry<'_>,
     covered: Option<Seqno>,
-    moment: Moment,
+    moment: ReadPoint,
 ) -> bool {
     entry.kind != Kind::Delete
         && covered.is_none_or(|deletion| deletion < entry.seqno)
@@ -59,7 +59,7 @@ pub(super) fn is_visible(
 struct Lookup<'a> {
     key: &'a [u8],
     hash: KeyHash,
-    moment: Moment,
+    moment: ReadPoint,
     visit: &'a mut dyn FnMut(EntryRef<'_>),
 }
 

@@ -44,7 +44,7 @@ const BUDGET_LOOKS: usize = 64;
 type Engines = BTreeMap<EngineId, Arc<Engine>>;
 
 /// Engines that could not be opened, with their damage.
-pub(super) type Damaged = BTreeMap<EngineId, Error>;
+pub(super) type CorruptEngines = BTreeMap<EngineId, Error>;
 
 /// Step 1, after the locking.
 pub(super) fn open_catalogue(shared: &Shared) -> Result<Catalogue> {
@@ -85,8 +85,8 @@ fn erase_strays(shared: &Shared, catalogue: &Catalogue) -> Result<()> {
 }
 
 /// Steps 2 to 6. Returns the engines that are damaged.
-pub(super) fn open_engines(shared: &Arc<Shared>, catalogue: &Catalogue) -> Result<Damaged> {
-    let (mut engines, mut damaged) = (Engines::new(), Damaged::new());
+pub(super) fn open_engines(shared: &Arc<Shared>, catalogue: &Catalogue) -> Result<CorruptEngines> {
+    let (mut engines, mut damaged) = (Engines::new(), CorruptEngines::new());
     for &id in catalogue.engines().values() {
         match open_engine(shared, id) {
             Ok(engine) => _ = engines.insert(id, engine),
@@ -136,7 +136,7 @@ fn replay(
     path: &Path,
     catalogue: &Catalogue,
     engines: &Engines,
-    damaged: &Damaged,
+    damaged: &CorruptEngines,
 ) -> Result<Wal> {
     let options = shared.options.log_options();
     let fs = Arc::clone(&shared.fs);
@@ -191,7 +191,8 @@ impl Engine {
     /// Step 3, for one record.
     fn replay(&self, path: &Path, record: &RecordRef<'_>) -> Result<()> {
         let newest = self.writer.lock().last;
-        let Some(Logged { first, last, batch }) = Logged::after(newest, path, record)? else {
+        let Some(LoggedBatch { first, last, batch }) = LoggedBatch::after(newest, path, record)?
+        else {
             return Ok(());
         };
         if self.tree().active.is_full() {
@@ -216,13 +217,13 @@ impl Engine {
 
 /// A batch as it was logged.
 #[derive(Debug)]
-pub(super) struct Logged {
+pub(super) struct LoggedBatch {
     pub(super) first: Seqno,
     pub(super) last: Seqno,
     pub(super) batch: WriteBatch,
 }
 
-impl Logged {
+impl LoggedBatch {
     /// Reads `record` of the log in `path`, for an engine that has everything up to `newest`.
     /// Returns `None` if the engine has this record as well. Fails with [`Error::Corruption`] if
     /// the record holds no batch, or not the next one.

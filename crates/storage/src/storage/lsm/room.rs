@@ -26,12 +26,12 @@ const COST_BYTES_MIN: u64 = 64 << 10;
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct DiskSpaceGuard {
     reserve_bytes: u64,
     credit_bytes: AtomicU64,
 }
 
-impl Room {
+impl DiskSpaceGuard {
     /// Keeps `reserve_bytes` free.
     pub(super) const fn new(reserve_bytes: u64) -> Self {
         Self { reserve_bytes, credit_bytes: AtomicU64::new(0) }

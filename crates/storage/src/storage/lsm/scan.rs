@@ -14,7 +14,7 @@ use super::deleted_ranges::KEYS_MIN;
 use super::files::TableFile;
 use super::key::Kind;
 use super::level::Span;
-use super::memtable::{MemtableCursor, Moment, Runs};
+use super::memtable::{MemtableCursor, ReadPoint, Runs};
 use super::merge::{LevelCursor, Merge, Source};
 use super::read::is_visible;
 use super::table::{Access, Table};
@@ -47,7 +47,7 @@ pub(super) struct TreeScan<G> {
     deletions: Vec<Deletions>,
     /// The range that is left after the current piece: its first key, and its end if there is one.
     left: Option<(Vec<u8>, Option<Vec<u8>>)>,
-    moment: Moment,
+    moment: ReadPoint,
     direction: Direction,
     /// Forwards: true if the entry that the merge stands on was handed out.
     is_out: bool,
@@ -69,7 +69,7 @@ impl<G> TreeScan<G> {
     /// Scans the entries of `range` in `tree` at `moment`.
     pub(super) fn new(
         tree: Arc<Tree>,
-        moment: Moment,
+        moment: ReadPoint,
         range: KeyRange<'_>,
         direction: Direction,
         guard: G,
@@ -247,7 +247,7 @@ impl<G: Send> Scan for TreeScan<G> {
 }
 
 #[inline]
-fn is_shown(entry: &InternalEntry<'_>, deletions: &[Deletions], moment: Moment) -> bool {
+fn is_shown(entry: &InternalEntry<'_>, deletions: &[Deletions], moment: ReadPoint) -> bool {
     if entry.kind == Kind::Delete {
         return false;
     }

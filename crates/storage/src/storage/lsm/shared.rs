@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::cache::BlockCache;
 use super::open_files::OpenFiles;
-use super::room::Room;
+use super::room::DiskSpaceGuard;
 use super::settings::LsmOptions;
 use super::worker::Queue;
 use crate::storage::{Error, Result};
@@ -38,7 +38,7 @@ pub(super) struct Shared {
     /// Set once, after its records have been replayed. Never set without `options.log`.
     pub(super) log: OnceLock<Wal>,
     // Own synchronisation.
-    pub(super) room: Room,
+    pub(super) room: DiskSpaceGuard,
     pub(super) queue: Queue,
     /// The log has failed: no engine takes writes.
     pub(super) failure: Failure,
@@ -57,7 +57,7 @@ impl Shared {
             directory,
             cache: BlockCache::new(options.cache_bytes),
             log: OnceLock::new(),
-            room: Room::new(options.disk_reserve_bytes),
+            room: DiskSpaceGuard::new(options.disk_reserve_bytes),
             queue: Queue::default(),
             failure: Failure::default(),
             seeds: AtomicU64::new(0),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::compaction::pacer::Cause;
-use super::compaction::picker::{Reason, debt_bytes};
+use super::compaction::picker::{CompactionReason, debt_bytes};
 use super::engine::Engine;
 use super::files::TableFile;
 use super::level::Span;
@@ -23,7 +23,7 @@ use crate::util::time::Timestamp;
 
 /// Counters of one engine since its opening.
 #[derive(Debug, Default)]
-pub(super) struct Figures {
+pub(super) struct EngineCounters {
     flushes: AtomicU64,
     flushed_bytes: AtomicU64,
     compactions: [AtomicU64; 6],
@@ -44,13 +44,13 @@ const TABLES: [&str; LEVELS] =
 const BYTES: [&str; LEVELS] =
     ["l0_bytes", "l1_bytes", "l2_bytes", "l3_bytes", "l4_bytes", "l5_bytes", "l6_bytes"];
 
-const REASONS: [(Reason, &str); 6] = [
-    (Reason::LevelZero, "compactions_level_zero"),
-    (Reason::Size, "compactions_size"),
-    (Reason::Dead, "compactions_dead"),
-    (Reason::Tombstones, "compactions_tombstones"),
-    (Reason::Expired, "compactions_expired"),
-    (Reason::Manual, "compactions_manual"),
+const REASONS: [(CompactionReason, &str); 6] = [
+    (CompactionReason::LevelZero, "compactions_level_zero"),
+    (CompactionReason::Size, "compactions_size"),
+    (CompactionReason::Dead, "compactions_dead"),
+    (CompactionReason::Tombstones, "compactions_tombstones"),
+    (CompactionReason::Expired, "compactions_expired"),
+    (CompactionReason::Manual, "compactions_manual"),
 ];
 
 const STALLS: [(Cause, [&str; 3]); 3] = [
@@ -59,13 +59,13 @@ const STALLS: [(Cause, [&str; 3]); 3] = [
     (Cause::Memtables, ["delays_memtables", "delayed_memtables_millis", "stops_memtables"]),
 ];
 
-impl Figures {
+impl EngineCounters {
     pub(super) fn count_flush(&self, bytes: u64) {
         self.flushes.fetch_add(1, Ordering::Relaxed);
         self.flushed_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn count_compaction(&self, reason: Reason, bytes: u64) {
+    pub(super) fn count_compaction(&self, reason: CompactionReason, bytes: u64) {
         if let Some(at) = REASONS.iter().position(|(other, _)| *other == reason) {
             self.compactions[at].fetch_add(1, Ordering::Relaxed);
         }

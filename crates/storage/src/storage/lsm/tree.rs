@@ -10,14 +10,14 @@
 use std::sync::Arc;
 
 use super::deleted_ranges::DeletedRanges;
-use super::memtable::{Memtable, Moment};
+use super::memtable::{Memtable, ReadPoint};
 use super::version::Version;
 use crate::storage::Seqno;
 use crate::wal::Position;
 
 /// A memtable that takes no more writes and waits for its flush.
 #[derive(Debug)]
-pub(super) struct Sealed {
+pub(super) struct SealedMemtable {
     pub(super) memtable: Arc<Memtable>,
     /// Everything in the memtable lies before this position of the log.
     pub(super) log_end: Position,
@@ -28,7 +28,7 @@ pub(super) struct Sealed {
 pub(super) struct Tree {
     pub(super) active: Arc<Memtable>,
     /// From the newest to the oldest.
-    pub(super) sealed: Vec<Arc<Sealed>>,
+    pub(super) sealed: Vec<Arc<SealedMemtable>>,
     pub(super) version: Arc<Version>,
     /// Shared by all trees of an engine.
     pub(super) deleted_ranges: Arc<DeletedRanges>,
@@ -48,13 +48,13 @@ impl Tree {
 
     /// Returns the moment at which reads happen.
     #[inline]
-    pub(super) fn moment(&self) -> Moment {
+    pub(super) fn moment(&self) -> ReadPoint {
         self.active.moment()
     }
 
     /// Returns the tree after its active memtable was sealed.
     pub(super) fn with_active(&self, active: Arc<Memtable>, log_end: Position) -> Self {
-        let sealed = Arc::new(Sealed { memtable: Arc::clone(&self.active), log_end });
+        let sealed = Arc::new(SealedMemtable { memtable: Arc::clone(&self.active), log_end });
         let sealed = std::iter::once(sealed).chain(self.sealed.iter().cloned()).collect();
         let (version, deleted_ranges) =
             (Arc::clone(&self.version), Arc::clone(&self.deleted_ranges));
@@ -65,7 +65,7 @@ impl Tree {
     /// completely.
     pub(super) fn with_version(&self, version: Arc<Version>) -> Self {
         let flushed = version.flushed().seqno;
-        let waits = |sealed: &&Arc<Sealed>| sealed.memtable.moment().seqno > flushed;
+        let waits = |sealed: &&Arc<SealedMemtable>| sealed.memtable.moment().seqno > flushed;
         let sealed = self.sealed.iter().filter(waits).cloned().collect();
         let (active, deleted_ranges) = (Arc::clone(&self.active), Arc::clone(&self.deleted_ranges));
         Self { active, sealed, version, deleted_ranges }

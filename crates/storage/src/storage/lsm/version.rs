@@ -30,7 +30,7 @@ pub(crate) const LAST_LEVEL: usize = LEVELS - 1;
 
 /// The writes that the tables of an engine hold. Never goes backwards.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Flushed {
+pub(crate) struct FlushPoint {
     /// Every write up to this one is in tables, and none after it.
     pub(crate) seqno: Seqno,
     /// The clock after that write. A compaction must not act on a later clock. A crash may lose the
@@ -45,7 +45,7 @@ pub(crate) struct Flushed {
 #[derive(Debug, Default)]
 pub(crate) struct Version {
     levels: [Arc<Level>; LEVELS],
-    flushed: Flushed,
+    flushed: FlushPoint,
 }
 
 /// A table that joins a level.
@@ -68,7 +68,7 @@ pub(crate) struct VersionEdit {
     /// Tables that leave a level.
     pub(crate) removed: Vec<(usize, FileNumber)>,
     /// The writes that the tables hold, if that changes.
-    pub(crate) flushed: Option<Flushed>,
+    pub(crate) flushed: Option<FlushPoint>,
 }
 
 impl VersionEdit {
@@ -91,7 +91,7 @@ impl Version {
     }
 
     /// Returns the writes that the tables hold.
-    pub(crate) const fn flushed(&self) -> Flushed {
+    pub(crate) const fn flushed(&self) -> FlushPoint {
         self.flushed
     }
 
@@ -158,7 +158,7 @@ impl Version {
         Ok(tables.get_or_insert_with(|| self.levels[level].tables().to_vec()))
     }
 
-    fn next_flushed(&self, edit: &VersionEdit) -> Result<Flushed, String> {
+    fn next_flushed(&self, edit: &VersionEdit) -> Result<FlushPoint, String> {
         let (old, new) = (self.flushed, edit.flushed.unwrap_or(self.flushed));
         if new.seqno > SEQNO_MAX {
             return Err(format!("write {} was flushed, there are only 2^56", new.seqno.0));
@@ -183,7 +183,7 @@ impl Version {
 fn check_table(
     number: FileNumber,
     metadata: &TableMetadata,
-    flushed: Flushed,
+    flushed: FlushPoint,
 ) -> Result<(), String> {
     let properties = &metadata.properties;
     let number = number.0;

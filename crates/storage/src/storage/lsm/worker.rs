@@ -36,7 +36,7 @@ enum Job {
 
 /// The jobs that a thread takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Duty {
+enum WorkerRole {
     Flushes,
     LevelZero,
     All,
@@ -63,12 +63,14 @@ struct State {
 }
 
 impl State {
-    fn take(&mut self, duty: Duty) -> Option<(Job, Arc<Engine>)> {
+    fn take(&mut self, duty: WorkerRole) -> Option<(Job, Arc<Engine>)> {
         let mut flush = || Some((Job::Flush, self.flushes.pop_front()?));
         let (job, id) = match duty {
-            Duty::Flushes => flush()?,
-            Duty::LevelZero => (Job::CompactLevelZero, self.level_zero.pop_front()?),
-            Duty::All => flush().or_else(|| Some((Job::Compact, self.compactions.pop_front()?)))?,
+            WorkerRole::Flushes => flush()?,
+            WorkerRole::LevelZero => (Job::CompactLevelZero, self.level_zero.pop_front()?),
+            WorkerRole::All => {
+                flush().or_else(|| Some((Job::Compact, self.compactions.pop_front()?)))?
+            }
         };
         let engine = Arc::clone(self.engines.get(&id)?);
         self.running.push(id);
@@ -149,7 +151,7 @@ impl Queue {
 
     /// Does one job on this thread. Returns false if there was none.
     pub(super) fn drive(&self) -> bool {
-        let job = self.state.lock().take(Duty::All);
+        let job = self.state.lock().take(WorkerRole::All);
         let Some((job, engine)) = job else { return false };
         self.run(job, engine);
         true
@@ -189,7 +191,7 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    fn work(&self, duty: Duty) {
+    fn work(&self, duty: WorkerRole) {
         let mut state = self.state.lock();
         while !state.stopping {
             if let Some((job, engine)) = state.take(duty) {
@@ -231,12 +233,12 @@ pub(super) fn spawn(shared: &Arc<Shared>) -> std::io::Result<Vec<JoinHandle<()>>
     if count == 0 {
         return Ok(threads);
     }
-    start("lsm-flush".to_owned(), Box::new(|queue| queue.work(Duty::Flushes)))?;
+    start("lsm-flush".to_owned(), Box::new(|queue| queue.work(WorkerRole::Flushes)))?;
     for number in 1..=count {
-        start(format!("lsm-work-{number}"), Box::new(|queue| queue.work(Duty::All)))?;
+        start(format!("lsm-work-{number}"), Box::new(|queue| queue.work(WorkerRole::All)))?;
     }
     if shared.options.compaction {
-        start("lsm-level-0".to_owned(), Box::new(|queue| queue.work(Duty::LevelZero)))?;
+        start("lsm-level-0".to_owned(), Box::new(|queue| queue.work(WorkerRole::LevelZero)))?;
         let interval = shared.options.compaction_interval;
         start("lsm-space".to_owned(), Box::new(move |queue| queue.work_by_the_hour(interval)))?;
     }

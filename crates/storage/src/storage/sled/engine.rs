@@ -21,7 +21,7 @@ use super::changes::{Changes, RECLAIM_PER_BATCH_MAX};
 use super::group::Round;
 use super::rows::{self, State};
 use super::scan::SledScan;
-use super::store::{Cover, Store};
+use super::store::{CoveringRounds, Store};
 use super::versions::Versions;
 use crate::storage::dump::{self, Kind};
 use crate::storage::limits::check_batch;
@@ -53,7 +53,7 @@ struct Progress {
     /// overlap.
     pending: VecDeque<(Round, Seqno)>,
     /// The syncs that cover the newest batch.
-    cover: Cover,
+    cover: CoveringRounds,
 }
 
 impl Progress {
@@ -66,7 +66,7 @@ impl Progress {
         }
     }
 
-    fn add(&mut self, cover: Cover, seqno: Seqno) {
+    fn add(&mut self, cover: CoveringRounds, seqno: Seqno) {
         self.cover = cover;
         match self.pending.back_mut() {
             Some((round, newest)) if *round == cover.synced() => *newest = seqno,
@@ -145,7 +145,7 @@ impl SledEngine {
     }
 
     /// Steps 1 to 4 of a write. Returns the new state and how many hidden entries it reclaimed.
-    fn apply(&self, batch: &WriteBatch) -> Result<(State, Cover, usize)> {
+    fn apply(&self, batch: &WriteBatch) -> Result<(State, CoveringRounds, usize)> {
         let core = &*self.core;
         let mut writer = core.writer.lock();
         let changes = Changes::of(&core.store, &core.tree, *writer, batch)?;

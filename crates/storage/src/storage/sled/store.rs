@@ -65,12 +65,12 @@ const LOG_BYTES_PER_BYTE: u64 = 2;
 
 /// Rounds that cover a write.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Cover {
+pub(super) struct CoveringRounds {
     written: Round,
     synced: Round,
 }
 
-impl Cover {
+impl CoveringRounds {
     /// Returns the sync that makes the write durable.
     pub(super) const fn synced(self) -> Round {
         self.synced
@@ -216,7 +216,7 @@ impl Store {
 
     /// Applies a batch to a tree as a whole. A failure may leave an unknown part of it, and then
     /// nothing is ever written again.
-    pub(super) fn apply(&self, tree: &sled::Tree, batch: sled::Batch) -> Result<Cover> {
+    pub(super) fn apply(&self, tree: &sled::Tree, batch: sled::Batch) -> Result<CoveringRounds> {
         self.change("apply", || tree.apply_batch(batch))?;
         Ok(self.cover())
     }
@@ -236,12 +236,12 @@ impl Store {
     }
 
     /// Returns the syncs that cover everything written until this moment.
-    pub(super) fn cover(&self) -> Cover {
-        Cover { written: self.written.next_round(), synced: self.synced.next_round() }
+    pub(super) fn cover(&self) -> CoveringRounds {
+        CoveringRounds { written: self.written.next_round(), synced: self.synced.next_round() }
     }
 
     /// Waits until the writes of `cover` are as safe as `durability` says.
-    pub(super) fn secure(&self, cover: Cover, durability: Durability) -> Result<()> {
+    pub(super) fn secure(&self, cover: CoveringRounds, durability: Durability) -> Result<()> {
         match durability {
             Durability::None => Ok(()),
             Durability::Buffered => self.written.wait(cover.written, || self.flush()),

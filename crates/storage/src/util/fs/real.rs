@@ -82,7 +82,7 @@ impl FileSystem for RealFileSystem {
         let path = dir.join(LOCK_FILE);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(DirLock::new(Held(file))),
+            Ok(()) => Ok(DirLock::new(FileLock(file))),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -95,7 +95,7 @@ impl FileSystem for RealFileSystem {
             Err(error) => return Err(error),
         };
         match file.try_lock_shared() {
-            Ok(()) => Ok(Some(DirLock::new(Held(file)))),
+            Ok(()) => Ok(Some(DirLock::new(FileLock(file)))),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -104,9 +104,9 @@ impl FileSystem for RealFileSystem {
 
 /// A lock, released by a call. Closing the file is not enough: a child that another thread is just
 /// starting may still have a copy of it.
-struct Held(fs::File);
+struct FileLock(fs::File);
 
-impl Drop for Held {
+impl Drop for FileLock {
     fn drop(&mut self) {
         // If this fails, closing the file releases the lock as well, perhaps later.
         let _ = self.0.unlock();

@@ -19,7 +19,7 @@ use crate::backup::LoadRow;
 use crate::backup::simulated::SimBackup;
 use crate::node::sim::Shape;
 use crate::proto::v1::{Item, item};
-use crate::shard::HistoryLimits;
+use crate::shard::ChangeLogLimits;
 use crate::util::fs::FileSystem;
 
 /// Time after which the client abandons a backup. A node waits two minutes for a checkpoint, and
@@ -115,7 +115,7 @@ impl Workload for Backups {
                     version_max: None,
                     ..original.shape.clone()
                 };
-                let history = HistoryLimits { time: Duration::ZERO, bytes: 0 };
+                let history = ChangeLogLimits { time: Duration::ZERO, bytes: 0 };
                 let deployment = Deployment::new(shape, history, world.random(0..u64::MAX));
                 // The version floor of a restore follows the wall clock, which must not start over.
                 for node in deployment.cluster.present() {

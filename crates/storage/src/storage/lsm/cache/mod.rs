@@ -40,7 +40,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use self::queues::Queues;
-pub(crate) use self::slots::{Cached, Priority, Slots};
+pub(crate) use self::slots::{CachedBlock, Priority, Slots};
 use super::table::Lookups;
 
 /// A block that takes a larger part of the budget than one in this many is not kept.
@@ -91,10 +91,10 @@ impl BlockCache {
     }
 
     /// Charges `bytes` for as long as the guard lives.
-    pub(crate) fn pin(self: &Arc<Self>, bytes: usize) -> Pinned {
+    pub(crate) fn pin(self: &Arc<Self>, bytes: usize) -> PinnedCharge {
         self.pinned_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.queues.lock().shrink(self.block_budget_bytes());
-        Pinned { cache: Arc::clone(self), bytes }
+        PinnedCharge { cache: Arc::clone(self), bytes }
     }
 
     /// The counts of point reads in all tables of the cache.
@@ -129,12 +129,12 @@ impl BlockCache {
 
 /// Bytes charged to a cache until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Pinned {
+pub(crate) struct PinnedCharge {
     cache: Arc<BlockCache>,
     bytes: usize,
 }
 
-impl Drop for Pinned {
+impl Drop for PinnedCharge {
     fn drop(&mut self) {
         self.cache.pinned_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }

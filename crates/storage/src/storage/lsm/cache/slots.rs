@@ -31,12 +31,12 @@ pub(crate) enum Priority {
 
 /// A block with its count of uses.
 #[derive(Debug)]
-pub(crate) struct Cached<T> {
+pub(crate) struct CachedBlock<T> {
     usage: AtomicU8,
     block: T,
 }
 
-impl<T> Cached<T> {
+impl<T> CachedBlock<T> {
     /// A block that no cache has yet.
     pub(crate) const fn new(block: T) -> Self {
         Self { usage: AtomicU8::new(0), block }
@@ -70,7 +70,7 @@ pub(crate) struct Slots<T: std::fmt::Debug + Send + Sync + 'static> {
     reads: Mutex<Vec<(u32, Arc<SharedRead<T>>)>>,
 }
 
-type SharedRead<T> = OnceLock<Result<Arc<Cached<T>>>>;
+type SharedRead<T> = OnceLock<Result<Arc<CachedBlock<T>>>>;
 
 #[derive(Debug)]
 struct Inner<T> {
@@ -84,7 +84,7 @@ struct Inner<T> {
 
 #[derive(Debug)]
 struct Slot<T> {
-    block: ArcSwapOption<Cached<T>>,
+    block: ArcSwapOption<CachedBlock<T>>,
     /// The eviction that emptied the slot, or kept its block out; 0 if there was none.
     evicted: AtomicU32,
 }
@@ -116,14 +116,14 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
     /// Returns block `index` if it is in memory. Takes no lock and allocates nothing. The guard
     /// must be short-lived: a thread has only a few that are cheap.
     #[inline]
-    pub(crate) fn get(&self, index: u32) -> Option<Held<T>> {
+    pub(crate) fn get(&self, index: u32) -> Option<PinnedBlock<T>> {
         let guard = self.inner.slots[index as usize].block.load();
         guard.as_ref()?.touch();
-        Some(Held(guard))
+        Some(PinnedBlock(guard))
     }
 
     /// Returns block `index`, to be kept for a while, if it is in memory.
-    pub(crate) fn get_owned(&self, index: u32) -> Option<Arc<Cached<T>>> {
+    pub(crate) fn get_owned(&self, index: u32) -> Option<Arc<CachedBlock<T>>> {
         let block = self.inner.slots[index as usize].block.load_full()?;
         block.touch();
         Some(block)
@@ -136,7 +136,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         &self,
         index: u32,
         read: impl FnOnce() -> Result<(T, usize)>,
-    ) -> Result<Arc<Cached<T>>> {
+    ) -> Result<Arc<CachedBlock<T>>> {
         if let Some(block) = self.get_owned(index) {
             return Ok(block);
         }
@@ -185,9 +185,9 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         }
     }
 
-    fn insert(&self, index: u32, block: T, bytes: usize) -> Arc<Cached<T>> {
+    fn insert(&self, index: u32, block: T, bytes: usize) -> Arc<CachedBlock<T>> {
         let bytes = bytes + BLOCK_OVERHEAD_BYTES;
-        let block = Arc::new(Cached::new(block));
+        let block = Arc::new(CachedBlock::new(block));
         if !self.cache.takes(bytes) {
             return block;
         }
@@ -273,9 +273,9 @@ impl<T: std::fmt::Debug + Send + Sync> Owner for Inner<T> {
 }
 
 /// A block that stays while this lives, even if it leaves the cache.
-pub(crate) struct Held<T>(Guard<Option<Arc<Cached<T>>>>);
+pub(crate) struct PinnedBlock<T>(Guard<Option<Arc<CachedBlock<T>>>>);
 
-impl<T> std::ops::Deref for Held<T> {
+impl<T> std::ops::Deref for PinnedBlock<T> {
     type Target = T;
 
     #[inline]

@@ -1,6 +1,6 @@
 //! The entries that a compaction may drop: pure, one user key at a time.
 //!
-//! Every reader stands at a [`Moment`]: an open view at its own, all others at the present, which
+//! Every reader stands at a [`ReadPoint`]: an open view at its own, all others at the present, which
 //! sees every write. The moments cut the history of a key into **stripes**: the writes that became
 //! visible between one moment and the next. A stripe is named by the first moment that sees it.
 //! Only the newest write of each stripe can matter, because a reader that sees the others sees it
@@ -27,7 +27,7 @@ use crate::util::time::Timestamp;
 
 /// The point in the history at which a reader reads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct ReadPoint {
     /// The newest write it sees.
     pub(crate) seqno: Seqno,
     /// Its clock.
@@ -38,7 +38,7 @@ pub(crate) struct Moment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Readers {
     /// From the oldest to the newest; the last one is the present.
-    moments: Vec<Moment>,
+    moments: Vec<ReadPoint>,
 }
 
 /// The writes that one moment sees and the moment before it does not.
@@ -55,12 +55,12 @@ impl Readers {
     /// the clock of the flushed writes, see
     /// [`Flushed::clock`](crate::storage::lsm::version::Flushed). An older view never has a later
     /// clock.
-    pub(crate) fn new(views: &[Moment], clock: Timestamp) -> Self {
+    pub(crate) fn new(views: &[ReadPoint], clock: Timestamp) -> Self {
         // A view may be ahead of the flushed writes. A crash may lose the log after them, and its
         // clock.
-        let view = |view: &Moment| Moment { clock: view.clock.min(clock), ..*view };
+        let view = |view: &ReadPoint| ReadPoint { clock: view.clock.min(clock), ..*view };
         let mut moments: Vec<_> = views.iter().map(view).collect();
-        moments.push(Moment { seqno: SEQNO_MAX, clock });
+        moments.push(ReadPoint { seqno: SEQNO_MAX, clock });
         // Among moments that see the same writes, the one with the earliest clock sees most.
         moments.sort_unstable_by_key(|moment| (moment.seqno, moment.clock));
         moments.dedup_by_key(|moment| moment.seqno);
@@ -68,12 +68,12 @@ impl Readers {
     }
 
     /// Returns the moment that sees least.
-    pub(crate) fn oldest(&self) -> Moment {
+    pub(crate) fn oldest(&self) -> ReadPoint {
         self.moments[0]
     }
 
     /// Returns the moment that sees everything.
-    pub(crate) fn present(&self) -> Moment {
+    pub(crate) fn present(&self) -> ReadPoint {
         self.moments[self.moments.len() - 1]
     }
 
@@ -155,8 +155,8 @@ mod tests {
 
     use super::*;
 
-    fn moment(seqno: u64, clock: u64) -> Moment {
-        Moment { seqno: Seqno(seqno), clock: Timestamp::from_millis(clock) }
+    fn moment(seqno: u64, clock: u64) -> ReadPoint {
+        ReadPoint { seqno: Seqno(seqno), clock: Timestamp::from_millis(clock) }
     }
 
     fn readers(views: &[(u64, u64)], clock: u64) -> Readers {
@@ -285,7 +285,7 @@ mod tests {
     }
 
     /// Returns when the value expires that a read at `moment` sees; `None` if it sees no value.
-    fn read(history: &BTreeMap<u64, Write>, moment: Moment) -> Option<u64> {
+    fn read(history: &BTreeMap<u64, Write>, moment: ReadPoint) -> Option<u64> {
         match history.range(..=moment.seqno.0).next_back()?.1 {
             Write::Put(Some(at)) if *at <= moment.clock.as_millis() => None,
             Write::Put(at) => Some(at.unwrap_or(u64::MAX)),

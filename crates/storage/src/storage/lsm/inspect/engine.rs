@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::storage::lsm::environment::get_many;
 use crate::storage::lsm::key::{InternalEntry, Kind};
-use crate::storage::lsm::memtable::{Memtable, Moment};
+use crate::storage::lsm::memtable::{Memtable, ReadPoint};
 use crate::storage::lsm::read;
 use crate::storage::lsm::scan::{TreeScan, merge_of};
 use crate::storage::lsm::status::{self, Totals};
@@ -28,7 +28,7 @@ pub struct ClosedEngine {
 
 /// One engine, as far as its files tell.
 #[derive(Debug)]
-pub struct EngineFigures {
+pub struct EngineStats {
     /// Its name.
     pub name: String,
     /// Its newest write, in a table or in the log.
@@ -44,7 +44,7 @@ pub struct EngineFigures {
     /// Entries that are in the log only.
     pub log_entries: u64,
     /// The levels that have tables.
-    pub levels: Vec<LevelFigures>,
+    pub levels: Vec<LevelStats>,
     /// Sources that a read may have to ask.
     pub read_amplification: usize,
     /// Bytes of tables for each byte of the deepest level.
@@ -53,7 +53,7 @@ pub struct EngineFigures {
 
 /// One level of an engine.
 #[derive(Debug)]
-pub struct LevelFigures {
+pub struct LevelStats {
     /// Its number.
     pub level: usize,
     /// Tables.
@@ -89,7 +89,7 @@ impl ClosedEngine {
     /// An engine with the tables of `version`.
     pub(in crate::storage::lsm) fn new(name: String, version: Version) -> Self {
         let flushed = version.flushed();
-        let moment = Moment { seqno: flushed.seqno, clock: flushed.clock };
+        let moment = ReadPoint { seqno: flushed.seqno, clock: flushed.clock };
         let active = Arc::new(Memtable::new(moment, MEMTABLE_BYTES));
         Self { name, tree: Arc::new(Tree::new(active, Arc::new(version))) }
     }
@@ -157,13 +157,13 @@ impl ClosedEngine {
     }
 
     /// Its figures.
-    pub fn figures(&self) -> EngineFigures {
+    pub fn figures(&self) -> EngineStats {
         let version = &self.tree.version;
         let Totals { keys, disk_bytes, .. } = Totals::of(&self.tree);
         let mut levels = Vec::new();
         for (number, level) in version.levels().iter().enumerate().filter(|(_, l)| !l.is_empty()) {
             let properties = || level.tables().iter().map(|table| table.properties());
-            levels.push(LevelFigures {
+            levels.push(LevelStats {
                 level: number,
                 tables: level.tables().len(),
                 bytes: level.size_bytes(),
@@ -173,7 +173,7 @@ impl ClosedEngine {
                 largest: properties().map(|p| &p.largest.key).max().cloned().unwrap_or_default(),
             });
         }
-        EngineFigures {
+        EngineStats {
             name: self.name.clone(),
             newest: self.newest(),
             flushed: version.flushed().seqno,

@@ -11,7 +11,7 @@
 use crate::storage::Seqno;
 use crate::storage::lsm::files::FileNumber;
 use crate::storage::lsm::table::{Properties, TableMetadata, TableUid};
-use crate::storage::lsm::version::{AddedTable, Flushed, VersionEdit};
+use crate::storage::lsm::version::{AddedTable, FlushPoint, VersionEdit};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 use crate::wal::Position;
@@ -22,7 +22,7 @@ const ADDED: u8 = 3;
 
 /// Appends the edit to `out`.
 pub(in crate::storage::lsm) fn encode(edit: &VersionEdit, out: &mut Vec<u8>) {
-    if let Some(Flushed { seqno, clock, log }) = edit.flushed {
+    if let Some(FlushPoint { seqno, clock, log }) = edit.flushed {
         out.push(FLUSHED);
         put_varint(out, seqno.0);
         put_varint(out, clock.as_millis());
@@ -69,8 +69,8 @@ pub(in crate::storage::lsm) fn decode(body: &[u8]) -> Result<VersionEdit, String
     Ok(edit)
 }
 
-fn decode_flushed(cursor: &mut Cursor<'_>) -> Option<Flushed> {
-    Some(Flushed {
+fn decode_flushed(cursor: &mut Cursor<'_>) -> Option<FlushPoint> {
+    Some(FlushPoint {
         seqno: Seqno(cursor.varint()?),
         clock: Timestamp::from_millis(cursor.varint()?),
         log: Position::from_u64(cursor.varint()?),
@@ -105,7 +105,7 @@ mod tests {
             let edit = VersionEdit {
                 added: tables.into_iter().map(|(level, number)| added(level, number)).collect(),
                 removed: removed.into_iter().map(|(at, number)| (at, FileNumber(number))).collect(),
-                flushed: flushed.map(|(seqno, clock, log)| Flushed {
+                flushed: flushed.map(|(seqno, clock, log)| FlushPoint {
                     seqno: Seqno(seqno),
                     clock: Timestamp::from_millis(clock),
                     log: Position::from_u64(log),
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn an_edit_cut_anywhere_but_between_items_is_refused() {
-        let flushed = Some(Flushed { seqno: Seqno(300), ..Flushed::default() });
+        let flushed = Some(FlushPoint { seqno: Seqno(300), ..FlushPoint::default() });
         let removed = vec![(2, FileNumber(7))];
         let edit = VersionEdit { added: vec![added(3, 9)], removed, flushed };
         let mut bytes = Vec::new();

@@ -75,7 +75,7 @@ const SNAPSHOT_TABLES: usize = 1_000;
 pub(crate) struct Manifest {
     directory: Arc<TableDirectory>,
     version: Arc<Version>,
-    current: Current,
+    current: CurrentFile,
     rewrite_bytes_min: u64,
     /// The first failure that ended writing.
     poison: Option<String>,
@@ -83,7 +83,7 @@ pub(crate) struct Manifest {
 
 /// The file in use.
 #[derive(Debug)]
-struct Current {
+struct CurrentFile {
     file: Arc<dyn File>,
     number: FileNumber,
     snapshot_end: u64,
@@ -102,12 +102,12 @@ impl Manifest {
         if let Some(number) = version.tables().map(|(_, table)| table.number()).max() {
             directory.skip(number);
         }
-        let current = Current::create(directory, &version)?;
+        let current = CurrentFile::create(directory, &version)?;
         current.switch(directory)?;
         Ok(Self::new(directory, version, current))
     }
 
-    fn new(directory: &Arc<TableDirectory>, version: Version, current: Current) -> Self {
+    fn new(directory: &Arc<TableDirectory>, version: Version, current: CurrentFile) -> Self {
         Self {
             directory: Arc::clone(directory),
             version: Arc::new(version),
@@ -154,7 +154,7 @@ impl Manifest {
 
     fn write(&mut self, version: &Version, edit: &VersionEdit) -> Result<()> {
         if self.is_large() {
-            let next = Current::create(&self.directory, version);
+            let next = CurrentFile::create(&self.directory, version);
             match next.and_then(|next| self.switch(next)) {
                 // The edit may still fit into the old manifest.
                 Err(error) if changed_nothing(&error) => {}
@@ -179,7 +179,7 @@ impl Manifest {
     }
 
     /// Goes on in the file `next`.
-    fn switch(&mut self, next: Current) -> Result<()> {
+    fn switch(&mut self, next: CurrentFile) -> Result<()> {
         next.switch(&self.directory).inspect_err(|error| {
             if changed_nothing(error) {
                 let _ = self.directory.remove(&next.number.manifest_name());
@@ -192,7 +192,7 @@ impl Manifest {
     }
 }
 
-impl Current {
+impl CurrentFile {
     /// Writes and syncs a new manifest that begins with `version`. It is not in use yet. After an
     /// error, the file is removed as far as possible.
     fn create(directory: &TableDirectory, version: &Version) -> Result<Self> {

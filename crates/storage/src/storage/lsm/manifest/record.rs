@@ -57,7 +57,7 @@ const MAGIC: [u8; 8] = *b"kvs-lsmm";
 const FORMAT_VERSION: u32 = 1;
 
 /// Damage: its offset, and what is wrong there.
-pub(super) type Damage = (usize, String);
+pub(super) type RecordCorruption = (usize, String);
 
 /// Returns the size of a record with a body of this length.
 const fn record_bytes(body: usize) -> usize {
@@ -90,7 +90,7 @@ pub(super) fn encode_header(number: FileNumber, header: Header) -> [u8; HEADER_B
 }
 
 /// Checks the header of the file `number`.
-fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, Damage> {
+fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, RecordCorruption> {
     let cut = || (bytes.len(), "the header is cut".to_owned());
     let bytes = bytes.first_chunk::<HEADER_BYTES>().ok_or_else(cut)?;
     let mut cursor = Cursor::new(bytes);
@@ -169,7 +169,11 @@ pub(super) struct Records<'a> {
 }
 
 /// Takes the file `number` of `engine` apart.
-pub(super) fn parse(bytes: &[u8], number: FileNumber, engine: u16) -> Result<Records<'_>, Damage> {
+pub(super) fn parse(
+    bytes: &[u8],
+    number: FileNumber,
+    engine: u16,
+) -> Result<Records<'_>, RecordCorruption> {
     let header = decode_header(bytes, number)?;
     if header.engine != 0 && engine != 0 && header.engine != engine {
         return Err((12, format!("this is a manifest of engine {}", header.engine)));

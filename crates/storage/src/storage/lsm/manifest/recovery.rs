@@ -7,10 +7,10 @@ use std::io;
 use std::sync::Arc;
 
 use super::record::{Records, parse};
-use super::{CURRENT, Current, Manifest, current_text, edit};
+use super::{CURRENT, CurrentFile, Manifest, current_text, edit};
 use crate::storage::lsm::files::{FileNumber, TableDirectory};
 use crate::storage::lsm::table::TableMetadata;
-use crate::storage::lsm::version::{AddedTable, Flushed, Version, VersionEdit};
+use crate::storage::lsm::version::{AddedTable, FlushPoint, Version, VersionEdit};
 use crate::storage::{Error, Result};
 use crate::util::fs::{Operation, read_file, write_again};
 
@@ -29,7 +29,7 @@ impl Manifest {
     /// Opens the manifest of the directory. Files that it does not name become orphans
     /// ([`TableDirectory::remove_orphans`]).
     pub(crate) fn open(directory: &Arc<TableDirectory>) -> Result<Self> {
-        let Found { number, version, snapshot_end, end, torn } = find(directory)?;
+        let RecoveredManifest { number, version, snapshot_end, end, torn } = find(directory)?;
         let path = directory.path().join(number.manifest_name());
         let names = list(directory)?;
         check_tables(directory, &version, &names)?;
@@ -47,14 +47,14 @@ impl Manifest {
         directory.sync()?;
         note_orphans(directory, number, &version, names);
         // Zeros that follow need not be reserved space: a copy of the file may have holes.
-        let current = Current { file, number, snapshot_end, end, reserved: end };
+        let current = CurrentFile { file, number, snapshot_end, end, reserved: end };
         Ok(Self::new(directory, version, current))
     }
 }
 
 /// The content of the manifest in use, which is not changed.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredManifest {
     /// Its number.
     pub(crate) number: FileNumber,
     /// The tree. Its tables may be missing.
@@ -68,7 +68,7 @@ pub(crate) struct Found {
 }
 
 /// Reads and checks the manifest in use.
-pub(crate) fn find(directory: &Arc<TableDirectory>) -> Result<Found> {
+pub(crate) fn find(directory: &Arc<TableDirectory>) -> Result<RecoveredManifest> {
     let number = read_current(directory)?;
     let path = directory.path().join(number.manifest_name());
     let bytes = read(directory, &number.manifest_name(), MANIFEST_BYTES_MAX)?;
@@ -76,7 +76,7 @@ pub(crate) fn find(directory: &Arc<TableDirectory>) -> Result<Found> {
     let records = parse(&bytes, number, directory.engine()).map_err(corruption)?;
     let version = replay(&records, directory).map_err(corruption)?;
     let (snapshot_end, end) = (records.snapshot_end as u64, records.end as u64);
-    Ok(Found { number, version, snapshot_end, end, torn: records.torn })
+    Ok(RecoveredManifest { number, version, snapshot_end, end, torn: records.torn })
 }
 
 /// Returns the number of the manifest in use.
@@ -124,7 +124,7 @@ fn replay(
 #[derive(Default)]
 struct Tree {
     tables: BTreeMap<FileNumber, (usize, TableMetadata)>,
-    flushed: Flushed,
+    flushed: FlushPoint,
 }
 
 impl Tree {

@@ -1,7 +1,7 @@
 //! The memory of a memtable: given out from the front of large chunks, never moved, given back all
 //! at once.
 //!
-//! Each piece has a [`Place`] of 32 bits, half of what a pointer takes. Each chunk is twice as
+//! Each piece has a [`ArenaOffset`] of 32 bits, half of what a pointer takes. Each chunk is twice as
 //! large as the one before, so the place alone gives the chunk and the offset in it.
 //!
 //! A search in a large list jumps from page to page. Chunks of 2 MiB and more are mapped so that
@@ -28,9 +28,9 @@ const CHUNKS: usize = (u32::BITS - CHUNK_WORDS_MIN.ilog2()) as usize;
 
 /// The beginning of a piece in an arena, in words of eight bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place(NonZeroU32);
+pub(super) struct ArenaOffset(NonZeroU32);
 
-impl Place {
+impl ArenaOffset {
     /// Returns the place with the given number; no place has zero.
     pub(super) const fn new(number: u32) -> Option<Self> {
         match NonZeroU32::new(number) {
@@ -75,7 +75,7 @@ impl Arena {
     /// # Panics
     ///
     /// After some 30 GiB; a memtable is sealed long before.
-    pub(super) fn allocate(&self, bytes: usize) -> Place {
+    pub(super) fn allocate(&self, bytes: usize) -> ArenaOffset {
         let words = bytes.div_ceil(WORD_BYTES);
         self.used_bytes.fetch_add(words * WORD_BYTES, Ordering::Relaxed);
         let end = |next| with_room(next, words as u64) + words as u64;
@@ -83,7 +83,7 @@ impl Arena {
         let (Ok(next) | Err(next)) =
             self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(end(next)));
         let start = with_room(next, words as u64);
-        let number = u32::try_from(start).ok().and_then(Place::new);
+        let number = u32::try_from(start).ok().and_then(ArenaOffset::new);
         let place = number.expect("a memtable is sealed far below 32 GiB");
         let (chunk, _) = locate(start);
         self.chunks[chunk].get_or_init(|| Chunk::new(chunk_words(chunk)));
@@ -92,7 +92,7 @@ impl Arena {
 
     /// Returns the memory at a place of this arena.
     #[inline]
-    pub(super) fn at(&self, place: Place) -> *mut u8 {
+    pub(super) fn at(&self, place: ArenaOffset) -> *mut u8 {
         let (chunk, offset) = locate(u64::from(place.number()));
         let start = self.chunks[chunk].get().expect("a place is in a chunk that there is").start;
         // SAFETY: `locate` gives an offset within the chunk.

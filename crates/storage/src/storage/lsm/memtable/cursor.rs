@@ -11,9 +11,9 @@
 use std::ops::Deref;
 
 use super::Memtable;
-use super::arena::Place;
+use super::arena::ArenaOffset;
 use super::list::Run;
-use super::node::Node;
+use super::node::EntryNode;
 
 use crate::storage::lsm::key::{InternalEntry, Ordinal};
 use crate::storage::{KeyRange, Seqno};
@@ -33,7 +33,7 @@ pub(in crate::storage::lsm) struct MemtableCursor<T> {
     /// The position in `run`.
     position: usize,
     /// The place of the current entry, if the cursor stands on one.
-    place: Option<Place>,
+    place: Option<ArenaOffset>,
 }
 
 impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
@@ -104,7 +104,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     /// Stands on the first entry, from the position on, that is seen and has another key than
     /// `passed`.
     #[inline]
-    fn stand_forward(&mut self, passed: Option<Place>) -> bool {
+    fn stand_forward(&mut self, passed: Option<ArenaOffset>) -> bool {
         self.place = self.after();
         // A passed entry is right before the position.
         let is_passed =
@@ -124,7 +124,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
 
     /// Goes on as [`Self::stand_forward`] does, from an entry that is not the wanted one.
     #[cold]
-    fn step_over(&mut self, passed: Option<Place>, at: Seqno) {
+    fn step_over(&mut self, passed: Option<ArenaOffset>, at: Seqno) {
         for steps in 1.. {
             let Some(place) = self.place else { return };
             let is_passed = self.is_passed(place, passed);
@@ -141,7 +141,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     }
 
     /// Stands on the last entry before the position that is seen and has another key than `passed`.
-    fn stand_back(&mut self, mut passed: Option<Place>) -> bool {
+    fn stand_back(&mut self, mut passed: Option<ArenaOffset>) -> bool {
         self.place = self.before();
         let mut steps = 0;
         while let (Some(place), Some(at)) = (self.place, self.at) {
@@ -167,7 +167,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     }
 
     /// Moves from `oldest`, the oldest version of a key, to the newest that a read at `at` sees.
-    fn stand_on_newest_seen(&mut self, oldest: Place, at: Seqno) {
+    fn stand_on_newest_seen(&mut self, oldest: ArenaOffset, at: Seqno) {
         let before = self.position.checked_sub(1).map(|before| self.run.place(before));
         if before.is_none_or(|before| self.is_passed(before, Some(oldest))) {
             self.seek(oldest, Ordinal::seek(at));
@@ -177,19 +177,19 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
 
     /// True if the entry at `place` has the key that was passed.
     #[inline]
-    fn is_passed(&self, place: Place, passed: Option<Place>) -> bool {
+    fn is_passed(&self, place: ArenaOffset, passed: Option<ArenaOffset>) -> bool {
         passed.is_some_and(|passed| self.node(passed).key() == self.node(place).key())
     }
 
     /// Moves to the position of `ordinal` among the versions of the key at `place`.
-    fn seek(&mut self, place: Place, ordinal: Ordinal) {
+    fn seek(&mut self, place: ArenaOffset, ordinal: Ordinal) {
         let Self { memtable, run, .. } = self;
         self.position = memtable.list.seek(run, memtable.list.node(place).key(), ordinal);
     }
 
     /// Returns the entry at the position, or the first of the next run if this one ends there.
     #[inline]
-    fn after(&mut self) -> Option<Place> {
+    fn after(&mut self) -> Option<ArenaOffset> {
         if self.position >= self.run.len() {
             if !self.memtable.list.next_run(&mut self.run) {
                 return None;
@@ -200,7 +200,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     }
 
     /// Moves the position back by one, and returns the entry there.
-    fn before(&mut self) -> Option<Place> {
+    fn before(&mut self) -> Option<ArenaOffset> {
         if self.position == 0 {
             if !self.memtable.list.previous_run(&mut self.run) {
                 return None;
@@ -212,7 +212,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     }
 
     #[inline]
-    fn node(&self, place: Place) -> Node<'_> {
+    fn node(&self, place: ArenaOffset) -> EntryNode<'_> {
         self.memtable.list.node(place)
     }
 }

@@ -38,7 +38,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
-use super::arena::Place;
+use super::arena::ArenaOffset;
 use crate::storage::lsm::key::KeyHash;
 use crate::util::interleave;
 
@@ -72,9 +72,9 @@ type Slot = AtomicU32;
 
 /// The result of a lookup.
 #[derive(Debug)]
-pub(super) enum Found {
+pub(super) enum IndexLookup {
     /// The newest entry of the key.
-    At(Place),
+    At(ArenaOffset),
     /// The key has no entry.
     Nothing,
     /// Only the list can tell.
@@ -122,44 +122,55 @@ impl Index {
 
     /// Finds the newest entry of the key with this hash for which `is_key` holds.
     #[inline]
-    pub(super) fn find(&self, hash: KeyHash, is_key: impl Fn(Place) -> bool) -> Found {
+    pub(super) fn find(&self, hash: KeyHash, is_key: impl Fn(ArenaOffset) -> bool) -> IndexLookup {
         // Acquire: the content of the generation comes with it.
         let state = self.state.load(Ordering::Acquire);
-        let Some(generation) = self.generations[state / 2].get() else { return Found::Nothing };
+        let Some(generation) = self.generations[state / 2].get() else {
+            return IndexLookup::Nothing;
+        };
         match generation.find(hash, &is_key) {
-            Found::Nothing if state % 2 == 1 => self.find_unmoved(state, hash, is_key),
-            Found::Nothing => self.nothing(),
+            IndexLookup::Nothing if state % 2 == 1 => self.find_unmoved(state, hash, is_key),
+            IndexLookup::Nothing => self.nothing(),
             found => found,
         }
     }
 
     #[cold]
-    fn find_unmoved(&self, state: usize, hash: KeyHash, is_key: impl Fn(Place) -> bool) -> Found {
+    fn find_unmoved(
+        &self,
+        state: usize,
+        hash: KeyHash,
+        is_key: impl Fn(ArenaOffset) -> bool,
+    ) -> IndexLookup {
         interleave::at("memtable");
         let old = self.generations[state / 2 - 1].get();
-        match old.map_or(Found::Nothing, |old| old.find(hash, is_key)) {
-            Found::Nothing => self.nothing(),
+        match old.map_or(IndexLookup::Nothing, |old| old.find(hash, is_key)) {
+            IndexLookup::Nothing => self.nothing(),
             found => found,
         }
     }
 
     /// Returns the result for a key that is not here.
     #[inline]
-    fn nothing(&self) -> Found {
+    fn nothing(&self) -> IndexLookup {
         // A reader that may see a left-out entry has loaded a moment that was published after this
         // was set.
-        if self.partial.load(Ordering::Relaxed) { Found::Unknown } else { Found::Nothing }
+        if self.partial.load(Ordering::Relaxed) {
+            IndexLookup::Unknown
+        } else {
+            IndexLookup::Nothing
+        }
     }
 
     /// Makes the entry at `place` the newest of its key, for which `is_key` holds. Returns the
     /// entry that was the newest before. `hash_of` returns the hash of the key at a place.
     pub(super) fn insert(
         &self,
-        place: Place,
+        place: ArenaOffset,
         hash: KeyHash,
-        is_key: impl Fn(Place) -> bool,
-        hash_of: impl Fn(Place) -> KeyHash,
-    ) -> Option<Place> {
+        is_key: impl Fn(ArenaOffset) -> bool,
+        hash_of: impl Fn(ArenaOffset) -> KeyHash,
+    ) -> Option<ArenaOffset> {
         let generation = self.with_room(place, &hash_of);
         let unmoved = loop {
             match self.move_some(&hash_of) {
@@ -168,23 +179,23 @@ impl Index {
             }
         };
         if let Some(old) = unmoved
-            && !matches!(generation.find(hash, &is_key), Found::At(_))
-            && matches!(old.find(hash, &is_key), Found::At(_))
+            && !matches!(generation.find(hash, &is_key), IndexLookup::At(_))
+            && matches!(old.find(hash, &is_key), IndexLookup::At(_))
         {
             return old.put(place, hash, is_key).ok().flatten();
         }
         let keys = self.keys.load(Ordering::Relaxed);
-        let put = generation.put(place, hash, &is_key).or_else(|OutOfReach| {
+        let put = generation.put(place, hash, &is_key).or_else(|ProbeLimitExceeded| {
             // Keys that were made up to collide shall not cost more memory than others.
             if keys * SPARSE < generation.slots.len() {
-                return Err(OutOfReach);
+                return Err(ProbeLimitExceeded);
             }
             self.grow(place, &hash_of).put(place, hash, &is_key)
         });
         match put {
             Ok(None) => self.keys.store(keys + 1, Ordering::Relaxed),
             Ok(Some(_)) => {}
-            Err(OutOfReach) => self.partial.store(true, Ordering::Relaxed),
+            Err(ProbeLimitExceeded) => self.partial.store(true, Ordering::Relaxed),
         }
         put.ok().flatten()
     }
@@ -196,7 +207,11 @@ impl Index {
 
     /// Returns the generation in use. Makes another one first if it is full or has too few bits for
     /// `place`.
-    fn with_room(&self, place: Place, hash_of: impl Fn(Place) -> KeyHash) -> &Generation {
+    fn with_room(
+        &self,
+        place: ArenaOffset,
+        hash_of: impl Fn(ArenaOffset) -> KeyHash,
+    ) -> &Generation {
         match self.generations[self.state.load(Ordering::Relaxed) / 2].get() {
             Some(generation)
                 if self.keys.load(Ordering::Relaxed) * 4 < generation.slots.len() * 3
@@ -210,7 +225,7 @@ impl Index {
 
     /// Switches to the next generation, to which the keys of the last one will move. `place` is the
     /// newest.
-    fn grow(&self, place: Place, hash_of: impl Fn(Place) -> KeyHash) -> &Generation {
+    fn grow(&self, place: ArenaOffset, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> &Generation {
         while self.move_some(&hash_of).is_some() {}
         let current = self.state.load(Ordering::Relaxed) / 2;
         let Some(old) = self.generations[current].get() else {
@@ -225,7 +240,7 @@ impl Index {
 
     /// Moves a few keys to the generation in use. Returns the old generation if it has others left.
     #[inline]
-    fn move_some(&self, hash_of: impl Fn(Place) -> KeyHash) -> Option<&Generation> {
+    fn move_some(&self, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> Option<&Generation> {
         let state = self.state.load(Ordering::Relaxed);
         if state.is_multiple_of(2) {
             return None;
@@ -256,7 +271,7 @@ impl Index {
     /// Returns how many slots follow on `slots`, at least twice as many. The last generation has
     /// seven slots for five keys of a full memtable. This assumes that later keys are like those up
     /// to `place`.
-    fn next_slots(&self, slots: usize, place: Place) -> usize {
+    fn next_slots(&self, slots: usize, place: ArenaOffset) -> usize {
         let keys = self.keys.load(Ordering::Relaxed) as u64 + 1;
         let full = keys * self.last_place / u64::from(place.number());
         let mut next = usize::try_from(full * 7 / 5).unwrap_or(usize::MAX);
@@ -266,7 +281,7 @@ impl Index {
         next.max(slots * 2)
     }
 
-    fn make(&self, generation: usize, slots: usize, place: Place) -> &Generation {
+    fn make(&self, generation: usize, slots: usize, place: ArenaOffset) -> &Generation {
         self.generations[generation].get_or_init(|| {
             self.bytes.fetch_add(slots * size_of::<Slot>(), Ordering::Relaxed);
             // Twice as many places as expected, so that the last few need no new generation.
@@ -282,26 +297,26 @@ impl Index {
 
 /// The error of a probe: no slot in reach has the key, and none of them is free.
 #[derive(Debug, Clone, Copy)]
-struct OutOfReach;
+struct ProbeLimitExceeded;
 
 impl Generation {
     /// Finds the newest entry of the key with this hash for which `is_key` holds.
     #[inline]
-    fn find(&self, hash: KeyHash, is_key: impl Fn(Place) -> bool) -> Found {
+    fn find(&self, hash: KeyHash, is_key: impl Fn(ArenaOffset) -> bool) -> IndexLookup {
         match self.slot(hash, is_key) {
-            Ok((_, Some(place))) => Found::At(place),
-            Ok((_, None)) => Found::Nothing,
-            Err(OutOfReach) => Found::Unknown,
+            Ok((_, Some(place))) => IndexLookup::At(place),
+            Ok((_, None)) => IndexLookup::Nothing,
+            Err(ProbeLimitExceeded) => IndexLookup::Unknown,
         }
     }
 
     /// Puts `place` into the slot of its key, or a free one. Returns the place that was there.
     fn put(
         &self,
-        place: Place,
+        place: ArenaOffset,
         hash: KeyHash,
-        is_key: impl Fn(Place) -> bool,
-    ) -> Result<Option<Place>, OutOfReach> {
+        is_key: impl Fn(ArenaOffset) -> bool,
+    ) -> Result<Option<ArenaOffset>, ProbeLimitExceeded> {
         let (slot, before) = self.slot(hash, is_key)?;
         // Release: a reader that loads it sees the node as it was written.
         slot.store(self.tag(hash) | place.number(), Ordering::Release);
@@ -313,15 +328,15 @@ impl Generation {
     fn slot(
         &self,
         hash: KeyHash,
-        is_key: impl Fn(Place) -> bool,
-    ) -> Result<(&Slot, Option<Place>), OutOfReach> {
+        is_key: impl Fn(ArenaOffset) -> bool,
+    ) -> Result<(&Slot, Option<ArenaOffset>), ProbeLimitExceeded> {
         let slot = self.probe(hash).find_map(|slot| {
             // Acquire: the node comes with its place.
             let held = slot.load(Ordering::Acquire);
             let Some(place) = self.place(held) else { return Some((slot, None)) };
             (self.is_tagged(held, hash) && is_key(place)).then_some((slot, Some(place)))
         });
-        slot.ok_or(OutOfReach)
+        slot.ok_or(ProbeLimitExceeded)
     }
 
     /// Returns the slots in which a key may be, the most likely one first.
@@ -335,8 +350,8 @@ impl Generation {
     }
 
     #[inline]
-    fn place(&self, slot: u32) -> Option<Place> {
-        Place::new(slot & self.place_mask)
+    fn place(&self, slot: u32) -> Option<ArenaOffset> {
+        ArenaOffset::new(slot & self.place_mask)
     }
 
     #[inline]

@@ -10,8 +10,8 @@
 use std::cmp::Ordering;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering as Memory, fence};
 
-use super::arena::{Arena, Place};
-use super::node::Node;
+use super::arena::{Arena, ArenaOffset};
+use super::node::EntryNode;
 use crate::storage::lsm::key::Ordinal;
 
 /// Few in tests, so that leaves are split all the time.
@@ -21,7 +21,7 @@ pub(super) const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 64 };
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
     pub(super) head: u64,
-    pub(super) place: Place,
+    pub(super) place: ArenaOffset,
 }
 
 /// The position that a search in a list looks for.
@@ -35,10 +35,10 @@ pub(super) struct Target<'a> {
 /// In all these methods, `arena` is that of the list which has the entry.
 impl Entry {
     #[inline]
-    pub(super) fn node<'a>(&self, arena: &'a Arena) -> Node<'a> {
+    pub(super) fn node<'a>(&self, arena: &'a Arena) -> EntryNode<'a> {
         // SAFETY: an entry is made of the place of a node. Its reader has loaded the length, or the
         // leaf, that was stored after that node.
-        unsafe { Node::at(arena, self.place) }
+        unsafe { EntryNode::at(arena, self.place) }
     }
 
     pub(super) fn target<'a>(&self, arena: &'a Arena) -> Target<'a> {
@@ -154,7 +154,10 @@ impl Slots {
             let slot = &self.entries[usize::from(*number)];
             let [upper, lower, place] = slot.each_ref().map(|part| part.load(Memory::Relaxed));
             let head = u64::from(upper) << u32::BITS | u64::from(lower);
-            Entry { head, place: Place::new(place).expect("a slot below the length has a place") }
+            Entry {
+                head,
+                place: ArenaOffset::new(place).expect("a slot below the length has a place"),
+            }
         };
         let length = u8::try_from(self.length()).expect("a leaf has few entries");
         let mut numbers = [0; ENTRIES_MAX];

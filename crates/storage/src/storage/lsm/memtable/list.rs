@@ -47,11 +47,11 @@ use std::sync::atomic::{AtomicPtr, AtomicU64, AtomicUsize, Ordering as Memory};
 
 use parking_lot::Mutex;
 
-use super::arena::{Arena, Place};
+use super::arena::{Arena, ArenaOffset};
 use super::heads::Heads;
-use super::index::{Found, Index};
+use super::index::{Index, IndexLookup};
 use super::leaf::{ENTRIES_MAX, Entry, Slots, Target};
-use super::node::Node;
+use super::node::EntryNode;
 use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
 use crate::util::interleave;
 
@@ -146,7 +146,7 @@ pub(super) struct Run {
 
 /// The result of an insertion.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Inserted<'a> {
+pub(super) struct InsertResult<'a> {
     /// Memory that the list has taken from the allocator, in bytes.
     pub(super) allocated_bytes: usize,
     /// The part of it that is in use, in bytes.
@@ -191,7 +191,7 @@ impl Run {
 
     /// The entry at `position`, which is below the length.
     #[inline]
-    pub(super) fn place(&self, position: usize) -> Place {
+    pub(super) fn place(&self, position: usize) -> ArenaOffset {
         self.entries[position].place
     }
 }
@@ -212,7 +212,7 @@ impl List {
             first: AtomicPtr::new(ptr::null_mut()),
             start: [const { Link::end() }; HEIGHT_MAX],
             readers: AtomicUsize::new(0),
-            index: Index::new(Place::number_after(full_bytes)),
+            index: Index::new(ArenaOffset::number_after(full_bytes)),
             arena: Arena::new(),
             writer: Mutex::new(writer),
         }
@@ -220,10 +220,10 @@ impl List {
 
     /// Inserts an entry. The list must have no entry of the same key with the same or a later
     /// seqno. `hash` is that of the key.
-    pub(super) fn insert(&self, entry: &InternalEntry<'_>, hash: KeyHash) -> Inserted<'_> {
+    pub(super) fn insert(&self, entry: &InternalEntry<'_>, hash: KeyHash) -> InsertResult<'_> {
         let mut writer = self.writer.lock();
         let writer = &mut *writer;
-        let place = Node::write(&self.arena, entry);
+        let place = EntryNode::write(&self.arena, entry);
         let target = self.target(entry.key, entry.ordinal());
         let first_byte = entry.key.first().copied();
         if std::mem::replace(&mut writer.first_byte, first_byte) != first_byte {
@@ -234,7 +234,7 @@ impl List {
         let is_key = |other| self.node(other).key() == entry.key;
         let hash_of = |other| KeyHash::of(self.node(other).key());
         let replaced = self.index.insert(place, hash, is_key, hash_of);
-        Inserted {
+        InsertResult {
             allocated_bytes: self.arena.bytes() + self.index.bytes(),
             used_bytes: self.arena.used_bytes() + self.index.bytes(),
             replaced: replaced.map(|replaced| self.node(replaced).entry()),
@@ -302,16 +302,23 @@ impl List {
 
     /// Returns the first node of `key` at or after `ordinal`. `hash` is that of the key.
     #[inline]
-    pub(super) fn find(&self, key: &[u8], hash: KeyHash, ordinal: Ordinal) -> Option<Node<'_>> {
+    pub(super) fn find(
+        &self,
+        key: &[u8],
+        hash: KeyHash,
+        ordinal: Ordinal,
+    ) -> Option<EntryNode<'_>> {
         match self.index.find(hash, |place| self.node(place).key() == key) {
-            Found::Nothing => None,
-            Found::At(newest) if self.node(newest).ordinal() >= ordinal => Some(self.node(newest)),
-            Found::At(_) | Found::Unknown => self.find_in_order(key, ordinal),
+            IndexLookup::Nothing => None,
+            IndexLookup::At(newest) if self.node(newest).ordinal() >= ordinal => {
+                Some(self.node(newest))
+            }
+            IndexLookup::At(_) | IndexLookup::Unknown => self.find_in_order(key, ordinal),
         }
     }
 
     #[cold]
-    fn find_in_order(&self, key: &[u8], ordinal: Ordinal) -> Option<Node<'_>> {
+    fn find_in_order(&self, key: &[u8], ordinal: Ordinal) -> Option<EntryNode<'_>> {
         let mut run = Run::default();
         let position = self.seek(&mut run, key, ordinal);
         let place = if position < run.len() {
@@ -374,9 +381,9 @@ impl List {
 
     /// Returns the node at a place of this list.
     #[inline]
-    pub(super) fn node(&self, place: Place) -> Node<'_> {
+    pub(super) fn node(&self, place: ArenaOffset) -> EntryNode<'_> {
         // SAFETY: the caller has found the place in this list, or got it from `insert`.
-        unsafe { Node::at(&self.arena, place) }
+        unsafe { EntryNode::at(&self.arena, place) }
     }
 
     #[inline]

@@ -28,8 +28,8 @@ pub(super) use self::cursor::MemtableCursor;
 use self::deletions::Deletions;
 pub(super) use self::deletions::Runs;
 use self::heads::Heads;
-use self::list::{Inserted, List};
-pub(super) use super::compaction::rules::Moment;
+use self::list::{InsertResult, List};
+pub(super) use super::compaction::rules::ReadPoint;
 use super::key::{InternalEntry, KeyHash, Kind, Ordinal};
 use crate::storage::{Operation, RESERVED_PREFIX, Seqno, WriteBatch};
 use crate::util::interleave;
@@ -78,7 +78,7 @@ pub(super) struct Memtable {
 impl Memtable {
     /// Makes an empty memtable that goes on after `moment`. It is to be sealed when it uses
     /// `full_bytes`.
-    pub(super) fn new(moment: Moment, full_bytes: usize) -> Self {
+    pub(super) fn new(moment: ReadPoint, full_bytes: usize) -> Self {
         Self::with_heads(moment, Heads::default(), full_bytes)
     }
 
@@ -87,7 +87,7 @@ impl Memtable {
         Self::with_heads(self.moment(), self.list.suited_heads(), self.full_bytes)
     }
 
-    fn with_heads(moment: Moment, heads: Heads, full_bytes: usize) -> Self {
+    fn with_heads(moment: ReadPoint, heads: Heads, full_bytes: usize) -> Self {
         Self {
             full_bytes,
             list: List::new(heads, full_bytes),
@@ -107,7 +107,7 @@ impl Memtable {
     /// Inserts the operations of a batch, and publishes them with the batch's clock. The first of
     /// them gets the seqno `first`. One caller at a time. Returns the moment after the batch, which
     /// takes one seqno even without operations.
-    pub(super) fn apply(&self, first: Seqno, batch: &WriteBatch) -> Moment {
+    pub(super) fn apply(&self, first: Seqno, batch: &WriteBatch) -> ReadPoint {
         let mut seqno = first;
         for operation in batch.operations() {
             match operation {
@@ -121,14 +121,14 @@ impl Memtable {
             interleave::at("memtable");
         }
         let clock = self.moment().clock.max(batch.clock());
-        let moment = Moment { seqno: batch.last_seqno(first), clock };
+        let moment = ReadPoint { seqno: batch.last_seqno(first), clock };
         self.publish(moment);
         moment
     }
 
     /// Returns the newest published moment.
     #[inline]
-    pub(super) fn moment(&self) -> Moment {
+    pub(super) fn moment(&self) -> ReadPoint {
         for spins in 0u32.. {
             let before = self.turn.load(Ordering::Acquire);
             interleave::at("memtable");
@@ -138,7 +138,7 @@ impl Memtable {
             // The loads above stay above.
             fence(Ordering::Acquire);
             if before.is_multiple_of(2) && self.turn.load(Ordering::Relaxed) == before {
-                return Moment { seqno: Seqno(seqno), clock: Timestamp::from_millis(clock) };
+                return ReadPoint { seqno: Seqno(seqno), clock: Timestamp::from_millis(clock) };
             }
             // The writer is between two stores. This takes longer only if it lost its processor
             // there.
@@ -219,7 +219,7 @@ impl Memtable {
 
     fn insert(&self, entry: &InternalEntry<'_>) {
         let hash = KeyHash::of(entry.key);
-        let Inserted { allocated_bytes, used_bytes, replaced } = self.list.insert(entry, hash);
+        let InsertResult { allocated_bytes, used_bytes, replaced } = self.list.insert(entry, hash);
         self.note_bytes(allocated_bytes, used_bytes);
         let is_reserved = entry.key.first() == Some(&RESERVED_PREFIX);
         let [entries, _, keys, ..] = &self.counts;
@@ -273,7 +273,7 @@ impl Memtable {
         self.used_bytes.store(used + deletions, Ordering::Relaxed);
     }
 
-    fn publish(&self, moment: Moment) {
+    fn publish(&self, moment: ReadPoint) {
         let turn = self.turn.load(Ordering::Relaxed);
         self.turn.store(turn + 1, Ordering::Relaxed);
         // The stores below stay below.

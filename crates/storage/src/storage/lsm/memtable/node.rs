@@ -15,7 +15,7 @@
 use std::marker::PhantomData;
 use std::{fmt, ptr, slice};
 
-use super::arena::{Arena, Place};
+use super::arena::{Arena, ArenaOffset};
 use crate::storage::lsm::key::{InternalEntry, Kind, Ordinal};
 use crate::util::time::Timestamp;
 
@@ -32,14 +32,14 @@ const LONG: u16 = u16::MAX;
 
 /// A node of a memtable, read in its arena.
 #[derive(Clone, Copy)]
-pub(super) struct Node<'a> {
+pub(super) struct EntryNode<'a> {
     header: *const Header,
     arena: PhantomData<&'a Arena>,
 }
 
-impl<'a> Node<'a> {
+impl<'a> EntryNode<'a> {
     /// Writes an entry into the memory of `arena`.
-    pub(super) fn write(arena: &Arena, entry: &InternalEntry<'_>) -> Place {
+    pub(super) fn write(arena: &Arena, entry: &InternalEntry<'_>) -> ArenaOffset {
         let InternalEntry { key, value, expires_at, .. } = *entry;
         let value_bytes = u32::try_from(value.len()).expect("values are limited far below 4 GiB");
         let short = u16::try_from(value_bytes).unwrap_or(LONG);
@@ -80,7 +80,7 @@ impl<'a> Node<'a> {
     /// [`write`](Self::write) has returned `place` for the same arena. The place has come here from
     /// there by a release and an acquire.
     #[inline]
-    pub(super) unsafe fn at(arena: &'a Arena, place: Place) -> Self {
+    pub(super) unsafe fn at(arena: &'a Arena, place: ArenaOffset) -> Self {
         Self { header: arena.at(place).cast(), arena: PhantomData }
     }
 
@@ -130,7 +130,7 @@ impl<'a> Node<'a> {
     }
 }
 
-impl fmt::Debug for Node<'_> {
+impl fmt::Debug for EntryNode<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.entry().fmt(f)
     }

@@ -16,7 +16,7 @@ use crate::storage::lsm::key::SEQNO_MAX;
 const FULL_BYTES: usize = 64 << 10;
 
 fn empty() -> Memtable {
-    Memtable::new(Moment::default(), FULL_BYTES)
+    Memtable::new(ReadPoint::default(), FULL_BYTES)
 }
 
 fn put(key: &[u8], value: &[u8]) -> WriteBatch {
@@ -51,18 +51,18 @@ fn read_sees_the_newest_version_up_to_its_seqno() {
 #[test]
 fn moment_moves_with_whole_batches_and_the_clock_never_back() {
     let at = Timestamp::from_millis;
-    let start = Moment { seqno: Seqno(7), clock: at(50) };
+    let start = ReadPoint { seqno: Seqno(7), clock: at(50) };
     let memtable = Memtable::new(start, FULL_BYTES);
     assert_eq!(memtable.moment(), start);
     let mut batch = put(b"a", b"");
     batch.delete(&[b"b"]);
     batch.delete_range(b"c", b"d");
     batch.advance_clock(at(40));
-    assert_eq!(memtable.apply(Seqno(8), &batch), Moment { seqno: Seqno(10), clock: at(50) });
+    assert_eq!(memtable.apply(Seqno(8), &batch), ReadPoint { seqno: Seqno(10), clock: at(50) });
     let mut clock = WriteBatch::new();
     clock.advance_clock(at(60));
     let moment = memtable.apply(Seqno(11), &clock);
-    assert_eq!(moment, Moment { seqno: Seqno(11), clock: at(60) });
+    assert_eq!(moment, ReadPoint { seqno: Seqno(11), clock: at(60) });
     assert_eq!(memtable.moment(), moment);
 }
 
@@ -256,7 +256,7 @@ fn no_key_is_lost_while_the_table_of_hashes_grows() {
 #[test]
 fn readers_see_only_whole_batches_while_one_writes() {
     let batches: u64 = if cfg!(miri) { 60 } else { 20_000 };
-    let memtable = Arc::new(Memtable::new(Moment::default(), FULL_BYTES));
+    let memtable = Arc::new(Memtable::new(ReadPoint::default(), FULL_BYTES));
     let finished = AtomicBool::new(false);
     thread::scope(|scope| {
         for _ in 0..2 {
@@ -308,7 +308,7 @@ fn published_seqno_and_clock_are_seen_as_one_pair() {
                 shuttle::thread::spawn(move || {
                     let mut last = 0;
                     for _ in 0..4 {
-                        let Moment { seqno, clock } = memtable.moment();
+                        let ReadPoint { seqno, clock } = memtable.moment();
                         assert_eq!(clock.as_millis(), seqno.0 * 10, "a pair");
                         assert!(seqno.0 >= last && seqno.0 % 2 == 0, "whole batches, in order");
                         last = seqno.0;

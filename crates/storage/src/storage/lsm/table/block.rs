@@ -29,7 +29,7 @@
 
 use std::cmp::Ordering;
 
-use super::format::Damage;
+use super::format::TableCorruption;
 use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind, Ordinal};
 use crate::util::coding::Cursor;
 use crate::util::time::Timestamp;
@@ -51,7 +51,7 @@ pub(crate) const fn fingerprint(hash: KeyHash) -> u8 {
 
 /// The result of a point lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum BlockLookup {
     /// The newest entry of the key that the read sees is this one.
     At(usize),
     /// The read sees no entry of the key, here or in the next block.
@@ -81,7 +81,7 @@ pub(crate) struct DataBlock {
 
 impl DataBlock {
     /// Takes a payload, after checking that it is what the module's table says. Allocates nothing.
-    pub(crate) fn parse(bytes: Vec<u8>) -> Result<Self, Damage> {
+    pub(crate) fn parse(bytes: Vec<u8>) -> Result<Self, TableCorruption> {
         let block = Self::parse_trailer(bytes).ok_or("the parts of a data block do not add up")?;
         block.check_offsets()?;
         Ok(block)
@@ -134,7 +134,7 @@ impl DataBlock {
 
     /// Checks all that accessors rely on: ends that grow up to the end of their part, kinds that
     /// exist, room for expiries.
-    fn check_offsets(&self) -> Result<(), Damage> {
+    fn check_offsets(&self) -> Result<(), TableCorruption> {
         let [keys, ordinals, key_ends, value_ends, fingerprints] =
             [self.keys, self.ordinals, self.key_ends, self.value_ends, self.fingerprints]
                 .map(|at| at as usize);
@@ -145,7 +145,7 @@ impl DataBlock {
 
     /// Checks that the numbers in `ends` never fall, and that the last one is `end`. `part` names
     /// the pieces that end there.
-    fn check_ends(&self, part: &str, ends: &[u8], end: usize) -> Result<(), Damage> {
+    fn check_ends(&self, part: &str, ends: &[u8], end: usize) -> Result<(), TableCorruption> {
         let last = if self.wide {
             last_of_rising(ends.as_chunks().0.iter().map(|end| u32::from_le_bytes(*end)))
         } else {
@@ -158,7 +158,7 @@ impl DataBlock {
         }
     }
 
-    fn check_kinds(&self) -> Result<(), Damage> {
+    fn check_kinds(&self) -> Result<(), TableCorruption> {
         for index in 0..self.len() {
             match self.checked_ordinal(index).and_then(Ordinal::kind) {
                 // All ordinals are the same, so no other kind follows.
@@ -243,20 +243,24 @@ impl DataBlock {
 
     /// Finds the entry that a read of `key` at the seqno of `target` (an [`Ordinal::seek`]) sees.
     #[inline]
-    pub(crate) fn find(&self, key: &[u8], hash: KeyHash, target: Ordinal) -> Found {
+    pub(crate) fn find(&self, key: &[u8], hash: KeyHash, target: Ordinal) -> BlockLookup {
         let index = if self.fingerprinted {
             match self.first_with(key, fingerprint(hash)) {
-                None => return Found::Nothing,
-                Some(newest) if self.ordinal(newest) >= target => return Found::At(newest),
+                None => return BlockLookup::Nothing,
+                Some(newest) if self.ordinal(newest) >= target => return BlockLookup::At(newest),
                 Some(_) => self.lower_bound(key, target),
             }
         } else {
             self.lower_bound(key, target)
         };
         if index < self.len() {
-            return if self.key_is(index, key) { Found::At(index) } else { Found::Nothing };
+            return if self.key_is(index, key) {
+                BlockLookup::At(index)
+            } else {
+                BlockLookup::Nothing
+            };
         }
-        if self.key_is(self.len() - 1, key) { Found::Beyond } else { Found::Nothing }
+        if self.key_is(self.len() - 1, key) { BlockLookup::Beyond } else { BlockLookup::Nothing }
     }
 
     /// Returns the first entry at or after (`key`, `target`), or `len` if there is none.
@@ -512,9 +516,9 @@ mod tests {
                     .partition_point(|e| (e.key, e.ordinal()) < (&key[..], target));
                 prop_assert_eq!(block.lower_bound(&key, target), expected);
                 let found = match entries.get(expected) {
-                    Some(entry) if entry.key == key => Found::At(expected),
-                    None if entries.last().is_some_and(|e| e.key == key) => Found::Beyond,
-                    _ => Found::Nothing,
+                    Some(entry) if entry.key == key => BlockLookup::At(expected),
+                    None if entries.last().is_some_and(|e| e.key == key) => BlockLookup::Beyond,
+                    _ => BlockLookup::Nothing,
                 };
                 prop_assert_eq!(block.find(&key, KeyHash::of(&key), target), found);
             }

@@ -12,10 +12,10 @@ use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use super::block::DataBlock;
-use super::index::{BlockPlace, IndexBlock};
+use super::index::{BlockHandle, IndexBlock};
 use super::reader::{Index, Table};
 use super::source::{Access, Readahead};
-use crate::storage::lsm::cache::Cached;
+use crate::storage::lsm::cache::CachedBlock;
 use crate::storage::lsm::key::{InternalEntry, Ordinal};
 use crate::storage::{KeyRange, Result, Seqno};
 
@@ -30,8 +30,8 @@ pub(crate) struct TableCursor<T> {
     // Where it stands.
     readahead: Readahead,
     /// The piece of a cut index that the cursor is in, with its number.
-    piece: Option<(usize, Arc<Cached<IndexBlock>>)>,
-    block: Option<Arc<Cached<DataBlock>>>,
+    piece: Option<(usize, Arc<CachedBlock<IndexBlock>>)>,
+    block: Option<Arc<CachedBlock<DataBlock>>>,
     /// Number of the block.
     number: u32,
     /// Entries of the block that lie within the bounds.
@@ -230,7 +230,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     }
 
     /// Makes this block the current one. On an error the cursor stands on nothing.
-    fn enter(&mut self, place: BlockPlace) -> Result<&DataBlock> {
+    fn enter(&mut self, place: BlockHandle) -> Result<&DataBlock> {
         self.block = None;
         let block = self.read(place)?;
         self.readahead.visited(place);
@@ -240,7 +240,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         Ok(self.block.insert(block).block())
     }
 
-    fn read(&mut self, place: BlockPlace) -> Result<Arc<Cached<DataBlock>>> {
+    fn read(&mut self, place: BlockHandle) -> Result<Arc<CachedBlock<DataBlock>>> {
         let table: &Table = &self.table;
         let readahead = &mut self.readahead;
         if matches!(readahead.access, Access::Point | Access::Scan) {
@@ -255,7 +255,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         {
             return Ok(block);
         }
-        Ok(Arc::new(Cached::new(readahead.read(table.source(), place)?)))
+        Ok(Arc::new(CachedBlock::new(readahead.read(table.source(), place)?)))
     }
 
     /// Returns the entries of a block that lie within the bounds.
@@ -311,10 +311,10 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     /// See [`IndexBlock::find`].
     fn locate(
         table: &Table,
-        piece: &mut Option<(usize, Arc<Cached<IndexBlock>>)>,
+        piece: &mut Option<(usize, Arc<CachedBlock<IndexBlock>>)>,
         key: &[u8],
         target: Ordinal,
-    ) -> Result<Option<BlockPlace>> {
+    ) -> Result<Option<BlockHandle>> {
         match table.index() {
             Index::Empty => Ok(None),
             Index::Whole(index) => Ok(Some(index.place(index.find(key, target)))),
@@ -327,7 +327,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
 
     /// Returns the place of data block `number`, or `None` if there is none. The block must be next
     /// to the current one, or the last.
-    fn place(&mut self, number: Option<u32>) -> Result<Option<BlockPlace>> {
+    fn place(&mut self, number: Option<u32>) -> Result<Option<BlockHandle>> {
         let table: &Table = &self.table;
         let blocks = table.properties().data_blocks;
         let Some(number) = number.filter(|&number| number < blocks) else { return Ok(None) };
@@ -351,7 +351,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         Err(table.source().corruption(offset, format!("data block {number} is not in the index")))
     }
 
-    fn last_place(&mut self) -> Result<Option<BlockPlace>> {
+    fn last_place(&mut self) -> Result<Option<BlockHandle>> {
         let last = self.table.properties().data_blocks.checked_sub(1);
         self.piece = None;
         self.place(last)
@@ -360,7 +360,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     /// Makes piece `at` the current one.
     fn load_piece<'a>(
         table: &Table,
-        current: &'a mut Option<(usize, Arc<Cached<IndexBlock>>)>,
+        current: &'a mut Option<(usize, Arc<CachedBlock<IndexBlock>>)>,
         top: &IndexBlock,
         at: usize,
     ) -> Result<&'a IndexBlock> {

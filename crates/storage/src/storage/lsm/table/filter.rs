@@ -15,7 +15,7 @@
 //!
 //! The properties of the table have the numbers of lines and probes.
 
-use super::format::Damage;
+use super::format::TableCorruption;
 use crate::storage::lsm::key::KeyHash;
 
 /// Bytes of a line.
@@ -52,7 +52,7 @@ impl FilterShape {
     }
 
     /// Refuses shapes that no filter has.
-    pub(crate) fn check(self) -> Result<Self, Damage> {
+    pub(crate) fn check(self) -> Result<Self, TableCorruption> {
         if self.lines == 0 || (1..=PROBES_MAX).contains(&self.probes) {
             return Ok(self);
         }
@@ -103,7 +103,11 @@ pub(crate) struct FilterPiece {
 
 impl FilterPiece {
     /// Takes the payload of piece `number`.
-    pub(crate) fn parse(shape: FilterShape, number: u32, lines: Vec<u8>) -> Result<Self, Damage> {
+    pub(crate) fn parse(
+        shape: FilterShape,
+        number: u32,
+        lines: Vec<u8>,
+    ) -> Result<Self, TableCorruption> {
         if lines.len() == shape.piece_bytes(number) {
             return Ok(Self { lines });
         }

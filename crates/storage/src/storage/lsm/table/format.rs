@@ -68,7 +68,7 @@ const KIND_LZ4: u8 = 1;
 const KIND_ZSTD: u8 = 2;
 
 /// A description of damaged bytes. The caller knows the file and the offset.
-pub(crate) type Damage = String;
+pub(crate) type TableCorruption = String;
 
 /// Tells tables apart; a random number from the creator of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -103,7 +103,7 @@ impl Footer {
     }
 
     /// Reads the last bytes of a file that has `size` bytes.
-    pub(crate) fn decode(bytes: &[u8; FOOTER_BYTES], size: u64) -> Result<Self, Damage> {
+    pub(crate) fn decode(bytes: &[u8; FOOTER_BYTES], size: u64) -> Result<Self, TableCorruption> {
         let cut = || "the footer is cut".to_owned();
         let (body, seal) = bytes.split_at(FOOTER_BYTES - 16);
         let mut seal = Cursor::new(seal);
@@ -138,7 +138,7 @@ impl Footer {
         Ok(footer)
     }
 
-    fn check_order(&self) -> Result<(), Damage> {
+    fn check_order(&self) -> Result<(), TableCorruption> {
         let end = self.size.checked_sub(64).ok_or("the file is smaller than a footer")?;
         let borders = [self.filter, self.range_deletions, self.index, self.properties, end];
         if borders.is_sorted() {
@@ -223,7 +223,11 @@ fn seal_kind(payload: &[u8], kind: u8, uid: TableUid, offset: u32, out: &mut Vec
 /// Checks a sealed block, and returns its payload, unpacked. Allocates nothing for a block that is
 /// stored as it is. Otherwise it allocates at most [`PAYLOAD_BYTES_MAX`], and only if the checksum
 /// holds.
-pub(crate) fn unseal(mut sealed: Vec<u8>, uid: TableUid, offset: u32) -> Result<Vec<u8>, Damage> {
+pub(crate) fn unseal(
+    mut sealed: Vec<u8>,
+    uid: TableUid,
+    offset: u32,
+) -> Result<Vec<u8>, TableCorruption> {
     let (kind, payload_bytes) = check_seal(&sealed, uid, offset)?;
     if kind == KIND_RAW {
         sealed.truncate(payload_bytes);
@@ -233,13 +237,17 @@ pub(crate) fn unseal(mut sealed: Vec<u8>, uid: TableUid, offset: u32) -> Result<
 }
 
 /// Does the same as [`unseal`], with borrowed bytes.
-pub(crate) fn unseal_slice(sealed: &[u8], uid: TableUid, offset: u32) -> Result<Vec<u8>, Damage> {
+pub(crate) fn unseal_slice(
+    sealed: &[u8],
+    uid: TableUid,
+    offset: u32,
+) -> Result<Vec<u8>, TableCorruption> {
     let (kind, payload_bytes) = check_seal(sealed, uid, offset)?;
     let payload = &sealed[..payload_bytes];
     if kind == KIND_RAW { Ok(payload.to_vec()) } else { unpack(kind, payload) }
 }
 
-fn check_seal(sealed: &[u8], uid: TableUid, offset: u32) -> Result<(u8, usize), Damage> {
+fn check_seal(sealed: &[u8], uid: TableUid, offset: u32) -> Result<(u8, usize), TableCorruption> {
     let Some((body, checksum)) = sealed.split_last_chunk() else {
         return Err(format!("a block of {} bytes, the least is {SEAL_BYTES}", sealed.len()));
     };
@@ -257,7 +265,7 @@ thread_local! {
     static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
 }
 
-fn unpack(kind: u8, packed: &[u8]) -> Result<Vec<u8>, Damage> {
+fn unpack(kind: u8, packed: &[u8]) -> Result<Vec<u8>, TableCorruption> {
     let mut cursor = Cursor::new(packed);
     let size = cursor.u32().ok_or("a compressed block without its size")? as usize;
     if size > PAYLOAD_BYTES_MAX {

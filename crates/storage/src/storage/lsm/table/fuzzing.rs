@@ -11,7 +11,7 @@ use super::filter::{FilterBuilder, FilterPiece, FilterShape, PIECE_BYTES};
 use super::format::{
     FOOTER_BYTES, Footer, MAGIC, SEAL_BYTES, Sealer, TableUid, VERSION, seed, unseal,
 };
-use super::index::{BlockPlace, IndexBlock, IndexBuilder};
+use super::index::{BlockHandle, IndexBlock, IndexBuilder};
 use super::properties::Properties;
 use super::range_deletions::RangeDeletions;
 use super::{Access, Table};
@@ -89,7 +89,7 @@ pub fn index_block(data: &[u8]) {
     let again = IndexBlock::parse(payload).expect("what is written is sound");
     for number in 0..index.len() {
         assert_eq!(again.separator(number), index.separator(number));
-        let BlockPlace { offset, bytes, .. } = index.place(number);
+        let BlockHandle { offset, bytes, .. } = index.place(number);
         let found = again.place(number);
         assert_eq!((found.offset, found.bytes), (offset, bytes));
     }
@@ -267,14 +267,14 @@ fn put_right(file: &mut [u8]) -> Option<()> {
     if properties.index_pieces > 0 {
         let top = places.remove(0);
         for number in 0..top.len() {
-            let BlockPlace { offset, bytes, .. } = top.place(number);
+            let BlockHandle { offset, bytes, .. } = top.place(number);
             let piece = seal(offset, offset.saturating_add(bytes));
             places.extend(piece.and_then(|payload| IndexBlock::parse(payload).ok()));
         }
     }
     for index in &places {
         for number in 0..index.len() {
-            let BlockPlace { offset, bytes, .. } = index.place(number);
+            let BlockHandle { offset, bytes, .. } = index.place(number);
             seal(offset, offset.saturating_add(bytes));
         }
     }
@@ -294,7 +294,7 @@ pub(crate) fn parts(file: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let properties = payload(footer.properties, footer.size - 64);
     let top = payload(Properties::decode(&properties).expect("sound").index_top, footer.properties);
     let index = IndexBlock::parse(top.clone()).expect("sound");
-    let BlockPlace { offset, bytes, .. } = index.place(0);
+    let BlockHandle { offset, bytes, .. } = index.place(0);
     let first = &file[offset as usize..(offset + bytes) as usize];
     let mut parts = vec![
         ("table", file.to_vec()),

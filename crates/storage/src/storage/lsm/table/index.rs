@@ -26,7 +26,7 @@
 use std::cmp::{Ordering, min};
 use std::ops::Range;
 
-use super::format::{Damage, PAYLOAD_BYTES_MAX, SEAL_BYTES};
+use super::format::{PAYLOAD_BYTES_MAX, SEAL_BYTES, TableCorruption};
 use crate::storage::lsm::key::{Ordinal, common_prefix};
 use crate::util::coding::Cursor;
 
@@ -39,7 +39,7 @@ const FIXED_BYTES_MAX: usize = HEAD_BYTES + 4 + 4 + 1 + 8;
 
 /// The place of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct BlockPlace {
+pub(crate) struct BlockHandle {
     /// Its number among the blocks of its kind in the table, from 0.
     pub(crate) number: u32,
     /// Its offset in the file.
@@ -63,7 +63,7 @@ pub(crate) struct IndexBlock {
 
 impl IndexBlock {
     /// Takes a payload, after checking that it is what the module's table says. Allocates nothing.
-    pub(crate) fn parse(bytes: Vec<u8>) -> Result<Self, Damage> {
+    pub(crate) fn parse(bytes: Vec<u8>) -> Result<Self, TableCorruption> {
         let index = Self::parse_trailer(bytes).ok_or("the parts of an index do not add up")?;
         index.check()?;
         Ok(index)
@@ -100,7 +100,7 @@ impl IndexBlock {
     }
 
     /// Checks that separators grow, and that blocks have possible sizes.
-    fn check(&self) -> Result<(), Damage> {
+    fn check(&self) -> Result<(), TableCorruption> {
         for index in 0..self.len {
             let (start, end) = self.tail_range(index);
             let head_bytes = usize::from(self.head_bytes(index));
@@ -156,7 +156,7 @@ impl IndexBlock {
 
     /// Returns the place of block `index` of this piece.
     #[inline]
-    pub(crate) fn place(&self, index: usize) -> BlockPlace {
+    pub(crate) fn place(&self, index: usize) -> BlockHandle {
         self.checked_place(index).expect("places were checked when the index was read")
     }
 
@@ -205,11 +205,11 @@ impl IndexBlock {
         parts(a).cmp(&parts(b))
     }
 
-    fn checked_place(&self, index: usize) -> Option<BlockPlace> {
+    fn checked_place(&self, index: usize) -> Option<BlockHandle> {
         let offset = self.offset(index);
         let end = if index + 1 < self.len { self.offset(index + 1) } else { self.end };
         let number = self.first.wrapping_add(u32::try_from(index).ok()?);
-        Some(BlockPlace { number, offset, bytes: end.checked_sub(offset)? })
+        Some(BlockHandle { number, offset, bytes: end.checked_sub(offset)? })
     }
 
     fn len_u32(&self) -> u32 {
@@ -423,7 +423,7 @@ mod tests {
             for (number, separator) in separators.iter().enumerate() {
                 prop_assert_eq!(&index.separator(number), separator);
                 prop_assert_eq!(index.find(&separator.0, separator.1), number);
-                let expected = BlockPlace {
+                let expected = BlockHandle {
                     number: number as u32,
                     offset: number as u32 * BLOCK_BYTES,
                     bytes: BLOCK_BYTES,

@@ -8,7 +8,7 @@
 //! | whether the largest key is in the table (1), or only what is before it (0) | 1 byte |
 
 use super::filter::FilterShape;
-use super::format::Damage;
+use super::format::TableCorruption;
 use super::range_deletions::RangeDeletions;
 use crate::storage::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
 use crate::storage::{RESERVED_PREFIX, Seqno};
@@ -157,7 +157,7 @@ impl Properties {
     }
 
     /// Reads a payload.
-    pub(crate) fn decode(payload: &[u8]) -> Result<Self, Damage> {
+    pub(crate) fn decode(payload: &[u8]) -> Result<Self, TableCorruption> {
         let mut cursor = Cursor::new(payload);
         let properties =
             Self::decode_fields(&mut cursor).ok_or("the properties are cut or malformed")?;

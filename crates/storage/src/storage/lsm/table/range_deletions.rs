@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::format::Damage;
+use super::format::TableCorruption;
 use crate::storage::Seqno;
 use crate::storage::lsm::key::SEQNO_MAX;
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -71,7 +71,7 @@ impl RangeDeletions {
     }
 
     /// Reads a payload.
-    pub(crate) fn decode(payload: &[u8]) -> Result<Self, Damage> {
+    pub(crate) fn decode(payload: &[u8]) -> Result<Self, TableCorruption> {
         let mut cursor = Cursor::new(payload);
         let deletions = Self::decode_fragments(&mut cursor)
             .ok_or("the range deletions are not what their counts say")?;

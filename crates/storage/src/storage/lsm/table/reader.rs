@@ -11,16 +11,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::block::{DataBlock, Found};
+use super::block::{BlockLookup, DataBlock};
 use super::cursor::TableCursor;
 use super::filter::{FilterPiece, PIECE_LINES};
-use super::format::{Damage, PAYLOAD_BYTES_MAX, SEAL_BYTES, SEAL_BYTES_U32, TableUid};
-use super::index::{BlockPlace, IndexBlock};
+use super::format::{PAYLOAD_BYTES_MAX, SEAL_BYTES, SEAL_BYTES_U32, TableCorruption, TableUid};
+use super::index::{BlockHandle, IndexBlock};
 use super::lookups::Lookups;
 use super::properties::Properties;
 use super::range_deletions::RangeDeletions;
 use super::source::{Access, Source, Tail};
-use crate::storage::lsm::cache::{BlockCache, Cached, Pinned, Priority, Slots};
+use crate::storage::lsm::cache::{BlockCache, CachedBlock, PinnedCharge, Priority, Slots};
 use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
 use crate::storage::{Error, KeyRange, Result, Seqno};
 use crate::util::fs::{File, FileSystem, Operation};
@@ -44,7 +44,7 @@ pub(crate) struct Table {
     filter: Slots<FilterPiece>,
     index_pieces: Slots<IndexBlock>,
     lookups: Arc<Lookups>,
-    _pinned: Pinned,
+    _pinned: PinnedCharge,
 }
 
 /// The part of the index that stays in memory.
@@ -156,12 +156,12 @@ impl Table {
         visit: impl FnOnce(InternalEntry<'_>),
     ) -> Result<bool> {
         match block.find(key, hash, Ordinal::seek(at)) {
-            Found::At(index) => {
+            BlockLookup::At(index) => {
                 visit(block.entry(index, key));
                 Ok(true)
             }
-            Found::Nothing => Ok(false),
-            Found::Beyond => self.get_beyond(key, at, visit),
+            BlockLookup::Nothing => Ok(false),
+            BlockLookup::Beyond => self.get_beyond(key, at, visit),
         }
     }
 
@@ -213,7 +213,7 @@ impl Table {
     /// Returns the data block that may hold the first entry at or after (`key`, `target`), see
     /// [`IndexBlock::find`].
     #[inline]
-    fn locate(&self, key: &[u8], target: Ordinal) -> Result<Option<BlockPlace>> {
+    fn locate(&self, key: &[u8], target: Ordinal) -> Result<Option<BlockHandle>> {
         match &self.index {
             Index::Empty => Ok(None),
             Index::Whole(index) => Ok(Some(index.place(index.find(key, target)))),
@@ -244,7 +244,7 @@ impl Table {
     }
 
     #[cold]
-    fn read_data(&self, place: BlockPlace) -> Result<Arc<Cached<DataBlock>>> {
+    fn read_data(&self, place: BlockHandle) -> Result<Arc<CachedBlock<DataBlock>>> {
         self.data.get_or_read(place.number, || {
             let block = self.source.read_data(place)?;
             let bytes = block.memory_bytes();
@@ -253,7 +253,7 @@ impl Table {
     }
 
     /// Returns a piece of a cut index.
-    pub(super) fn index_piece(&self, place: BlockPlace) -> Result<Arc<Cached<IndexBlock>>> {
+    pub(super) fn index_piece(&self, place: BlockHandle) -> Result<Arc<CachedBlock<IndexBlock>>> {
         self.index_pieces.get_or_read(place.number, || {
             let payload = self.source.read(place.offset, place.offset + place.bytes)?;
             let corruption = |damage| self.source.corruption(place.offset, damage);
@@ -267,7 +267,7 @@ impl Table {
     }
 
     /// Returns a piece of the filter.
-    pub(super) fn filter_piece(&self, number: u32) -> Result<Arc<Cached<FilterPiece>>> {
+    pub(super) fn filter_piece(&self, number: u32) -> Result<Arc<CachedBlock<FilterPiece>>> {
         self.filter.get_or_read(number, || {
             let shape = self.properties.filter;
             let full = (shape.piece_bytes(0) + SEAL_BYTES) as u64;
@@ -298,7 +298,7 @@ fn open_properties(source: &Source, tail: &Tail) -> Result<Properties> {
 }
 
 /// Checks that the sections have the sizes that the properties imply.
-fn check_properties(source: &Source, properties: &Properties) -> Result<(), Damage> {
+fn check_properties(source: &Source, properties: &Properties) -> Result<(), TableCorruption> {
     let footer = source.footer();
     if properties.data_blocks > footer.filter / DATA_BLOCK_BYTES_MIN {
         let (blocks, bytes) = (properties.data_blocks, footer.filter);
@@ -342,7 +342,7 @@ fn open_index(source: &Source, tail: &Tail, properties: &Properties) -> Result<I
         return Ok(Index::Empty);
     }
     let (start, end) = (properties.index_top, footer.properties);
-    let corruption = |damage: Damage| source.corruption(start, damage);
+    let corruption = |damage: TableCorruption| source.corruption(start, damage);
     let payload = source.read_with_tail(tail, start, end)?;
     let index = IndexBlock::parse(payload).map_err(corruption)?;
     let cut = properties.index_pieces > 0;
@@ -362,7 +362,11 @@ fn open_index(source: &Source, tail: &Tail, properties: &Properties) -> Result<I
 }
 
 /// Checks that a piece of the index leads only to data blocks that exist.
-fn check_data_places(piece: &IndexBlock, data_end: u32, blocks: u32) -> Result<(), Damage> {
+fn check_data_places(
+    piece: &IndexBlock,
+    data_end: u32,
+    blocks: u32,
+) -> Result<(), TableCorruption> {
     let after = u64::from(piece.first()) + piece.len() as u64;
     if piece.end() > data_end || after > u64::from(blocks) {
         return Err("the piece of the index leads out of the data".to_owned());

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::block::DataBlock;
-use super::format::{Damage, FOOTER_BYTES, Footer, unseal, unseal_slice};
-use super::index::BlockPlace;
+use super::format::{FOOTER_BYTES, Footer, TableCorruption, unseal, unseal_slice};
+use super::index::BlockHandle;
 use crate::storage::{Error, Result};
 use crate::util::fs::{File, Operation};
 
@@ -84,7 +84,7 @@ impl Source {
     }
 
     /// Returns the error for damage at `offset` of this file.
-    pub(crate) fn corruption(&self, offset: u32, damage: impl Into<Damage>) -> Error {
+    pub(crate) fn corruption(&self, offset: u32, damage: impl Into<TableCorruption>) -> Error {
         Error::corruption(&self.path, u64::from(offset), damage)
     }
 
@@ -119,7 +119,7 @@ impl Source {
     }
 
     /// Reads one data block.
-    pub(crate) fn read_data(&self, place: BlockPlace) -> Result<DataBlock> {
+    pub(crate) fn read_data(&self, place: BlockHandle) -> Result<DataBlock> {
         let payload = self.read(place.offset, place.offset + place.bytes)?;
         DataBlock::parse(payload).map_err(|damage| self.corruption(place.offset, damage))
     }
@@ -169,12 +169,12 @@ impl Readahead {
     }
 
     /// Notes a visit of the block, which the cache may have answered.
-    pub(crate) const fn visited(&mut self, place: BlockPlace) {
+    pub(crate) const fn visited(&mut self, place: BlockHandle) {
         self.last = Some(place.number);
     }
 
     /// Reads the block, and perhaps others that will be wanted next.
-    pub(crate) fn read(&mut self, source: &Source, place: BlockPlace) -> Result<DataBlock> {
+    pub(crate) fn read(&mut self, source: &Source, place: BlockHandle) -> Result<DataBlock> {
         let end = place.offset + place.bytes;
         if !self.covers(place.offset, end) {
             let forward = self.last.is_none_or(|last| place.number > last);
@@ -208,7 +208,7 @@ impl Readahead {
     }
 
     /// Fills the buffer with the block and the bytes behind it, or before it when going backwards.
-    fn fill(&mut self, source: &Source, place: BlockPlace, forward: bool) -> Result<()> {
+    fn fill(&mut self, source: &Source, place: BlockHandle, forward: bool) -> Result<()> {
         let data_end = source.footer.filter;
         let block_end = place.offset + place.bytes;
         let (start, end) = if forward {

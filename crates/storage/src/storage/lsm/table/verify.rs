@@ -2,10 +2,10 @@
 //! Entries are in order, separators separate, the filter has every key, and the properties are
 //! true. For operators, backups and tests; reads past the cache.
 
-use super::block::{DataBlock, Found};
+use super::block::{BlockLookup, DataBlock};
 use super::filter::FilterPiece;
-use super::format::{Damage, SEAL_BYTES};
-use super::index::{BlockPlace, IndexBlock};
+use super::format::{SEAL_BYTES, TableCorruption};
+use super::index::{BlockHandle, IndexBlock};
 use super::properties::Properties;
 use super::range_deletions::RangeDeletions;
 use super::reader::{Index, Table};
@@ -19,7 +19,7 @@ impl Table {
         let (source, footer) = (self.source(), *self.source().footer());
         source.check_footer()?;
         let payload = source.read(footer.properties, footer.size - 64)?;
-        let wrong = |damage: Damage| source.corruption(footer.properties, damage);
+        let wrong = |damage: TableCorruption| source.corruption(footer.properties, damage);
         if Properties::decode(&payload).map_err(wrong)? != *self.properties() {
             return Err(wrong("the properties are not what they were when opened".to_owned()));
         }
@@ -42,7 +42,7 @@ impl Table {
         source.read(footer.properties, footer.size - 64)?;
         self.verify_range_deletions()?;
         self.read_filter()?;
-        let children = |start: u32, end: u32| -> Result<Vec<BlockPlace>> {
+        let children = |start: u32, end: u32| -> Result<Vec<BlockHandle>> {
             let index = IndexBlock::parse(source.read(start, end)?)
                 .map_err(|damage| source.corruption(start, damage))?;
             if index.end() > start {
@@ -111,7 +111,7 @@ impl Table {
             Index::Cut(_) => {
                 let top = read(top_start, top_end)?;
                 for number in 0..top.len() {
-                    let BlockPlace { offset, bytes, .. } = top.place(number);
+                    let BlockHandle { offset, bytes, .. } = top.place(number);
                     let piece = read(offset, offset + bytes)?;
                     if piece.separator(0) != top.separator(number) {
                         return Err(source.corruption(offset, "the top of the index disagrees"));
@@ -129,7 +129,7 @@ impl Table {
 pub(crate) struct ChecksumPass {
     /// Size of the sections after the data blocks, until a step has reported them.
     metadata_bytes: u64,
-    blocks: std::vec::IntoIter<BlockPlace>,
+    blocks: std::vec::IntoIter<BlockHandle>,
     readahead: Readahead,
 }
 
@@ -204,7 +204,7 @@ impl<'a> Walk<'a> {
         &self,
         block: &DataBlock,
         separator: &(Vec<u8>, Ordinal),
-    ) -> Result<(), Damage> {
+    ) -> Result<(), TableCorruption> {
         let after_last = self.last.as_ref().is_none_or(|last| last < separator);
         if after_last && block.compare(0, &separator.0, separator.1).is_ge() {
             return Ok(());
@@ -212,7 +212,7 @@ impl<'a> Walk<'a> {
         Err("the separator of the block does not separate".to_owned())
     }
 
-    fn add_entry(&mut self, block: &DataBlock, index: usize) -> Result<(), Damage> {
+    fn add_entry(&mut self, block: &DataBlock, index: usize) -> Result<(), TableCorruption> {
         let (prefix, suffix) = block.key(index);
         let key = [prefix, suffix].concat();
         let entry = block.entry(index, &key);
@@ -224,7 +224,7 @@ impl<'a> Walk<'a> {
         let first_of_key = self.last.as_ref().is_none_or(|(last, _)| *last != key);
         // A block must find its own entries.
         let found = block.find(&key, hash, entry.ordinal());
-        if found != Found::At(index) {
+        if found != BlockLookup::At(index) {
             return Err(format!("entry {index} is not found by its key"));
         }
         let shape = self.seen.filter;

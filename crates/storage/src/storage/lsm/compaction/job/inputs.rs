@@ -116,12 +116,12 @@ impl<'a> Inputs<'a> {
 }
 
 /// Looks up keys, which come in order, in all levels below one.
-pub(super) struct Deeper<'a> {
+pub(super) struct LowerLevels<'a> {
     /// Each level, with its first table that does not lie before the last key.
     levels: Vec<(&'a Level, usize)>,
 }
 
-impl<'a> Deeper<'a> {
+impl<'a> LowerLevels<'a> {
     pub(super) fn new(version: &'a Version, level: usize) -> Self {
         let levels = version.levels()[level + 1..].iter();
         Self { levels: levels.map(|level| (&**level, 0)).collect() }

@@ -12,7 +12,7 @@ mod tests;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use self::inputs::{Deeper, Inputs};
+use self::inputs::{Inputs, LowerLevels};
 use self::outputs::Outputs;
 use super::picker::Input;
 use super::rules::{KeyRules, Readers};
@@ -84,7 +84,7 @@ impl Job<'_> {
         let deletions = self.range_deletions()?;
         outputs.set_range_deletions(self.kept_deletions(&deletions));
         let mut inputs = Inputs::open(self.inputs)?;
-        let mut deeper = Deeper::new(self.version, self.to);
+        let mut deeper = LowerLevels::new(self.version, self.to);
         let mut deletions = deletions.fragments().iter().peekable();
         let mut key = Vec::new();
         while let Some(first) = inputs.entry() {

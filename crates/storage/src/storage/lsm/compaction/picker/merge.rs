@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::shape::Shape;
-use super::{Choice, Input, Picker};
+use super::{CompactionPlan, Input, Picker};
 use crate::storage::lsm::files::TableFile;
 use crate::storage::lsm::level::Span;
 use crate::storage::lsm::version::LAST_LEVEL;
@@ -22,7 +22,7 @@ const GROWN_TABLES_MAX: u64 = 25;
 impl Picker<'_> {
     /// Takes level 0 to the base level. Moves the tables that need no rewriting; otherwise merges
     /// all of it.
-    pub(super) fn level_zero(self) -> Option<Choice> {
+    pub(super) fn level_zero(self) -> Option<CompactionPlan> {
         let tables = self.version.level(0).tables();
         if tables.is_empty() || self.any_taken(tables) {
             return None;
@@ -30,7 +30,7 @@ impl Picker<'_> {
         let to = Shape::of(self.version, self.options).base();
         let movable = self.movable_of_level_zero(to);
         if !movable.is_empty() {
-            return Some(Choice::Move { input: Input { level: 0, tables: movable }, to });
+            return Some(CompactionPlan::Move { input: Input { level: 0, tables: movable }, to });
         }
         let into = self.version.level(to).overlapping(Span::hull(tables)?);
         self.allowed(merge(0, tables, to, into))
@@ -66,7 +66,7 @@ impl Picker<'_> {
 
     /// Takes tables from `level` to the next. Moves those that overlap nothing there, up to
     /// `excess` bytes. Otherwise merges the table that needs least of the next level for its size.
-    pub(super) fn shrink(self, level: usize, excess: u64) -> Option<Choice> {
+    pub(super) fn shrink(self, level: usize, excess: u64) -> Option<CompactionPlan> {
         let tables = self.version.level(level).tables();
         let idle = |table: &&Arc<TableFile>| !self.hints.running.takes(table);
         let mut moved = 0;
@@ -83,7 +83,10 @@ impl Picker<'_> {
             .cloned()
             .collect();
         if !movable.is_empty() {
-            return Some(Choice::Move { input: Input { level, tables: movable }, to: level + 1 });
+            return Some(CompactionPlan::Move {
+                input: Input { level, tables: movable },
+                to: level + 1,
+            });
         }
         let mut by_cost: Vec<_> =
             (0..tables.len()).map(|index| (self.cost(level, &tables[index]), index)).collect();
@@ -101,7 +104,7 @@ impl Picker<'_> {
     }
 
     /// Takes one table of `level` to the next.
-    pub(super) fn push_down(self, level: usize, index: usize) -> Option<Choice> {
+    pub(super) fn push_down(self, level: usize, index: usize) -> Option<CompactionPlan> {
         let from = self.version.level(level);
         let to = self.version.level(level + 1);
         let table = &from.tables()[index];
@@ -110,7 +113,7 @@ impl Picker<'_> {
         }
         if self.fits_below(Span::of(table), level + 1) {
             let tables = vec![Arc::clone(table)];
-            return Some(Choice::Move { input: Input { level, tables }, to: level + 1 });
+            return Some(CompactionPlan::Move { input: Input { level, tables }, to: level + 1 });
         }
         let into = to.range(Span::of(table));
         let taken = self.grown(level, index..index + 1, &into);
@@ -136,7 +139,7 @@ impl Picker<'_> {
 
     /// Rewrites one table in place if nothing lies below it, so that its dead entries go. Otherwise
     /// takes it one level down, on its way there.
-    pub(super) fn clean(self, level: usize, index: usize) -> Option<Choice> {
+    pub(super) fn clean(self, level: usize, index: usize) -> Option<CompactionPlan> {
         if level == 0 {
             return self.level_zero();
         }
@@ -155,10 +158,15 @@ impl Picker<'_> {
 }
 
 /// Returns a merge of tables of one level with those of the level they go to, if there are any.
-fn merge(level: usize, tables: &[Arc<TableFile>], to: usize, into: &[Arc<TableFile>]) -> Choice {
+fn merge(
+    level: usize,
+    tables: &[Arc<TableFile>],
+    to: usize,
+    into: &[Arc<TableFile>],
+) -> CompactionPlan {
     let mut inputs = vec![Input { level, tables: tables.to_vec() }];
     if !into.is_empty() {
         inputs.push(Input { level: to, tables: into.to_vec() });
     }
-    Choice::Merge { inputs, to }
+    CompactionPlan::Merge { inputs, to }
 }

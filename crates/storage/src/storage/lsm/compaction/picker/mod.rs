@@ -17,7 +17,7 @@
 //!
 //! # Compactions at the same time
 //!
-//! Several compactions may run, each on its own thread. [`Running`] tells the picker about them,
+//! Several compactions may run, each on its own thread. [`RunningCompactions`] tells the picker about them,
 //! and it chooses nothing that is [in their way](Running::allows). A compaction judges by the
 //! version it was chosen from. Its edit is committed some time later, in any order. Two rules make
 //! that safe:
@@ -76,10 +76,10 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::running::{JobNumber, Running};
+pub(crate) use self::running::{JobNumber, RunningCompactions};
 use self::shape::Shape;
 pub(crate) use self::shape::debt_bytes;
-pub(crate) use self::space::{Manual, ManualStep, choose_manual};
+pub(crate) use self::space::{ManualCompaction, ManualStep, choose_manual};
 use super::rules::Readers;
 use crate::storage::lsm::files::TableFile;
 use crate::storage::lsm::level::Span;
@@ -123,7 +123,7 @@ impl Default for PickerOptions {
 
 /// The reason for a choice, for figures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Reason {
+pub(crate) enum CompactionReason {
     /// No reader sees anything of a table.
     Dead,
     /// Level 0 has too many tables.
@@ -149,7 +149,7 @@ pub(crate) struct Input {
 
 /// The work to do next.
 #[derive(Debug, Clone)]
-pub(crate) enum Choice {
+pub(crate) enum CompactionPlan {
     /// The tables go to a deeper level as they are.
     Move {
         /// The tables, and the level that they leave.
@@ -168,7 +168,7 @@ pub(crate) enum Choice {
     },
 }
 
-impl Choice {
+impl CompactionPlan {
     /// Returns the tables that it takes, by level.
     pub(crate) fn inputs(&self) -> &[Input] {
         match self {
@@ -230,9 +230,9 @@ pub(crate) enum Scope {
 
 /// The facts that the picker needs besides the tree.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Hints<'a> {
+pub(crate) struct PickerContext<'a> {
     /// The compactions that run.
-    pub(crate) running: &'a Running,
+    pub(crate) running: &'a RunningCompactions,
     /// All readers.
     pub(crate) readers: &'a Readers,
     /// The range deletions of the tree, see [`range_deletions`](super::range_deletions).
@@ -246,7 +246,7 @@ pub(crate) struct Hints<'a> {
 struct Picker<'a> {
     version: &'a Version,
     options: &'a PickerOptions,
-    hints: &'a Hints<'a>,
+    hints: &'a PickerContext<'a>,
 }
 
 /// Returns the most urgent work. `None` means that the tree is in shape, or that all possible work
@@ -254,20 +254,20 @@ struct Picker<'a> {
 pub(crate) fn choose(
     version: &Version,
     options: &PickerOptions,
-    hints: &Hints<'_>,
-) -> Option<(Reason, Choice)> {
+    hints: &PickerContext<'_>,
+) -> Option<(CompactionReason, CompactionPlan)> {
     let picker = Picker { version, options, hints };
     let because = |reason| move |choice| (reason, choice);
     let wanted = |scope| (hints.scope >= scope).then_some(picker);
-    (picker.dead().map(because(Reason::Dead)))
-        .or_else(|| picker.crowded_level_zero().map(because(Reason::LevelZero)))
-        .or_else(|| wanted(Scope::Size)?.large_level().map(because(Reason::Size)))
-        .or_else(|| wanted(Scope::Space)?.tombstones().map(because(Reason::Tombstones)))
-        .or_else(|| wanted(Scope::Space)?.expired().map(because(Reason::Expired)))
+    (picker.dead().map(because(CompactionReason::Dead)))
+        .or_else(|| picker.crowded_level_zero().map(because(CompactionReason::LevelZero)))
+        .or_else(|| wanted(Scope::Size)?.large_level().map(because(CompactionReason::Size)))
+        .or_else(|| wanted(Scope::Space)?.tombstones().map(because(CompactionReason::Tombstones)))
+        .or_else(|| wanted(Scope::Space)?.expired().map(because(CompactionReason::Expired)))
 }
 
 impl Picker<'_> {
-    fn crowded_level_zero(self) -> Option<Choice> {
+    fn crowded_level_zero(self) -> Option<CompactionPlan> {
         let crowded = self.version.level(0).tables().len() >= self.options.l0_tables;
         if crowded { self.level_zero() } else { None }
     }
@@ -277,12 +277,12 @@ impl Picker<'_> {
     }
 
     /// Returns the choice, unless it is in the way of a running compaction.
-    fn allowed(self, choice: Choice) -> Option<Choice> {
+    fn allowed(self, choice: CompactionPlan) -> Option<CompactionPlan> {
         self.hints.running.allows(&choice).then_some(choice)
     }
 
     /// Shrinks the level that is most over its size and has tables that no compaction takes yet.
-    fn large_level(self) -> Option<Choice> {
+    fn large_level(self) -> Option<CompactionPlan> {
         let shape = Shape::of(self.version, self.options);
         let mut levels: Vec<_> = (1..self.version.levels().len() - 1)
             .map(|level| (shape.fullness(level, self.idle_bytes(level)), level))

@@ -3,13 +3,13 @@
 
 use std::collections::HashSet;
 
-use super::Choice;
+use super::CompactionPlan;
 use crate::storage::lsm::files::{FileNumber, TableFile};
 use crate::storage::lsm::level::Span;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct Running {
+pub(crate) struct RunningCompactions {
     jobs: Vec<Job>,
     begun: u64,
 }
@@ -21,14 +21,14 @@ pub(crate) struct JobNumber(u64);
 #[derive(Debug)]
 struct Job {
     number: JobNumber,
-    choice: Choice,
+    choice: CompactionPlan,
     /// The numbers of all its tables, for quick lookups.
     tables: HashSet<FileNumber>,
 }
 
-impl Running {
+impl RunningCompactions {
     /// Registers `choice`, which is about to run. It was chosen beside all others that run.
-    pub(crate) fn begin(&mut self, choice: Choice) -> JobNumber {
+    pub(crate) fn begin(&mut self, choice: CompactionPlan) -> JobNumber {
         assert!(self.allows(&choice), "a compaction is in the way of another one");
         let tables = choice.tables().map(|table| table.number()).collect();
         self.begun += 1;
@@ -70,7 +70,7 @@ impl Running {
     }
 
     /// True if `choice` may run beside them.
-    pub(crate) fn allows(&self, choice: &Choice) -> bool {
+    pub(crate) fn allows(&self, choice: &CompactionPlan) -> bool {
         let puts = |to| choice.put_spans().into_iter().any(|span| self.puts(to, span));
         !choice.tables().any(|table| self.takes(table)) && !choice.to().is_some_and(puts)
     }

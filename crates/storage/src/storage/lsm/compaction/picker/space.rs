@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{Choice, Hints, Input, Picker, PickerOptions};
+use super::{CompactionPlan, Input, Picker, PickerContext, PickerOptions};
 use crate::storage::lsm::files::{FileNumber, TableFile};
 use crate::storage::lsm::level::Span;
 use crate::storage::lsm::table::{Fragment, Properties};
@@ -16,7 +16,7 @@ use crate::util::time::Timestamp;
 
 impl Picker<'_> {
     /// Drops all tables that no reader sees anything of.
-    pub(super) fn dead(self) -> Option<Choice> {
+    pub(super) fn dead(self) -> Option<CompactionPlan> {
         let mut inputs = Vec::new();
         for level in 0..LEVELS {
             let dead = |table: &&Arc<TableFile>| self.is_dead(level, table);
@@ -26,7 +26,7 @@ impl Picker<'_> {
                 inputs.push(Input { level, tables });
             }
         }
-        (!inputs.is_empty()).then_some(Choice::Delete(inputs))
+        (!inputs.is_empty()).then_some(CompactionPlan::Delete(inputs))
     }
 
     fn is_dead(self, level: usize, table: &Arc<TableFile>) -> bool {
@@ -78,7 +78,7 @@ impl Picker<'_> {
     }
 
     /// Takes the table with most tombstones nearer to the place where they can be dropped.
-    pub(super) fn tombstones(self) -> Option<Choice> {
+    pub(super) fn tombstones(self) -> Option<CompactionPlan> {
         let oldest = self.hints.readers.oldest().seqno;
         self.clean_worst(|properties| {
             if properties.seqno_max > oldest {
@@ -95,7 +95,7 @@ impl Picker<'_> {
     }
 
     /// Rewrites the table with the largest share of expired entries.
-    pub(super) fn expired(self) -> Option<Choice> {
+    pub(super) fn expired(self) -> Option<CompactionPlan> {
         let clock = self.hints.readers.oldest().clock;
         self.clean_worst(|properties| {
             let earliest = properties.earliest_expiry.filter(|&earliest| earliest <= clock)?;
@@ -107,7 +107,7 @@ impl Picker<'_> {
 
     /// Cleans the table with the highest `badness`, if that is possible. `None` is a table to be
     /// left alone.
-    fn clean_worst(self, badness: impl Fn(&Properties) -> Option<u64>) -> Option<Choice> {
+    fn clean_worst(self, badness: impl Fn(&Properties) -> Option<u64>) -> Option<CompactionPlan> {
         let mut worst = Vec::new();
         for level in 0..LEVELS {
             for (index, table) in self.version.level(level).tables().iter().enumerate() {
@@ -136,7 +136,7 @@ fn expired_percent(properties: &Properties, clock: Timestamp) -> u64 {
 /// A range that an operator wants rewritten. All of it comes down to the last level, and the tables
 /// there are rewritten.
 #[derive(Debug, Clone)]
-pub(crate) struct Manual {
+pub(crate) struct ManualCompaction {
     /// First key.
     pub(crate) start: Vec<u8>,
     /// First key beyond.
@@ -147,11 +147,11 @@ pub(crate) struct Manual {
     pub(crate) before: FileNumber,
 }
 
-/// The next step of a [`Manual`].
+/// The next step of a [`ManualCompaction`].
 #[derive(Debug, Clone)]
 pub(crate) enum ManualStep {
     /// Do this work.
-    Do(Choice),
+    Do(CompactionPlan),
     /// Ask again when a running compaction has ended.
     Wait,
     /// It is done.
@@ -162,11 +162,11 @@ pub(crate) enum ManualStep {
 pub(crate) fn choose_manual(
     version: &Version,
     options: &PickerOptions,
-    hints: &Hints<'_>,
-    manual: &Manual,
+    hints: &PickerContext<'_>,
+    manual: &ManualCompaction,
 ) -> ManualStep {
     let picker = Picker { version, options, hints };
-    let wait_or = |choice: Option<Choice>| choice.map_or(ManualStep::Wait, ManualStep::Do);
+    let wait_or = |choice: Option<CompactionPlan>| choice.map_or(ManualStep::Wait, ManualStep::Do);
     let span = Span::from(KeyRange::new(&manual.start, manual.end.as_deref()));
     let concerned = |table: &Arc<TableFile>| {
         Span::of(table).overlaps(span) && table.properties().seqno_min <= manual.upto

@@ -17,12 +17,12 @@ use std::path::Path;
 use super::*;
 use crate::storage::Seqno;
 use crate::storage::lsm::cache::BlockCache;
-use crate::storage::lsm::compaction::rules::Moment;
+use crate::storage::lsm::compaction::rules::ReadPoint;
 use crate::storage::lsm::files::{FileNumber, TableDirectory};
 use crate::storage::lsm::level::Span;
 use crate::storage::lsm::open_files::OpenFiles;
 use crate::storage::lsm::table::{Properties, RangeDeletions, TableMetadata, TableUid, UpperBound};
-use crate::storage::lsm::version::{Flushed, LAST_LEVEL};
+use crate::storage::lsm::version::{FlushPoint, LAST_LEVEL};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::Timestamp;
 
@@ -120,12 +120,12 @@ struct Runner {
     directory: Arc<TableDirectory>,
     version: Version,
     options: PickerOptions,
-    views: Vec<Moment>,
+    views: Vec<ReadPoint>,
     clock: Timestamp,
-    running: Running,
-    begun: Vec<(JobNumber, Choice)>,
+    running: RunningCompactions,
+    begun: Vec<(JobNumber, CompactionPlan)>,
     deletions: Vec<(FileNumber, Vec<Fragment>)>,
-    last: Option<Choice>,
+    last: Option<CompactionPlan>,
 }
 
 impl Default for Runner {
@@ -135,7 +135,7 @@ impl Default for Runner {
             TableDirectory::new(OpenFiles::new(fs, 8), "/engine".into(), BlockCache::new(0), 1);
         // The numbers of new tables differ from those of the script.
         directory.skip(FileNumber(99));
-        let flushed = Some(Flushed { seqno: Seqno(1_000_000), ..Flushed::default() });
+        let flushed = Some(FlushPoint { seqno: Seqno(1_000_000), ..FlushPoint::default() });
         let edit = VersionEdit { flushed, ..VersionEdit::default() };
         let (version, _) = Version::default().apply(&edit, &directory).expect("it fits");
         Self {
@@ -144,7 +144,7 @@ impl Default for Runner {
             options: PickerOptions::default(),
             views: Vec::new(),
             clock: Timestamp::BEGINNING,
-            running: Running::default(),
+            running: RunningCompactions::default(),
             begun: Vec::new(),
             deletions: Vec::new(),
             last: None,
@@ -181,10 +181,15 @@ impl Runner {
         self.apply(&VersionEdit { added, ..VersionEdit::default() })
     }
 
-    fn with<R>(&self, scope: Scope, ask: impl FnOnce(&Hints<'_>) -> R) -> R {
+    fn with<R>(&self, scope: Scope, ask: impl FnOnce(&PickerContext<'_>) -> R) -> R {
         let readers = Readers::new(&self.views, self.clock);
         let deletions: Vec<_> = self.deletions.iter().map(|(_, run)| run.clone()).collect();
-        ask(&Hints { running: &self.running, readers: &readers, deletions: &deletions, scope })
+        ask(&PickerContext {
+            running: &self.running,
+            readers: &readers,
+            deletions: &deletions,
+            scope,
+        })
     }
 
     fn choose(&mut self, scope: Scope) -> String {
@@ -195,8 +200,9 @@ impl Runner {
         text
     }
 
-    fn manual(&mut self, manual: &Manual) -> String {
-        let ask = |hints: &Hints<'_>| choose_manual(&self.version, &self.options, hints, manual);
+    fn manual(&mut self, manual: &ManualCompaction) -> String {
+        let ask =
+            |hints: &PickerContext<'_>| choose_manual(&self.version, &self.options, hints, manual);
         match self.with(Scope::Size, ask) {
             ManualStep::Do(choice) => {
                 let text = show(&choice);
@@ -207,16 +213,16 @@ impl Runner {
         }
     }
 
-    fn last(&mut self) -> Result<Choice, String> {
+    fn last(&mut self) -> Result<CompactionPlan, String> {
         self.last.take().ok_or_else(|| "nothing was chosen, or it is done already".to_owned())
     }
 
-    fn begin(&mut self, choice: Choice) {
+    fn begin(&mut self, choice: CompactionPlan) {
         self.begun.push((self.running.begin(choice.clone()), choice));
     }
 
     fn end(&mut self, table: u64) -> Result<(), String> {
-        let takes = |(_, choice): &(JobNumber, Choice)| {
+        let takes = |(_, choice): &(JobNumber, CompactionPlan)| {
             choice.tables().any(|taken| taken.number().0 == table)
         };
         let at = self.begun.iter().position(takes).ok_or("nothing takes it")?;
@@ -227,7 +233,7 @@ impl Runner {
 
     fn idle(&mut self) {
         self.begun.clear();
-        self.running = Running::default();
+        self.running = RunningCompactions::default();
     }
 
     /// Returns the tables with these numbers, each as an input of its own.
@@ -243,10 +249,10 @@ impl Runner {
         numbers.iter().map(find).collect()
     }
 
-    fn act(&mut self, choice: Choice) -> Result<(), String> {
+    fn act(&mut self, choice: CompactionPlan) -> Result<(), String> {
         let edit = choice.edit();
         let hull = Span::hull(choice.tables()).ok_or("nothing is in it")?;
-        let Choice::Merge { to, .. } = choice else { return self.apply(&edit) };
+        let CompactionPlan::Merge { to, .. } = choice else { return self.apply(&edit) };
         let (end, inclusive) = hull.end.ok_or("a table has an end")?;
         let properties = Properties {
             entries: 100,
@@ -361,7 +367,7 @@ impl Runner {
             }
             Command::View { seqno, clock } => {
                 let (seqno, clock) = (Seqno(*seqno), Timestamp::from_millis(*clock));
-                self.views.push(Moment { seqno, clock });
+                self.views.push(ReadPoint { seqno, clock });
             }
             Command::DropViews => self.views.clear(),
             Command::Clock(clock) => self.clock = Timestamp::from_millis(*clock),
@@ -373,12 +379,12 @@ impl Runner {
             Command::Merge { tables, to } => {
                 let to = to.ok_or("no level to merge to")?;
                 let inputs = self.inputs(tables)?;
-                self.begin(Choice::Merge { inputs, to });
+                self.begin(CompactionPlan::Merge { inputs, to });
             }
             Command::Busy(numbers) => {
                 self.idle();
                 let inputs = self.inputs(numbers)?;
-                self.begin(Choice::Delete(inputs));
+                self.begin(CompactionPlan::Delete(inputs));
             }
             Command::Idle => self.idle(),
             Command::Urgent => output = self.choose(Scope::LevelZero),
@@ -386,7 +392,7 @@ impl Runner {
             Command::Space => output = self.choose(Scope::Space),
             Command::Manual { keys, upto, before } => {
                 let (start, end) = pair(keys)?;
-                output = self.manual(&Manual {
+                output = self.manual(&ManualCompaction {
                     start: start.into(),
                     end: (!end.is_empty()).then(|| end.into()),
                     upto: Seqno(upto.unwrap_or(1_000_000)),
@@ -416,7 +422,7 @@ impl goldenscript::Runner for Runner {
     }
 }
 
-fn show(choice: &Choice) -> String {
+fn show(choice: &CompactionPlan) -> String {
     let input = |input: &Input| {
         let numbers = input.tables.iter().map(|table| table.number().0.to_string());
         format!("L{} [{}]", input.level, numbers.collect::<Vec<_>>().join(" "))
@@ -424,8 +430,8 @@ fn show(choice: &Choice) -> String {
     let inputs: Vec<_> = choice.inputs().iter().map(input).collect();
     let inputs = inputs.join(" + ");
     match choice {
-        Choice::Move { to, .. } => format!("move {inputs} -> L{to}"),
-        Choice::Delete(_) => format!("delete {inputs}"),
-        Choice::Merge { to, .. } => format!("merge {inputs} -> L{to}"),
+        CompactionPlan::Move { to, .. } => format!("move {inputs} -> L{to}"),
+        CompactionPlan::Delete(_) => format!("delete {inputs}"),
+        CompactionPlan::Merge { to, .. } => format!("merge {inputs} -> L{to}"),
     }
 }

@@ -13,7 +13,7 @@ use super::*;
 use crate::storage::lsm::cache::BlockCache;
 use crate::storage::lsm::open_files::OpenFiles;
 use crate::storage::lsm::table::{Properties, TableMetadata, UpperBound};
-use crate::storage::lsm::version::{AddedTable, Flushed};
+use crate::storage::lsm::version::{AddedTable, FlushPoint};
 use crate::storage::{Result, Seqno};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::fs::{FileSystem, Operation};
@@ -122,7 +122,7 @@ impl Engine {
     }
 
     fn flush(&self, flush: u64) -> Result<VersionEdit> {
-        let flushed = Some(Flushed {
+        let flushed = Some(FlushPoint {
             seqno: Seqno(flush * 10),
             clock: Timestamp::from_millis(flush),
             log: Position::from_u64(flush << 32),

@@ -11,7 +11,7 @@ fn sizes(engine: &Engine, level: usize) -> Vec<u64> {
 /// Merges all of level 0 into `to`.
 fn merge_all(engine: &mut Engine, to: usize) {
     let tables = engine.version().level(0).tables().to_vec();
-    engine.run(&Choice::Merge { inputs: vec![Input { level: 0, tables }], to });
+    engine.run(&CompactionPlan::Merge { inputs: vec![Input { level: 0, tables }], to });
 }
 
 fn fill(engine: &mut Engine, keys: std::ops::Range<u32>) {

@@ -48,7 +48,7 @@ fn failed_merge_leaves_nothing_and_can_be_repeated() {
             let error = merge(&engine, &inputs, &abort).expect_err(&what);
             assert!(matches!(error, Error::Io { .. } | Error::DiskFull { .. }), "{error:?}");
             assert_eq!(engine.files(), files, "{what}");
-            engine.run(&Choice::Merge { inputs, to: 6 });
+            engine.run(&CompactionPlan::Merge { inputs, to: 6 });
             engine.check(&what);
         }
     }

@@ -14,17 +14,17 @@ use std::sync::Arc;
 use super::*;
 use crate::storage::lsm::cache::BlockCache;
 use crate::storage::lsm::compaction::picker::{
-    Choice, Hints, JobNumber, Manual, ManualStep, PickerOptions, Reason, Running, Scope, choose,
-    choose_manual,
+    CompactionPlan, CompactionReason, JobNumber, ManualCompaction, ManualStep, PickerContext,
+    PickerOptions, RunningCompactions, Scope, choose, choose_manual,
 };
 use crate::storage::lsm::compaction::range_deletions;
-use crate::storage::lsm::compaction::rules::Moment;
+use crate::storage::lsm::compaction::rules::ReadPoint;
 use crate::storage::lsm::files::FileNumber;
 use crate::storage::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
 use crate::storage::lsm::manifest::Manifest;
 use crate::storage::lsm::open_files::OpenFiles;
 use crate::storage::lsm::table::{Access, Table, TableBuilder};
-use crate::storage::lsm::version::{AddedTable, Flushed};
+use crate::storage::lsm::version::{AddedTable, FlushPoint};
 use crate::storage::{Error, Seqno};
 use crate::util::fs::FileSystem;
 use crate::util::fs::sim::SimFileSystem;
@@ -53,9 +53,9 @@ struct Engine {
     /// All writes; the seqno of the first is 1.
     history: Vec<Write>,
     clock: u64,
-    views: Vec<Moment>,
-    reasons: BTreeSet<Reason>,
-    running: Running,
+    views: Vec<ReadPoint>,
+    reasons: BTreeSet<CompactionReason>,
+    running: RunningCompactions,
     /// The running compactions, the first one first, each with its edit.
     begun: Vec<(JobNumber, VersionEdit)>,
 }
@@ -80,7 +80,7 @@ impl Engine {
             clock: 0,
             views: Vec::new(),
             reasons: BTreeSet::new(),
-            running: Running::default(),
+            running: RunningCompactions::default(),
             begun: Vec::new(),
         }
     }
@@ -100,7 +100,7 @@ impl Engine {
 
     fn view(&mut self) {
         let clock = Timestamp::from_millis(self.clock);
-        self.views.push(Moment { seqno: self.seqno(), clock });
+        self.views.push(ReadPoint { seqno: self.seqno(), clock });
     }
 
     fn readers(&self) -> Readers {
@@ -114,7 +114,7 @@ impl Engine {
     /// Writes everything that was not flushed into a table of level 0.
     fn flush(&mut self) {
         let from = usize::try_from(self.version().flushed().seqno.0).expect("few");
-        let flushed = Flushed {
+        let flushed = FlushPoint {
             seqno: self.seqno(),
             clock: Timestamp::from_millis(self.clock),
             ..self.version().flushed()
@@ -160,12 +160,16 @@ impl Engine {
     }
 
     /// Returns the most urgent compaction beside those that run.
-    fn choose(&self, space: bool) -> Option<(Reason, Choice)> {
+    fn choose(&self, space: bool) -> Option<(CompactionReason, CompactionPlan)> {
         let version = self.version();
         let deletions = range_deletions(&version).expect("read");
         let scope = if space { Scope::Space } else { Scope::Size };
         let (running, readers) = (&self.running, &self.readers());
-        choose(&version, &self.options, &Hints { running, readers, deletions: &deletions, scope })
+        choose(
+            &version,
+            &self.options,
+            &PickerContext { running, readers, deletions: &deletions, scope },
+        )
     }
 
     fn job<'a>(
@@ -189,8 +193,8 @@ impl Engine {
     }
 
     /// Returns the edit of `choice`, not committed yet.
-    fn edit(&self, choice: &Choice) -> VersionEdit {
-        let Choice::Merge { inputs, to } = choice else { return choice.edit() };
+    fn edit(&self, choice: &CompactionPlan) -> VersionEdit {
+        let CompactionPlan::Merge { inputs, to } = choice else { return choice.edit() };
         let (version, readers, abort) = (self.version(), self.readers(), AtomicBool::new(false));
         let job = self.job(&version, &readers, (inputs, *to), &abort);
         job.run().expect("merged").expect("not aborted")
@@ -200,7 +204,7 @@ impl Engine {
         self.manifest.commit(edit).expect("committed");
     }
 
-    fn run(&mut self, choice: &Choice) {
+    fn run(&mut self, choice: &CompactionPlan) {
         let edit = self.edit(choice);
         self.commit(&edit);
     }
@@ -243,7 +247,7 @@ impl Engine {
     }
 
     fn compact(&mut self, start: &[u8], end: Option<&[u8]>) {
-        let manual = Manual {
+        let manual = ManualCompaction {
             start: start.to_vec(),
             end: end.map(<[u8]>::to_vec),
             upto: self.version().flushed().seqno,
@@ -251,7 +255,7 @@ impl Engine {
         };
         for _ in 0..1000 {
             let (running, readers) = (&self.running, &self.readers());
-            let hints = Hints { running, readers, deletions: &[], scope: Scope::Size };
+            let hints = PickerContext { running, readers, deletions: &[], scope: Scope::Size };
             match choose_manual(&self.version(), &self.options, &hints, &manual) {
                 ManualStep::Do(choice) => self.run(&choice),
                 ManualStep::Wait => {
@@ -265,7 +269,7 @@ impl Engine {
     }
 
     /// Returns the flushed data, as the model has it at `moment`.
-    fn expected(&self, moment: Moment) -> BTreeMap<Vec<u8>, Value> {
+    fn expected(&self, moment: ReadPoint) -> BTreeMap<Vec<u8>, Value> {
         let flushed = self.version().flushed().seqno.min(moment.seqno);
         let mut model = BTreeMap::new();
         for write in &self.history[..usize::try_from(flushed.0).expect("few")] {
@@ -288,7 +292,7 @@ impl Engine {
 
     /// Returns the data of the tables at `moment`. Like a read, it goes level by level, and the
     /// first answer counts.
-    fn found(&self, moment: Moment) -> BTreeMap<Vec<u8>, Value> {
+    fn found(&self, moment: ReadPoint) -> BTreeMap<Vec<u8>, Value> {
         let version = self.version();
         let mut answers: BTreeMap<Vec<u8>, Option<Value>> = BTreeMap::new();
         let mut deletions: Vec<Fragment> = Vec::new();
@@ -314,8 +318,10 @@ impl Engine {
     /// Checks that every view, and the present with this and later clocks, sees what it must.
     fn check(&self, what: &str) {
         let clock = self.version().flushed().clock.as_millis();
-        let present = [0, 1, 10, 1000]
-            .map(|later| Moment { seqno: SEQNO_MAX, clock: Timestamp::from_millis(clock + later) });
+        let present = [0, 1, 10, 1000].map(|later| ReadPoint {
+            seqno: SEQNO_MAX,
+            clock: Timestamp::from_millis(clock + later),
+        });
         for &moment in self.views.iter().chain(&present) {
             assert_eq!(self.found(moment), self.expected(moment), "{what}: at {moment:?}");
         }
@@ -343,7 +349,7 @@ impl Engine {
     }
 }
 
-fn answer(entry: &InternalEntry<'_>, deletions: &[Fragment], moment: Moment) -> Option<Value> {
+fn answer(entry: &InternalEntry<'_>, deletions: &[Fragment], moment: ReadPoint) -> Option<Value> {
     let deleted = deletions.iter().any(|fragment| {
         *fragment.start <= *entry.key
             && *entry.key < *fragment.end

@@ -145,8 +145,13 @@ fn long_history_reaches_every_reason_to_compact() {
     }
     engine.check("at the end");
     let reasons: Vec<_> = engine.reasons.iter().copied().collect();
-    let expected =
-        [Reason::Dead, Reason::LevelZero, Reason::Size, Reason::Tombstones, Reason::Expired];
+    let expected = [
+        CompactionReason::Dead,
+        CompactionReason::LevelZero,
+        CompactionReason::Size,
+        CompactionReason::Tombstones,
+        CompactionReason::Expired,
+    ];
     assert_eq!(reasons, expected);
     assert!(deepest.len() >= 3, "{deepest:?}");
 }
