@@ -121,7 +121,10 @@ def test_private_addresses_are_those_of_this_machine(address: str, private: bool
         ({"tls.key": PEM}, "tls.crt is missing, but tls.key exists"),
         ({"tls.crt": PEM, "tls.key": b"marked"}, "tls.key contains no PEM private key"),
         ({"tls.crt": PEM, "tls.key": ENDED}, "tls.key does not belong to the certificate in tls.crt"),
-        ({"tls.crt": ENDED, "tls.key": ENDED}, "tls.crt expired on 2021-01-01; renew it with kvstore cert create --renew"),
+        (
+            {"tls.crt": ENDED, "tls.key": ENDED},
+            "tls.crt expired on 2021-01-01; renew it with kvstore cert create --renew",
+        ),
         ({"token": b"marked secret"}, "token must contain exactly one token"),
     ],
 )

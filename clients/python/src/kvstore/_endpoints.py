@@ -44,9 +44,7 @@ def _parse_one(endpoint: str) -> tuple[str, bool]:
     except ValueError:  # The port is no number.
         complete = False
     if not complete or parts.query or parts.fragment or parts.username:
-        raise ValueError(
-            f"endpoint {endpoint!r} is invalid; use http://host:port, https://host:port or host:port"
-        )
+        raise ValueError(f"endpoint {endpoint!r} is invalid; use http://host:port, https://host:port or host:port")
     return parts.netloc, parts.scheme == "https"
 
 

@@ -86,9 +86,7 @@ class Security:
         end = self._check_certificates(CERTIFICATE, certificate)
         self._check_key(key)
         if end < datetime.now(timezone.utc):
-            raise self._unfit(
-                CERTIFICATE, f"expired on {end:%Y-%m-%d}; renew it with kvstore cert create --renew"
-            )
+            raise self._unfit(CERTIFICATE, f"expired on {end:%Y-%m-%d}; renew it with kvstore cert create --renew")
         return authorities, key, certificate
 
     def _check_certificates(self, name: str, pem: bytes) -> datetime:

@@ -91,8 +91,7 @@ class Transaction(Writes):
         self._read = read
 
     def get(self, key: str) -> Entry | None:
-        """Reads one key, or returns `None` if it does not exist. A value written by this transaction has version 0.
-        """
+        """Reads one key, or returns `None` if it does not exist. A value written by this transaction has version 0."""
         if not self._knows(key):
             try:
                 self._note(key, self._read(key))
@@ -110,8 +109,7 @@ class AsyncTransaction(Writes):
         self._read = read
 
     async def get(self, key: str) -> Entry | None:
-        """Reads one key, or returns `None` if it does not exist. A value written by this transaction has version 0.
-        """
+        """Reads one key, or returns `None` if it does not exist. A value written by this transaction has version 0."""
         if not self._knows(key):
             try:
                 self._note(key, await self._read(key))

@@ -2361,7 +2361,7 @@ export const SlowCallSchema: GenMessage<SlowCall> = /*@__PURE__*/
   messageDesc(file_kvstore_admin_v1_admin, 70);
 
 /**
- * The latency breakdown of a write through the Raft log.
+ * The latency breakdown of a write. Each stage is measured from the end of the previous one.
  *
  * @generated from message kvstore.admin.v1.WriteStages
  */

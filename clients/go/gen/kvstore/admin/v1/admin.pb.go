@@ -4373,7 +4373,7 @@ func (x *SlowCall) GetReason() string {
 	return ""
 }
 
-// The latency breakdown of a write through the Raft log.
+// The latency breakdown of a write. Each stage is measured from the end of the previous one.
 type WriteStages struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Seconds until the shard's leader appended the write to its log.

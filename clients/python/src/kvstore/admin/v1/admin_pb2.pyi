@@ -1878,7 +1878,7 @@ global___SlowCall = SlowCall
 
 @typing.final
 class WriteStages(google.protobuf.message.Message):
-    """The latency breakdown of a write through the Raft log."""
+    """The latency breakdown of a write. Each stage is measured from the end of the previous one."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
