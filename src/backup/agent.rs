@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::place::is_name;
-use super::question::{self, BackupRequest, decode_answer, encode_answer, from_json, to_json};
+use super::rpc::{self, BackupRequest, decode_answer, encode_answer, from_json, to_json};
+use super::target::is_name;
 use super::throttle::Throttle;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
@@ -432,7 +432,7 @@ impl<R> BackupHandler<R> {
 
 impl<R: RequestHandler> RequestHandler for BackupHandler<R> {
     fn answer(&self, from: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
-        if !question::is_question(&question) {
+        if !rpc::is_question(&question) {
             return self.others.answer(from, question);
         }
         let agent = self.agent.upgrade().map(Agent);

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::place::BackupTarget;
+use super::target::BackupTarget;
 use crate::error::{Error, Reason, Result};
 
 const FOLDER: &str = "running";

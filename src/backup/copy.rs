@@ -39,7 +39,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{MAGIC, seal, unseal};
-use super::place::{check_name, free_name};
+use super::target::{check_name, free_name};
 use crate::access::Document;
 pub use crate::compat::backup_copy::*;
 use crate::error::{Error, Reason, Result};

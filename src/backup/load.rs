@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::agent::{Agent, RestoreState};
-use super::question::BackupRequest;
+use super::rpc::BackupRequest;
 use crate::cluster::ClusterState;
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};

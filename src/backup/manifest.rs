@@ -15,7 +15,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::place::is_name;
+use super::target::is_name;
 use crate::access::Document;
 
 pub(super) const MAGIC: &str = "kvstore-backup";

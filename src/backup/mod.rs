@@ -2,8 +2,8 @@
 //!
 //! | what | where |
 //! |---|---|
-//! | one cut over all shards, made by the nodes | `cut`, `agent`; `question` is what they ask each other |
-//! | the files and the list that names them | `manifest`, `place` |
+//! | one cut over all shards, made by the nodes | `consistent_cut`, `agent`; `question` is what they ask each other |
+//! | the files and the list that names them | `manifest`, `target` |
 //! | encryption with a key file | `cipher` |
 //! | a new backup, made by whoever has the place at hand | `create`; `source` is the cluster |
 //! | backups that the cluster makes by itself | `schedule` |
@@ -30,37 +30,36 @@
 mod agent;
 mod cipher;
 mod claim;
+mod consistent_cut;
 pub mod copy;
 mod create;
-mod cut;
+mod in_doubt;
 mod load;
 mod manifest;
 mod ownership;
 mod parts;
-mod place;
 mod prepared;
 mod prune;
-mod question;
 mod restore;
+mod rpc;
 mod schedule;
 #[cfg(test)]
 pub(crate) mod simulated;
 mod source;
+mod target;
 #[cfg(test)]
 mod tests;
 mod throttle;
-mod unfinished;
 
 use std::fmt;
 
 pub use self::agent::{Agent, BackupHandler, FilePart, PART_BYTES, ShardCheckpoint};
 pub use self::cipher::Key;
+pub use self::consistent_cut::ConsistentCut;
 pub use self::copy::{Manifest, create as create_copy, is_copy, shard_directory, verify};
 pub use self::create::{BackupSummary, create};
-pub use self::cut::ConsistentCut;
 pub use self::load::{LoadRow, RestoreProgress};
 pub use self::manifest::BackupManifest;
-pub use self::place::BackupTarget;
 pub use self::prepared::{
     BackupListing, CorruptFile, VerifiedBackup, VerifyReport, check, list, newest,
 };
@@ -69,6 +68,7 @@ pub use self::restore::{
     ConflictPolicy, PrefixRestore, RestoreSummary, give_up, restore, restore_part,
 };
 pub use self::schedule::Scheduler;
+pub use self::target::BackupTarget;
 pub use crate::compat::backup::*;
 use crate::error::Error;
 use crate::net::Failure;

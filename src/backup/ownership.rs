@@ -12,7 +12,7 @@
 //! example `backups/postgres/1/dump`.
 
 use super::manifest::ManifestFile;
-use super::place::{BackupTarget, is_name};
+use super::target::{BackupTarget, is_name};
 use crate::error::Result;
 
 /// The files of an engine checkpoint other than tables, with the magic numbers of their formats.

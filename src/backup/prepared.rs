@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::Progress;
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard, path_of};
-use super::place::{BackupTarget, check_name, scratch};
+use super::target::{BackupTarget, check_name, scratch};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::storage::{self, Checkpoint, check_table, checkpoint_files};

@@ -15,8 +15,8 @@ use uuid::Uuid;
 use super::claim::{Claim, ClaimKind};
 use super::manifest::{BackupManifest, path_of};
 use super::ownership::{is_checkpoint_file, is_table};
-use super::place::BackupTarget;
 use super::prepared::{BackupListing, list};
+use super::target::BackupTarget;
 use crate::cluster::RetentionPolicy;
 use crate::error::{Error, Reason, Result};
 

@@ -24,9 +24,9 @@ use futures::future::try_join;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
+use super::in_doubt::Decisions;
 use super::parts::{PartRows, RestorePart, SCHEME, partition};
 use super::prepared::VerifiedBackup;
-use super::unfinished::Decisions;
 use super::{BackupError, Progress};
 use crate::error::{Error, Reason};
 use crate::net::Client;

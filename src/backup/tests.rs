@@ -18,7 +18,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::question::BackupRequest;
+use super::rpc::BackupRequest;
 use super::*;
 use crate::cluster::NodeName;
 use crate::command::{Change, Command, Outcome};

@@ -10,7 +10,7 @@
 //! replaces nothing; only `--renew` replaces certificates, and `exchange` the secret and the CA.
 //! Each file appears whole, by renaming.
 
-mod exchange;
+mod rotate;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +25,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Subcommand;
 use serde_json::json;
 
-pub(super) use self::exchange::share_a_certificate;
+pub(super) use self::rotate::share_a_certificate;
 use super::args::OutputArgs;
 use super::error::{Error, Result};
 use super::output::Output;
@@ -117,7 +117,7 @@ fn name(text: &str) -> Result<String, String> {
             "a name has 1 to 64 characters of A-Z a-z 0-9 . _ - and begins with no dot".into()
         );
     }
-    if [CA, CA_KEY, SECRET].contains(&text) || exchange::FILES.contains(&text) {
+    if [CA, CA_KEY, SECRET].contains(&text) || rotate::FILES.contains(&text) {
         return Err(format!("{text} is the name of a file there"));
     }
     Ok(text.to_owned())
@@ -150,10 +150,10 @@ impl Create {
     fn run(self, now: Timestamp) -> Result<Vec<String>> {
         let out = &self.out;
         if self.new_secret {
-            return exchange::secret(out);
+            return rotate::secret(out);
         }
         if self.new_ca {
-            return exchange::authority(out, now);
+            return rotate::authority(out, now);
         }
         let existing = subjects(out)?;
         let wanted = self.wanted(&existing)?;

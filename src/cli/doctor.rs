@@ -1,8 +1,8 @@
 //! `doctor`: everything that is wrong with a cluster. The nodes tell their alarms, and this command
 //! adds what only a caller sees: nodes that are not reached from here, names that lead to another
-//! node, clocks that differ, and the files of a node on this machine (`here`).
+//! node, clocks that differ, and the files of a node on this machine (`local`).
 
-mod here;
+mod local;
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ impl Doctor {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let Self { look, config } = self;
         let (mut findings, answered) = ask(&look.connection).await?;
-        findings.extend(here::look(config));
+        findings.extend(local::look(config));
         if look.form.is_json() {
             let findings: Vec<Value> = findings.iter().map(Finding::to_json).collect();
             output.json(&json!({ "nodes": answered, "findings": findings }))?;

@@ -5,13 +5,13 @@
 //! | start, stop, access to replicas | this file |
 //! | the way of a command or read to a replica | `route/` |
 //! | replicas that come and go | `replicas`, `replica_table` |
-//! | replicas with damaged files | `damage` |
+//! | replicas with damaged files | `corruption` |
 //! | comparing replicas and verifying checksums | `check/` |
-//! | a node by itself, and one with others | `alone` |
-//! | writes that wait while a backup or snapshot begins | `hold` |
+//! | a node by itself, and one with others | `standalone` |
+//! | writes that wait while a backup or snapshot begins | `write_barrier` |
 //! | messages of other nodes | `inbound` |
-//! | groups that sleep | `pulse` |
-//! | cutting logs, spreading leaders | `upkeep` |
+//! | groups that sleep | `coalesced_heartbeats` |
+//! | cutting logs, spreading leaders | `maintenance` |
 //! | the state that the cluster has agreed on | `meta` |
 //! | its users, who are the same on every node | `users` |
 //! | moving replicas, replacing nodes, splitting the first shard | `controller/` |
@@ -32,25 +32,25 @@
 //! * Each group should be led by its **preferred** node: the first node of its placement that
 //!   votes. All nodes compute the same one, so leaders are spread evenly without a count.
 
-mod alone;
 pub(crate) mod check;
+mod coalesced_heartbeats;
 mod controller;
-mod damage;
-mod hold;
+mod corruption;
 mod inbound;
+mod maintenance;
 mod meta;
-mod pulse;
 mod recovery;
 mod replica_table;
 mod replicas;
 mod route;
 #[cfg(test)]
 pub(crate) mod sim;
+mod standalone;
 mod takeover;
 #[cfg(test)]
 pub(crate) mod testing;
-mod upkeep;
 mod users;
+mod write_barrier;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -66,9 +66,8 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::check::Checks;
-use self::damage::CorruptReplicas;
-pub use self::damage::{RESTORE, check_meta, lose_log, lost_meta};
-pub use self::hold::{WriteBarrier, hold};
+use self::corruption::CorruptReplicas;
+pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
 pub use self::inbound::Inbound;
 pub use self::meta::Meta;
 pub use self::recovery::{Recovery, SurvivingNode};
@@ -77,6 +76,7 @@ pub use self::replica_table::{FILE as TABLE, held};
 use self::replicas::Bootstrap;
 pub use self::route::ShardRoute;
 pub use self::takeover::{is_empty, take_over};
+pub use self::write_barrier::{WriteBarrier, hold};
 use crate::access::{Access, Document};
 use crate::cluster::{ClusterState, Feature, Replicas};
 pub use crate::compat::node::*;

@@ -1,7 +1,7 @@
 //! Puts what is left of a cluster into one node, when the cluster has lost its majority for good.
 //!
 //! The nodes that are left do not run, and their files do not change. Every shard is taken from the
-//! node that has most of it (`raft/state/remains`). The result is the data of a node by itself,
+//! node that has most of it (`raft/state/stored_replicas`). The result is the data of a node by itself,
 //! like a restored backup. So it becomes a cluster with an identity of its own, in which no lost
 //! node can ever vote.
 //!

@@ -24,7 +24,7 @@
 //! replica of the meta group. `lost` is absent in version 1. A table with it has version 2, because
 //! older programs would open such a replica.
 //!
-//! Callers: `node/replicas.rs`, `node/damage.rs`, `node/takeover.rs`.
+//! Callers: `node/replicas.rs`, `node/corruption.rs`, `node/takeover.rs`.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -7,7 +7,7 @@
 //!   its route gets it. The leader sends what it needs.
 //! * **Erase**: a quorum confirms that the state does not name the replica; the table notes that it
 //!   is erased. The route loses the replica, which stops. Its log is forgotten. Its engines are
-//!   removed once no read uses them; damaged ones are set aside (`damage`).
+//!   removed once no read uses them; damaged ones are set aside (`corruption`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

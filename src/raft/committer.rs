@@ -22,7 +22,7 @@
 //! | an engine has no room for what is committed | the round waits for room, as in every group |
 //! | the thread panics | the process ends: its groups would take commands that nobody applies |
 //!
-//! Callers: `node/route/queue.rs` queues; `raft/replica/alone.rs` appends and applies.
+//! Callers: `node/route/queue.rs` queues; `raft/replica/standalone.rs` appends and applies.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;

@@ -3,7 +3,7 @@
 //! openraft decides what is committed. This module gives it a log (`log/`, kept in `wal/`), a state
 //! machine (`state/`: the crate's `state_machine` on a storage engine) and a network (`network.rs`,
 //! over `peers/`). A replica that is alone in its group needs no openraft: its log decides
-//! (`replica/alone.rs`).
+//! (`replica/standalone.rs`).
 //!
 //! This module is the only seam between async code and blocking storage. The replicas of a node,
 //! and the way of a command to the one that leads, are in `node/`.
@@ -12,10 +12,11 @@ pub(crate) mod blocking;
 mod clock;
 mod commits;
 mod committer;
+mod disk_space;
 mod encoding;
 pub(crate) mod files;
 mod guards;
-pub(crate) mod holds;
+pub(crate) mod lock_queue;
 pub mod log;
 pub mod message;
 mod network;
@@ -24,14 +25,13 @@ pub(crate) mod process;
 pub(crate) mod queued;
 pub(crate) mod replica;
 mod responder;
-mod room;
 pub mod state;
 pub mod types;
 
 pub use self::clock::clock_is_due;
 pub use self::committer::{CommitterRuntime, Committers};
+pub use self::disk_space::DiskSpace;
 pub use self::queued::Budget;
 pub(crate) use self::replica::{FollowerRead, confirm_all, confirm_followers};
 pub use self::replica::{Leadership, Replica, Settings, Status};
-pub use self::room::DiskSpace;
 pub use crate::compat::raft::*;

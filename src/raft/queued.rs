@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
+use super::disk_space::DiskSpace;
 use super::message::{Rejection, Reply, refusal};
-use super::room::DiskSpace;
 use crate::command::{Change, Command, Commit, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::write_too_large;

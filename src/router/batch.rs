@@ -10,7 +10,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout_at};
 
-use super::slices::ShardMap;
+use super::shard_map::ShardMap;
 use super::{Router, refusal, wait};
 use crate::command::{Change, Command, Outcome, TtlSeconds};
 use crate::error::{Error, Kind, Reason, Result};

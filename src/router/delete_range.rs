@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::slices::ShardMap;
+use super::shard_map::ShardMap;
 use super::{Freshness, Page, PageLimits, Query, Router, refusal, wait};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Kind, Reason, Result};

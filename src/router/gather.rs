@@ -7,7 +7,7 @@
 //!
 //! * Its replica has gone, or does not lead and followers may not read.
 //! * It does not answer, or cannot read its disk.
-//! * Its answer does not fit the question (`check_answer.rs`).
+//! * Its answer does not fit the question (`validate_response.rs`).
 //!
 //! If the shard was split meanwhile, the read ends with NOT_SERVING, and its caller begins anew.
 //!
@@ -26,15 +26,15 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep_until};
 
 use super::Router;
-use super::check_answer::check_answer;
 use super::query::PageLimits;
 use super::remote::{
     EncounteredLock, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step, UnservedShard,
     decode_answer,
 };
-use super::slices::ShardMap;
+use super::shard_map::ShardMap;
 use super::snapshot::view_has_gone;
 use super::typed_read::Read;
+use super::validate_response::check_answer;
 use crate::cluster::NodeName;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;

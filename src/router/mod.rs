@@ -5,19 +5,17 @@
 //!
 //! Each shard's part of an operation is atomic and linearizable. Over several shards, writes are
 //! atomic as transactions (`txn/`), and reads as snapshots (`snapshot.rs`). A cluster with no more
-//! nodes than replicas has one shard (`slices.rs`). A read that the split of that shard has
+//! nodes than replicas has one shard (`shard_map.rs`). A read that the split of that shard has
 //! overtaken begins anew.
 //!
 //! Any node takes any operation, whichever shards it holds. Writes go through the shard's route
 //! (`node/route`). Reads are answered here, or by a node that is asked once (`gather.rs`,
-//! `check_answer.rs`, `remote.rs`; `answers.rs` on its side). Flush and compaction concern the
+//! `validate_response.rs`, `remote.rs`; `remote_server.rs` on its side). Flush and compaction concern the
 //! shards of this node only.
 //!
 //! Callers: `api/`.
 
-mod answers;
 mod batch;
-mod check_answer;
 mod delete_range;
 mod gather;
 pub(crate) mod maintenance;
@@ -25,13 +23,15 @@ mod merge;
 mod query;
 mod reads;
 mod remote;
+mod remote_server;
 mod request_ids;
-mod slices;
+mod shard_map;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod txn;
 mod typed_read;
+mod validate_response;
 mod watch;
 
 use std::future::Future;
@@ -39,14 +39,14 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
 
-pub use self::answers::RemoteReadServer;
 pub(crate) use self::batch::{Atomicity, Batch};
 pub(crate) use self::delete_range::DeleteCommands;
 pub use self::merge::{Item, Page};
 pub use self::query::{PageLimits, Query};
 pub use self::remote::ShardStatistics;
+pub use self::remote_server::RemoteReadServer;
 use self::request_ids::RequestIds;
-use self::slices::ShardMap;
+use self::shard_map::ShardMap;
 pub use self::snapshot::Snapshot;
 use self::snapshot::Snapshots;
 use self::txn::Transactions;

@@ -16,7 +16,7 @@ use super::remote::{
     KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, ShardStatistics, Step,
     UnservedShard,
 };
-use super::slices::ShardMap;
+use super::shard_map::ShardMap;
 use super::txn::{decisions_of, met_locks};
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};

@@ -6,7 +6,7 @@
 //! | shards | how |
 //! |---|---|
 //! | one | a replica is confirmed, and its state frozen |
-//! | several | their leaders hold back writes for some milliseconds; `backup/cut` has the steps and the proof. A node does so for one snapshot at a time, and for a tenth of the time at most |
+//! | several | their leaders hold back writes for some milliseconds; `backup/consistent_cut` has the steps and the proof. A node does so for one snapshot at a time, and for a tenth of the time at most |
 //!
 //! A transaction over several shards may be committed at its home, while another shard has yet to
 //! do its part. The view of the home tells. Then the view of the other shard gets what is left to
@@ -29,7 +29,7 @@ use super::merge::{self, Item, Page};
 use super::query::{PageLimits, Query};
 use super::reads::{SHORT_MAX, blocking};
 use super::remote::{Decisions, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step};
-use super::slices::ShardMap;
+use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use super::watch::{Filter, token_before};
 use crate::cluster::NodeName;

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::Error;
-use super::forming;
+use super::bootstrap;
 use super::identity::{self, DataDirectory};
 use super::log;
 use super::membership::{Admission, Membership, first_state};
@@ -132,7 +132,7 @@ impl Cluster {
             staging::reset(&*fs, &path).map_err(|source| Error::file("clear", &path, source))?;
         }
         let directory = take_over(config, &fs, directory, &*environment)?;
-        let local = forming::local(&directory.identity, config)?;
+        let local = bootstrap::local(&directory.identity, config)?;
         if let (Some(why), cluster::MembershipState::Formed(formed)) =
             (local.closed(), local.standing())
             && formed.members.len() > 1

@@ -36,7 +36,7 @@
 //! | `magic`, `version` | `kvstore-data`; 3, 4 of a secured node, which older programs would open to everybody, or 5 of a node whose cluster has version 2 or newer; version 1, which knows only nodes by themselves, and version 2, which knows only founders, are read as well |
 //! | `incarnation`, `node`, `engine`, `shards` | of the directory, as when it was made |
 //! | `cluster` | the cluster's, of a formed member; absent while it is forming or joining. Without `members`: the directory holds data that is no cluster's yet |
-//! | `forming` | names of the members that are to form the cluster; only while it is forming |
+//! | `bootstrap` | names of the members that are to form the cluster; only while it is forming |
 //! | `joining` | `true`; only while it is joining |
 //! | `members` | the cluster's members as this node last knew them, name to incarnation; only when it is formed |
 //! | `secured` | `true`; only if nobody gets in without a credential |

@@ -19,7 +19,7 @@ use tower::Service;
 
 use super::Error;
 use super::connection::{self, End, Protocol};
-use super::lanes::{PeerStreamAcceptor, is_lane};
+use super::peer_streams::{PeerStreamAcceptor, is_lane};
 use super::tls::{AcceptedStream, Stream, Tls};
 use super::workers::Workers;
 use crate::api::InFlight;

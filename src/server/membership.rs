@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::Error;
-use super::forming::{self, about, form, seeds};
+use super::bootstrap::{self, about, form, seeds};
 use super::identity::DataDirectory;
 use super::restore;
 use crate::cluster::{
@@ -89,7 +89,7 @@ impl Membership {
     }
 
     /// Meets the other founders, or asks for admission. Either happens only once in the life of a
-    /// data directory, unless that loses its replica of the meta group (`node/damage`).
+    /// data directory, unless that loses its replica of the meta group (`node/corruption`).
     ///
     /// # Errors
     ///
@@ -117,7 +117,7 @@ impl Membership {
         // An earlier start may have ended in between. The cluster then gives the same answer.
         let about = JoinInfo { lost_meta, ..self.about.clone() };
         let (directory, joined) =
-            forming::join(directory, &self.fs, &self.local, &self.seeds, &about).await?;
+            bootstrap::join(directory, &self.fs, &self.local, &self.seeds, &about).await?;
         Ok((directory, joined.formed, Origin::Newcomer { meta: joined.meta_replica }))
     }
 

@@ -10,18 +10,18 @@
 //! 3. Running calls may finish, for at most `kvstore.shutdown.timeout`.
 //! 4. Queued writes are written, and engines are flushed.
 
+mod bootstrap;
 mod checks;
 mod cluster;
 mod connection;
-mod figures;
-mod filling;
-mod forming;
 mod identity;
-mod lanes;
 mod listen;
 mod log;
-mod lookout;
 mod membership;
+mod metrics;
+mod monitor;
+mod peer_streams;
+mod populate;
 mod ports;
 mod process;
 mod readiness;
@@ -52,9 +52,9 @@ use tower::util::Either;
 
 use self::connection::Protocol;
 pub(crate) use self::identity::FILE as IDENTITY;
-use self::lanes::PeerStreamAcceptor;
 use self::listen::{Listener, Shared};
-use self::lookout::Monitor;
+use self::monitor::Monitor;
+use self::peer_streams::PeerStreamAcceptor;
 pub(crate) use self::process::{FILES_BESIDE_TABLES, raise_open_files};
 pub use self::process::{NO_RESTART_HELPS, run};
 pub use self::recover::{SurvivingCluster, recover};
@@ -187,7 +187,7 @@ impl Server {
             InFlight::new(most.in_flight_requests, most.in_flight_size, stopping.clone());
         checks::watch(&metrics, &health, &storage, &in_flight, &config);
         let lookout = Monitor::new(&config, &storage, tls.as_ref(), &health, &metrics);
-        figures::watch(&metrics, &health, &storage);
+        metrics::watch(&metrics, &health, &storage);
         let held = metrics.held.clone();
         let grpc_port = grpc.as_ref().map_or(http.address.port(), |grpc| grpc.address.port());
         let api = Api::new(

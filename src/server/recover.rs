@@ -1,7 +1,7 @@
 //! Recovers a cluster that has lost its majority for good, into one node by itself.
 //!
 //! The data comes from the directories of the nodes that are left (`node/recovery`), which stay as
-//! they are. It goes into an empty data directory (`filling`). So a recovery that was cut off costs
+//! they are. It goes into an empty data directory (`populate`). So a recovery that was cut off costs
 //! nothing, and begins anew.
 
 use std::path::{Path, PathBuf};
@@ -10,9 +10,9 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::Error;
-use super::filling::{self, DirectoryState};
 use super::identity::{self, ClusterRole, Identity};
 use super::log::LOG;
+use super::populate::{self, DirectoryState};
 use crate::cluster::{MembershipState, NodeName};
 use crate::config::{Config, Engine};
 use crate::node::{self, Recovery};
@@ -79,7 +79,7 @@ pub fn recover(
         uncertain: recovery.uncertain(),
     };
     let data = &config.storage.data_dir;
-    let room = filling::room(data)?;
+    let room = populate::room(data)?;
     if room == DirectoryState::Taken {
         return Err(Error::Foreign(format!(
             "{} is not empty; a cluster is recovered into an empty data directory: set another kvstore.storage.data-dir",
@@ -90,7 +90,7 @@ pub fn recover(
         if room == DirectoryState::Free {
             fill(&recovery, &identity, config)?;
         }
-        filling::finish(data)?;
+        populate::finish(data)?;
     }
     Ok(left)
 }
@@ -123,7 +123,7 @@ fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
 fn fill(recovery: &Recovery, identity: &Identity, config: &Config) -> Result<(), Error> {
     let mut config = config.clone();
     config.storage.engine = Engine::Lsm;
-    filling::fill(&config, recovery.users(), |environment, scratch| {
+    populate::fill(&config, recovery.users(), |environment, scratch| {
         recovery.fill(environment, scratch).map_err(|error| error.to_string())
     })?;
     identity.recovered(&RealFileSystem, &config.storage.data_dir)

@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 
 use super::Error;
-use super::filling::{self, DirectoryState};
 use super::identity::Identity;
+use super::populate::{self, DirectoryState};
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
 use crate::config::{Config, Engine};
@@ -60,20 +60,20 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
             manifest.shards, manifest.shards
         )));
     }
-    if filling::room(directory)? != DirectoryState::Free {
+    if populate::room(directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(
             "{} is not empty; a backup goes into an empty data directory",
             directory.display()
         )));
     }
     let first = if manifest.shards == slices { 0 } else { slices };
-    filling::fill(config, manifest.users.as_ref(), |environment, _| {
+    populate::fill(config, manifest.users.as_ref(), |environment, _| {
         let install = |shard| {
             environment.install(&shard_directory(first + shard), &path.join(shard_directory(shard)))
         };
         (0..manifest.shards).try_for_each(install).map_err(|error| error.to_string())
     })?;
     Identity::restored(&RealFileSystem, directory, config)?;
-    filling::finish(directory)?;
+    populate::finish(directory)?;
     Ok(manifest)
 }

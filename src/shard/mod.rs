@@ -14,7 +14,7 @@
 //!
 //! Callers: `router/`; `server` makes shards and moves their clocks.
 
-mod history;
+mod change_log;
 mod locks;
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use self::history::ChangeLogLimits;
+pub use self::change_log::ChangeLogLimits;
 pub(crate) use self::views::{ViewInfo, decide};
 use crate::command::{Change, Command};
 pub use crate::compat::shard::*;

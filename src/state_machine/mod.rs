@@ -7,11 +7,11 @@
 //!
 //! Callers: `raft/state` applies committed entries. `shard/` reads the rows of documents.
 
+mod change_log;
 mod delete_many;
 mod entry;
 mod events;
 mod fingerprint;
-mod history;
 pub(crate) mod locks;
 pub(crate) mod record;
 pub(crate) mod request_rows;
@@ -19,11 +19,11 @@ pub(crate) mod split;
 mod txn;
 mod txn_step;
 
+pub(crate) use self::change_log::read_changes;
+pub use self::change_log::{ChangeLogBounds, Changes};
 pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, write_too_large};
 pub use self::events::{Event, EventKind, decode_events};
 pub(crate) use self::fingerprint::Fingerprint;
-pub(crate) use self::history::read_changes;
-pub use self::history::{ChangeLogBounds, Changes};
 pub use self::record::StoredRow;
 pub(crate) use self::split::{CopyProgress, ShardHeader};
 
@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::history::ChangeLogWriter;
+use self::change_log::ChangeLogWriter;
 use self::locks::UnresolvedCounts;
 use self::record::{RecordedOutcome, RowKey, StoredDocument};
 use self::split::SplitState;
@@ -181,7 +181,7 @@ impl<'a> CommandBatch<'a> {
             self.batch.put(&[&record::SPLIT], &[&mark.encode()], None);
         }
         if let Some(marks) = history.filter(|_| history != before.history) {
-            history::put_marks(&mut self.batch, &marks);
+            change_log::put_marks(&mut self.batch, &marks);
         }
         (self.batch, self.head)
     }

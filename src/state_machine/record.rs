@@ -6,7 +6,7 @@
 //! | last version | `00 76` | version (8) |
 //! | request | `00 72`, request id | outcome tag (1), fields of the outcome, fingerprint of the change (16), hash of its key (8) |
 //! | split | `00 73` | see `split.rs` |
-//! | history | `00 68` | see `history.rs` |
+//! | history | `00 68` | see `change_log.rs` |
 //! | change | `00 68`, its number (8, big-endian) | see `events.rs` |
 //! | expiry | `00 65`, time (8, big-endian milliseconds), key of the document | version (8) |
 //! | transactions over several shards | `00 64`, `00 6b`, `00 6c` | see `locks.rs` |

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::history::ChangeLogBounds;
+use super::change_log::ChangeLogBounds;
 use super::locks::UnresolvedCounts;
 use super::record::{DOCUMENT, REQUEST, RecordedOutcome, SPLIT, StoredDocument};
 use crate::cluster::key_hash;

@@ -14,10 +14,10 @@ use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::{Cluster, Setup};
-use crate::mirror::read;
 use crate::renewal::{QUICK, renew};
-use crate::story::TURN;
+use crate::scenario::TURN;
 use crate::upgrade::{earlier, exchange};
+use crate::watch_mirror::read;
 use crate::{PATIENCE, rounds};
 
 /// Stores 1, 2, 3 and so on. Each put waits for the answer to the one before.

@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::PATIENCE;
 use crate::cluster::{Cluster, Setup};
 use crate::process::{Process, admin, channel};
-use crate::story::{OPERATIONS_BETWEEN, Scene, TURN, run};
+use crate::scenario::{OPERATIONS_BETWEEN, Scene, TURN, run};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 

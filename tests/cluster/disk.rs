@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use crate::PATIENCE;
 use crate::cluster::{Cluster, Setup};
-use crate::standing::{get, put};
-use crate::story::TURN;
+use crate::readiness::{get, put};
+use crate::scenario::TURN;
 
 /// The next sync of a log fails while this file is in the working directory of the process. The
 /// fault removes the file.

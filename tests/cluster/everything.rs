@@ -10,7 +10,7 @@ use crate::Void;
 use crate::cluster::{Cluster, Setup};
 use crate::mixed::MixedLoad;
 use crate::renewal::{QUICK, renew};
-use crate::story::{Scene, run};
+use crate::scenario::{Scene, run};
 use crate::upgrade::{VERSION_MAX, upgrade_to_newest};
 
 const SHARDS: u32 = 4;

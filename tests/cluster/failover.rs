@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::cluster::{Cluster, Setup};
-use crate::story::TURN;
+use crate::scenario::TURN;
 use crate::watch::Distribution;
 use crate::{PATIENCE, rounds};
 

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use crate::client::why;
 use crate::cluster::{Cluster, Setup};
 use crate::process::Process;
-use crate::story::TURN;
+use crate::scenario::TURN;
 use crate::transfers::request;
 use crate::{PATIENCE, upgrade};
 

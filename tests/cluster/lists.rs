@@ -16,7 +16,7 @@ use rand::seq::SliceRandom as _;
 use serde_json::json;
 
 use crate::cluster::{Cluster, Setup};
-use crate::story::TURN;
+use crate::scenario::TURN;
 use crate::transfers::request;
 use crate::{PATIENCE, seconds, seed};
 

@@ -15,13 +15,11 @@
 //! network between nodes. `client` and `load` are the clients, `nemesis` makes the faults, `watch`
 //! has the figures, and `story` the common part of every run. The oracle is the crate `linz`.
 
-mod alone;
 mod backups;
-mod bars;
 mod check;
 mod client;
 mod cluster;
-mod damage;
+mod corruption;
 #[cfg(target_os = "linux")]
 mod disk;
 mod everything;
@@ -30,21 +28,23 @@ mod large_writes;
 mod lists;
 mod load;
 mod members;
-mod mirror;
 mod mixed;
 mod nemesis;
 mod operator;
+mod performance_targets;
 mod process;
 mod proxy;
+mod readiness;
 mod recovery;
 mod renewal;
 mod replicas;
 mod revocation;
-mod standing;
-mod story;
+mod scenario;
+mod standalone;
 mod transfers;
 mod upgrade;
 mod watch;
+mod watch_mirror;
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use rand::seq::{IteratorRandom as _, SliceRandom as _};
 use crate::cluster::{Cluster, Setup};
 use crate::load::Shared;
 use crate::operator::{LOOK_AGAIN, SETTLES_WITHIN, Seen};
-use crate::story::{OPERATIONS_BETWEEN, Scene, run};
+use crate::scenario::{OPERATIONS_BETWEEN, Scene, run};
 use crate::{Void, rounds};
 
 /// Shards of these clusters: more than nodes, so that each has several.

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 
 use crate::PATIENCE;
 use crate::cluster::{Cluster, Reach};
-use crate::mirror::{assert_mirrors_equal, mirror};
 use crate::transfers::request;
+use crate::watch_mirror::{assert_mirrors_equal, mirror};
 
 const PREFIX: &str = "mixed/";
 const CLIENTS: usize = 2;

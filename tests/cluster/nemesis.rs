@@ -6,7 +6,7 @@ use rand::Rng as _;
 use rand::seq::IteratorRandom as _;
 
 use crate::proxy::{Link, Network};
-use crate::story::{OPERATIONS_BETWEEN, Scene};
+use crate::scenario::{OPERATIONS_BETWEEN, Scene};
 use crate::{PATIENCE, Void};
 
 /// Time for which a paused node stands still when no other can take its place.

@@ -12,8 +12,8 @@ use kvstore::proto::v1::{PutRequest, put_request};
 use crate::PATIENCE;
 use crate::backups::until_done;
 use crate::cluster::{Cluster, Setup};
-use crate::standing::{get, put};
-use crate::story::TURN;
+use crate::readiness::{get, put};
+use crate::scenario::TURN;
 
 const SHARDS: u32 = 8;
 

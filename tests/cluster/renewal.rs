@@ -8,7 +8,7 @@ use crate::Void;
 use crate::cluster::{Cluster, Setup};
 use crate::members::assert_no_repeated_operation_failed;
 use crate::process::{Process, free_port};
-use crate::story::{OPERATIONS_BETWEEN, Scene, run};
+use crate::scenario::{OPERATIONS_BETWEEN, Scene, run};
 
 const SHARDS: u32 = 4;
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::Setup;
 use crate::nemesis::{self, Cut};
-use crate::story::{Scene, run};
+use crate::scenario::{Scene, run};
 
 /// A test for each fault.
 macro_rules! three_nodes {

@@ -33,7 +33,7 @@ use tonic::{Code, Request, Status};
 
 use crate::cluster::{Cluster, Setup};
 use crate::process::admin;
-use crate::story::TURN;
+use crate::scenario::TURN;
 use crate::{PATIENCE, rounds};
 
 /// Longest time for new calls, and inside streams. The limits are wide enough for a loaded machine;

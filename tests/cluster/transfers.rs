@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::cluster::{Cluster, Reach, Setup};
 use crate::process::channel;
-use crate::story::TURN;
+use crate::scenario::TURN;
 use crate::{PATIENCE, seconds, seed};
 
 const ACCOUNTS: usize = 5;

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Setup};
 use crate::members::assert_no_repeated_operation_failed;
 use crate::mixed::MixedLoad;
 use crate::process::PROGRAM;
-use crate::story::{OPERATIONS_BETWEEN, Scene, TURN, run};
+use crate::scenario::{OPERATIONS_BETWEEN, Scene, TURN, run};
 
 pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 

@@ -10,9 +10,9 @@ use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use serde_json::Value;
 
 use crate::cli::{Ended, kvstore, program, run};
-use crate::earlier::{RELEASES, stored, unpacked};
 use crate::node::{PATIENCE, TestNode, put};
 use crate::process::Program;
+use crate::released_data::{RELEASES, stored, unpacked};
 
 /// Settings so small that a few hundred keys make tables in several levels.
 pub(crate) const SMALL: [&str; 4] = [

@@ -12,7 +12,7 @@
 //! * The report also has the CPU time for an operation, of this process and of the server. That
 //!   figure is steadier than the rate.
 //!
-//! Each client thread has a single-threaded runtime and a few lanes (`lanes`). A lane is a
+//! Each client thread has a single-threaded runtime and a few lanes (`worker`). A lane is a
 //! connection, or a pool of them, with its own keys, schedule and window. The window, the
 //! histograms and one batch of the preload bound the memory.
 //!
@@ -23,7 +23,6 @@
 mod args;
 mod http2;
 mod keys;
-mod lanes;
 mod preload;
 mod process;
 mod report;
@@ -34,6 +33,7 @@ mod session;
 mod tally;
 mod unary;
 mod wire;
+mod worker;
 mod workload;
 
 use kvstore_config as config;

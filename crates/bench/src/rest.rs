@@ -13,9 +13,9 @@ use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 
 use super::Error;
-use super::lanes::Caller;
 use super::tally::Failure;
 use super::wire::{BenchOp, InvalidResponse, KEY_PREFIX, Messages, check_count};
+use super::worker::Caller;
 use crate::net::{self, Endpoint};
 
 /// A pool of connections.

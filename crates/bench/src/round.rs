@@ -21,7 +21,7 @@ use super::tally::Tally;
 use super::unary::Unary;
 use super::wire::{Messages, Target};
 use super::workload::{KnownKeys, Source};
-use super::{Error, lanes, system};
+use super::{Error, system, worker};
 
 /// The parts that all rounds of a run share.
 pub(super) struct Bench<'a> {
@@ -226,10 +226,10 @@ impl<'a> Bench<'a> {
         let source = Source::new(plan, &self.known, schedule, round.number, number, lanes);
         match lane.carrier {
             WorkerTransport::Unary(unary) => {
-                lanes::drive(&*unary, source, lane.window, &lane.timer, tally).await;
+                worker::drive(&*unary, source, lane.window, &lane.timer, tally).await;
             }
             WorkerTransport::Rest(rest) => {
-                lanes::drive(&rest, source, lane.window, &lane.timer, tally).await;
+                worker::drive(&rest, source, lane.window, &lane.timer, tally).await;
             }
             WorkerTransport::Session(session) => {
                 session.drive(source, lane.window, &lane.timer, tally).await;

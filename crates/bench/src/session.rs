@@ -11,10 +11,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::Error;
 use super::http2::{self, Connection};
-use super::lanes::{GRACE, record_unsent};
 use super::schedule::Timer;
 use super::tally::{Failure, Tally};
 use super::wire::{Frames, InvalidResponse, Messages, SessionOutcome, Target, read_answer};
+use super::worker::{GRACE, record_unsent};
 use super::workload::{Job, Next, Source};
 
 /// An open stream.

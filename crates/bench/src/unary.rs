@@ -6,9 +6,9 @@ use bytes::BytesMut;
 
 use super::Error;
 use super::http2::{Connection, Method};
-use super::lanes::Caller;
 use super::tally::Failure;
 use super::wire::{BenchOp, Frames, InvalidResponse, Messages, Target};
+use super::worker::Caller;
 
 /// Makes calls over one connection.
 pub(super) struct Unary<'a> {

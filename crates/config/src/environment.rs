@@ -2,9 +2,9 @@
 
 use super::keys::Key;
 use super::layers::{Item, Layers, Target, no_such};
-use super::meant::unquoted;
 use super::names::{environment_name, is_service_link, nearest, strip_environment};
 use super::problem::Origin;
+use super::sanitize::unquoted;
 use super::table::KEYS;
 use super::{CLIENT_ENVIRONMENT, Config, TEST_ENVIRONMENT};
 

@@ -17,7 +17,7 @@ use super::locations::{self, Location};
 use super::names::{canonical, shown};
 use super::problem::Origin;
 use super::yaml::{Entry, YamlError};
-use super::{meant, placeholder, profiles, properties, value, yaml};
+use super::{placeholder, profiles, properties, sanitize, value, yaml};
 
 /// Largest configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -119,7 +119,7 @@ impl Layers {
             let home = said.sources.variable("HOME");
             let text = file.to_string_lossy();
             let exists = working_dir.join(file).exists();
-            match meant::path(&text, home).ok().filter(|_| !exists) {
+            match sanitize::path(&text, home).ok().filter(|_| !exists) {
                 Some(path) => vec![vec![Location::Chosen(path.into())]],
                 None => vec![vec![Location::Chosen(file.clone())]],
             }
@@ -210,7 +210,7 @@ impl Layers {
 
     /// Returns the names in a list. Reports those that cannot be part of a file's name.
     fn profile_names(&mut self, origin: &Origin, text: &str) -> Vec<String> {
-        let mut names = value::list(meant::unquoted(text));
+        let mut names = value::list(sanitize::unquoted(text));
         names.retain(|name| {
             let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
             let allowed = name.len() <= 64 && name.bytes().all(plain) && !name.starts_with('.');

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::meant::unquoted;
+use super::sanitize::unquoted;
 use super::settings::{Config, LogLevel};
 use super::value;
 

@@ -8,10 +8,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 
 use super::Sources;
-use super::meant::unquoted;
 use super::names::{canonical, nearest, shown, strip_environment};
 use super::placeholder;
 use super::problem::{Origin, Problem};
+use super::sanitize::unquoted;
 use super::table::{FOREIGN, KEYS, REFUSED};
 use super::value;
 use super::yaml::{Entry, RawValue};

@@ -22,13 +22,13 @@ mod json;
 mod keys;
 mod layers;
 mod locations;
-mod meant;
 mod memory;
 mod names;
 mod placeholder;
 mod problem;
 mod profiles;
 mod properties;
+mod sanitize;
 mod settings;
 mod table;
 #[cfg(test)]
@@ -239,10 +239,14 @@ fn meant(
     warnings: &mut Vec<String>,
 ) -> Result<String, String> {
     let Target::Key(index) = &item.target else {
-        return Ok(if item.ignored.is_some() { text } else { meant::unquoted(&text).to_owned() });
+        return Ok(if item.ignored.is_some() {
+            text
+        } else {
+            sanitize::unquoted(&text).to_owned()
+        });
     };
     let (key, literal) = (&KEYS[*index], text.trim());
-    let plain = meant::unquoted(literal);
+    let plain = sanitize::unquoted(literal);
     if key.secret {
         if plain != literal {
             // Other nodes may have the same value, and have to keep it.
@@ -257,7 +261,7 @@ fn meant(
     if !key.is_path() {
         return Ok(plain.to_owned());
     }
-    let path = meant::path(literal, sources.variable("HOME"));
+    let path = sanitize::path(literal, sources.variable("HOME"));
     if path.as_deref() != Ok(literal) && sources.working_dir.join(literal).exists() {
         // An earlier release made the directory, and keeps its data there.
         let (origin, path) = (&item.origin, path.unwrap_or_else(|_| "its place".to_owned()));

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 
 use super::handshake::{MEMBERS_MAX, write_member};
-use super::refusal::{PeerRejection, Reason};
+use super::rejection::{PeerRejection, Reason};
 use super::sessions::Session;
 use crate::cluster::{
     Incarnation, JoiningNode, MembershipState, NAME_BYTES_MAX, NodeName, Release, Weight, Zone,

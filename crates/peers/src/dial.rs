@@ -16,8 +16,8 @@ use tonic::{Request, Status, Streaming};
 
 use super::handshake::{ClientHandshake, Peer};
 use super::local::LocalPeer;
-use super::refusal::{PeerRejection, describe};
-use super::secured::TlsInfo;
+use super::rejection::{PeerRejection, describe};
+use super::tls_info::TlsInfo;
 use super::wire::{Io, Reader, Writer, greet};
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
 use crate::cluster::NodeName;

@@ -25,7 +25,7 @@ use futures::{Stream, StreamExt as _};
 use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
-use super::refusal::PeerRejection;
+use super::rejection::PeerRejection;
 use super::traced::work_for;
 use crate::cluster::NodeName;
 use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};

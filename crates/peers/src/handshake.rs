@@ -47,7 +47,7 @@ use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 use uuid::Uuid;
 
-use super::refusal::{PeerRejection, Reason};
+use super::rejection::{PeerRejection, Reason};
 use crate::cluster::{
     ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, is_name, list,
 };

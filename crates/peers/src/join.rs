@@ -20,7 +20,7 @@ use uuid::Uuid;
 use super::dial::{DialError, dial};
 use super::handshake::{MEMBERS_MAX, PeerIdentity, read_member};
 use super::local::{Addresses, LocalPeer};
-use super::refusal::{PeerRejection, Reason};
+use super::rejection::{PeerRejection, Reason};
 use super::service::ADMIT_TIMEOUT;
 use crate::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
 use crate::net::Endpoint;

@@ -5,14 +5,14 @@
 //! |---|---|
 //! | `transport` | the traits that the layers above send and receive with; a simulated network implements them, too |
 //! | `handshake` | what both sides prove, and what they conclude: pure |
-//! | `refusal` | the reasons for which a node does not speak to another |
-//! | `secured` | the facts of a TLS connection, which the proofs cover |
+//! | `rejection` | the reasons for which a node does not speak to another |
+//! | `tls_info` | the facts of a TLS connection, which the proofs cover |
 //! | `local` | this node: its name, its cluster, the addresses of the others |
 //! | `dial`, `link`, `grpc` | the side that sends: [`PeerTransport`] |
 //! | `sessions`, `exchange`, `service` | the side that is called: [`PeerService`] |
 //! | `wire` | the bytes of a direct lane |
 //! | `files/` | files from one node to another |
-//! | `form` | the first meeting of a cluster's members: [`form()`] |
+//! | `bootstrap` | the first meeting of a cluster's members: [`form()`] |
 //! | `join` | a node that becomes a member of an existing cluster: [`join()`] |
 //! | `admit` | the side that is asked to let it in: [`AdmissionHandler`] |
 //! | `batch` | frames that travel together |
@@ -45,22 +45,22 @@
 
 mod admit;
 mod batch;
+mod bootstrap;
 mod compat;
 mod dial;
 mod exchange;
 mod files;
-mod form;
 mod grpc;
 mod handshake;
 mod join;
 mod link;
 mod local;
 mod progress;
-mod refusal;
+mod rejection;
 mod round_trip;
-mod secured;
 mod service;
 mod sessions;
+mod tls_info;
 mod traced;
 pub mod transport;
 mod wire;
@@ -70,15 +70,15 @@ use kvstore_net::{net, proto};
 use kvstore_storage::util;
 
 pub use self::admit::{AdmissionHandler, AdmissionResult};
-pub use self::form::form;
+pub use self::bootstrap::form;
 pub use self::grpc::{PeerTransport, SentBytes};
 pub use self::handshake::{PeerIdentity, Secret};
 pub use self::join::{JoinInfo, JoinResult, join, leads_here};
 pub use self::local::{Addresses, LocalPeer};
 pub use self::progress::{Progress, TransferStatus};
-pub use self::refusal::{PeerRejection, Reason};
-pub use self::secured::TlsInfo;
+pub use self::rejection::{PeerRejection, Reason};
 pub use self::service::{PeerServer, PeerService};
+pub use self::tls_info::TlsInfo;
 use self::transport::IN_FLIGHT_BYTES_MAX;
 pub use self::transport::RequestHandler;
 pub use self::wire::{GREETING, Io};

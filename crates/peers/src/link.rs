@@ -40,7 +40,7 @@ use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
 use super::dial::{DialError, DirectStream, dial, dial_direct, within};
 use super::grpc::SentBytes;
 use super::local::LocalPeer;
-use super::refusal::describe;
+use super::rejection::describe;
 use super::round_trip::RoundTrip;
 use crate::cluster::NodeName;
 use crate::net::Endpoint;

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::handshake::{PeerIdentity, Secret};
-use super::refusal::{PeerRejection, Reason};
-use super::secured::TlsInfo;
+use super::rejection::{PeerRejection, Reason};
+use super::tls_info::TlsInfo;
 use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use crate::net::Endpoint;
 use crate::net::tls::NodeSecurity;

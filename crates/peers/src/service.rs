@@ -35,9 +35,9 @@ use super::admit::{AdmissionHandler, newcomer};
 use super::exchange::Exchange;
 use super::files::{IncomingTransfers, Transfer};
 use super::local::LocalPeer;
-use super::refusal::{PeerRejection, Reason};
-use super::secured::TlsInfo;
+use super::rejection::{PeerRejection, Reason};
 use super::sessions::{Session, Sessions};
+use super::tls_info::TlsInfo;
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
 use crate::proto::raft::raft_service_server::{RaftService, RaftServiceServer};
 use crate::proto::raft::{

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::handshake::{Claim, check, random_bytes};
-use super::refusal::{PeerRejection, Reason};
+use super::rejection::{PeerRejection, Reason};
 use crate::cluster::{Incarnation, MembershipState, NodeName};
 
 /// Most unused tokens. The oldest is dropped. Only nodes that know the secret get any.

@@ -31,7 +31,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use tonic::Status;
 
-use super::refusal::PeerRejection;
+use super::rejection::PeerRejection;
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 

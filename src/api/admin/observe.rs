@@ -3,7 +3,7 @@
 //! It asks each other node once ([`PeerNodes`]) and waits for [`COLLECT_WITHIN`]. Callers that come
 //! meanwhile, or soon after, get the same answer. Many consoles cost the cluster no more than one.
 //!
-//! A question has the byte [`KIND`], which none of `router`, `node/users` and `backup/question`
+//! A question has the byte [`KIND`], which none of `router`, `node/users` and `backup/rpc`
 //! begins with. The answer has the same byte, then an `ObserveResponse` of that node alone. Older
 //! programs answer something else.
 

@@ -11,7 +11,7 @@
 //! 4. The coordinator compares the results (`verdict`), and records the outcome in the cluster's
 //!    state, which drives the alarms and the schedule (`runs`).
 //! 5. It sends Replace to replicas that differ from the majority or are corrupt. Their nodes treat
-//!    them like replicas with damaged files (`node/damage`).
+//!    them like replicas with damaged files (`node/corruption`).
 //!
 //! # Invariants
 //!

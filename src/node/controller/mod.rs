@@ -26,10 +26,10 @@
 //! | the state names R and not S, and the change is over | the shard's leader | it, or the next one, reports again |
 //! | B erases S (`node/replicas`) | B | B erases it at the start |
 
-mod govern;
-mod moving;
+mod reconcile;
+mod replica_moves;
 mod splitting;
 
-pub(super) use self::govern::govern;
-pub(super) use self::moving::move_replicas;
+pub(super) use self::reconcile::govern;
+pub(super) use self::replica_moves::move_replicas;
 pub(super) use self::splitting::split;

@@ -1,6 +1,6 @@
 //! Copies the rows of a cluster's only shard to the shards that follow it, while it serves.
 //!
-//! The leader of the only shard, the **source**, does the work (`cluster/state/whole` has the
+//! The leader of the only shard, the **source**, does the work (`cluster/state/unsplit` has the
 //! plan). Rows go through the logs of the new shards, as ordinary writes do. So they are as safe,
 //! and neither a lagging replica nor a new leader matters there.
 //!

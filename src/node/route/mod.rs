@@ -15,7 +15,7 @@
 //!   (`kvstore.raft.follower-reads`). Otherwise the caller asks one node, which asks no other.
 //! * A message for a shard without a local replica is refused with NotHere: certainly not done.
 //! * While the local replica is alone in its group, commands go straight to its committer.
-//! * Once the shard was split, commands go to the routes that follow it (`heirs.rs`).
+//! * Once the shard was split, commands go to the routes that follow it (`child_routes.rs`).
 //!
 //! # Tasks
 //!
@@ -24,7 +24,7 @@
 //!
 //! Callers: `shard/` serves through a route; `node/replicas.rs` sets its local replica.
 
-mod heirs;
+mod child_routes;
 mod leader_hint;
 mod queue;
 mod reads;
@@ -43,14 +43,14 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use self::heirs::ChildRoutes;
+use self::child_routes::ChildRoutes;
 use self::leader_hint::LeaderHint;
 use self::queue::{CommandQueue, IN_FLIGHT_MAX};
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
 use crate::raft::Committers;
-use crate::raft::holds::LockWaitQueue;
+use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::queued::QueuedCommands;
 use crate::raft::replica::{Leader, RETRY_PAUSE, Replica, Settings};

@@ -33,7 +33,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
-use super::heirs::ChildRoutes;
+use super::child_routes::ChildRoutes;
 use crate::command::{Command, Proposal};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};

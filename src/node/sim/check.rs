@@ -16,7 +16,7 @@ use super::access;
 use super::cluster::{Cluster, Shape, newcomer};
 use super::network::NodeIndex;
 use super::run::simulate;
-use super::stories::{GROUP, PATIENCE, put, shape, wait};
+use super::scenarios::{GROUP, PATIENCE, put, shape, wait};
 use crate::cluster::NodeName;
 use crate::node::check::{GroupReport, ReplicaStatus, Verdict};
 use crate::node::{Node, lost_meta};

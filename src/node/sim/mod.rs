@@ -6,23 +6,23 @@
 //! The layers above use these nodes to test operations over several of them (`router/tests`).
 
 mod access;
+mod batched_reads;
 mod check;
 mod clients;
 mod cluster;
-mod damage;
+mod corruption;
 mod invariants;
 mod moves;
 mod nemesis;
 mod network;
 mod operators;
+mod quiescence;
 mod record;
 mod routes;
 mod run;
+mod scenarios;
 pub(crate) mod seeds;
-mod sleep;
-mod stories;
 mod tests;
-mod together;
 mod users;
 mod wiped;
 
@@ -33,7 +33,7 @@ pub(crate) use self::network::{NodeIndex, Weather};
 pub(crate) use self::operators::renew;
 pub(crate) use self::record::Record;
 pub(crate) use self::run::{panics, simulate};
-pub(crate) use self::stories::{PATIENCE, shape, wait};
+pub(crate) use self::scenarios::{PATIENCE, shape, wait};
 use crate::error::{Error, Reason};
 
 fn io_error(error: std::io::Error) -> Error {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::cluster::{Cluster, Shape, newcomer};
 use super::run::simulate;
-use super::stories::{GROUP, put, shape, wait};
+use super::scenarios::{GROUP, put, shape, wait};
 use crate::cluster::Settings;
 use crate::injected_bugs::{self, Bug};
 use crate::node::LogLimits;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::access;
 use super::cluster::{Cluster, Shape};
 use super::run::simulate;
-use super::stories::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
+use super::scenarios::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
 use crate::command::{Command, Outcome, Proposal};
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::GroupId;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::run::simulate;
-use super::stories::{SEEDS, led_by_first, wait};
+use super::scenarios::{SEEDS, led_by_first, wait};
 use crate::access::{ChangeRecord, UserChange};
 
 /// Time after which no node may let in a revoked user.

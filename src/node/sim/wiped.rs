@@ -12,7 +12,7 @@ use super::cluster::{Cluster, Shape};
 use super::nemesis::Appetite;
 use super::operators::renew;
 use super::run::{Plan, run, simulate};
-use super::stories::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
+use super::scenarios::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
 use crate::storage::StorageEngine;
 
 /// Time in which a wiped node is silent for long enough, and is let in.

@@ -8,14 +8,14 @@
 //! |---|---|
 //! | start and stop, access to log and state | this file |
 //! | commands to the leader's log | `writes` |
-//! | reads | `reads`, `read_rounds`, `quorum`, `together` |
+//! | reads | `reads`, `read_rounds`, `quorum`, `batched_reads` |
 //! | who leads, handing over | `leadership` |
 //! | heartbeats | `heartbeat` |
-//! | idle groups | `sleep` |
+//! | idle groups | `quiescence` |
 //! | messages of other replicas | `inbound` |
 //! | changes of the members | `membership` |
-//! | snapshots, and cutting the log behind them | `cut` |
-//! | a replica that is alone in its group | `alone` |
+//! | snapshots, and cutting the log behind them | `log_compaction` |
+//! | a replica that is alone in its group | `standalone` |
 //!
 //! # Promises
 //!
@@ -40,28 +40,28 @@
 //!
 //! # Alone
 //!
-//! A replica that is the only one of its group needs no openraft: its log decides (`alone`).
+//! A replica that is the only one of its group needs no openraft: its log decides (`standalone`).
 //!
 //! # Tasks
 //!
 //! One confirms reads, one sends heartbeats, and one ends the quarantine. openraft has tasks of its
 //! own. All end with [`Replica::stop`].
 
-mod alone;
-mod cut;
+mod batched_reads;
 mod heartbeat;
 mod inbound;
 mod leadership;
+mod log_compaction;
 mod membership;
+mod quiescence;
 mod quorum;
 mod read_rounds;
 mod reads;
 mod settings;
-mod sleep;
+mod standalone;
 mod status;
 #[cfg(test)]
 mod tests;
-mod together;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -78,16 +78,16 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-pub(crate) use self::alone::{PendingEntry, StandaloneState, StandaloneWriter};
+pub(crate) use self::batched_reads::{FollowerRead, confirm_all, confirm_followers};
 use self::leadership::LastLeaderContact;
 pub(crate) use self::leadership::Leader;
 pub use self::leadership::Leadership;
 pub(crate) use self::membership::{Step, TargetMembership};
+use self::quiescence::Quiescence;
 use self::read_rounds::Reads;
 pub use self::settings::Settings;
-use self::sleep::Quiescence;
+pub(crate) use self::standalone::{PendingEntry, StandaloneState, StandaloneWriter};
 pub use self::status::Status;
-pub(crate) use self::together::{FollowerRead, confirm_all, confirm_followers};
 pub(crate) use self::writes::AppendFailure;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -377,7 +377,7 @@ impl Replica {
     pub(crate) fn could_be_alone(&self) -> bool {
         let leads_alone = |metrics: &Metrics| {
             metrics.state == ServerState::Leader
-                && alone::is_only(metrics.membership_config.membership(), self.id)
+                && standalone::is_only(metrics.membership_config.membership(), self.id)
         };
         !self.is_alone()
             && self.with_metrics(leads_alone)

@@ -1,7 +1,7 @@
 //! The engines of a stopped node, with the entries that only the log has. These are applied in
 //! memory.
 //!
-//! The next start applies the same entries on disk (`raft/replica/alone.rs`, or openraft). This
+//! The next start applies the same entries on disk (`raft/replica/standalone.rs`, or openraft). This
 //! module changes no file.
 //!
 //! Caller: the command line.

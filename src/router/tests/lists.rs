@@ -11,8 +11,8 @@ use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
+use super::harness::{self, always, choices, get, is_caught, limit, put_text, random_shape, seeds};
 use super::nodes::within;
-use super::play::{self, always, choices, get, is_caught, limit, put_text, random_shape, seeds};
 use super::*;
 use crate::command::{Condition, OperationResult, Predicate, TxnOutcome};
 use crate::error::Kind;
@@ -25,7 +25,7 @@ const LISTS: u64 = 8;
 /// Transactions after which a new list replaces the oldest. So lists stay short.
 const REPLACED_AFTER: u64 = 20;
 
-type Play = play::Play<Lists>;
+type Play = harness::Play<Lists>;
 
 fn list(value: Option<&Value>) -> Vec<u64> {
     value.map_or_else(Vec::new, |it| serde_json::from_slice(it.bytes()).expect("a list"))

@@ -1,36 +1,36 @@
 //! Tests of the router.
 //!
 //! On one node, with the reference engine: operations on keys and batches (`keys`), pages
-//! (`pages`), deletes of ranges (`delete_range`), answers to other nodes (`answering`),
+//! (`pages`), deletes of ranges (`delete_range`), answers to other nodes (`remote_server`),
 //! transactions (`txn`), snapshots (`snapshot`), and watchers (`watch`).
 //!
 //! On several nodes (`nodes`):
 //!
-//! * reads of shards that are on other nodes (`elsewhere`)
-//! * all reads against a model while shards move (`gathered`)
+//! * reads of shards that are on other nodes (`remote_shards`)
+//! * all reads against a model while shards move (`scatter_gather`)
 //! * batches of which a part fails (`torn`)
 //! * the split of a cluster's only shard, while nodes crash, come and go (`split`); requests
 //!   that it overtakes (`split_races`)
-//! * nodes whose answers do not fit the question (`unfit`)
-//! * nodes that cannot read their data (`damaged`)
+//! * nodes whose answers do not fit the question (`invalid_responses`)
+//! * nodes that cannot read their data (`corruption`)
 //! * the time that writes spend in each stage (`stages`)
 //! * transactions and snapshots over several shards, while nodes crash, come and go
-//!   (`txn_clusters`); their order (`lists`); one fault at a time (`txn_stories`)
-//! * watchers that keep a copy of the store under the same faults (`mirror`)
-//! * groups that sleep between calls, under the same faults (`idle`)
+//!   (`txn_clusters`); their order (`lists`); one fault at a time (`txn_scenarios`)
+//! * watchers that keep a copy of the store under the same faults (`watch_mirror`)
+//! * groups that sleep between calls, under the same faults (`quiescence`)
 
-mod answering;
-mod damaged;
+mod corruption;
 mod delete_range;
-mod elsewhere;
-mod gathered;
-mod idle;
+mod harness;
+mod invalid_responses;
 mod keys;
 mod lists;
-mod mirror;
 mod nodes;
 mod pages;
-mod play;
+mod quiescence;
+mod remote_server;
+mod remote_shards;
+mod scatter_gather;
 mod snapshot;
 mod split;
 mod split_races;
@@ -38,9 +38,9 @@ mod stages;
 mod torn;
 mod txn;
 mod txn_clusters;
-mod txn_stories;
-mod unfit;
+mod txn_scenarios;
 mod watch;
+mod watch_mirror;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,8 +15,8 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
+use super::harness::{self, choices, limit, seeds};
 use super::nodes::within;
-use super::play::{self, choices, limit, seeds};
 use super::*;
 use crate::command::Split;
 use crate::error::Kind;
@@ -32,7 +32,7 @@ const SEEDS: u64 = 4;
 #[derive(Default)]
 pub(super) struct Kept(Mutex<BTreeMap<String, String>>);
 
-pub(super) type Play = play::Play<Kept>;
+pub(super) type Play = harness::Play<Kept>;
 
 impl Play {
     async fn work(self: Arc<Self>, client: u32, seed: u64) {

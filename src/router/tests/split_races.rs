@@ -140,7 +140,7 @@ fn retried_batch_returns_its_first_result() {
         }
         assert_eq!(race.values(0, "k").await, ["2".to_owned()].into());
         let other = keys("k").into_iter().map(|key| crate::command::Operation::Delete { key });
-        let other = play::always(other.collect());
+        let other = harness::always(other.collect());
         let reused = race.router(2).txn(other, RequestId::new("first"), within(PATIENCE));
         let reused = reused.expect("proposed").await.expect_err("the id belongs to the batch");
         assert_eq!(reused.reason(), Reason::InvalidRequestId);

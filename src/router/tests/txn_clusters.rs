@@ -21,8 +21,8 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
+use super::harness::{self, SHARED, always, choices, get, limit, put_text, random_shape, seeds};
 use super::nodes::within;
-use super::play::{self, SHARED, always, choices, get, limit, put_text, random_shape, seeds};
 use super::*;
 use crate::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome};
 use crate::error::Kind;
@@ -62,7 +62,7 @@ struct Counts {
     done: AtomicU64,
 }
 
-type Play = play::Play<Counts>;
+type Play = harness::Play<Counts>;
 
 impl Play {
     async fn transact(&self, random: &mut StdRng, txn: Txn) -> Result<TxnOutcome> {
@@ -406,7 +406,7 @@ fn transactions_stay_whole_whatever_goes_wrong() {
 }
 
 fn is_caught(bug: Bug, known: u64) {
-    play::is_caught(bug, known, |seed| run(seed).0);
+    harness::is_caught(bug, known, |seed| run(seed).0);
 }
 
 #[test]

@@ -17,7 +17,7 @@
 //! | a key is locked, or a Prepare has no answer | the transaction is aborted, and begins anew under another id. It keeps its age, so it gets its turn |
 //! | Commit was not sent | certainly not applied |
 //! | Commit has no answer | it is sent again: the home applies it once. The coordinator aborts only after the home has settled that it never commits |
-//! | the coordinator dies | the leaders of the shards ask the home (`left_over.rs`) |
+//! | the coordinator dies | the leaders of the shards ask the home (`orphans.rs`) |
 //!
 //! `not_after` bounds the time for which a home has to remember what was not committed. It is a
 //! time of the home's clock, which the coordinator guesses. A home that refuses it tells its time.
@@ -31,7 +31,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::super::{Router, refusal, wait};
-use super::parts::{PreparedSubTxn, SubTxn, cut, rest, with_found};
+use super::sub_txns::{PreparedSubTxn, SubTxn, cut, rest, with_found};
 use crate::command::{
     Change, Command, Commit, CommitDecision, Outcome, Prepare, PrepareNumbers, Txn, TxnId,
     TxnOutcome, TxnStep, TxnStepResult,

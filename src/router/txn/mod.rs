@@ -4,14 +4,14 @@
 //! | what | where |
 //! |---|---|
 //! | the protocol, and why it holds | `coordinator` |
-//! | the parts of shards | `parts` |
-//! | reads that meet a lock | `met` |
-//! | transactions whose coordinator has died | `left_over` |
+//! | the parts of shards | `sub_txns` |
+//! | reads that meet a lock | `intents` |
+//! | transactions whose coordinator has died | `orphans` |
 
 mod coordinator;
-mod left_over;
-mod met;
-mod parts;
+mod intents;
+mod orphans;
+mod sub_txns;
 
 use std::future::Future;
 
@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 pub(super) use self::coordinator::Transactions;
 use self::coordinator::{Coordinator, TxnRequest};
-use self::left_over::COORDINATED_MAX;
-pub(super) use self::met::{decisions_of, met_locks};
+pub(super) use self::intents::{decisions_of, met_locks};
+use self::orphans::COORDINATED_MAX;
 use super::{Batch, Router, refusal, wait};
 use crate::command::{Change, Command, Outcome, Txn, TxnOutcome};
 use crate::error::{Error, Reason, Result};

@@ -23,7 +23,7 @@ use super::index::Index;
 use crate::error::{Error, Reason, Result};
 use crate::router::gather::GatherResult;
 use crate::router::remote::ShardChanges;
-use crate::router::slices::ShardMap;
+use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::state_machine::{Changes, Event, decode_events};

@@ -40,7 +40,7 @@ use self::token::Token;
 use super::merge::{Item, Page};
 use super::query::{PageLimits, Query};
 use super::remote::ShardChanges;
-use super::slices::ShardMap;
+use super::shard_map::ShardMap;
 use super::{Freshness, Router};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};

@@ -16,7 +16,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use uuid::Uuid;
 
 use crate::error::{Error, Reason, Result};
-use crate::router::slices::ShardMap;
+use crate::router::shard_map::ShardMap;
 use crate::util::coding::{Cursor, put_varint};
 
 const VERSION: u8 = 1;

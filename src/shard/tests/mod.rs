@@ -1,13 +1,13 @@
 //! Tests of a shard on the reference engine: commands (`commands`, `delete_many`), durability
-//! (`durability`), the changes that it keeps (`history`), steps of transactions over several shards
+//! (`durability`), the changes that it keeps (`change_log`), steps of transactions over several shards
 //! (`txn_steps`), and random commands against a plain model (`model`). `encoding` checks the bytes
 //! that ARCHITECTURE.md shows.
 
+mod change_log;
 mod commands;
 mod delete_many;
 mod durability;
 mod encoding;
-mod history;
 mod model;
 mod txn_steps;
 

@@ -25,7 +25,7 @@
 //!   nothing.
 //! * A replica may be erased when a state that a quorum has confirmed does not name it.
 //!
-//! * A cluster may begin with one shard that has all keys (`whole`). It has the number after those
+//! * A cluster may begin with one shard that has all keys (`unsplit`). It has the number after those
 //!   of all others, which have no replicas until it is split.
 //!
 //! Bytes: JSON, with `format` 1, or 2 while one shard has all keys. Members of an object that this
@@ -43,19 +43,19 @@ use super::placement::{Epoch, Placement, Topology};
 use super::{Incarnation, NodeName, Release};
 use crate::types::ShardId;
 
-mod asked;
 mod backups;
 mod checks;
 mod renewed;
+mod transitions;
+mod unsplit;
 mod version;
-mod whole;
 mod wiped;
 
 pub use self::backups::{BackupPlan, CompletedBackup, RetentionPolicy};
 #[doc(hidden)]
 pub use self::checks::CheckOutcome;
 use self::checks::CheckRecord;
-pub use self::whole::UnsplitShard;
+pub use self::unsplit::UnsplitShard;
 use self::wiped::Absence;
 
 /// Version of the document.

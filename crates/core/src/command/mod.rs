@@ -3,14 +3,14 @@
 //! Every replica applies a command alike. The command carries its time, and nothing in it depends
 //! on the node. `encoding.rs` has its bytes.
 
+mod change_log;
 mod encoding;
-mod history;
 mod split;
 mod txn;
 mod txn_step;
 
+pub use self::change_log::ChangeLogUpdate;
 pub use self::encoding::{DecodeError, Proposal, decode_outcomes, encode_outcomes};
-pub use self::history::ChangeLogUpdate;
 pub use self::split::{CopiedRow, Split};
 pub use self::txn::{
     Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,

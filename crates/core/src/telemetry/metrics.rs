@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use prometheus::core::{Collector, Desc};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, proto};
 
-use super::held::OpenResources;
-use super::kept::ExternalHistogram;
+use super::external::ExternalHistogram;
+use super::open_resources::OpenResources;
 use super::process::ProcessCollector;
 use super::timings::Timings;
 

@@ -27,7 +27,7 @@ mod send;
 pub(super) use self::receive::{IncomingTransfers, Transfer};
 pub(super) use self::send::OutgoingTransfers;
 
-use super::refusal::{PeerRejection, Reason};
+use super::rejection::{PeerRejection, Reason};
 
 /// Most transfers at a time, in each direction.
 const TRANSFERS_MAX: usize = 2;

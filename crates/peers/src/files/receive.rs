@@ -22,7 +22,7 @@ use crate::proto::raft::{
     Chunk, Complete, Done, FileInfo, FileList, SendFilesRequest, Wanted, send_files_request,
     send_files_response,
 };
-use crate::refusal::{PeerRejection, Reason};
+use crate::rejection::{PeerRejection, Reason};
 use crate::transport::Receiver;
 use crate::util::fs::{File, FileSystem};
 

@@ -9,7 +9,7 @@ use tonic::Status;
 use super::PeerService;
 use super::handshakes::{HANDSHAKE_TIMEOUT, Handshake};
 use crate::proto::raft::{ExchangeResponse, handshake_response};
-use crate::secured::TlsInfo;
+use crate::tls_info::TlsInfo;
 use crate::wire::{Io, Reader, Writer, greet};
 
 /// Silence after which a lane is closed. Its sender gives up much earlier.

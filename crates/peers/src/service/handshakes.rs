@@ -15,9 +15,9 @@ use crate::handshake::{Claim, ServerHandshake};
 use crate::proto::raft::{
     HandshakeRequest, HandshakeResponse, Proof, handshake_request, handshake_response,
 };
-use crate::refusal::{PeerRejection, Reason};
-use crate::secured::TlsInfo;
+use crate::rejection::{PeerRejection, Reason};
 use crate::sessions::Session;
+use crate::tls_info::TlsInfo;
 
 /// Most handshakes at a time.
 pub(super) const HANDSHAKES_MAX: usize = 64;

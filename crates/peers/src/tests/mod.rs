@@ -1,9 +1,9 @@
 //! Nodes over real loopback sockets. Each has a runtime of its own, which ends like a killed
 //! process.
 
+mod bootstrap;
 mod exchange;
 mod files;
-mod form;
 mod handshake;
 mod join;
 

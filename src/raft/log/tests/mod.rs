@@ -3,8 +3,8 @@
 
 mod callbacks;
 mod conformance;
+mod corruption;
 mod crash;
-mod damage;
 mod faults;
 mod machine;
 mod model;

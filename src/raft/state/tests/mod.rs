@@ -4,11 +4,11 @@
 //! openraft (`group`).
 
 mod apply;
+mod change_log;
 mod closed;
 mod commands;
 mod determinism;
 mod group;
-mod history;
 mod large_entries;
 mod restart;
 mod snapshots;
@@ -22,7 +22,7 @@ use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use self::history::{History, entry};
+use self::change_log::{History, entry};
 use super::super::types::{Entry, Outcomes, Payload, SnapshotMeta};
 use super::*;
 use crate::command::{Change, Command, Outcome, Proposal, TtlSeconds};

@@ -15,7 +15,7 @@
 //! A number is void only while the group has a majority without it. Otherwise no change could be
 //! committed, and the refusal says so.
 //!
-//! Callers: `node/damage`.
+//! Callers: `node/corruption`.
 
 use std::collections::BTreeSet;
 

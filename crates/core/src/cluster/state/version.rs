@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the cluster is founded | the newest that all founders speak, as soon as each has told |
 //! | a node joins that does not speak it | it is refused, by the same write that would admit it |
-//! | all nodes speak a newer one, and were up for an hour | that one (`node/controller/govern`) |
+//! | all nodes speak a newer one, and were up for an hour | that one (`node/controller/reconcile`) |
 //!
 //! Until the version grows, each node can go back to its program of before. Afterwards that program
 //! is refused. So operators can have it grow at their word only

@@ -10,7 +10,7 @@
 //! | engine | * | number (8); varint length, name |
 //! | checksum | 4 | CRC-32C of all before |
 //!
-//! Numbers are little-endian. The file is kept twice (`util/fs/twice`).
+//! Numbers are little-endian. The file is kept twice (`util/fs/mirrored`).
 
 use std::collections::BTreeMap;
 use std::io;

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::cache::BlockCache;
+use super::disk_space::DiskSpaceGuard;
 use super::open_files::OpenFiles;
-use super::room::DiskSpaceGuard;
 use super::settings::LsmOptions;
 use super::worker::Queue;
 use crate::storage::{Error, Result};

@@ -41,12 +41,12 @@
 //! at the same time leave the content of either. Calls block.
 
 mod memory;
+mod mirrored;
 mod operation;
 mod real;
 mod sealed;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
-mod twice;
 mod usage;
 
 use std::fmt;
@@ -57,10 +57,10 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 pub use memory::MemoryFileSystem;
+pub use mirrored::{DAMAGED, read_twice, replace_twice};
 pub use operation::Operation;
 pub use real::RealFileSystem;
 pub use sealed::{inspect_sealed, read_sealed, write_sealed};
-pub use twice::{DAMAGED, read_twice, replace_twice};
 pub use usage::{disk_usage, visit_usage};
 
 /// Opens, names and removes files. See the [module](self) for what survives a crash.

@@ -2,7 +2,7 @@
 //! the CRC-32C of the text in eight hexadecimal digits, and a line feed.
 //!
 //! Any pager can show them, and a flipped bit or a cut is found. Callers keep a few facts there
-//! that must not change unseen. They are kept twice (`twice`).
+//! that must not change unseen. They are kept twice (`mirrored`).
 
 use std::io;
 use std::path::Path;

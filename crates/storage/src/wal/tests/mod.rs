@@ -2,8 +2,8 @@
 //! a small log on the simulated disk, and the records that a visitor saw.
 
 mod contract;
+mod corruption;
 mod crash;
-mod damage;
 mod faults;
 mod model;
 mod threads;

@@ -5,15 +5,15 @@
 
 mod background;
 mod budgets;
+mod corruption;
 mod crash;
-mod damage;
 mod deleted_ranges;
 mod faults;
 mod fixtures;
 mod handles;
+mod interleavings;
 mod kill;
-mod life;
-mod orders;
+mod lifecycle;
 mod soak;
 
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
 //! The manifest on the simulated disk, with one file for each property. This file has the story
 //! that all of them tell: an engine that flushes, moves, merges and removes tables.
 
+mod corruption;
 mod crash;
-mod damage;
 mod faults;
-mod life;
+mod lifecycle;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 #![expect(clippy::cast_possible_truncation, reason = "tables of tests are small")]
 
 mod allocation;
-mod damage;
-mod life;
+mod corruption;
+mod lifecycle;
 mod model;
 
 use std::path::{Path, PathBuf};

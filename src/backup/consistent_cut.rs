@@ -35,7 +35,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::agent::{Agent, ShardCheckpoint};
-use super::question::BackupRequest;
+use super::rpc::BackupRequest;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::node::ShardRoute;

@@ -1,6 +1,6 @@
 //! Switches replicas when a node gets company, or is by itself again.
 //!
-//! The replicas of a node by itself decide alone (`raft/replica/alone`). When another node becomes
+//! The replicas of a node by itself decide alone (`raft/replica/standalone`). When another node becomes
 //! a member, each replica starts again with openraft, on the same log and state. When the last
 //! other node has left, each replica starts again alone. Clients wait for some milliseconds each
 //! time. Only a write that is waiting for the lock of a cross-shard transaction fails: it is

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use super::dial::{DialError, dial};
 use super::handshake::{Claim, Peer, check};
 use super::local::LocalPeer;
-use super::refusal::{PeerRejection, Reason};
+use super::rejection::{PeerRejection, Reason};
 use crate::cluster::{ClusterIdentity, MembershipState, NodeName};
 
 /// Longest wait between two rounds. The shortest is half of it.

@@ -1,5 +1,5 @@
 //! Holds back the writes of shards that this node leads, so that a backup or a read of several
-//! shards can be of one moment. `backup/cut` has the proof.
+//! shards can be of one moment. `backup/consistent_cut` has the proof.
 //!
 //! Held writes wait in the queues where they gather anyway. No caller notices more than the delay.
 
@@ -57,11 +57,11 @@ impl WriteBarrier {
 }
 
 impl Node {
-    /// Holds back the writes of `shards`; see [`hold`].
+    /// Holds back the writes of `shards`; see [`write_barrier`].
     ///
     /// # Errors
     ///
-    /// As [`hold`].
+    /// As [`write_barrier`].
     pub async fn hold(&self, shards: &[ShardId]) -> Result<Vec<WriteBarrier>> {
         let route = |shard: &ShardId| {
             let group = GroupId(shard.0);

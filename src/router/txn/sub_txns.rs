@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::slices::ShardMap;
+use super::super::shard_map::ShardMap;
 use crate::command::{
     OperationError, OperationResult, ParticipantResults, PrepareNumber, PreparedResult, Txn,
     TxnOutcome,

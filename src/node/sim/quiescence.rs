@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Shape};
 use super::run::simulate;
-use super::stories::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
+use super::scenarios::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::Replica;
 

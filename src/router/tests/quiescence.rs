@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
-use super::play::{Play, choices, random_shape, seeds};
+use super::harness::{Play, choices, random_shape, seeds};
 use super::*;
 use crate::node::sim::{self, simulate};
 

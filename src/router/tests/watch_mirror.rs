@@ -13,15 +13,15 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
+use super::harness::{self, always, choices, is_caught, limit, random_shape, seeds};
 use super::nodes::within;
-use super::play::{self, always, choices, is_caught, limit, random_shape, seeds};
 use super::*;
 use crate::command::{ChangeLogUpdate, Operation};
 use crate::injected_bugs::Bug;
 use crate::node::sim::{PATIENCE, simulate};
 use crate::state_machine::EventKind;
 
-type Play = play::Play<()>;
+type Play = harness::Play<()>;
 type Counts = BTreeMap<Key, u64>;
 
 fn count(value: &Value) -> u64 {

@@ -3,7 +3,7 @@
 
 use crate::cluster::Setup;
 use crate::nemesis;
-use crate::story::{run, run_wrong};
+use crate::scenario::{run, run_wrong};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_killed_loses_nothing() {

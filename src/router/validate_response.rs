@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use super::merge::Page;
 use super::query::{PageLimits, Query};
 use super::remote::{ReadRequest, ReadResponse, ReadResult, Step};
-use super::slices::ShardMap;
+use super::shard_map::ShardMap;
 use crate::state_machine::Changes;
 use crate::storage::{Direction, KeyRange};
 use crate::types::{Key, ShardId};

@@ -17,7 +17,7 @@ use tonic_types::StatusExt as _;
 use crate::PATIENCE;
 use crate::cluster::{Cluster, Setup};
 use crate::process::{admin, channel, free_port};
-use crate::story::TURN;
+use crate::scenario::TURN;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::NodeName;
 use crate::net::tls::{Stream, facts, is_of_node, key_of};
-use crate::refusal::{PeerRejection, Reason};
+use crate::rejection::{PeerRejection, Reason};
 
 /// The facts of a TLS connection to or from a node.
 #[derive(Clone, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Lets a group without writes sleep: openraft gets no ticks, and sends no heartbeats.
 //!
-//! The leader's node names its idle groups in one **pulse** to each other node (`node/pulse`). A
+//! The leader's node names its idle groups in one **pulse** to each other node (`node/coalesced_heartbeats`). A
 //! follower sleeps for as long as pulses name it. The leader sleeps for as long as all followers
 //! agree. Reads wake nobody: logs confirm them (`quorum.rs`).
 //!

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Shape};
 use super::run::simulate;
-use super::stories::{PATIENCE, shape};
+use super::scenarios::{PATIENCE, shape};
 use crate::raft::confirm_all;
 
 const GROUPS: u32 = 40;

@@ -5,8 +5,8 @@
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
+use super::harness::{always, put_text};
 use super::nodes::{Nodes, wide, within};
-use super::play::{always, put_text};
 use super::*;
 use crate::command::{
     Commit, CommitDecision, Condition, ParticipantResults, Predicate, Prepare, PrepareNumber, Txn,

@@ -41,7 +41,7 @@ use crate::client::Client;
 use crate::cluster::{Cluster, Setup};
 use crate::number;
 use crate::operator::Seen;
-use crate::story::TURN;
+use crate::scenario::TURN;
 use crate::watch::Distribution;
 
 /// The amount of work, unless the environment sets another.

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::cluster::{Cluster, Shape};
 use super::run::simulate;
-use super::stories::{GROUP, put, shape, wait};
+use super::scenarios::{GROUP, put, shape, wait};
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::util::fs::FileSystem as _;
 

@@ -1,5 +1,5 @@
 //! Pulses: one message to each node stands for the heartbeats of all idle groups.
-//! `raft/replica/sleep.rs` has the rules.
+//! `raft/replica/quiescence.rs` has the rules.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use super::super::Router;
 use super::super::gather::GatherResult;
 use super::super::remote::{Decisions, EncounteredLock, ReadRequest};
-use super::super::slices::ShardMap;
+use super::super::shard_map::ShardMap;
 use super::super::typed_read::Read;
 use crate::command::{CommitDecision, TxnId};
 use crate::error::{Error, Reason, Result};

@@ -1,7 +1,7 @@
 //! A replica that is alone in its group: it leads without an election, and its log decides.
 //!
 //! Log, state and commands are those of every other group. So the replica can go on with others at
-//! any time. It stops, and starts again with openraft on the same log and state (`node/alone`). It
+//! any time. It stops, and starts again with openraft on the same log and state (`node/standalone`). It
 //! can also go back.
 //!
 //! # How it begins
@@ -39,7 +39,7 @@ use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::committer::{Committers, Item};
 use crate::raft::encoding::entry_bytes;
-use crate::raft::holds::LockWaitQueue;
+use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::log::GroupLog;
 use crate::raft::queued::{QueuedCommands, count_stages, with_room};
 use crate::raft::state::{ReplicaState, StagedBatch};

@@ -15,7 +15,7 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, Setup};
-use crate::story::TURN;
+use crate::scenario::TURN;
 use crate::{PATIENCE, seconds, seed};
 
 /// The keys that writers fight for.
