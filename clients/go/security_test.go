@@ -191,7 +191,7 @@ func TestTokenIsNotSentWhereOthersCanReadIt(t *testing.T) {
 	directory := fill(t, t.TempDir(), map[string]string{"token": testToken})
 	_, err := New(Config{Endpoints: []string{"kv.invalid:1"}, Security: directory})
 	mustBe(t, err, ErrInvalidArgument)
-	if text := err.Error(); !strings.Contains(text, "write https://kv.invalid:1") || strings.Contains(text, testToken) {
+	if text := err.Error(); !strings.Contains(text, "use https://kv.invalid:1") || strings.Contains(text, testToken) {
 		t.Error(err)
 	}
 	// The ring may name such a leader, which is not even opened.

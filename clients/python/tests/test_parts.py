@@ -156,7 +156,7 @@ def test_endpoints_are_understood(given: str | list[str], addresses: list[tuple[
     "given", ["n1", "n1:port", "n1:99999", "ftp://n1:1", "http://n1:1/path", "http://u@n1:1", "", ":9090", "a:1,,b:2"]
 )
 def test_an_endpoint_that_is_not_understood_is_named(given: str) -> None:
-    with pytest.raises(ValueError, match=r"write http://host:port"):
+    with pytest.raises(ValueError, match=r"use http://host:port"):
         Client(given)
 
 
