@@ -1,19 +1,30 @@
-//! kvstore: a distributed, persistent key/value store for JSON documents, gRPC first.
+//! kvstore is a distributed, persistent key/value store for JSON documents: hash-sharded multi-Raft
+//! over a shared write-ahead log and LSM engines, with gRPC and REST APIs.
 //!
-//! The layers, from the outside in:
+//! # Modules for users
 //!
-//! | module | job |
+//! | module | use it to |
+//! |---|---|
+//! | [`proto`] | call the gRPC API with the generated messages and clients |
+//! | [`net`] | connect to a cluster with TLS, failover and retries |
+//! | [`server`], [`config`] | run a node inside another program |
+//! | [`storage`], [`wal`], [`util`] | embed a storage engine or the write-ahead log |
+//!
+//! # Internal modules
+//!
+//! The other modules are the server's layers. Items that a release has made public keep compiling,
+//! but they are not designed for use outside this workspace, and new internals are private or
+//! hidden. ARCHITECTURE.md follows a write through these layers, from the outside in:
+//!
+//! | module | purpose |
 //! |---|---|
 //! | `api` | gRPC and REST |
-//! | `access` | decides who may do what |
-//! | `router` | finds the shard of a key |
-//! | `shard` | one slice of the keys |
-//! | `node` | this node's replicas, and the way to the one that leads |
-//! | `raft` | one replica: its log and its state; `peers` connects it with the others |
-//! | `state_machine` | turns commands into rows |
-//! | `storage` | engines, in a crate of their own |
-//!
-//! ARCHITECTURE.md follows a Put and a Get through them.
+//! | `access` | authentication and authorization |
+//! | `router` | routes keys to shards, and coordinates cross-shard reads and transactions |
+//! | `shard` | proposals and reads of one shard |
+//! | `node` | this node's replicas, and the routes to shard leaders |
+//! | `raft` | one replica with its log and state; `peers` connects it to the other replicas |
+//! | `state_machine` | applies commands to a storage engine |
 
 pub mod api;
 pub mod backup;
