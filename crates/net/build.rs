@@ -1,6 +1,6 @@
-//! Compiles the top-level `proto/` into Rust: messages and gRPC traits (tonic), proto3 JSON (pbjson),
-//! the REST router and OpenAPI document (rest_over_grpc), and the descriptor set for reflection.
-//! protox parses the files, so `protoc` is not needed.
+//! Compiles the top-level `proto/` into Rust: messages and gRPC traits (tonic), proto3 JSON
+//! (pbjson), the REST router and OpenAPI document (rest_over_grpc), and the descriptor set for
+//! reflection. protox parses the files, so `protoc` is not needed.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -11,14 +11,15 @@ mod openapi;
 
 const PROTO: &str = "../../proto";
 
-/// Public files: in reflection, REST and the clients. The last one has the details of errors, which tools look up by name when they show them.
+/// Public proto files, which reflection, REST and the clients expose. The last file defines the
+/// error details, which tools look up by name to display them.
 const PUBLIC: [&str; 3] =
     ["kvstore/v1/kv.proto", "kvstore/admin/v1/admin.proto", "google/rpc/error_details.proto"];
 
-/// The packages with paths in REST.
+/// The packages that have REST routes.
 const PACKAGES: [&str; 2] = ["kvstore.v1", "kvstore.admin.v1"];
 
-/// Spoken between nodes only, and to a collector of traces.
+/// Protocols used only between nodes and for exporting traces.
 const PRIVATE: [&str; 2] =
     ["kvstore/raft/v1/raft.proto", "opentelemetry/proto/collector/trace/v1/trace_service.proto"];
 
@@ -47,9 +48,10 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     pbjson_build::Builder::new()
         .register_descriptors(&descriptors)?
-        // Else `{"deleted": false}` and `"items": []` vanish from answers. Unknown fields stay errors.
+        // Otherwise `{"deleted": false}` and `"items": []` are omitted from responses. Unknown
+        // fields are still errors.
         .emit_fields()
-        // Never in REST, and google.protobuf.Any has no JSON form here.
+        // Sessions are not exposed over REST, and google.protobuf.Any has no JSON form here.
         .exclude([".kvstore.v1.SessionRequest", ".kvstore.v1.SessionResponse"])
         .build(&PACKAGES.map(|package| format!(".{package}")))?;
 

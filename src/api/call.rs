@@ -1,4 +1,4 @@
-//! The deadline and the caller of a call.
+//! Per-request context: the deadline and the authenticated caller.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,50 +17,51 @@ use crate::types::{RequestId, RequestLimits};
 /// The header that carries a deadline, in gRPC and in REST alike.
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 
-/// Our timer fires this much earlier than the caller's. The caller then gets our answer, which
-/// tells whether a write was applied.
+/// The server's deadline expires this much earlier than the client's, so that the client receives
+/// our response, which says whether a write was applied.
 const MARGIN: Duration = Duration::from_millis(2);
 
-/// Beginning of the request ids that stand for those of users.
+/// Prefix of the request ids that are derived from a user name and the user's own id.
 const OWN_ID: char = '\u{1}';
 
-/// When a call must be answered, and who gets the answer.
+/// The deadline and caller of a request.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
     /// The time at which every wait of the call ends.
     pub(super) deadline: Instant,
-    /// True if the caller set the deadline. Streams have no deadline of their own.
+    /// True if the client set the deadline. Streams have no default deadline.
     pub(super) asked: bool,
-    /// The caller with its rights.
+    /// The caller and its permissions.
     pub(super) caller: Caller,
 }
 
 impl Call {
-    /// Reads the deadline from the request's headers. Uses the default without a legible one.
+    /// Reads the deadline from the request headers. Uses the default if the header is missing or
+    /// invalid.
     pub(super) fn new(caller: Caller, headers: &HeaderMap, limits: &RequestLimits) -> Self {
         let asked =
             headers.get(TIMEOUT_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?));
         Self::within(caller, asked, limits)
     }
 
-    /// Uses the deadline that the caller asked for, or the default one.
+    /// Uses the timeout that the client requested, or the default.
     pub(super) fn within(caller: Caller, asked: Option<Duration>, limits: &RequestLimits) -> Self {
         let timeout = asked.unwrap_or(limits.deadline_default).min(limits.deadline_max);
         let timeout = timeout.saturating_sub(MARGIN.min(timeout / 4));
         Self { deadline: Instant::now() + timeout, asked: asked.is_some(), caller }
     }
 
-    /// Reads the request id of a write.
+    /// Validates the request id of a write and scopes it to the user.
     ///
-    /// The ids of each user are apart from all others. A user could otherwise repeat the write of
-    /// another one, get its answer, and lose the own write. Callers who are no users share the ids
-    /// as they are.
+    /// Each user has a separate id namespace. Otherwise a write that reused another user's id would
+    /// be treated as a retry: it would receive the other user's response and would not be applied.
+    /// Callers that are not users share one namespace.
     pub(super) fn request_id(&self, text: Option<&str>) -> Result<Option<RequestId>> {
         let id = validate::request_id(text)?;
         let user = if self.caller.is_user() { self.caller.name() } else { None };
         Ok(match (id, user) {
             (Some(id), Some(user)) => Some(own_id(user, &id)),
-            // Nobody else may use the form of a user's id.
+            // Other callers must not be able to forge a user-scoped id.
             (Some(id), None) if self.caller.name().is_some() && id.as_str().starts_with(OWN_ID) => {
                 Some(own_id("", &id))
             }
@@ -70,17 +71,17 @@ impl Call {
 }
 
 fn own_id(user: &str, id: &RequestId) -> RequestId {
-    // No name of a user has a zero.
+    // User names cannot contain a zero byte, so the separator is unambiguous.
     let hash = Sha256::new().chain_update(user).chain_update([0]).chain_update(id.as_bytes());
     let text = format!("{OWN_ID}{}", URL_SAFE_NO_PAD.encode(hash.finalize()));
     RequestId::new(&text).expect("a hash is short enough")
 }
 
-/// Returns the caller that the gate has found for a request.
+/// Returns the caller that the authentication middleware attached to a request.
 pub(super) fn caller(extensions: &Extensions) -> Caller {
     match extensions.get::<Caller>() {
         Some(caller) => caller.clone(),
-        // A request that has passed no gate gets in on an open node only.
+        // A request that bypassed the middleware gets access only if authentication is disabled.
         None if extensions.get::<Arc<Connection>>().is_some_and(|it| it.is_guarded) => {
             Caller::nobody()
         }
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn request_ids_of_users_are_apart() {
+    fn request_ids_are_scoped_per_user() {
         let id = |caller: Caller, text: &str| {
             let call = Call::within(caller, None, &RequestLimits::default());
             call.request_id(Some(text)).expect("legal").expect("there is one")
@@ -131,11 +132,11 @@ mod tests {
         assert_ne!(id(Caller::nobody(), "\u{1}x").as_str(), "\u{1}x");
         let x = RequestId::new("x").expect("legal");
         assert_ne!(own_id("ada", &x), own_id("bob", &x));
-        assert_eq!(own_id("ada", &x), own_id("ada", &x), "a repeat has the same");
+        assert_eq!(own_id("ada", &x), own_id("ada", &x), "a retry gets the same id");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_deadline_is_cut_and_ends_before_the_transports() {
+    async fn deadline_is_capped_and_expires_before_the_transport_deadline() {
         let limits =
             RequestLimits { deadline_max: Duration::from_secs(10), ..RequestLimits::default() };
         let call = Call::within(Caller::OPEN, Some(Duration::from_hours(1)), &limits);

@@ -1,9 +1,9 @@
-//! One function for each reader of security: users and roles, credentials, certificates, and the
-//! tokens and keys of an issuer. They are for fuzzers (`fuzz/`), and for the tests here, which run
-//! their seeds. Built only for those.
+//! Fuzz targets for the security-related parsers: the access document, credentials, certificates,
+//! JWTs and JWT issuer keys. Compiled only for the fuzzers (`fuzz/`) and for the tests here, which
+//! run the seed corpus.
 //!
-//! Each function takes any bytes and holds the reader to this: it does not panic, and nobody gets
-//! in who shows anything but a credential.
+//! Each target accepts arbitrary bytes, and checks that the parser does not panic and that only a
+//! valid credential authenticates.
 
 use std::sync::LazyLock;
 
@@ -20,7 +20,7 @@ use crate::access::{
 use crate::net::tls::facts;
 use crate::util::time::{Clock as _, SystemClock};
 
-/// A function of this module.
+/// A fuzz target.
 pub type Target = fn(&[u8]);
 
 /// All targets by name, as in `fuzz/`.
@@ -36,22 +36,22 @@ pub const TARGETS: [(&str, Target); 5] = [
 pub fn access_document(data: &[u8]) {
     let Ok(document) = Document::from_json(data) else { return };
     let again = Document::from_json(document.to_json().as_bytes());
-    assert_eq!(again.as_ref(), Ok(&document), "it reads as it was written");
+    assert_eq!(again.as_ref(), Ok(&document), "the document round-trips");
     let access = Access::default();
     access.follow(Some(&document));
     let nobody = access.identify(&CONNECTION, None, SystemClock.now()).expect("it is anonymous");
     let is_admin = allow(&nobody, Permission::Admin).is_ok();
-    assert!(!is_admin || document.users.contains_key("anonymous"), "nobody gave it that right");
+    assert!(!is_admin || document.users.contains_key("anonymous"), "anonymous is an admin without a grant");
 }
 
-/// The names and times of a certificate that a caller shows.
+/// The names and validity period of a client certificate.
 pub fn certificate(data: &[u8]) {
     let Ok(facts) = facts(&CertificateDer::from(data)) else { return };
     assert!(facts.made() >= facts.begins);
     assert!(facts.names.iter().all(|name| name.contains(':')));
 }
 
-/// The header `authorization`, on a node with one token and one secret.
+/// The `authorization` header, on a node with one token and one secret.
 pub fn credential(data: &[u8]) {
     let Ok(value) = HeaderValue::from_bytes(data) else { return };
     let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value)]);
@@ -66,15 +66,15 @@ pub fn credential(data: &[u8]) {
     assert!(!is_right || texts.any(|text| has(&text, &TOKEN) || has(&text, &PROOF)));
 }
 
-/// The keys of an issuer, of which one may have signed a token.
+/// A JWT issuer's key set, which may contain the key that signed a fixed token.
 pub fn issuer_keys(data: &[u8]) {
     let Some(access) = trusting(data) else { return };
     let found = access.identify(&CONNECTION, Some(JWT), SystemClock.now());
     let has_key = data.windows(KEY.len()).any(|part| part == KEY.as_bytes());
-    assert!(has_key || data.contains(&b'\\') || found.is_err(), "another key signed it");
+    assert!(has_key || data.contains(&b'\\') || found.is_err(), "accepted a token without its signing key");
 }
 
-/// A token, on a node with one issuer.
+/// A JWT, on a node that trusts one issuer.
 pub fn jwt(data: &[u8]) {
     static ISSUED: LazyLock<Access> =
         LazyLock::new(|| trusting(ISSUER_KEYS.as_bytes()).expect("a key"));
@@ -83,7 +83,7 @@ pub fn jwt(data: &[u8]) {
     assert_eq!(found.is_ok(), token == JWT, "{token:?}");
 }
 
-/// A node that takes the tokens that one of `keys` has signed.
+/// Returns an `Access` that accepts JWTs signed by one of `keys`.
 fn trusting(keys: &[u8]) -> Option<Access> {
     let [name, audience, roles_claim] = ["i", "a", "roles"].map(str::to_owned);
     let keys = IssuerKeys::new(Issuer { name, audience, roles_claim }, keys).ok()?;
@@ -93,16 +93,16 @@ fn trusting(keys: &[u8]) -> Option<Access> {
     Some(access)
 }
 
-/// A token that lasts for thousands of years. Nobody has kept the private key.
+/// A JWT that is valid for thousands of years. Its private key was discarded.
 const JWT: &str = "eyJhbGciOiJFZERTQSIsImtpZCI6ImEifQ.\
     eyJpc3MiOiJpIiwiYXVkIjoiYSIsInN1YiI6ImFkYSIsImV4cCI6OTk5OTk5OTk5OTksInJvbGVzIjpbInJlYWRlciJdfQ.\
     g3RXsPBpTrtl8hkP_yjr066vGepBFuDgiVcZsBacgd27hhakpD4RyM0s2y8JEeJP6Ov6Jcj2sdujtcTdXpsoAA";
 
-/// The public key of that token, and the set with it.
+/// The public key of that JWT, and a key set that contains it.
 const KEY: &str = "nqWcWKgRy7hGv6K0vUcB2SROzb6yv2SL9T-CntFbo54";
 const ISSUER_KEYS: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"a","x":"nqWcWKgRy7hGv6K0vUcB2SROzb6yv2SL9T-CntFbo54"}]}"#;
 
-/// The key of the connection that all of them come over.
+/// The TLS channel binding of the connection that all targets use.
 const CHANNEL: [u8; 32] = [7; 32];
 
 static CONNECTION: LazyLock<Connection> = LazyLock::new(|| {

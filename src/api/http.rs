@@ -1,5 +1,5 @@
-//! The HTTP port: REST, gRPC-Web, gRPC, the actuator, the console and the OpenAPI document, one
-//! router behind the rules for browsers.
+//! The HTTP port. A single router serves REST, gRPC-Web, gRPC, the actuator, the console and the
+//! OpenAPI document, behind CORS and cross-origin protection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +24,11 @@ use super::rest::console;
 use crate::config;
 use crate::proto::OPENAPI;
 
-/// How long a browser may keep the answer to a preflight.
+/// How long a browser may cache a preflight response.
 const PREFLIGHT_KEPT: Duration = Duration::from_hours(1);
 
-/// The service of the HTTP port, from which each connection gets its own. Cheap to clone.
+/// The service stack of the HTTP port, from which a service is created for each connection. Cheap
+/// to clone.
 #[derive(Clone)]
 pub struct Web {
     service: Cors<AuthService<Admission<Routes>>>,
@@ -35,8 +36,8 @@ pub struct Web {
 }
 
 impl Web {
-    /// Serves `router` behind `gate`. `cors` has the pages that may use it, and `host` is the
-    /// node's own name.
+    /// Serves `router` behind the authentication layer `gate`. `cors` lists the allowed origins,
+    /// and `host` is the node's own host name.
     pub fn new(
         router: Router,
         gate: &AuthLayer,
@@ -45,13 +46,14 @@ impl Web {
         host: &str,
     ) -> Self {
         let admission = AdmissionLayer(Arc::clone(in_flight));
-        // Pages can read a refusal, and callers who are refused take no place.
+        // CORS is outermost so that pages can read error responses. Authentication precedes
+        // admission so that rejected clients do not use up permits.
         let service = admission.layer(Routes::from(router).prepare());
         let service = cors_layer(&cors.origins).layer(gate.layer(service));
         Self { service, guard: Arc::new(OriginPolicy::new(cors, host)) }
     }
 
-    /// The service of one connection.
+    /// Returns the service for one connection.
     pub fn connection(
         &self,
         on_loopback: bool,
@@ -62,8 +64,8 @@ impl Web {
 
 /// Everything that the HTTP port serves.
 pub fn http_router(api: &Api, grpc: Routes, actuator: Router) -> Router {
-    // The gRPC-Web layer comes before the fallback: it would also answer plain HTTP/1.1 requests,
-    // which belong to REST.
+    // Add the gRPC-Web layer before the fallback, because it would otherwise also handle plain
+    // HTTP/1.1 requests, which belong to REST.
     let rest = Rest::new(api.clone());
     grpc.into_axum_router()
         .layer(GrpcWebLayer::new())
@@ -77,12 +79,12 @@ async fn openapi() -> axum::response::Response {
     ([(header::CONTENT_TYPE, "application/json")], OPENAPI).into_response()
 }
 
-/// Browsers may call from `origins`; `*` is every page.
+/// Allows cross-origin requests from `origins`, where `*` allows any origin.
 fn cors_layer(origins: &[String]) -> CorsLayer {
     let origins = if origins.iter().any(|origin| origin == "*") {
         AllowOrigin::any()
     } else {
-        // The configuration has checked the origins.
+        // The origins were validated with the configuration.
         AllowOrigin::list(origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok()))
     };
     let name = HeaderName::from_static;

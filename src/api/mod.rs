@@ -1,18 +1,20 @@
-//! The public surface: decodes, validates, sets the deadline, calls the router, encodes. Only this
-//! module knows the status codes of gRPC and HTTP.
+//! The public API. It decodes and validates requests, sets their deadline, calls the router and
+//! encodes the responses. This is the only module that deals with gRPC and HTTP status codes.
 //!
-//! Every operation is one function of [`Api`] (`kv`), over the protobuf messages. The transports
-//! are thin: `grpc` and `session` (tonic), `rest` (with `transcode`, whose paths are generated from
-//! the annotations), `documents` (JSON as it is) and `admin`. So gRPC, gRPC-Web and REST cannot
-//! differ in what they allow or answer.
+//! * `kv`: each key/value operation, as one method of [`Api`] over the protobuf messages.
+//! * `grpc` and `rest`: thin transports over those methods, so gRPC, gRPC-Web and REST cannot
+//!   differ in what they allow or return. Most REST routes are generated from the proto
+//!   annotations.
+//! * `admin`: the admin service.
+//! * `actuator`: health, build information and metrics.
+//! * `middleware`: tracing, authentication and admission control, which run before all handlers.
 //!
-//! `gate` stands in front of all of it and finds out who calls. Each operation asks
-//! [`allow`](crate::access::allow), and gets the router only for its answer. Before it, `traced`
-//! gives each call its id.
+//! Each operation calls [`allow`](crate::access::allow), and can access the router only with the
+//! grant that it returns.
 //!
-//! Both transports read the deadline from `grpc-timeout`, and cut it to
-//! `kvstore.limits.deadline-max`. hyper drops a handler whose client has left. That loses nothing,
-//! because a shard owns its writes.
+//! Both transports read the deadline from `grpc-timeout` and cap it at
+//! `kvstore.limits.deadline-max`. hyper drops a handler when its client disconnects. This is safe,
+//! because a proposed write is owned by its shard.
 
 pub mod actuator;
 mod admin;
@@ -58,27 +60,27 @@ use crate::telemetry::{Metrics, SlowList};
 use crate::types::RequestLimits;
 use crate::util::time::{Clock as _, SystemClock};
 
-/// The path that stores documents as they are. Error messages point to it.
+/// The REST path that stores plain JSON documents. Error messages refer to it.
 pub(crate) const DOCUMENT_PATH: &str = "/api/v1/json/{key}";
 
-/// Facts about the node that the public API needs.
+/// Information about the node that the public API needs.
 pub struct NodeContext {
     /// The node's id.
     pub id: String,
-    /// Tells how long the node has been up.
+    /// When the node started.
     pub started: tokio::time::Instant,
-    /// Sizes of the environment that all shards share.
+    /// The storage environment shared by all shards, for size statistics.
     pub environment: Arc<dyn crate::storage::Environment>,
-    /// The directory that holds all that the node stores; `None` when it stores nothing.
+    /// The data directory, or `None` if the node stores nothing on disk.
     pub data: Option<std::path::PathBuf>,
     /// The users of the cluster.
     pub access: Arc<Access>,
-    /// Calls that take so long or longer get a line in the log; `None`: none does.
+    /// Calls that take at least this long are logged. `None` disables slow call logging.
     pub slow: Option<Duration>,
 }
 
 impl NodeContext {
-    /// Bytes on disk of all that the node stores. Blocks.
+    /// Returns the disk usage of the data directory. Blocks.
     fn disk_bytes(&self) -> u64 {
         self.data.as_deref().map_or(0, crate::util::fs::disk_usage)
     }
@@ -98,13 +100,13 @@ struct Inner {
     cluster: Arc<dyn ClusterAdmin>,
     serving: AtomicBool,
     stopping: CancellationToken,
-    /// Places of those who wait for changes.
+    /// Limits concurrent Watch and Poll calls.
     watchers: Arc<Semaphore>,
 }
 
 impl Api {
-    /// Creates an API over `router`, for a node of `cluster`. It serves until `stopping` is
-    /// cancelled: sessions then end, other calls finish.
+    /// Creates the API over `router` for a node of `cluster`. When `stopping` is cancelled,
+    /// sessions end and other calls run to completion.
     pub fn new(
         router: Router,
         limits: RequestLimits,
@@ -130,22 +132,23 @@ impl Api {
         }))
     }
 
-    /// Refuses all further calls. The node calls this just before storage closes.
+    /// Rejects all further calls. The node calls this just before it closes storage.
     pub fn close(&self) {
         self.0.serving.store(false, Ordering::Release);
     }
 
-    /// Returns the layer that finds out who calls. It stands in front of every service.
+    /// Returns the authentication layer, which wraps every service.
     pub fn gate(&self) -> AuthLayer {
         AuthLayer::new(Arc::clone(&self.0.node.access), Arc::clone(&self.0.audit))
     }
 
-    /// The router, for a call that was allowed. There is no other way to it.
+    /// Returns the router. This is the only way to access it, so every call must be authorized
+    /// first.
     fn router(&self, granted: Grant) -> &Router {
         self.0.router.open(granted)
     }
 
-    /// Counts `stream` as one over `transport` until it is dropped.
+    /// Counts `stream` in the open streams metric of `transport` until it is dropped.
     fn counted<S: Stream>(
         &self,
         transport: &'static str,
@@ -155,7 +158,7 @@ impl Api {
         stream.inspect(move |_| _ = &open)
     }
 
-    /// Looks a caller up anew if its rights may have changed.
+    /// Reauthenticates a caller if its permissions may have changed.
     fn renew(&self, caller: &mut Caller) -> Result<()> {
         self.0.node.access.renew(caller, || SystemClock.now())
     }

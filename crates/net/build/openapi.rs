@@ -1,5 +1,6 @@
-//! Completes the generated OpenAPI document: summaries and descriptions from the comments in `proto/`, and what `openapi.json` beside this
-//! file has: names of operations, tags, servers, and the paths that are not transcoded.
+//! Completes the generated OpenAPI document. Summaries and descriptions come from the comments in
+//! `proto/`. Operation names, tags, servers and the paths that are not transcoded come from
+//! `openapi.json` in this directory.
 
 use std::collections::{HashMap, HashSet};
 use std::error::Error;
@@ -10,10 +11,10 @@ use serde_json::{Map, Value, json};
 
 use crate::PACKAGES;
 
-/// The services whose methods have paths.
+/// The services whose methods have REST routes.
 const SERVICES: [&str; 2] = ["KvService", "AdminService"];
 
-/// Fields that stand in the path, and not in the body.
+/// Fields that are passed in the URL path instead of the body.
 const IN_PATH: [(&str, &str); 4] = [
     ("kvstore.v1.PutRequest", "key"),
     ("kvstore.admin.v1.SetRoleRequest", "name"),
@@ -21,10 +22,10 @@ const IN_PATH: [(&str, &str); 4] = [
     ("kvstore.admin.v1.AddTokenRequest", "user"),
 ];
 
-/// Paths under this prefix repeat those of `/api/v1/kv`, without its fixed words.
+/// Paths under this prefix mirror those of `/api/v1/kv`, but have no reserved key names.
 const KEYS_PREFIX: &str = "/api/v1/keys/";
 
-/// Field numbers of `descriptor.proto`, of which the paths of comments are made.
+/// Field numbers in `descriptor.proto`, which make up the source location paths of comments.
 const FILE_MESSAGES: i32 = 4;
 const FILE_SERVICES: i32 = 6;
 const MESSAGE_FIELDS: i32 = 2;
@@ -33,17 +34,17 @@ const SERVICE_METHODS: i32 = 2;
 /// Comments by name: `PutRequest`, `PutRequest.ttl`, `KvService.Put`. No two packages share a name.
 struct Comments {
     texts: HashMap<String, String>,
-    /// The name of each method's request, by the method's name.
+    /// Request message names by method name.
     requests: HashMap<String, String>,
 }
 
-/// The part that is written by hand.
+/// The part of the document that is not generated.
 const WRITTEN: &str = include_str!("openapi.json");
 
-/// Headers that paths of a key take, by their names in `components.parameters`.
+/// Conditional headers that single-key paths accept, as named in `components.parameters`.
 const CONDITIONS: [&str; 2] = ["IfMatch", "IfNoneMatch"];
 
-/// Makes one document of the `generated` ones, of which each describes a package.
+/// Merges the `generated` documents, one per package, into a single document.
 #[doc(hidden)]
 pub(crate) fn complete(
     generated: &[String],
@@ -67,7 +68,7 @@ pub(crate) fn complete(
         let mut names = HashSet::new();
         for (method, operation) in object(methods)?.iter_mut() {
             describe_operation(path, operation, &operations, &comments)?;
-            // One operation may take several methods, and each needs a name.
+            // An operation may be bound to several HTTP methods, and each needs a unique id.
             let name = operation["operationId"].as_str().unwrap_or_default().to_owned();
             if names.contains(&name) {
                 operation["operationId"] = format!("{name}By{}", method.to_uppercase()).into();
@@ -97,7 +98,7 @@ pub(crate) fn complete(
     Ok(serde_json::to_string(&document)?)
 }
 
-/// The document with schemas named as their messages are, without the package.
+/// Returns the document with the package prefix removed from schema names.
 fn short_names(document: &Value) -> Result<Value, Box<dyn Error>> {
     let mut text = serde_json::to_string(document)?;
     for package in PACKAGES.into_iter().chain(["google.rpc"]) {
@@ -160,7 +161,7 @@ fn describe_schema(name: &str, schema: &mut Value, comments: &Comments) {
         {
             property.insert("description".to_owned(), text.into());
         }
-        // protobuf's double carries counts as well, which are whole numbers in JSON.
+        // Counts are declared as protobuf doubles too, but are integers in JSON.
         if !field.ends_with("Seconds") {
             count(property);
             property.get_mut("additionalProperties").map(count);
@@ -168,7 +169,7 @@ fn describe_schema(name: &str, schema: &mut Value, comments: &Comments) {
     }
 }
 
-/// Makes a whole number of a schema that is a double.
+/// Changes a schema of type double to an integer schema.
 fn count(schema: &mut Value) {
     if schema["format"] == "double" {
         schema["type"] = "integer".into();
@@ -204,7 +205,7 @@ impl Comments {
     }
 }
 
-/// The name of what a comment's path points to; fields by their JSON name.
+/// Returns the name of the item at a source location path. Fields use their JSON name.
 fn name_of(file: &FileDescriptorProto, path: &[i32]) -> Option<String> {
     let at = |index: &i32| usize::try_from(*index).ok();
     match path {
@@ -233,5 +234,5 @@ fn one_line(comment: &str) -> String {
 }
 
 fn object(value: &mut Value) -> Result<&mut Map<String, Value>, Box<dyn Error>> {
-    value.as_object_mut().ok_or_else(|| "the generated document has another shape".into())
+    value.as_object_mut().ok_or_else(|| "expected a JSON object in the OpenAPI document".into())
 }

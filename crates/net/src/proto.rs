@@ -1,8 +1,8 @@
 //! The generated protobuf API: messages, gRPC services, proto3 JSON, the REST router, and their
-//! descriptions.
+//! descriptors.
 //!
-//! The source is `proto/`, and `build.rs` generates all of it. Modules follow the packages, because
-//! the generated REST router names its messages so. The rest of the crate uses the short names
+//! `build.rs` generates all of it from `proto/`. The modules mirror the protobuf packages, because
+//! the generated REST router refers to messages by those paths. Other code uses the short names
 //! [`v1`], [`admin`], [`raft`] and [`otlp`].
 
 mod codec;
@@ -41,7 +41,7 @@ mod kvstore {
     }
 }
 
-/// The part of OTLP that sends traces to a collector.
+/// The subset of OTLP needed to export traces.
 #[allow(
     missing_docs,
     unreachable_pub,
@@ -69,7 +69,7 @@ pub mod rest {
     include!(concat!(env!("OUT_DIR"), "/transcoder.rest.rs"));
 }
 
-/// All public files with their imports, encoded, for reflection.
+/// The encoded descriptors of all public proto files and their imports, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// The OpenAPI 3.1 document of the REST surface.
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_peers_say_to_each_other_is_in_nothing_that_is_public() {
+    fn peer_protocol_is_absent_from_public_descriptors_and_openapi() {
         let words = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         for public in [words(DESCRIPTORS), OPENAPI.to_owned()] {
             assert!(public.contains("PutRequest"));

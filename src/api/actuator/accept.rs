@@ -1,22 +1,22 @@
-//! Chooses among media types by a caller's `Accept` header (RFC 9110, section 12.5.1).
+//! Content negotiation based on the `Accept` header (RFC 9110, section 12.5.1).
 
 use http::{HeaderMap, header};
 
-/// A caller's weight of a type: `q` in thousandths.
+/// The quality value `q` of a media range, in thousandths.
 type Quality = u16;
 
 const QUALITY_MAX: Quality = 1000;
 
-/// Returns the type in `offered` that the `Accept` header prefers: by weight, then by how exactly
-/// it is named, then by the order offered. Returns the first type when none is acceptable: a body
-/// in another type helps more than none.
+/// Returns the type in `offered` that the `Accept` header prefers: by quality, then by specificity,
+/// then by the order offered. Returns the first type if none is acceptable, because a body in
+/// another format is more useful than no body.
 pub(super) fn choose(headers: &HeaderMap, offered: &[&'static str]) -> &'static str {
     let lines = || headers.get_all(header::ACCEPT).iter().filter_map(|line| line.to_str().ok());
     let mut best = (0, 0, offered[0]);
     for &media_type in offered {
         let ranges = lines().flat_map(|line| line.split(',')).filter_map(parse);
-        // The most exact range speaks for a type: `text/*;q=0.1, text/plain` takes text/plain
-        // fully.
+        // The most specific range determines the quality: `text/*;q=0.1, text/plain` gives
+        // text/plain a quality of 1.
         let fitting =
             ranges.filter_map(|(range, quality)| Some((exactness(range, media_type)?, quality)));
         if let Some((exactness, quality)) = fitting.max()
@@ -40,8 +40,8 @@ fn parse(range: &str) -> Option<(&str, Quality)> {
     Some((name, (weight * f32::from(QUALITY_MAX)).round() as Quality))
 }
 
-/// Returns how exactly `range` names `media_type`: 3 fully, 2 by its first half, 1 as anything.
-/// `None` when it does not match.
+/// Returns how specifically `range` matches `media_type`: 3 for an exact match, 2 for `type/*` and
+/// 1 for `*/*`. Returns `None` if it does not match.
 fn exactness(range: &str, media_type: &str) -> Option<u8> {
     let media_type = media_type.split(';').next().unwrap_or(media_type);
     if range == "*/*" {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_liked_type_wins_then_the_best_named_then_the_first() {
+    fn media_type_is_chosen_by_quality_then_specificity_then_order() {
         for (accept, expected) in [
             ("*/*", OFFERED[0]),
             ("", OFFERED[0]),

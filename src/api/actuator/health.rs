@@ -1,4 +1,4 @@
-//! `/actuator/health`: the components of [`Health`] as Spring writes them.
+//! `/actuator/health`: the components of [`Health`] in Spring Boot's format.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use serde_json::{Map, Value};
 use super::Answer;
 use crate::telemetry::{ComponentHealth, Health, Status};
 
-/// Groups in the answer of `/actuator/health`. Each can be asked for its status alone.
+/// Health groups listed by `/actuator/health`. Each can also be queried for just its status.
 const GROUPS: [&str; 2] = ["liveness", "readiness"];
 
-/// A component; `status` stands first.
+/// The JSON form of a component. `status` is serialized first.
 #[derive(Serialize)]
 struct Document<'a> {
     status: &'static str,
@@ -41,7 +41,7 @@ pub(super) fn whole(health: &Health) -> Answer {
     Answer::health(whole.status, &Document { groups: &GROUPS, ..Document::new(&whole) })
 }
 
-/// Returns the component at `names`, from the outside in.
+/// Returns the component at the path `names`, outermost first.
 pub(super) fn component(health: &Health, names: &[String]) -> Answer {
     let whole = health.overall();
     match whole.at(names.iter().map(String::as_str)) {

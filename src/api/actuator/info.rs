@@ -1,20 +1,21 @@
-//! `/actuator/info` describes the running program. `build`, `git`, `os` and `process` are Spring's
-//! members. `rust` takes the place of Spring's `java`. `node` and `limits` are this program's own.
+//! `/actuator/info` describes the running binary. The fields `build`, `git`, `os` and `process`
+//! follow Spring Boot, `rust` replaces Spring's `java`, and `node` and `limits` are specific to
+//! kvstore.
 
 use serde_json::{Value, json};
 
 use crate::types::RequestLimits;
 
-/// The build script writes this for a fact that it could not learn, as in a source tree without
-/// git.
+/// The build script's placeholder for a value it could not determine, for example in a source tree
+/// without git.
 const UNKNOWN: &str = "unknown";
 
-/// Facts about a node that the program does not know from its build.
+/// Node information that is only known at run time.
 #[derive(Debug, Clone)]
 pub struct Info {
     /// The node's id.
     pub node: String,
-    /// The name or address that others reach it by.
+    /// The node's advertised host name or address.
     pub host: String,
     /// Its storage engine.
     pub engine: String,
@@ -25,7 +26,7 @@ pub struct Info {
 }
 
 impl Info {
-    /// Returns the answer. It stays the same for as long as the process runs.
+    /// Builds the response body, which is constant for the lifetime of the process.
     pub(super) fn into_document(self) -> Value {
         let name = env!("CARGO_PKG_NAME");
         let mut build = json!({
@@ -61,7 +62,7 @@ fn insert_known(object: &mut Value, name: &str, value: &str) {
     }
 }
 
-/// Returns the commit that was built. `None` where the source was not in git.
+/// Returns the commit that was built, or `None` if the source was not a git checkout.
 fn git() -> Option<Value> {
     let id = env!("BUILD_GIT_COMMIT");
     if id == UNKNOWN {

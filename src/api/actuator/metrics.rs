@@ -1,5 +1,5 @@
-//! `/actuator/metrics` and `/actuator/prometheus`: the readings of [`Metrics`] in the forms that
-//! others expect.
+//! `/actuator/metrics` and `/actuator/prometheus`: [`Metrics`] in the Spring Boot, Prometheus and
+//! OpenMetrics formats.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const OPEN_METRICS: &str = "application/openmetrics-text;version=1.0.0;charset=u
 /// Media types that `/actuator/prometheus` can send.
 pub(super) const TEXTS: [&str; 2] = [TEXT, OPEN_METRICS];
 
-/// The parameters of a request by name. Unknown ones are ignored.
+/// The query parameters of a request. Unknown parameters are ignored.
 pub(super) struct Query(Vec<(String, String)>);
 
 impl Query {
@@ -30,12 +30,12 @@ impl Query {
     }
 }
 
-/// All names, sorted.
+/// Returns all metric names, sorted.
 pub(super) fn names(metrics: &Metrics) -> Answer {
     Answer::ok(&json!({ "names": metrics.names() }))
 }
 
-/// One metric, of the series that carry every `tag=NAME:VALUE`.
+/// Returns one metric, aggregated over the series that match every `tag=NAME:VALUE`.
 pub(super) fn one(metrics: &Metrics, name: &str, query: &Query) -> Answer {
     let mut tags = Vec::new();
     for tag in query.all("tag") {
@@ -85,8 +85,8 @@ fn document(reading: &Reading) -> Value {
     document
 }
 
-/// Returns the families that `includedNames` names, or all of them, as one of [`TEXTS`]. A family
-/// is also known by the names of its samples.
+/// Returns the metric families listed in `includedNames`, or all families, in one of the [`TEXTS`]
+/// formats. A family can also be selected by the name of one of its samples.
 pub(super) fn prometheus(metrics: &Metrics, query: &Query, media_type: &'static str) -> Answer {
     let included: BTreeSet<&str> = query
         .all("includedNames")

@@ -1,24 +1,24 @@
-//! `/actuator` tells health, build and metrics of a node, in the shapes of Spring Boot 3.
-//! Dashboards, probes and scripts written for a Spring service can read it.
+//! `/actuator` serves a node's health, build information and metrics in the formats of Spring Boot
+//! 3, so that dashboards, probes and scripts written for a Spring service work with it.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/actuator` | links to the rest |
-//! | `/actuator/health`, `/actuator/health/{component...}` | all components, or one of them |
-//! | `/actuator/health/liveness`, `/actuator/health/readiness` | one word for an orchestrator |
-//! | `/actuator/info` | build, process, node and its limits |
-//! | `/actuator/metrics`, `/actuator/metrics/{name}?tag=k:v` | names, or one metric summed over what matches |
-//! | `/actuator/prometheus?includedNames=a,b` | everything for Prometheus |
+//! | `/actuator` | links to the other endpoints |
+//! | `/actuator/health`, `/actuator/health/{component...}` | all components, or one component |
+//! | `/actuator/health/liveness`, `/actuator/health/readiness` | only the status, for orchestrators |
+//! | `/actuator/info` | build, process, node and limits |
+//! | `/actuator/metrics`, `/actuator/metrics/{name}?tag=k:v` | names, or one metric summed over matching series |
+//! | `/actuator/prometheus?includedNames=a,b` | all metrics for Prometheus |
 //!
-//! Callers who may not look at nodes get one word of `/actuator/health`, and nothing of what no
-//! orchestrator needs (`api/gate`).
+//! Clients without the observe permission get only the overall status from `/actuator/health`, and
+//! can access only the endpoints that an orchestrator needs (`api/middleware/auth`).
 //!
-//! All paths are read only: GET and HEAD. Errors have Spring's body (`timestamp`, `status`,
-//! `error`, `message`, `path`), not that of `/api`. A health that a load balancer should act on
-//! (DOWN, OUT_OF_SERVICE) is HTTP 503.
+//! All paths are read-only (GET and HEAD). Errors use Spring's body (`timestamp`, `status`,
+//! `error`, `message`, `path`) instead of the `/api` format. A status that a load balancer should
+//! act on (DOWN, OUT_OF_SERVICE) is returned as HTTP 503.
 //!
-//! Checks and scrapes may touch the disk. They run on a few threads that may block. A disk that
-//! hangs stops only the probes that ask for it. Liveness touches nothing and always answers.
+//! Health checks and scrapes may access the disk, so they run on a few blocking threads, and a hung
+//! disk blocks only those requests. The liveness probe does no I/O and always responds.
 
 mod accept;
 mod health;
@@ -54,18 +54,19 @@ use crate::util::time::{Clock, SystemClock};
 
 const ROOT: &str = "/actuator";
 
-/// Media types of JSON answers. The first is used unless the caller prefers another.
+/// Media types of JSON responses. The first is used unless the client prefers another.
 const JSON: [&str; 3] = [
     "application/vnd.spring-boot.actuator.v3+json",
     "application/vnd.spring-boot.actuator.v2+json",
     "application/json",
 ];
 
-/// Answers that are worked on at a time; further ones wait. Several, so that a slow scrape does not
-/// hold up a probe. Few, so that a disk that hangs does not take the threads away from the store.
+/// Maximum number of requests processed concurrently; further requests wait. It is above one so
+/// that a slow scrape does not delay a probe, and small so that a hung disk does not use up the
+/// store's blocking threads.
 const AT_A_TIME: usize = 4;
 
-/// Everything under `/actuator`, for the HTTP port.
+/// Returns the routes under `/actuator`, for the HTTP port.
 pub fn router(metrics: Arc<Metrics>, health: Arc<Health>, info: Info) -> Router {
     with_clock(metrics, health, info, Arc::new(SystemClock))
 }
@@ -104,7 +105,7 @@ enum Endpoint {
     Health,
     Liveness,
     Readiness,
-    /// One component, by names from the outside in.
+    /// One component, identified by its path, outermost name first.
     Component(Vec<String>),
     Info,
     MetricNames,
@@ -113,7 +114,7 @@ enum Endpoint {
 }
 
 impl Endpoint {
-    /// Takes `path` apart, as it came: a segment is decoded once, after it was cut out.
+    /// Parses the raw `path`. Each segment is percent-decoded once, after splitting.
     fn parse(path: &str) -> Option<Self> {
         let rest = path.strip_prefix(ROOT)?;
         if rest.is_empty() {
@@ -141,12 +142,12 @@ impl Endpoint {
     }
 }
 
-/// An endpoint's answer, before its media type is chosen.
+/// An endpoint's response, before content negotiation.
 enum Answer {
     Json(StatusCode, Bytes),
-    /// A body with a media type of its own.
+    /// A body with a fixed media type.
     Text(&'static str, String),
-    /// The request cannot be answered; the sentence says why.
+    /// An error status and message.
     Refused(StatusCode, String),
 }
 
@@ -167,10 +168,10 @@ impl Answer {
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("maps with names as keys, and numbers that JSON has").into()
+    serde_json::to_vec(value).expect("keys are strings and numbers are valid JSON").into()
 }
 
-/// Answers GET and HEAD; axum drops the body of the latter.
+/// Handles GET and HEAD. axum drops the body for HEAD.
 async fn answer(actuator: Arc<Actuator>, request: Request) -> Response {
     let (Parts { uri, headers, version, extensions, .. }, _) = request.into_parts();
     let answer = match Endpoint::parse(uri.path()) {
@@ -211,17 +212,17 @@ impl Actuator {
         }
     }
 
-    /// Runs `question` on a thread that may block, because it may wait for the disk or for locks.
+    /// Runs `question` on a blocking thread, because it may wait for the disk or for locks.
     async fn ask<F>(&self, question: F) -> Answer
     where
         F: FnOnce(&Metrics, &Health) -> Answer + Send + 'static,
     {
         let (metrics, health) = (Arc::clone(&self.metrics), Arc::clone(&self.health));
         let permit =
-            Arc::clone(&self.gate).acquire_owned().await.expect("the gate is never closed");
+            Arc::clone(&self.gate).acquire_owned().await.expect("the semaphore is never closed");
         let work = move || {
-            // Keep the permit with the work: a caller that leaves does not make room for more
-            // blocking work.
+            // Hold the permit until the work finishes, so that a client that disconnects does not
+            // free a slot for more blocking work.
             let _permit = permit;
             question(&metrics, &health)
         };
@@ -256,7 +257,7 @@ impl Actuator {
         response
     }
 
-    /// Answers methods other than GET and HEAD. axum adds `Allow`.
+    /// Rejects methods other than GET and HEAD. axum adds the `Allow` header.
     fn refuse_method(&self, request: &Request) -> Response {
         let path = request.uri().path();
         let refused = if Endpoint::parse(path).is_some() {
@@ -268,7 +269,7 @@ impl Actuator {
         self.respond(refused, path, request.version(), request.headers())
     }
 
-    /// The body that Spring gives an error.
+    /// Builds an error body in Spring's format.
     fn error(&self, status: StatusCode, message: &str, path: &str) -> Bytes {
         let millis = i64::try_from(self.clock.now().as_millis()).unwrap_or(i64::MAX);
         let time = jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX);
@@ -282,8 +283,8 @@ impl Actuator {
     }
 }
 
-/// Returns the address that the caller used: `http://host:port`. Empty, which makes links relative,
-/// when the request does not name it.
+/// Returns the base URL that the client used, `http://host:port`. If the request has no host,
+/// returns an empty string, which makes links relative.
 fn base(uri: &Uri, headers: &HeaderMap) -> String {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let authority = uri.authority().map(http::uri::Authority::as_str).or(host);

@@ -1,4 +1,4 @@
-//! Each path under `/actuator`: status, media type and exact body.
+//! Tests the status, media type and exact body of each path under `/actuator`.
 
 use std::collections::BTreeMap;
 use std::sync::Barrier;
@@ -24,13 +24,13 @@ struct Node {
 
 /// A response, read in full.
 #[derive(Debug)]
-struct Got {
+struct TestResponse {
     status: u16,
     headers: HeaderMap,
     body: String,
 }
 
-impl Got {
+impl TestResponse {
     fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().expect("text"))
     }
@@ -57,17 +57,17 @@ impl Node {
         Self { metrics, health, router }
     }
 
-    async fn send(&self, request: http::request::Builder) -> Got {
+    async fn send(&self, request: http::request::Builder) -> TestResponse {
         let request = request.body(Body::empty()).expect("a valid request");
         let response =
             self.router.clone().oneshot(request).await.expect("the router is infallible");
         let (parts, body) = response.into_parts();
         let body = body.collect().await.expect("a body in memory").to_bytes();
         let body = String::from_utf8(body.to_vec()).expect("the body is text");
-        Got { status: parts.status.as_u16(), headers: parts.headers, body }
+        TestResponse { status: parts.status.as_u16(), headers: parts.headers, body }
     }
 
-    async fn get(&self, path: &str) -> Got {
+    async fn get(&self, path: &str) -> TestResponse {
         self.send(http::Request::get(path)).await
     }
 
@@ -91,7 +91,7 @@ impl Node {
 }
 
 #[tokio::test]
-async fn links_begin_where_the_caller_found_the_server() {
+async fn links_use_the_host_of_the_request() {
     let node = Node::new();
     let got = node.send(http::Request::get("/actuator").header("host", "kv.example:8080")).await;
     assert_eq!((got.status, got.header("content-type")), (200, V3));
@@ -146,7 +146,7 @@ async fn health_lists_components_and_takes_the_worst() {
 }
 
 #[tokio::test]
-async fn probes_tell_a_node_that_drains_from_one_that_is_broken() {
+async fn probes_distinguish_draining_from_broken_nodes() {
     let node = Node::new();
     let (live, ready) = ("/actuator/health/liveness", "/actuator/health/readiness");
     let (up, out) = (r#"{"status":"UP"}"#, r#"{"status":"OUT_OF_SERVICE"}"#);
@@ -162,7 +162,7 @@ async fn probes_tell_a_node_that_drains_from_one_that_is_broken() {
 }
 
 #[tokio::test]
-async fn info_tells_build_node_and_limits() {
+async fn info_reports_build_node_and_limits() {
     let node = Node::new();
     let got = node.get("/actuator/info").await;
     assert_eq!((got.status, got.header("content-type")), (200, V3));
@@ -183,7 +183,7 @@ async fn info_tells_build_node_and_limits() {
         "pageItems": 10_000, "pageBytes": 4_194_304, "requestBytes": 16_777_216,
     });
     assert_eq!(*fact("/limits"), expected);
-    // Facts that the build could not learn are left out.
+    // Values that the build could not determine are omitted.
     assert!(!got.body.contains("\"unknown\""), "{}", got.body);
 }
 
@@ -316,7 +316,7 @@ async fn included_names_choose_families() {
 }
 
 #[tokio::test]
-async fn json_is_declared_as_the_caller_accepts_it() {
+async fn json_content_type_follows_the_accept_header() {
     let node = Node::new();
     let v2 = "application/vnd.spring-boot.actuator.v2+json";
     for (accept, expected) in [
@@ -342,7 +342,7 @@ async fn json_is_declared_as_the_caller_accepts_it() {
 }
 
 #[tokio::test]
-async fn unknown_paths_are_not_found_in_the_shape_of_spring() {
+async fn unknown_paths_return_a_spring_style_404() {
     let node = Node::new();
     for path in [
         "/actuator/",
@@ -363,7 +363,7 @@ async fn unknown_paths_are_not_found_in_the_shape_of_spring() {
 }
 
 #[tokio::test]
-async fn other_methods_are_refused_with_those_that_are_allowed() {
+async fn other_methods_return_405_with_an_allow_header() {
     let node = Node::new();
     for path in ["/actuator", "/actuator/health/ping", "/actuator/info", "/actuator/prometheus"] {
         let got = node.send(http::Request::post(path)).await;
@@ -406,7 +406,7 @@ async fn checks_that_hang_do_not_hold_up_liveness() {
     let hanging = Arc::new(Barrier::new(AT_A_TIME + 1));
     let seen = Arc::clone(&hanging);
     let check = move || {
-        // Once all of them are in, and once more to be let go.
+        // The first wait signals that all checks have started, and the second releases them.
         seen.wait();
         seen.wait();
         ComponentHealth::new(Status::Up)

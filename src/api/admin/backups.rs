@@ -1,4 +1,4 @@
-//! The operators' calls for backups of a whole cluster: turns messages into calls of
+//! Admin RPCs for cluster-wide backup and restore. Converts request messages into calls to
 //! [`Agent`].
 
 use std::pin::Pin;
@@ -21,13 +21,13 @@ use crate::proto::admin::{
 };
 use crate::types::{Key, Value, Version};
 
-/// Parts of a file that are read ahead of the caller.
+/// Number of file chunks to read ahead of the client.
 const READ_AHEAD: usize = 2;
 
 /// Largest version that a restore accepts. Above it, the version counter could overflow.
 const RESTORED_VERSION_MAX: u64 = 1 << 63;
 
-/// A file, part by part.
+/// A stream of file chunks.
 pub(in crate::api) type FileStream =
     Pin<Box<dyn Stream<Item = Result<ReadBackupResponse, Status>> + Send>>;
 
@@ -48,7 +48,7 @@ pub(in crate::api) async fn begin(
     })
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+#[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
 fn shard(taken: ShardCheckpoint) -> BackupShard {
     let files = taken.files.into_iter();
     BackupShard {
@@ -69,7 +69,7 @@ fn run(text: &str) -> Result<Uuid> {
     })
 }
 
-/// Reads a file to its end.
+/// Streams a file from the requested offset to its end.
 pub(in crate::api) fn read(agent: &Agent, request: ReadBackupRequest) -> Result<FileStream> {
     let ReadBackupRequest { run: id, node, shard, file, offset } = request;
     let (id, node, agent) = (run(&id)?, validate::node("node", node)?, agent.clone());
@@ -78,7 +78,7 @@ pub(in crate::api) fn read(agent: &Agent, request: ReadBackupRequest) -> Result<
         let (agent, node, file) = (agent.clone(), node.clone(), file.clone());
         async move { agent.read(&node, id, shard, file, offset).await }
     });
-    // The first part that is not full is the last.
+    // A short chunk marks the end of the file.
     let parts = parts.buffered(READ_AHEAD).scan(false, |ended, part: Result<FilePart>| {
         let was_over = *ended;
         *ended = part.as_ref().map_or(true, |part| part.data.len() < PART_BYTES);
@@ -114,7 +114,8 @@ pub(in crate::api) async fn load(agent: &Agent, request: LoadRowsRequest) -> Res
     agent.load(run, slice, number, rows).await
 }
 
-/// Reads a row. Limits that were lowered since the backup do not matter.
+/// Validates a restored row. Configured size limits are not applied, because they may have been
+/// lowered since the backup.
 fn row(row: LoadedRow) -> Result<LoadRow> {
     let LoadedRow { key, value, version, lives_ms } = row;
     let key =

@@ -1,7 +1,7 @@
-//! Lets clients and operators see and change a cluster from any of its nodes.
+//! The interface for inspecting and changing a cluster from any of its nodes.
 //!
-//! [`ClusterAdmin`] is the contract. The public API and the operators' service know no more of a cluster
-//! than it says. [`crate::api::admin::member`] implements it for a node, and tests use a fake.
+//! The public API and the admin service access the cluster only through [`ClusterAdmin`].
+//! [`crate::api::admin::member`] implements it for a node, and tests use a fake.
 
 use std::sync::Arc;
 
@@ -19,76 +19,74 @@ use crate::proto::v1::GetRingResponse;
 use crate::raft::types::NodeName;
 use crate::types::ShardId;
 
-/// The error of an [`ClusterAdmin`] that does not implement consistency checks.
+/// The error message of a [`ClusterAdmin`] that does not implement consistency checks.
 const NO_CHECKS: &str = "this server does not support consistency checks";
 
-/// A change that the cluster was asked for. The future is ready once the change is decided. The
-/// cluster then carries it out by itself.
+/// A requested cluster change. The future resolves once the change is committed, and the cluster
+/// then carries it out in the background.
 pub type ClusterFuture<T> = BoxFuture<'static, Result<T>>;
 
-/// A change of the cluster's users. It may be tried again on newer ones. Returns false if there was
-/// nothing to change.
+/// A mutation of the access document (users, roles and tokens). It may be retried on a newer
+/// document. Returns false if there was nothing to change.
 pub type UserMutation =
     Box<dyn FnMut(&mut Document) -> std::result::Result<bool, TransitionError> + Send + 'static>;
 
-/// The result of a change of the cluster's users.
+/// The result of a change to the access document.
 #[derive(Debug, Default)]
 pub struct UserChangeResult {
     /// False if there was nothing to change.
     pub done: bool,
-    /// Nodes that are up and do not follow the change yet.
+    /// Live nodes that have not applied the change yet.
     pub pending: Vec<String>,
 }
 
-/// A cluster as one of its nodes sees it.
+/// A cluster as seen from one of its nodes.
 ///
-/// Methods that only look (`ring` to `shards`) tell what this node knows, and wait for nothing.
-/// Methods that change something ask the node that decides it. They are safe to repeat, and fail
-/// with
+/// Read-only methods (`ring` to `shards`) return this node's local view and never wait. Mutating
+/// methods forward the request to the responsible leader. They are safe to retry, and fail with:
 ///
-/// * FAILED_PRECONDITION where the state of the cluster does not allow it, or the named node is not
-///   a member;
-/// * NO_LEADER, NO_QUORUM, NOT_SERVING when no node can decide it at the moment: nothing was
-///   changed;
-/// * OUTCOME_UNKNOWN when it may have been decided.
+/// * FAILED_PRECONDITION if the cluster state does not allow the change, or the named node is not a
+///   member;
+/// * NO_LEADER, NO_QUORUM or NOT_SERVING if the change cannot be committed at the moment, in which
+///   case nothing was changed;
+/// * OUTCOME_UNKNOWN if the change may have been committed.
 ///
-/// The caller has checked names, addresses and settings as far as that is possible without the
-/// cluster.
+/// The caller must already have validated names, addresses and settings, as far as possible without
+/// the cluster state.
 pub trait ClusterAdmin: Send + Sync + 'static {
-    /// Returns the place of every shard. The ring is kept at hand, not made for each call. Its
-    /// epoch is at least 1. Nodes that know the same have the same epoch. Two rings with one epoch
-    /// differ only in which nodes are up and which lead.
+    /// Returns the placement of every shard. The ring is cached instead of being built for each
+    /// call. Its epoch is at least 1, and nodes with the same cluster state have the same epoch.
+    /// Two rings with the same epoch differ only in node liveness and leadership.
     fn ring(&self) -> Arc<GetRingResponse>;
 
-    /// Returns the epoch of the ring. Every call of a client that routes asks for it.
+    /// Returns the ring epoch. Called for every request from a shard-aware client.
     fn epoch(&self) -> u64 {
         self.ring().epoch
     }
 
-    /// Returns the nodes, in order of their names, and the number of the placement.
+    /// Returns the nodes, sorted by name, and the placement epoch.
     fn nodes(&self) -> ListNodesResponse;
 
-    /// Returns the shards that have keys, in order of their numbers, without what is stored in
-    /// them.
+    /// Returns the serving shards, sorted by number, without storage statistics.
     fn shards(&self) -> Vec<Shard>;
 
-    /// Makes `node` the leader of `shard`. Ready when it leads.
+    /// Transfers the leadership of `shard` to `node`. Resolves once `node` is the leader.
     fn move_leader(&self, shard: ShardId, node: NodeName) -> ClusterFuture<()>;
 
-    /// Expects `node`, which then joins by itself, and returns the command that starts it. For a
-    /// member, ends its drain and returns an empty command.
+    /// Returns the command that starts the new `node`, which then joins on its own. For an existing
+    /// member, cancels its drain and returns an empty command.
     fn add(&self, node: NodeName, address: String) -> ClusterFuture<String>;
 
-    /// Removes `node` for good once its replicas are elsewhere. With `force` nothing is copied from
-    /// it.
+    /// Removes `node` permanently once its replicas have moved. With `force`, no data is copied
+    /// from it.
     fn remove(&self, node: NodeName, force: bool) -> ClusterFuture<()>;
 
-    /// Describes the damaged files of this node.
+    /// Describes this node's corrupt files.
     fn damage(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Returns the cluster's schedule of backups and how the last one went.
+    /// Returns the cluster's backup schedule and the result of the last backup.
     fn backups(&self) -> Option<BackupPlan> {
         None
     }
@@ -96,31 +94,34 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Moves all replicas away from `node`, which stays a member.
     fn drain(&self, node: NodeName) -> ClusterFuture<()>;
 
-    /// Gives all replicas of `node` to `by`. `node` then leaves for good.
+    /// Moves all replicas of `node` to `by`, and then removes `node` permanently.
     fn replace(&self, node: NodeName, by: NodeName) -> ClusterFuture<()>;
 
-    /// Gives the name of `node`, whose data directory was wiped, to the next one that asks for it.
+    /// Lets `node`, whose data directory was wiped, rejoin: its id goes to the next node that
+    /// requests it.
     fn renew(&self, node: NodeName) -> ClusterFuture<()>;
 
-    /// Returns the settings that all nodes share.
+    /// Returns the cluster-wide settings.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION where nodes share no settings; NOT_SERVING while they are not known.
+    /// FAILED_PRECONDITION if there are no cluster-wide settings; NOT_SERVING if they are not known
+    /// yet.
     fn settings(&self) -> Result<ClusterSettings>;
 
-    /// Changes the settings that `change` names, and returns the settings that then hold.
+    /// Updates the settings that are set in `change`, and returns the resulting settings.
     fn change_settings(
         &self,
         change: UpdateClusterSettingsRequest,
     ) -> ClusterFuture<ClusterSettings>;
 
-    /// Returns an error that tells what to do if not all nodes understand `feature`.
+    /// Checks that all nodes support `feature`. The error explains how to proceed.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION; NOT_SERVING while this node does not know the version. Neither error
-    /// proves that the cluster lacks the feature: only [`Self::confirm_feature`] does.
+    /// FAILED_PRECONDITION, or NOT_SERVING if this node does not know the cluster version yet.
+    /// Neither error proves that the cluster lacks the feature: only [`Self::confirm_feature`]
+    /// does.
     fn check_feature(&self, feature: Feature) -> Result<()>;
 
     /// Returns whether the current cluster version has `feature`, as confirmed by a quorum. Use it
@@ -133,7 +134,7 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         .boxed()
     }
 
-    /// Gives the cluster the newest version that all nodes speak, and returns it.
+    /// Raises the cluster version to the newest version that all nodes support, and returns it.
     fn finish_upgrade(&self) -> ClusterFuture<u32>;
 
     /// Starts a consistency check of one shard, or of all groups.
@@ -141,7 +142,7 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         refused(NO_CHECKS)
     }
 
-    /// Returns the results of the check `id` that `node` coordinates, from `offset` on.
+    /// Returns the results of the check `id` that `node` coordinates, starting at `offset`.
     fn check_report(
         &self,
         _node: NodeName,
@@ -155,15 +156,15 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// NOT_SERVING while they are not known.
+    /// NOT_SERVING if they are not known yet.
     fn users(&self) -> Result<Arc<Document>>;
 
-    /// Changes roles, users and tokens. Ready when all nodes that are up follow the change, or take
-    /// too long for that.
+    /// Changes roles, users and tokens. Resolves once all live nodes have applied the change, or
+    /// after a timeout.
     fn change_users(&self, change: UserMutation) -> ClusterFuture<UserChangeResult>;
 }
 
-/// Returns a refusal for a request that the state of the cluster does not allow.
+/// Returns a FAILED_PRECONDITION error for a request that the cluster state does not allow.
 pub(in crate::api) fn refused<T: Send + 'static>(message: impl Into<String>) -> ClusterFuture<T> {
     ready(Err(Error::new(Reason::FailedPrecondition, message))).boxed()
 }

@@ -1,8 +1,8 @@
-//! Implements [`ClusterAdmin`] for a member of a cluster. It reads the agreed state (`cluster/state`)
-//! and this node's view of its groups.
+//! Implements [`ClusterAdmin`] for a cluster member, based on the replicated cluster state
+//! (`cluster/state`) and this node's view of its Raft groups.
 //!
-//! A request becomes a transition of the state, and is decided once the meta group has committed
-//! it. The controller (`node/controller`) does the rest.
+//! Each request becomes a state transition, which takes effect when the meta group commits it. The
+//! controller (`node/controller`) then reconciles the cluster with the new state.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -31,23 +31,23 @@ use crate::raft::Status;
 use crate::raft::types::{GroupId, NodeName};
 use crate::types::ShardId;
 
-/// The step of a shard whose rows are copied to the shards that follow it.
+/// The step reported for a shard whose rows are being copied to its child shards.
 pub(crate) const SPLITTING: &str = "splitting";
 
-/// How long a ring is kept before the groups are asked for their leaders again.
+/// How long the ring is cached before the leaders are looked up again.
 const RING_KEPT: Duration = Duration::from_millis(500);
 
 /// A member of a cluster, as clients and operators see it.
 pub struct Member {
     own: NodeName,
-    /// The node; set once it has met its cluster.
+    /// The node, set once it has joined or bootstrapped its cluster.
     node: Arc<OnceLock<Arc<Node>>>,
     reaches: PeerLookup,
     is_wiped: PeerLookup,
     kept: Mutex<Option<(Instant, Arc<GetRingResponse>)>>,
 }
 
-/// Tells something about another node.
+/// A predicate on a peer node.
 type PeerLookup = Box<dyn Fn(&NodeName) -> bool + Send + Sync>;
 
 /// A change of the cluster's state.
@@ -55,8 +55,9 @@ type Transition =
     Box<dyn FnMut(&mut ClusterState) -> std::result::Result<(), TransitionError> + Send>;
 
 impl Member {
-    /// Creates the member `own`. `node` is set once the node has met its cluster. `reaches` tells
-    /// whether another node can be reached, and `is_wiped` whether it has lost its data directory.
+    /// Creates the member `own`. `node` is set once the node has joined or bootstrapped its
+    /// cluster. `reaches` returns whether a peer is reachable, and `is_wiped` whether the peer has
+    /// lost its data directory.
     pub fn new(
         own: NodeName,
         node: Arc<OnceLock<Arc<Node>>>,
@@ -76,7 +77,7 @@ impl Member {
     }
 
     fn is_up(&self, node: &NodeName) -> bool {
-        // A node with another data directory under the member's name is not the member.
+        // A node that uses the member's id with a different data directory is not that member.
         *node == self.own || (self.reaches)(node) && !(self.is_wiped)(node)
     }
 
@@ -97,13 +98,13 @@ impl Member {
         known.or_else(|| state.preferred_leader(shard).cloned())
     }
 
-    /// Returns the present leader of a shard by the word of the local replica. Without a local
-    /// replica, returns the preferred leader.
+    /// Returns the current leader of a shard according to the local replica, or the preferred
+    /// leader if there is no local replica.
     fn leads(state: &ClusterState, shard: ShardId, seen: Option<&Status>) -> Option<NodeName> {
         seen.map_or_else(|| state.preferred_leader(shard).cloned(), |status| status.leader.clone())
     }
 
-    /// Describes the effect on the cluster while `name` is away.
+    /// Describes the effect on the cluster while `name` is down.
     fn without(&self, name: &NodeName, state: &ClusterState) -> String {
         if (self.is_wiped)(name) {
             return format!(
@@ -122,7 +123,7 @@ impl Member {
         }
     }
 
-    /// Returns addresses at which a new node may ask to join.
+    /// Returns seed addresses that a new node can use to join.
     fn seeds(&self, state: &ClusterState) -> String {
         let up = state.members.iter().filter(|(name, _)| self.is_up(name));
         up.take(3).map(|(_, member)| member.address.as_str()).collect::<Vec<_>>().join(",")
@@ -258,7 +259,7 @@ impl ClusterAdmin for Member {
         let names = |replicas: &crate::cluster::Replicas| -> Vec<String> {
             let mut names: Vec<_> = replicas.values().map(|node| node.0.clone()).collect();
             names.sort_unstable();
-            // A node that is renewed may have a replica that goes, and one that comes.
+            // A renewed node may have both a retired replica and its replacement.
             names.dedup();
             names
         };
@@ -333,7 +334,7 @@ impl ClusterAdmin for Member {
     fn remove(&self, name: NodeName, force: bool) -> ClusterFuture<()> {
         let state = self.state().ok().filter(|state| state.members.contains_key(&name));
         if let Some(state) = state.filter(|_| !self.is_up(&name)) {
-            // The other nodes may be too few to hold its replicas.
+            // There may be too few other nodes to take over its replicas.
             if let Err(TransitionError(why)) = (*state).clone().remove(&name) {
                 return refused(format!(
                     "{why}. If only the data of {name} is lost, start it with an empty data directory, and give it its name back: kvstore node renew {name}"
@@ -487,9 +488,9 @@ fn describe_settings(state: &ClusterState) -> ClusterSettings {
     }
 }
 
-/// Describes a change of a shard and its progress as far as this node sees it. Only the leader
-/// knows how far a replica lags. Files are copied first if the log does not go back far enough,
-/// then entries.
+/// Describes a shard's replica change and its progress as seen from this node. Only the leader
+/// knows a replica's lag. If the log does not reach back far enough, the replica first receives
+/// snapshot files, and then log entries.
 fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status>) -> ShardChange {
     let to = change.add.as_ref();
     let from = change.remove.and_then(|replica| shard.voters.get(&replica));
@@ -499,7 +500,7 @@ fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status
         Some((lag, status.last_index.max(1)))
     });
     let copied = status.and_then(|status| status.copies.get(&to?.0));
-    #[expect(clippy::cast_precision_loss, reason = "a part, for people")]
+    #[expect(clippy::cast_precision_loss, reason = "an approximate fraction for display")]
     let part = |done: u64, of: u64| done.min(of) as f64 / of.max(1) as f64;
     let (entries_behind, progress) = match (behind, copied) {
         (_, Some(copied)) => (0, part(copied.bytes, copied.of)),
@@ -521,7 +522,7 @@ fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status
     }
 }
 
-/// Describes the only shard while it is split.
+/// Describes the single shard while it is being split.
 fn being_split() -> ShardChange {
     ShardChange { step: SPLITTING.to_owned(), ..ShardChange::default() }
 }
@@ -544,7 +545,7 @@ mod tests {
     use crate::peers::TransferStatus;
 
     /// Describes the change that adds replica 7, which lacks `lag` of 200 entries.
-    fn told(lag: Option<u64>, copied: Option<TransferStatus>) -> ShardChange {
+    fn change_with(lag: Option<u64>, copied: Option<TransferStatus>) -> ShardChange {
         let change =
             ReplicaChange { add: Some((7, "n4".into())), remove: Some(1), cancelled: false };
         let shard = Shard { voters: [(1, "n1".into())].into(), ..Shard::default() };
@@ -558,9 +559,9 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_gets_files_is_as_far_as_they_are() {
+    fn progress_follows_the_snapshot_transfer() {
         let copied = TransferStatus { bytes: 250, of: 1_000, left: Some(Duration::from_secs(30)) };
-        let change = told(None, Some(copied));
+        let change = change_with(None, Some(copied));
         assert_eq!((change.from.as_str(), change.to.as_str()), ("n1", "n4"));
         assert_eq!((change.step.as_str(), change.progress), ("copying", 0.25));
         assert_eq!((change.entries_behind, change.seconds_left), (0, Some(30.0)));
@@ -568,11 +569,11 @@ mod tests {
 
     #[test]
     fn progress_of_a_new_replica_follows_its_log_until_it_joins() {
-        let change = told(Some(50), None);
+        let change = change_with(Some(50), None);
         assert_eq!((change.step.as_str(), change.progress), ("copying", 0.75));
         assert_eq!((change.entries_behind, change.seconds_left), (50, None));
-        assert_eq!(told(Some(0), None).step, "joining");
-        let unknown = told(None, None);
+        assert_eq!(change_with(Some(0), None).step, "joining");
+        let unknown = change_with(None, None);
         assert_eq!((unknown.step.as_str(), unknown.progress), ("copying", 0.0));
     }
 }

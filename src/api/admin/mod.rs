@@ -1,8 +1,15 @@
-//! The operators' service: status, configuration, maintenance and backups. The load generator
-//! measures the transport with its no-op echo.
+//! The admin service: status, configuration, cluster membership, maintenance, backups and access
+//! control. It also has no-op echo RPCs, which the load generator uses to measure transport
+//! overhead.
 //!
-//! Requests about the cluster are checked here and passed to [`ClusterAdmin`], which refuses them on a
-//! node that runs alone.
+//! This file validates requests and dispatches them to the submodules:
+//!
+//! * `cluster`: the [`ClusterAdmin`] trait, through which all cluster operations go.
+//! * `member`: the implementation of that trait for a node.
+//! * `backups`: cluster-wide backup and restore.
+//! * `observe`: alarms and metrics collected from all nodes.
+//! * `slow`: the slow request log.
+//! * `users`: users, roles and tokens.
 
 pub(super) mod backups;
 pub(super) mod cluster;
@@ -50,21 +57,21 @@ use crate::telemetry::Status::Up;
 use crate::types::ShardId;
 use crate::util::time::{Clock as _, SystemClock};
 
-/// Things that the operators' calls need beside the [`Api`].
+/// Dependencies of the admin service in addition to the [`Api`].
 pub struct Operations {
-    /// Tells if the node is ready.
+    /// Reports whether the node is ready.
     pub health: Arc<Health>,
     /// The effective configuration, secrets masked.
     pub config: Vec<ConfigValue>,
-    /// Where copies of this node go; `None` refuses them.
+    /// The directory for local backups of this node. `None` disables them.
     pub backups: Option<PathBuf>,
-    /// Copies shards for backups of the whole cluster.
+    /// Creates shard checkpoints for cluster-wide backups.
     pub agent: Agent,
-    /// Tells what is wrong, here and on the other nodes.
+    /// Collects alarms and metrics from this node and its peers.
     pub observer: Observer,
 }
 
-/// The operators' service. Cheap to clone.
+/// The admin service. Cheap to clone.
 #[derive(Clone)]
 pub struct AdminApi {
     api: Api,
@@ -90,7 +97,7 @@ impl AdminApi {
         &self.api.0.node.id
     }
 
-    /// Runs `work` on a thread that may block for long.
+    /// Runs `work` on a blocking thread.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
@@ -105,7 +112,7 @@ impl AdminApi {
         result.map(Response::new).map_err(|error| status::to_tonic(&error))
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
     fn describe(&self, granted: Grant) -> StatusResponse {
         let environment = &self.api.0.node.environment;
         let figures = environment.status();
@@ -135,7 +142,7 @@ impl AdminApi {
         }
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
     async fn shards(&self, granted: Grant) -> Result<ListShardsResponse> {
         let mut shards = self.cluster().shards();
         let figures = self.api.router(granted).figures().await?;
@@ -151,7 +158,7 @@ impl AdminApi {
         Ok(ListShardsResponse { shards })
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
     fn create_backup_now(
         &self,
         granted: Grant,
@@ -179,12 +186,12 @@ impl AdminApi {
     }
 }
 
-/// Allows a call that reaches the router.
+/// Authorizes a call that accesses the router.
 fn granted<T>(request: &Request<T>, need: Permission<'_>) -> Result<Grant, Status> {
     allow(&call::caller(request.extensions()), need).map_err(|error| status::to_tonic(&error))
 }
 
-/// Parts a request from its caller.
+/// Splits a request into its message and its caller.
 fn parted<T>(request: Request<T>) -> (T, Caller) {
     let caller = call::caller(request.extensions());
     (request.into_inner(), caller)

@@ -1,11 +1,13 @@
-//! `Observe`: the alarms and present figures of all nodes, by the node that is asked.
+//! The `Observe` RPC: the receiving node collects the alarms and current metrics of all nodes
+//! (scatter-gather).
 //!
-//! It asks each other node once ([`PeerNodes`]) and waits for [`COLLECT_WITHIN`]. Callers that come
-//! meanwhile, or soon after, get the same answer. Many consoles cost the cluster no more than one.
+//! The node sends one request to each peer ([`PeerNodes`]) and waits up to [`COLLECT_WITHIN`].
+//! Calls that arrive during or shortly after a collection share its result, so many open consoles
+//! put no more load on the cluster than one.
 //!
-//! A question has the byte [`KIND`], which none of `router`, `node/users` and `backup/rpc`
-//! begins with. The answer has the same byte, then an `ObserveResponse` of that node alone. Older
-//! programs answer something else.
+//! A peer request is the single byte [`KIND`], which no request of `router`, `node/users` or
+//! `backup/rpc` starts with. The response is the same byte followed by an `ObserveResponse` for
+//! that node only. Older releases respond with something else.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -24,30 +26,31 @@ use crate::peers::RequestHandler;
 use crate::proto::admin::{Alarm, NodeFigures, ObserveResponse, SilentNode};
 use crate::telemetry::{self, Observation};
 
-/// First byte of questions and answers.
+/// First byte of peer requests and responses.
 const KIND: u8 = 4;
 
-/// Longest wait for the other nodes. The whole call takes a second at most.
+/// How long to wait for peers, so that the whole call takes at most a second.
 const COLLECT_WITHIN: Duration = Duration::from_millis(900);
 
-/// Time for which an answer is given again.
+/// How long a collected response is cached.
 const KEPT: Duration = Duration::from_millis(900);
 
-/// Most bytes of an answer.
+/// Maximum response size.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes of a message's tag and length in the answer, at most.
+/// Upper bound on the size of a nested message's tag and length prefix.
 const FRAME_BYTES: usize = 4;
 
-/// Longest reason of a silent node, in characters.
+/// Maximum length of the error reported for an unresponsive node, in characters.
 const REASON_CHARS_MAX: usize = 200;
 
 /// The other nodes of the cluster.
 pub trait PeerNodes: Send + Sync + 'static {
-    /// Returns their names.
+    /// Returns the names of the peers.
     fn names(&self) -> Vec<NodeName>;
 
-    /// Asks one of them, and waits at most `limit`. An error tells why there is no answer.
+    /// Sends a request to a peer and waits at most `limit`. The error explains why there is no
+    /// response.
     fn ask(
         &self,
         node: &NodeName,
@@ -56,7 +59,7 @@ pub trait PeerNodes: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, String>>;
 }
 
-/// The members of the cluster that the node has met, if it has.
+/// The other members of the node's cluster. Empty until the node has joined.
 impl PeerNodes for Arc<OnceLock<Arc<Node>>> {
     fn names(&self) -> Vec<NodeName> {
         let Some(node) = self.get() else { return Vec::new() };
@@ -81,14 +84,14 @@ impl PeerNodes for Arc<OnceLock<Arc<Node>>> {
     }
 }
 
-/// The newest look at this node. Clones share it.
+/// The latest observation of this node. Shared between clones.
 #[derive(Clone)]
 struct LocalObservation {
     node: String,
     newest: Arc<ArcSwap<Observation>>,
 }
 
-/// See the [module](self). Clones are the same observer.
+/// Holds this node's latest observation and collects those of its peers. Clones share state.
 #[derive(Clone)]
 pub struct Observer {
     here: LocalObservation,
@@ -97,23 +100,24 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Creates the observer of `node`, which has looked at nothing yet.
+    /// Creates the observer of `node`, with an empty observation.
     pub fn new(node: String, others: impl PeerNodes) -> Self {
         let here = LocalObservation { node, newest: Arc::default() };
         Self { here, others: Arc::new(others), kept: Arc::default() }
     }
 
-    /// Tells the newest look at this node from now on.
+    /// Replaces this node's latest observation.
     pub fn note(&self, observed: Observation) {
         self.here.newest.store(Arc::new(observed));
     }
 
-    /// Returns the newest look at this node.
+    /// Returns this node's latest observation.
     pub fn newest(&self) -> Arc<Observation> {
         self.here.newest.load_full()
     }
 
-    /// Answers the questions of other observers, and leaves all others to `others`.
+    /// Returns a handler that serves observe requests from peers and delegates all other requests
+    /// to `others`.
     pub fn answering<R: RequestHandler>(&self, others: R) -> ObserveHandler<R> {
         ObserveHandler { here: self.here.clone(), others }
     }
@@ -123,7 +127,7 @@ impl Observer {
         self.here.answer().alarms
     }
 
-    /// Asks all nodes.
+    /// Collects the observations of all nodes, or returns the cached result.
     pub(in crate::api) async fn observe(&self) -> ObserveResponse {
         let mut kept = self.kept.lock().await;
         if let Some((at, answer)) = &*kept
@@ -171,7 +175,7 @@ impl LocalObservation {
         }
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
     fn figures(&self, observed: &Observation) -> NodeFigures {
         let Observation { pace, disk, leads, .. } = observed;
         NodeFigures {
@@ -188,7 +192,7 @@ impl LocalObservation {
     }
 }
 
-/// Reads the answer of another node.
+/// Decodes a peer's response.
 fn decode(answer: &Bytes) -> Result<ObserveResponse, String> {
     let Some((&KIND, message)) = answer.split_first() else {
         return Err("its program is older, and does not know the question".to_owned());
@@ -196,7 +200,7 @@ fn decode(answer: &Bytes) -> Result<ObserveResponse, String> {
     ObserveResponse::decode(message).map_err(|error| format!("its answer is malformed: {error}"))
 }
 
-/// Puts the answers of all nodes together. Alarms with the same words become one.
+/// Merges the responses of all nodes. Identical alarms are combined into one.
 fn merge(answers: impl Iterator<Item = Result<ObserveResponse, SilentNode>>) -> ObserveResponse {
     let mut merged = ObserveResponse::default();
     let mut alarms: BTreeMap<_, Alarm> = BTreeMap::new();
@@ -211,7 +215,7 @@ fn merge(answers: impl Iterator<Item = Result<ObserveResponse, SilentNode>>) -> 
         merged.nodes.extend(answer.nodes);
         merged.left_out += answer.left_out;
         for alarm in answer.alarms {
-            // The words of severity happen to be in the order of urgency.
+            // Severity names happen to sort alphabetically in order of urgency.
             let key = (alarm.severity.clone(), alarm.name.clone(), alarm.text.clone());
             match alarms.get_mut(&key) {
                 Some(known) => known.nodes.extend(alarm.nodes),
@@ -228,7 +232,8 @@ fn merge(answers: impl Iterator<Item = Result<ObserveResponse, SilentNode>>) -> 
     shorten(merged)
 }
 
-/// Leaves out what does not fit into an answer: figures before silent nodes, and alarms last.
+/// Truncates a response to the size limit. Node metrics are dropped first, then unresponsive nodes,
+/// and alarms last.
 fn shorten(mut answer: ObserveResponse) -> ObserveResponse {
     let (mut room, mut left_out) = (ANSWER_BYTES_MAX - 2 * FRAME_BYTES, answer.left_out);
     let mut fits = |bytes: usize| {
@@ -246,7 +251,7 @@ fn shorten(mut answer: ObserveResponse) -> ObserveResponse {
     answer
 }
 
-/// Answers the questions of other nodes: those of observers, and all others by `R`.
+/// Handles observe requests from peers, and delegates all other requests to `R`.
 pub struct ObserveHandler<R> {
     here: LocalObservation,
     others: R,
@@ -258,7 +263,7 @@ impl<R: RequestHandler> RequestHandler for ObserveHandler<R> {
             return self.others.answer(from, question);
         }
         let mut answer = vec![KIND];
-        self.here.answer().encode(&mut answer).expect("memory takes it");
+        self.here.answer().encode(&mut answer).expect("encoding into a Vec cannot fail");
         Box::pin(ready(Bytes::from(answer)))
     }
 }

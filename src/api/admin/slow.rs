@@ -1,4 +1,4 @@
-//! The slowest calls of this node, as its operators see them.
+//! The admin view of this node's slow request log.
 
 use crate::api::Api;
 use crate::proto::admin::{self, ListSlowResponse};

@@ -1,5 +1,5 @@
-//! The calls about users, over gRPC and REST alike: turns messages into changes of the access
-//! document, and the document into answers. No answer holds a secret.
+//! RPCs for users, roles and tokens, shared by gRPC and REST. Converts requests into mutations of
+//! the access document, and the document into responses. Responses never contain secrets.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::proto::admin::{
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 impl Api {
-    /// Has the cluster agree on a change of its users, under the name of the caller.
+    /// Commits a change to the access document, recording the caller as its author.
     async fn change_users(
         &self,
         caller: &Caller,
@@ -37,7 +37,7 @@ impl Api {
         self.0.cluster.users().map(|document| list(&document))
     }
 
-    /// Makes a role, or replaces its rights.
+    /// Creates a role, or replaces its permissions.
     pub(in crate::api) async fn set_role(
         &self,
         request: SetRoleRequest,
@@ -58,7 +58,7 @@ impl Api {
         Ok(DeleteRoleResponse { deleted: done, pending })
     }
 
-    /// Makes or changes a user.
+    /// Creates or updates a user.
     pub(in crate::api) async fn set_user(
         &self,
         request: SetUserRequest,
@@ -80,7 +80,7 @@ impl Api {
         Ok(DeleteUserResponse { deleted: done, pending })
     }
 
-    /// Gives a user a token.
+    /// Adds a token to a user.
     pub(in crate::api) async fn add_token(
         &self,
         request: AddTokenRequest,
@@ -104,7 +104,7 @@ impl Api {
     }
 }
 
-/// Tells a caller who it is.
+/// Returns the caller's identity and permissions.
 pub(in crate::api) fn describe(caller: &Caller) -> WhoAmIResponse {
     let all = Rights::all();
     let Rights { read, write, observe, admin } = caller.rights().unwrap_or(&all);
@@ -120,16 +120,16 @@ pub(in crate::api) fn describe(caller: &Caller) -> WhoAmIResponse {
     }
 }
 
-/// Lists all that is in the document.
+/// Lists all roles, users and tokens in the document.
 fn list(document: &Document) -> GetAccessResponse {
-    let told =
+    let encode_change =
         |changed: &ChangeRecord| Some(admin::Change { by: changed.by.clone(), at_ms: changed.at });
     let roles = document.roles.iter().map(|(name, role)| admin::Role {
         name: name.clone(),
         read: role.read.clone(),
         write: role.write.clone(),
         observe: role.observe,
-        changed: told(&role.changed),
+        changed: encode_change(&role.changed),
     });
     let users = document.users.iter().map(|(name, user)| admin::User {
         name: name.clone(),
@@ -138,13 +138,13 @@ fn list(document: &Document) -> GetAccessResponse {
         certificates: user.certificates.iter().cloned().collect(),
         rate: user.rate,
         in_flight: user.in_flight,
-        changed: told(&user.changed),
+        changed: encode_change(&user.changed),
     });
     let tokens = document.tokens.iter().map(|(hash, token)| admin::Token {
         id: TokenHash::parse(hash).map(|hash| hash.id()).unwrap_or_default(),
         user: token.user.clone(),
         ends_ms: token.ends,
-        changed: told(&token.changed),
+        changed: encode_change(&token.changed),
     });
     let mut tokens: Vec<_> = tokens.collect();
     tokens.sort_by(|a, b| a.user.cmp(&b.user));
@@ -183,11 +183,11 @@ fn set_user(request: SetUserRequest, changed: ChangeRecord) -> UserMutation {
     })
 }
 
-/// Returns the hash of the token in a request.
+/// Returns the token hash in a request.
 ///
 /// # Errors
 ///
-/// INVALID_REQUEST if it has another length.
+/// INVALID_REQUEST if the hash has the wrong length.
 fn token_hash(request: &AddTokenRequest) -> Result<TokenHash> {
     TokenHash::from_bytes(&request.hash).ok_or_else(|| {
         let bytes = request.hash.len();

@@ -1,12 +1,12 @@
-//! `grpc.health.v1`: reports readiness ([`Health`]) for the whole server (`""`) and each of its
-//! services alike.
+//! `grpc.health.v1`: reports the node's readiness ([`Health`]), both for the whole server (`""`)
+//! and for each service.
 //!
-//! | asked about | `Check` | `Watch` |
+//! | service | `Check` | `Watch` |
 //! |---|---|---|
-//! | `""` and the services of [`NAMES`] | `SERVING` or `NOT_SERVING` | the same, and each change |
+//! | `""` and the services in [`NAMES`] | `SERVING` or `NOT_SERVING` | the same, then each change |
 //! | anything else | `NOT_FOUND` | `SERVICE_UNKNOWN`; the stream stays open |
 //!
-//! Every stream ends when the server stops, so that none holds it up.
+//! All streams end when the server stops, so that they do not delay shutdown.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::proto::admin::admin_service_server::AdminServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::telemetry::{self, Health};
 
-/// The services that may be asked about.
+/// The service names that can be checked.
 const NAMES: [&str; 4] = [
     "",
     KvServiceServer::<Api>::NAME,
@@ -32,14 +32,14 @@ const NAMES: [&str; 4] = [
     HealthServer::<HealthService>::NAME,
 ];
 
-/// See the [module](self).
+/// The standard gRPC health service, backed by the node's readiness.
 pub(in crate::api) struct HealthService {
     health: Arc<Health>,
     stopping: CancellationToken,
 }
 
 impl HealthService {
-    /// Tells of `health` until `stopping`.
+    /// Creates a server that reports `health` until `stopping` is cancelled.
     pub(in crate::api) fn server(
         health: Arc<Health>,
         stopping: CancellationToken,
@@ -122,14 +122,14 @@ mod tests {
         answer.into_inner().status()
     }
 
-    async fn told(
+    async fn next_status(
         watch: &mut <HealthService as health_server::Health>::WatchStream,
     ) -> ServingStatus {
         watch.next().await.expect("it stays open").expect("a state").status()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failed_disk_or_shard_is_told_by_check_and_watch() {
+    async fn check_and_watch_report_a_failed_disk_or_shard() {
         let failed = Arc::new(AtomicBool::new(false));
         let part = Arc::clone(&failed);
         let health = Arc::new(Health::new());
@@ -145,12 +145,12 @@ mod tests {
             let request = HealthCheckRequest { service: service.to_owned() };
             let watch = reported.watch(Request::new(request)).await.expect("it is known");
             let mut watch = watch.into_inner();
-            assert_eq!(told(&mut watch).await, ServingStatus::Serving, "{service:?}");
+            assert_eq!(next_status(&mut watch).await, ServingStatus::Serving, "{service:?}");
             watches.push(watch);
         }
         failed.store(true, Ordering::Release);
         for (service, mut watch) in NAMES.into_iter().zip(watches) {
-            assert_eq!(told(&mut watch).await, ServingStatus::NotServing, "{service:?}");
+            assert_eq!(next_status(&mut watch).await, ServingStatus::NotServing, "{service:?}");
             assert_eq!(checked(&reported, service).await, ServingStatus::NotServing, "{service:?}");
         }
     }

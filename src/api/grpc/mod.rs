@@ -1,4 +1,8 @@
-//! The public service on tonic. Its methods only call [`Api`].
+//! The gRPC transport, built on tonic.
+//!
+//! This file implements `KvService` as a thin adapter over [`Api`]. `routes` assembles the services
+//! of the gRPC port, `session` multiplexes requests over a bidirectional stream, and `health`
+//! implements `grpc.health.v1`.
 
 pub(super) mod health;
 pub(super) mod routes;

@@ -1,5 +1,5 @@
-//! The gRPC services as tonic routes them. Adds limits on messages, compression, and a reason to
-//! tonic's own refusals.
+//! Assembles the tonic services. Configures message size limits and compression, and adds an error
+//! reason to the errors that tonic generates itself.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -21,14 +21,14 @@ use crate::proto::DESCRIPTORS;
 use crate::proto::admin::admin_service_server::AdminServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 
-/// Bytes that the encoding of a page may add to its keys and values: tags, lengths, versions of its
-/// items.
+/// Allowance for a page's encoding overhead beyond its keys and values: tags, lengths and item
+/// versions.
 const RESPONSE_MARGIN_BYTES: usize = 4 << 20;
 
 /// All gRPC services.
 pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
     let max = api.limits().request_bytes;
-    // A poll answers with whole transactions and batches.
+    // A Poll response contains complete transactions and batches.
     let answer = api.limits().page_bytes.max(api.limits().batch_bytes);
     let response_bytes = answer + RESPONSE_MARGIN_BYTES;
     let kv = KvServiceServer::new(api.clone())
@@ -54,16 +54,17 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         })
         .add_service(ErrorReasonService { inner: admin, max })
         .add_service(health);
-    routes.add_service(reflection().build_v1().expect("the embedded descriptors are whole"));
-    routes.add_service(reflection().build_v1alpha().expect("the embedded descriptors are whole"));
+    routes.add_service(reflection().build_v1().expect("the embedded descriptors are valid"));
+    routes.add_service(reflection().build_v1alpha().expect("the embedded descriptors are valid"));
     routes.routes()
 }
 
-/// A gRPC service that adds a reason to the refusals that tonic sends before a handler runs.
+/// Wraps a gRPC service and adds an error reason to the errors that tonic returns before a handler
+/// runs.
 #[derive(Clone)]
 struct ErrorReasonService<S> {
     inner: S,
-    /// Bytes of the largest message that is taken.
+    /// Maximum accepted message size, in bytes.
     max: usize,
 }
 
@@ -89,7 +90,7 @@ where
     }
 }
 
-/// See [`ErrorReasonService`].
+/// The response future of [`ErrorReasonService`].
 struct ErrorReasonFuture<F> {
     inner: F,
     max: usize,
@@ -107,8 +108,8 @@ where
     }
 }
 
-/// Adds a reason to a refusal without one. Only an answer that is refused at once has its status in
-/// the head, and the API's own refusals have details there.
+/// Adds a reason to an error response that has none. Only immediate (trailers-only) errors have
+/// their status in the headers, and the API's own errors already carry details there.
 fn with_reason(response: Response<Body>, max: usize) -> Response<Body> {
     if !response.headers().contains_key(Status::GRPC_STATUS) {
         return response;

@@ -1,19 +1,21 @@
-//! A session: operations pipelined over one stream, answered as they finish.
+//! Sessions: operations are pipelined over one bidirectional stream, and responses are sent in
+//! completion order.
 //!
-//! The stream pulls. When tonic asks for an answer, the session first gives out finished answers,
-//! then reads operations. It answers a Get that waits for nothing on the spot, without a task, a
-//! queue or a timer. It hands writes to their shards in the order in which it reads them.
+//! The stream is pull-based. When tonic polls for a response, the session first yields completed
+//! responses and then reads new operations. A Get that does not need to wait is served inline,
+//! without a task, queue or timer. Writes are proposed to their shards in the order in which they
+//! are read.
 //!
-//! * At most [`RequestLimits::session_operations`](crate::types::RequestLimits) and `session_bytes`
-//!   are in flight. The session then reads nothing until answers are out, and HTTP/2 flow control
-//!   holds the client back.
-//! * Operations on one key keep their order. The shard's queue orders writes. A read of a key with
-//!   a write in flight waits, and everything after it with it. So does a write of a key with a
-//!   transaction in flight, which may have several shards. Operations on many keys wait for all
-//!   writes in flight.
-//! * When the client half-closes, the session answers the operations in flight and ends. When the
-//!   node stops, the session reads no more, answers the operations in flight, and ends with
-//!   UNAVAILABLE.
+//! * At most [`RequestLimits::session_operations`](crate::types::RequestLimits) operations and
+//!   `session_bytes` bytes are in flight. At the limit the session stops reading, so HTTP/2 flow
+//!   control applies backpressure to the client.
+//! * Operations on the same key keep their order. The shard's queue orders writes. A read of a key
+//!   with a write in flight waits, and blocks all later operations. The same applies to a write of
+//!   a key with a transaction in flight, because the transaction may span shards. Multi-key reads
+//!   wait for all writes in flight.
+//! * When the client half-closes the stream, the session completes the operations in flight and
+//!   ends. When the node stops, the session stops reading, completes the operations in flight, and
+//!   ends with UNAVAILABLE.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -38,10 +40,11 @@ use crate::proto::v1::{GetRequest, SessionRequest, SessionResponse};
 use crate::telemetry::OpenResourceGuard;
 use crate::util::time::{Clock as _, SystemClock};
 
-/// Memory of an operation in flight beside its message: future, queue slot, answer.
+/// Memory that an in-flight operation uses in addition to its message: future, queue slot and
+/// response.
 const OPERATION_OVERHEAD_BYTES: usize = 512;
 
-/// Answers given out before the task lets others run.
+/// Number of consecutive responses after which the task yields to the runtime.
 const ANSWERS_IN_A_ROW: u32 = 256;
 
 type ResponseFuture = Result<session_response::Result>;
@@ -62,17 +65,17 @@ struct Keys {
     transacted: Vec<u64>,
 }
 
-/// Hashes of keys with operations in flight, with their number.
+/// The number of in-flight operations for each key hash.
 #[derive(Default)]
 struct InFlight(HashMap<u64, u32>);
 
-/// The answers to one client's operations, as a stream.
+/// The stream of responses to one client's operations.
 pub struct Session {
     api: Api,
     caller: Caller,
-    /// The call that has begun the session, for the audit log; `None` on an open node.
+    /// The call that opened the session, for the audit log. `None` if authentication is disabled.
     asked: Option<AuditedCall>,
-    /// The operation that is starting, if the user has limits.
+    /// The permit of the operation being started, if the user has rate or concurrency limits.
     running: Option<CallPermit>,
     requests: Streaming<SessionRequest>,
     /// An operation that was read, but waits for writes in flight.
@@ -89,7 +92,7 @@ pub struct Session {
     _open: OpenResourceGuard,
 }
 
-/// The reason why no more operations are read.
+/// Why the session has stopped reading operations.
 enum EndReason {
     HalfClosed,
     Failed(Status),
@@ -157,9 +160,9 @@ impl Session {
             && self.bytes_in_flight < limits.session_bytes
     }
 
-    /// True when the session first sees that the node is stopping. Until then asks to be woken.
-    /// This takes a lock, so it is called only before the session waits or lets others run. The
-    /// session does so at least once in [`ANSWERS_IN_A_ROW`].
+    /// Returns true the first time the session sees that the node is stopping, and registers the
+    /// waker until then. This takes a lock, so it is called only before the session waits or
+    /// yields, which happens at least once every [`ANSWERS_IN_A_ROW`] responses.
     fn stops_now(&mut self, context: &mut Context<'_>) -> bool {
         if self.end.is_some() || self.stopping.as_mut().poll(context).is_pending() {
             return false;
@@ -220,17 +223,18 @@ impl Session {
         }
     }
 
-    /// Starts an operation. Returns its answer if that needs no waiting.
+    /// Starts an operation. Returns its response if it completes immediately.
     fn start(&mut self, request: SessionRequest) -> Option<SessionResponse> {
         let SessionRequest { id, operation } = request;
-        // Rights may have changed since the last operation.
+        // Permissions may have changed since the last operation.
         let renewed = self.api.renew(&mut self.caller);
         match renewed.and_then(|()| self.caller.enter(|| SystemClock.steady())) {
             Ok(running) => self.running = running,
             Err(error) => return Some(self.respond(id, Err(error))),
         }
         let operation = match operation {
-            // Fast path: an answer at hand is not measured, counted or copied.
+            // Fast path: an immediate response needs no size computation, in-flight accounting or
+            // copy.
             Some(Operation::Get(get)) => return self.start_get(id, get),
             Some(operation) => operation,
             None => {
@@ -280,7 +284,7 @@ impl Session {
         None
     }
 
-    /// Reads one key. Returns its answer unless the read has to wait.
+    /// Reads one key. Returns the response unless the read has to wait.
     #[inline]
     fn start_get(&mut self, id: u64, get: GetRequest) -> Option<SessionResponse> {
         let answer = match self.api.get_now(get, &self.caller) {

@@ -1,4 +1,4 @@
-//! Removes the keys of a range. The caller needs the right to write all of it.
+//! The `DeleteRange` operation. The caller needs write permission for the entire range.
 
 use crate::access::{Permission, allow};
 use crate::api::{Api, call::Call};
@@ -9,7 +9,7 @@ use crate::router::DeleteCommands;
 use crate::telemetry::{Op, Subject};
 
 impl Api {
-    /// Removes the keys of a range that are there now.
+    /// Deletes the keys that currently exist in a range.
     pub(in crate::api) async fn delete_range(
         &self,
         request: DeleteRangeRequest,

@@ -1,7 +1,11 @@
-//! Every unary operation, once: validate, route, answer.
+//! The key/value operations, implemented once for all transports. Each operation validates its
+//! request, authorizes it, calls the router and builds the response.
 //!
-//! Writes are proposed before the first `await`, so that callers who start several in a row keep
-//! their order.
+//! This file has the basic unary operations. `txn`, `delete_range`, `scan` and `watch` have the
+//! others, and `validate` has the request validation that they share.
+//!
+//! Writes are proposed before the first `await`, so that writes started in sequence keep their
+//! order.
 
 pub(super) mod delete_range;
 pub(super) mod scan;
@@ -35,10 +39,11 @@ use crate::telemetry::slow::FinishedCall;
 use crate::telemetry::{Op, Outcome, Stages, Subject, stages};
 use crate::types::{Key, Value, Version};
 
-/// Time for which a caller can ask again for the last page of a snapshot, if it lost the answer.
+/// How long a snapshot is kept after its last page, so that a client that lost the response can
+/// retry.
 const LAST_PAGE_KEPT: Duration = Duration::from_secs(10);
 
-/// A call that runs.
+/// A call in progress, for metrics and the slow request log.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RunningCall {
     op: Op,
@@ -47,7 +52,7 @@ pub(super) struct RunningCall {
 }
 
 impl RunningCall {
-    /// A call that begins now. `subject` names its keys.
+    /// Starts timing a call. `subject` identifies its keys.
     #[inline]
     pub(super) fn now(op: Op, subject: Subject) -> Self {
         Self { op, subject, at: std::time::Instant::now() }
@@ -55,14 +60,15 @@ impl RunningCall {
 }
 
 impl Api {
-    /// Runs `work` and records its outcome and time. `subject` names its keys.
+    /// Runs `work` and records its outcome and latency. `subject` identifies its keys.
     pub(super) fn observed<'a, T: Send + 'a>(
         &'a self,
         op: Op,
         subject: Subject,
         work: impl Future<Output = Result<T>> + Send + 'a,
     ) -> impl Future<Output = Result<T>> + 'a {
-        // Each future around `work` would hold another copy of its state.
+        // Boxed, because each enclosing future would otherwise hold another copy of the state of
+        // `work`.
         let work: BoxFuture<'a, Result<T>> = match self.check_serving() {
             Ok(()) => Box::pin(work),
             Err(error) => Box::pin(std::future::ready(Err(error))),
@@ -70,8 +76,8 @@ impl Api {
         self.observed_since(RunningCall::now(op, subject), work)
     }
 
-    /// As [`Self::observed`], for a write that was queued before. A node that has closed since
-    /// then must not refuse the write: it may be applied.
+    /// Like [`Self::observed`], for a write that is already queued. It skips the serving check: a
+    /// node that has closed since then must not reject the write, because it may still be applied.
     pub(super) async fn observed_since<T>(
         &self,
         started: RunningCall,
@@ -82,7 +88,7 @@ impl Api {
         result
     }
 
-    /// Records the end of a call. `stages` is the time of its write, if it had one.
+    /// Records a completed call. `stages` is the latency breakdown of its write, if any.
     pub(super) fn record(
         &self,
         started: &RunningCall,
@@ -92,7 +98,7 @@ impl Api {
         self.record_of(started.op, started.at, stages, error, || started.subject);
     }
 
-    /// As [`Self::record`]. Only a call that is among the slowest needs its `subject`.
+    /// Like [`Self::record`], but computes `subject` only if the call is among the slowest.
     #[inline]
     fn record_of(
         &self,
@@ -103,7 +109,7 @@ impl Api {
         subject: impl FnOnce() -> Subject,
     ) {
         let outcome = match error.map(Error::kind) {
-            // An expected "no" is an answer, not a failure of the service.
+            // A missing key or a version mismatch is a normal result, not a service failure.
             None | Some(Kind::NotFound | Kind::Mismatch) => Outcome::Ok,
             Some(Kind::Invalid) => Outcome::Invalid,
             Some(_) => Outcome::Error,
@@ -113,7 +119,7 @@ impl Api {
         if let Some(error) = error.filter(|_| outcome != Outcome::Ok) {
             self.0.metrics.rejected(error.reason().as_str());
         }
-        // Poll waits on purpose.
+        // Poll blocks by design, so it does not count as slow.
         if op != Op::Poll {
             let reason = error.map(|error| error.reason().as_str());
             self.0.slow.note(&FinishedCall { op, started, took, stages, reason }, subject);
@@ -130,7 +136,7 @@ impl Api {
         let proposed = self.checked_put(request, &call).and_then(|put| {
             self.router(allow(&call.caller, Permission::Write(&put.key))?).put(put, call.deadline)
         });
-        // Boxed, the write is not copied into each future around it.
+        // Boxed so that the write's future is not copied into each enclosing future.
         let (api, proposed) = (self.clone(), proposed.map(Box::pin));
         async move {
             let stored = async { Ok(PutResponse { version: proposed?.await?.0 }) };
@@ -254,9 +260,10 @@ impl Api {
         }
     }
 
-    /// Reads one key if that needs no waiting.
+    /// Reads one key, if that is possible without waiting.
     ///
-    /// Its steps down to the engine are `#[inline]`: each of them would copy the document.
+    /// The call chain down to the engine is `#[inline]`, because each call would otherwise copy the
+    /// document.
     #[inline]
     pub(super) fn get_now(&self, request: GetRequest, caller: &Caller) -> Result<GetAttempt> {
         let started = std::time::Instant::now();
@@ -283,7 +290,7 @@ impl Api {
         self.end_get(key, started, response).map(GetAttempt::Done)
     }
 
-    /// Reads one key, and waits as long as that needs.
+    /// Reads one key, waiting until the required consistency is reached.
     pub(super) async fn get_fresh(&self, read: WaitingGet, call: Call) -> Result<GetResponse> {
         let WaitingGet { key, freshness, started } = read;
         let response = async {
@@ -294,7 +301,7 @@ impl Api {
         self.end_get(key, started, response)
     }
 
-    /// Records a read, and gives its answer the key.
+    /// Records a completed read, and moves the key into the response.
     #[inline]
     fn end_get(
         &self,
@@ -309,8 +316,8 @@ impl Api {
         Ok(response)
     }
 
-    /// Returns the version that a key has for a write under conditions; [`Version::ABSENT`] if it
-    /// does not exist. It needs the right to write, not the one to read.
+    /// Returns a key's current version for a conditional write, or [`Version::ABSENT`] if the key
+    /// does not exist. Requires write permission, not read permission.
     pub(super) async fn version(&self, key: String, call: Call) -> Result<Version> {
         self.observed(Op::Get, Subject::of(&key), async {
             let key = validate::key(key, &self.0.limits)?;
@@ -431,14 +438,14 @@ impl Api {
         Query::new(start, end, prefix, direction, keys_only)
     }
 
-    /// Returns which node leads each shard, as far as this node knows.
+    /// Returns this node's view of which node leads each shard.
     pub(super) fn ring(&self, caller: &Caller) -> Result<GetRingResponse> {
         self.check_serving()?;
         allow(caller, Permission::Known).map(drop)?;
         Ok(GetRingResponse::clone(&self.0.cluster.ring()))
     }
 
-    /// Counts what is stored and what was done.
+    /// Returns storage and operation statistics.
     pub(super) async fn stats(&self, caller: &Caller) -> Result<StatsResponse> {
         let figures = self.router(allow(caller, Permission::Observe)?).figures().await?;
         let api = self.clone();
@@ -446,7 +453,7 @@ impl Api {
         collected.map_err(|error| Error::new(Reason::Internal, error.to_string()))
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+    #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
     fn collect_stats(&self, figures: Vec<ShardStatistics>) -> StatsResponse {
         let environment = self.0.node.environment.status();
         let shards: Vec<_> = figures.into_iter().map(v1::ShardStats::from).collect();
@@ -464,9 +471,9 @@ impl Api {
     }
 }
 
-/// A read that may have to wait.
+/// The result of attempting a read without waiting.
 pub(super) enum GetAttempt {
-    /// The answer.
+    /// The read completed.
     Done(GetResponse),
     /// A quorum must confirm the read, or the read saw a write that is not durable yet.
     Wait(WaitingGet),
@@ -480,13 +487,13 @@ pub(super) struct WaitingGet {
 }
 
 impl WaitingGet {
-    /// The bytes of its key.
+    /// The length of the key in bytes.
     pub(super) fn key_bytes(&self) -> usize {
         self.key.as_bytes().len()
     }
 }
 
-/// Returns an answer that lacks the key.
+/// Builds a response with an empty key, which the caller fills in.
 #[inline]
 fn found(document: Option<Document>) -> Result<GetResponse> {
     let Some(Document { value, version, ttl_seconds }) = document else {
@@ -504,15 +511,15 @@ fn found(document: Option<Document>) -> Result<GetResponse> {
     })
 }
 
-/// Returns stored JSON text as a string. It was checked when it was stored, and every byte on disk
-/// is under a checksum.
+/// Converts stored JSON text to a string. It is not parsed again, because it was validated on write
+/// and all data on disk is checksummed.
 #[inline]
 pub(super) fn json_text(text: bytes::Bytes) -> Result<String> {
     String::from_utf8(text.into())
         .map_err(|_| Error::new(Reason::Corruption, "stored JSON text is not UTF-8"))
 }
 
-/// Returns stored JSON text as a string, with marks where it is damaged.
+/// Converts stored JSON text to a string, replacing invalid UTF-8 with U+FFFD.
 fn whole_text(text: bytes::Bytes) -> String {
     let damaged = |error: FromUtf8Error| String::from_utf8_lossy(error.as_bytes()).into_owned();
     String::from_utf8(text.into()).unwrap_or_else(damaged)
@@ -533,7 +540,7 @@ impl From<Item> for v1::Item {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures are exact to 2^53, as the API says")]
+#[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
 impl From<ShardStatistics> for v1::ShardStats {
     fn from(figures: ShardStatistics) -> Self {
         Self {

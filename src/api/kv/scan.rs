@@ -1,5 +1,6 @@
-//! Scan as a stream. It reads a page once the caller has taken the one before. Memory then does not
-//! grow with the range, and a caller that stops reading stops the scan.
+//! The streaming `Scan` operation. The next page is read only after the client has consumed the
+//! previous one, so memory use does not grow with the range and a client that stops reading pauses
+//! the scan.
 
 use std::collections::VecDeque;
 
@@ -18,11 +19,11 @@ use crate::proto::v1::{ScanRequest, ScanResponse, item, scan_response};
 use crate::router::{Freshness, Item, PageLimits, Query};
 use crate::telemetry::{Op, Subject};
 
-/// Limits of one step: large enough to make a step cheap for each item, small enough to hold for
-/// thousands of slow readers.
+/// Page limits: large enough to amortize the cost of a page, and small enough to buffer a page for
+/// each of thousands of slow readers.
 const STEP: PageLimits = PageLimits { items: 1_000, bytes: 256 << 10 };
 
-/// How long one step may wait for durability when the call has no deadline.
+/// How long one page may wait for durability if the call has no deadline.
 const STEP_DEADLINE: Duration = Duration::from_secs(30);
 
 struct State {
@@ -34,16 +35,16 @@ struct State {
     /// True if the first page has to take a snapshot.
     wants_snapshot: bool,
     deadline: Option<Instant>,
-    /// Items still to give out before the caller's limit.
+    /// Number of items left until the client's limit.
     left: u64,
     ready: VecDeque<Item>,
 }
 
 impl Api {
-    /// Begins a scan. A faulty request fails before the first item.
+    /// Starts a scan. An invalid request fails before the first item.
     ///
-    /// The stream ends with an error when the range cannot be read on, the deadline passes or the
-    /// node stops.
+    /// The stream ends with an error if a page cannot be read, the deadline expires or the node
+    /// stops.
     pub(in crate::api) fn scan(
         &self,
         request: ScanRequest,
@@ -115,7 +116,7 @@ impl State {
         }
         let items = usize::try_from(self.left).unwrap_or(usize::MAX).min(STEP.items);
         let limits = PageLimits { items, ..STEP };
-        // Rights may have changed since the last page.
+        // Permissions may have changed since the last page.
         self.api.renew(&mut self.caller)?;
         let granted = allow(&self.caller, Permission::ReadRange(query.range()))?;
         let router = self.api.router(granted);

@@ -1,4 +1,5 @@
-//! Transactions: checks a request, and turns it into a command and the outcome into an answer.
+//! The `Txn` operation: validates a request, converts it into a command, and converts the outcome
+//! into a response.
 
 use std::collections::HashSet;
 use std::future::Future;
@@ -25,7 +26,7 @@ const OPERATIONS: &str = "operations";
 const OTHERWISE: &str = "otherwise";
 
 impl Api {
-    /// Does a transaction.
+    /// Executes a transaction.
     pub(in crate::api) fn txn(
         &self,
         request: TxnRequest,
@@ -44,7 +45,8 @@ impl Api {
         }
     }
 
-    /// Checks a transaction and proposes it. Returns the keys of its gets, and its outcome.
+    /// Validates and proposes a transaction. Returns the keys of its gets and a future of its
+    /// outcome.
     fn checked_txn(
         &self,
         request: TxnRequest,
@@ -156,7 +158,7 @@ fn checked_operation(operation: v1::Operation, limits: &RequestLimits) -> Result
     })
 }
 
-/// Says which entry of a list an error is about.
+/// Adds the list name and position of the offending entry to an error.
 fn within(list: &'static str, position: u32, error: &Error) -> Error {
     let message = format!("{list}[{position}]: {}", error.message());
     let mut named = Error::new(error.reason(), message).with("field", list);
@@ -166,8 +168,8 @@ fn within(list: &'static str, position: u32, error: &Error) -> Error {
     named
 }
 
-/// Returns the keys that the caller must be allowed to read, and to write. The right to write a key
-/// includes its version.
+/// Returns the keys that need read permission and the keys that need write permission. Write
+/// permission on a key also allows checking its version.
 fn needs(txn: &Txn) -> (Vec<&Key>, Vec<&Key>) {
     let (mut read, mut write) = (Vec::new(), Vec::new());
     for operation in txn.operations.iter().chain(&txn.otherwise) {
@@ -189,7 +191,8 @@ fn needs(txn: &Txn) -> (Vec<&Key>, Vec<&Key>) {
     (read, write)
 }
 
-/// The keys of the gets of both lists, in order. The outcome has no keys.
+/// The keys of the gets in each of the two operation lists, in order. They are kept because the
+/// outcome does not include keys.
 struct Gets([Vec<Key>; 2]);
 
 impl Gets {

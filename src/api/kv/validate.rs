@@ -1,5 +1,4 @@
-//! Checks the contents of requests, in one place for gRPC and REST. Every layer below can rely on
-//! the result.
+//! Request validation, shared by gRPC and REST. The layers below assume that their input is valid.
 
 use std::num::NonZeroU32;
 
@@ -16,13 +15,14 @@ use crate::proto::v1::Consistency;
 use crate::router::{Freshness, PageLimits};
 use crate::types::{Key, REQUEST_ID_BYTES_MAX, RequestId, RequestLimits, Value};
 
-/// Deepest nesting of arrays and objects in a document. Many JSON parsers cannot read deeper ones.
+/// Maximum nesting depth of arrays and objects in a document. Many JSON parsers cannot read deeper
+/// documents.
 pub(in crate::api) const JSON_DEPTH_MAX: usize = 128;
 
-/// Most replicas that may move at a time in a cluster.
+/// Upper bound for the number of concurrent replica moves in a cluster.
 const MOVES_MAX: u64 = 1_000;
 
-/// Characters of a key that an error message repeats.
+/// Maximum number of characters of a key that are shown in an error message.
 const SHOWN_KEY_CHARACTERS: usize = 64;
 
 pub(in crate::api) fn key(text: String, limits: &RequestLimits) -> Result<Key> {
@@ -44,7 +44,7 @@ pub(in crate::api) fn key(text: String, limits: &RequestLimits) -> Result<Key> {
     })
 }
 
-/// A bound of a range: like a key, but may be empty.
+/// Validates a range bound, which is like a key but may be empty.
 pub(in crate::api) fn bound(text: &str, name: &str, limits: &RequestLimits) -> Result<()> {
     if text.len() > limits.key_bytes {
         return Err(Error::limit(
@@ -82,10 +82,10 @@ fn value_size(bytes: usize, limits: &RequestLimits) -> Result<()> {
     Ok(())
 }
 
-/// Follows the refusal of a text that is not JSON, for callers that meant a document.
+/// A hint appended to invalid JSON errors, for clients that meant to send a plain document.
 const POINTER: &str = "; a value is JSON text in a string, documents as they are go to ";
 
-/// Returns a refusal for the body of a document path, without the pointer to that path.
+/// Rewords an error for the document endpoint, removing the hint that points to that endpoint.
 pub(in crate::api) fn of_document(error: Error) -> Error {
     let Some((message, _)) = error.message().split_once(POINTER) else { return error };
     let message = message.replacen("the value", "the document", 1);
@@ -95,10 +95,10 @@ pub(in crate::api) fn of_document(error: Error) -> Error {
         .fold(Error::new(error.reason(), message), |named, (name, fact)| named.with(name, fact))
 }
 
-/// Checks that `text` is one JSON document. Builds nothing, and is safe for any text and depth.
+/// Checks that `text` is a single JSON document, without building it. Safe for any input and depth.
 pub(in crate::api) fn json_text(text: &str) -> Result<()> {
-    // The skipping parser uses no stack for depth, so the order of the checks is free. Most texts
-    // have few brackets.
+    // The skipping parser is not recursive, so it can run before the depth check. Counting brackets
+    // avoids the depth scan for most documents.
     serde_json::from_str::<IgnoredAny>(text).map_err(|error| {
         let (line, column) = (error.line(), error.column());
         let message = format!("the value is not JSON: {error}{POINTER}{DOCUMENT_PATH}");
@@ -112,7 +112,7 @@ pub(in crate::api) fn json_text(text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Deepest nesting in a text that is JSON.
+/// Returns the maximum nesting depth of valid JSON text.
 fn depth(text: &str) -> usize {
     let (mut depth, mut deepest) = (0usize, 0);
     let (mut in_string, mut escaped) = (false, false);
@@ -159,7 +159,7 @@ pub(in crate::api) fn request_id(text: Option<&str>) -> Result<Option<RequestId>
 
 pub(in crate::api) fn freshness(consistency: i32, limits: &RequestLimits) -> Result<Freshness> {
     match Consistency::try_from(consistency) {
-        // A snapshot is as fresh. Reads of several keys look at `is_snapshot`, too.
+        // Snapshot reads are linearizable. Multi-key reads additionally check `is_snapshot`.
         Ok(Consistency::Unspecified | Consistency::Linearizable | Consistency::Snapshot) => {
             Ok(Freshness::Linearizable)
         }
@@ -178,7 +178,7 @@ pub(in crate::api) fn freshness(consistency: i32, limits: &RequestLimits) -> Res
     }
 }
 
-/// True if all that is read has to be of one moment.
+/// True if all keys must be read from one point-in-time snapshot.
 pub(in crate::api) fn is_snapshot(consistency: i32) -> bool {
     consistency == i32::from(Consistency::Snapshot)
 }
@@ -207,7 +207,7 @@ pub(in crate::api) fn page_limits(
     Ok(PageLimits { items, bytes: limits.page_bytes })
 }
 
-/// Checks number and size of a batch before anything is built from it.
+/// Checks a batch's entry count and size before anything is built from it.
 pub(in crate::api) fn batch_size(
     entries: usize,
     bytes: usize,
@@ -226,7 +226,7 @@ pub(in crate::api) fn batch_size(
     Ok(())
 }
 
-/// Checks the number of a batch's entries.
+/// Checks a batch's entry count.
 pub(in crate::api) fn batch_entries(entries: usize, max: usize) -> Result<()> {
     if entries > max {
         return Err(Error::limit(
@@ -240,7 +240,7 @@ pub(in crate::api) fn batch_entries(entries: usize, max: usize) -> Result<()> {
     Ok(())
 }
 
-/// Says which entry of a batch an error is about.
+/// Adds the key of the offending batch entry to an error.
 pub(in crate::api) fn in_entry(error: Error, key: &str) -> Error {
     let shown: String = key.chars().take(SHOWN_KEY_CHARACTERS).collect();
     let mut named = Error::new(error.reason(), format!("entry {shown:?}: {}", error.message()))
@@ -251,7 +251,7 @@ pub(in crate::api) fn in_entry(error: Error, key: &str) -> Error {
     named
 }
 
-/// The name of a node, in the field `field`.
+/// Validates the node name in the request field `field`.
 pub(in crate::api) fn node(field: &'static str, name: String) -> Result<NodeName> {
     if crate::cluster::is_name(&name) {
         return Ok(NodeName(name));
@@ -262,7 +262,7 @@ pub(in crate::api) fn node(field: &'static str, name: String) -> Result<NodeName
     Err(Error::new(Reason::InvalidRequest, message).with("field", field))
 }
 
-/// Where others reach a node.
+/// Validates a node's advertised address.
 pub(in crate::api) fn address(address: String) -> Result<String> {
     if config::endpoint(&address) {
         return Ok(address);
@@ -273,7 +273,7 @@ pub(in crate::api) fn address(address: String) -> Result<String> {
     Err(Error::new(Reason::InvalidRequest, message).with("field", "address"))
 }
 
-/// A node that leaves and the one that takes its place.
+/// Validates a replacement request. Returns the leaving node and its replacement.
 pub(in crate::api) fn exchange(request: ReplaceNodeRequest) -> Result<(NodeName, NodeName)> {
     let (leaving, by) = (node("id", request.id)?, node("by", request.by)?);
     if leaving == by {
@@ -283,7 +283,7 @@ pub(in crate::api) fn exchange(request: ReplaceNodeRequest) -> Result<(NodeName,
     Ok((leaving, by))
 }
 
-/// A change of what all nodes of a cluster share.
+/// Validates an update of the cluster-wide settings.
 pub(in crate::api) fn settings_change(
     change: UpdateClusterSettingsRequest,
 ) -> Result<UpdateClusterSettingsRequest> {
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_name_themselves() {
+    fn limit_errors_name_their_setting() {
         let limits = RequestLimits { key_bytes: 3, ..RequestLimits::default() };
         let error = key("four".to_owned(), &limits).expect_err("too long");
         assert_eq!(error.reason(), Reason::LimitExceeded);

@@ -1,7 +1,8 @@
-//! Watch and Poll: check who may watch what, and turn messages of a watcher into answers.
+//! The `Watch` and `Poll` operations: authorizes the watched keys, and converts a watcher's
+//! messages into responses.
 //!
-//! Watchers have no deadline unless they ask for one, and end when the node stops. Rights are
-//! looked up anew before each message, and while nothing changes.
+//! A watch has no deadline unless the client sets one, and ends when the node stops. Permissions
+//! are rechecked before each message, and periodically while the watch is idle.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -26,22 +27,23 @@ use crate::router::{Filter, Item, Message, Start, Watcher};
 use crate::state_machine::{Event as Change, EventKind as ChangeKind};
 use crate::telemetry::{Op, OpenResourceGuard, Subject};
 
-/// Bytes of keys and values after which a message ends.
+/// Bytes of keys and values after which a response is split.
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// Time to find out where a watcher begins. A new cluster begins its history within it.
+/// Timeout for determining a watcher's start position. A new cluster enables its change log within
+/// this time.
 const BEGIN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Time that Poll waits unless it is told another one.
+/// How long Poll waits by default.
 const POLL_WAIT: Duration = Duration::from_secs(30);
 
-/// Time between two looks at the rights of a caller for whom nothing changes.
+/// Interval between permission checks of an idle watcher.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-/// Time after which a watcher may try again when there are too many.
+/// Suggested retry delay when the watcher limit is reached.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The keys of a request, as both calls name them.
+/// The key selection that Watch and Poll requests share.
 struct WatchedKeys {
     keys: Vec<String>,
     prefixes: Vec<String>,
@@ -60,14 +62,14 @@ struct State {
     _place: WatchPermit,
 }
 
-/// A place among those who wait for changes.
+/// A slot under the limit on concurrent Watch and Poll calls.
 struct WatchPermit {
     _permit: OwnedSemaphorePermit,
     _counted: OpenResourceGuard,
 }
 
 impl Api {
-    /// Begins to watch keys. A faulty request fails before the first message.
+    /// Starts a watch. An invalid request fails before the first message.
     pub(in crate::api) async fn watch(
         &self,
         request: WatchRequest,
@@ -158,7 +160,7 @@ impl Api {
         Ok(Arc::new(Filter::new(keys, &prefixes, &start_key, &end_key)?))
     }
 
-    /// Finds a place for a watcher, and where it begins.
+    /// Acquires a permit and creates a watcher at its start position.
     async fn watcher(
         &self,
         filter: &Arc<Filter>,
@@ -179,7 +181,7 @@ impl Api {
         Ok((place, router.watch(Arc::clone(filter), keys_only, start, deadline).await?))
     }
 
-    /// Waits for the next message of a watcher, for as long as `caller` may have it.
+    /// Waits for a watcher's next message. Fails if `caller` loses its permission in the meantime.
     async fn next(
         &self,
         watcher: &mut Watcher,
@@ -190,19 +192,20 @@ impl Api {
         let router = self.router(allowed(caller, filter)?);
         let next = self.0.stopping.run_until_cancelled(watcher.next(router, until));
         let mut next = pin!(next);
-        let told = loop {
+        let received = loop {
             if caller.name().is_none() {
-                // On an open node nobody loses a right, so a quiet watcher need not be woken.
+                // Without authentication no permission can be revoked, so an idle watcher need not
+                // wake up.
                 break next.await;
             }
-            let told = timeout(LOOK_AGAIN, next.as_mut()).await;
+            let received = timeout(LOOK_AGAIN, next.as_mut()).await;
             self.renew(caller)?;
             allowed(caller, filter).map(drop)?;
-            if let Ok(told) = told {
-                break told;
+            if let Ok(received) = received {
+                break received;
             }
         };
-        let message = told.ok_or_else(stopping)??;
+        let message = received.ok_or_else(stopping)??;
         let held = &self.0.metrics.held;
         held.watch_events.inc_by(message.events.len() as u64);
         held.watch_resets.inc_by(message.reset.into());
@@ -227,7 +230,7 @@ impl State {
     }
 }
 
-/// Allows a caller to watch all that a filter wants.
+/// Checks that the caller may read every range in the filter.
 fn allowed(caller: &Caller, filter: &Filter) -> Result<Grant> {
     for range in filter.ranges() {
         allow(caller, Permission::ReadRange(range)).map(drop)?;
@@ -240,7 +243,7 @@ fn stopping() -> Error {
     Error::new(Reason::NotServing, message)
 }
 
-/// Cuts a message into parts that fit into answers. The last one has the token.
+/// Splits a message into responses of bounded size. The last response carries the token.
 fn responses(message: Message, keys_only: bool) -> VecDeque<WatchResponse> {
     let Message { reset, state, events, token } = message;
     let mut responses = VecDeque::new();
@@ -273,12 +276,12 @@ fn size_bytes(event: &Event) -> usize {
     item.key.len() + value
 }
 
-/// A key of the state.
+/// Converts a key of the initial snapshot into an event.
 fn stored(item: Item) -> Event {
     Event { kind: EventKind::Put.into(), item: Some(item.into()) }
 }
 
-/// A change.
+/// Converts a change into an event.
 fn changed(change: Change, keys_only: bool) -> Event {
     let Change { key, version, kind } = change;
     let (kind, value, lives_ms) = match kind {

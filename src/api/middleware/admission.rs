@@ -1,13 +1,12 @@
-//! Admission bounds the requests that are worked on at a time, and their bytes. Further requests
-//! are refused with OVERLOADED before anything is read of them.
+//! Admission control: limits the number and total size of in-flight requests. Excess requests are
+//! rejected with OVERLOADED before their body is read.
 //!
-//! One layer stands in front of everything on both ports, so that gRPC, gRPC-Web and REST count
-//! alike. CORS stands before it, so that pages can read a refusal.
+//! The same layer wraps both ports, so gRPC, gRPC-Web and REST share the limits. CORS runs before
+//! it, so that web pages can read the error.
 //!
-//! Some kinds of requests do not count. Streams that live long (`Session`) are bounded by their own
-//! window, and those who wait for changes by `kvstore.limits.watchers`. Peers are bounded by
-//! `peers`, so that callers cannot crowd them out. Paths outside the API tell the health of the
-//! node in any case.
+//! Some requests are exempt. Long-lived `Session` streams are limited by their own window, and
+//! Watch and Poll by `kvstore.limits.watchers`. Peer traffic is limited by `peers`, so that clients
+//! cannot starve it. Paths outside the API are exempt so that health checks work under overload.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -29,18 +28,18 @@ use crate::api::rest::paths;
 use crate::api::{rest, status};
 use crate::error::Error;
 
-/// The path of sessions.
+/// The gRPC path of `Session`.
 pub const SESSION: &str = "/kvstore.v1.KvService/Session";
 
-/// The paths of those who wait for changes.
+/// The paths of Watch and Poll, in gRPC and REST.
 const WATCHING: [&str; 4] =
     ["/kvstore.v1.KvService/Watch", "/kvstore.v1.KvService/Poll", paths::WATCH, paths::POLL];
 
-/// Time after which a refused caller may try again. A full server answers most of its requests
-/// within it.
+/// Suggested retry delay for a rejected request. A saturated server completes most requests within
+/// this time.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Requests that are worked on, and their bytes.
+/// Tracks the number and total size of in-flight requests.
 #[derive(Debug, Default)]
 pub struct InFlight {
     requests: AtomicUsize,
@@ -52,8 +51,8 @@ pub struct InFlight {
 }
 
 impl InFlight {
-    /// Admits up to `requests_max` requests with together `bytes_max` bytes. Once `stopping` is
-    /// cancelled, requests whose bodies stop arriving are given up.
+    /// Admits up to `requests_max` requests with a total of `bytes_max` bytes. Once `stopping` is
+    /// cancelled, requests whose bodies stall are aborted.
     pub fn new(requests_max: usize, bytes_max: usize, stopping: CancellationToken) -> Arc<Self> {
         Arc::new(Self { requests_max, bytes_max, stopping, ..Self::default() })
     }
@@ -62,22 +61,22 @@ impl InFlight {
         &self.stopping
     }
 
-    /// Notes a request or connection that was given up because the node stops.
+    /// Counts a request or connection that was aborted by shutdown.
     pub fn add_unfinished(&self) {
         self.unfinished.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns how many were given up since the last call.
+    /// Returns and resets the number of aborted requests and connections.
     pub fn take_unfinished(&self) -> usize {
         self.unfinished.swap(0, Ordering::Relaxed)
     }
 
-    /// Requests that are worked on.
+    /// The number of in-flight requests.
     pub fn requests(&self) -> usize {
         self.requests.load(Ordering::Relaxed)
     }
 
-    /// Bytes of the requests that are worked on, as they came over the wire.
+    /// The total wire size of in-flight requests.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -106,7 +105,7 @@ fn overloaded(limit: &str, what: String, max: usize, unit: &str) -> Error {
         .with("unit", unit)
 }
 
-/// One admitted request. Dropping it makes room for another.
+/// The permit of an admitted request, released on drop.
 #[derive(Debug)]
 pub(in crate::api) struct AdmissionPermit {
     in_flight: Arc<InFlight>,
@@ -134,7 +133,7 @@ impl Drop for AdmissionPermit {
     }
 }
 
-/// Puts admission in front of a service.
+/// A tower layer that adds admission control to a service.
 #[derive(Clone)]
 pub struct AdmissionLayer(pub Arc<InFlight>);
 
@@ -146,7 +145,7 @@ impl<S> Layer<S> for AdmissionLayer {
     }
 }
 
-/// See [`AdmissionLayer`].
+/// The service created by [`AdmissionLayer`].
 #[derive(Clone)]
 pub struct Admission<S> {
     inner: S,
@@ -204,12 +203,12 @@ fn is_counted(path: &str) -> bool {
         && !WATCHING.contains(&path)
 }
 
-/// True for streams that are silent for long, and end by themselves when the node stops.
+/// True for streams that may be idle for a long time and that handle shutdown themselves.
 fn ends_itself(path: &str) -> bool {
     path == SESSION || path.starts_with("/kvstore.raft.")
 }
 
-/// Returns the refusal in the protocol of the request.
+/// Builds an error response in the protocol of the request (gRPC or REST).
 pub(in crate::api) fn refused(error: &Error, headers: &HeaderMap) -> Response<Body> {
     let content_type = headers.get(header::CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
     if content_type.starts_with(b"application/grpc") {
@@ -220,8 +219,8 @@ pub(in crate::api) fn refused(error: &Error, headers: &HeaderMap) -> Response<Bo
 }
 
 pin_project! {
-    /// The answer to a request. The request stops counting when the head of the answer is there,
-    /// because flow control bounds the body.
+    /// The response future. The permit is released when the response headers are ready, because
+    /// flow control limits the response body.
     #[derive(Debug)]
     pub struct Answer<F> {
         #[pin]
@@ -241,7 +240,7 @@ where
         let this = self.project();
         let answer = match this.inner.as_pin_mut() {
             Some(inner) => ready!(inner.poll(context)),
-            None => Ok(this.refused.take().expect("a future is not polled after its end")),
+            None => Ok(this.refused.take().expect("future polled after completion")),
         };
         *this.admitted = None;
         Poll::Ready(answer)
@@ -287,7 +286,7 @@ where
     }
 }
 
-/// Ends a body with an error. tonic finds its status, and REST its error.
+/// An error that aborts a request body. tonic extracts `status` from it, and REST extracts `error`.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub(in crate::api) struct BodyRejection {
@@ -302,7 +301,7 @@ impl BodyRejection {
     }
 }
 
-/// Returns the error with which this module ended a body, if `error` comes from it.
+/// Returns the API error in the source chain of `error`, if this middleware aborted the body.
 pub(in crate::api) fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Error> {
     let mut next = Some(error);
     while let Some(error) = next {
@@ -327,7 +326,7 @@ mod tests {
     #[test]
     fn more_requests_than_allowed_are_refused_until_one_leaves() {
         let in_flight = in_flight();
-        let first = in_flight.admit().expect("nobody is there");
+        let first = in_flight.admit().expect("no request is in flight");
         let error = in_flight.admit().expect_err("full");
         assert_eq!(error.reason(), crate::error::Reason::Overloaded);
         assert_eq!(in_flight.requests(), 1);
@@ -336,9 +335,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn more_bytes_than_allowed_end_the_body_with_the_reason() {
+    async fn exceeding_the_byte_limit_aborts_the_body_with_a_reason() {
         let in_flight = in_flight();
-        let admitted = in_flight.admit().expect("nobody is there");
+        let admitted = in_flight.admit().expect("no request is in flight");
         let body = CountedBody { inner: Full::new(Bytes::from_static(b"12345")), admitted };
         let error = axum::Error::new(body.collect().await.expect_err("too many bytes"));
         let refusal = refusal(&error).expect("it was refused here");

@@ -1,11 +1,12 @@
-//! The audit log: calls of admins, and refusals.
+//! The audit log, which records admin calls and denied requests.
 //!
-//! Each is an event of the logger `audit`, which always logs them. `kvstore.audit.file` gives the
-//! log a file of its own, with one JSON object for each line. Reads and writes are not logged. No
-//! line holds a key, a value or a secret: a refused key is named by its hash.
+//! Each entry is an event of the `audit` logger, which is always enabled. `kvstore.audit.file`
+//! sends the log to a separate file, with one JSON object per line. Successful reads and writes are
+//! not logged. Entries never contain a key, value or secret: a denied key is identified by its
+//! hash.
 //!
-//! Refusals of one caller for one reason are one line a minute. The next line has the number of
-//! those that were left out.
+//! Denials are rate-limited to one entry per minute for each caller and reason. The next entry
+//! includes the number of suppressed denials.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,37 +19,38 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use crate::access::{Caller, Connection, KEY_HASH};
 use crate::error::{Error, Kind};
 
-/// Time for which a refusal stands for its repeats.
+/// How long repeats of a logged denial are suppressed.
 const QUIET: Duration = Duration::from_mins(1);
 
-/// Most characters of a text that the caller chooses.
+/// Maximum logged length of client-controlled text, in characters.
 const TEXT_MAX: usize = 128;
 
-/// Most callers whose refusals are counted. Beyond that, the oldest are forgotten.
+/// Maximum number of callers tracked for rate limiting. Beyond that, the oldest is evicted.
 const CALLERS_MAX: usize = 1_024;
 
-/// A refused caller, by its user or address, and the reason.
+/// The rate limiting key: the user name or address of a denied caller, and the reason.
 type DeniedCaller = (String, &'static str);
 
-/// The calls of one node that are worth a line.
+/// The audit log of a node.
 pub(in crate::api) struct Audit {
     node: String,
     refusals: Mutex<HashMap<DeniedCaller, SuppressedDenials>>,
 }
 
-/// Refusals that were not logged since the last line.
+/// Denials suppressed since the last log entry.
 struct SuppressedDenials {
     since: Instant,
     more: u64,
 }
 
-/// A call: its connection, and what it asks for. Cheap to make, as most calls are not logged.
+/// The request details needed for an audit entry. Cheap to create, because most calls are not
+/// logged.
 #[derive(Clone)]
 pub(in crate::api) struct AuditedCall {
     connection: Arc<Connection>,
     uri: Uri,
     forwarded_for: Option<HeaderValue>,
-    /// The header `x-request-id`: the name of the request in the logs of a proxy.
+    /// The `x-request-id` header, which identifies the request in a proxy's logs.
     x_request_id: Option<HeaderValue>,
 }
 
@@ -70,7 +72,7 @@ impl AuditedCall {
         method(&self.uri)
     }
 
-    /// The sender, as a proxy claims.
+    /// The client address claimed by a proxy.
     fn forwarded_for(&self) -> String {
         shortened(self.forwarded_for.as_ref())
     }
@@ -80,7 +82,8 @@ impl AuditedCall {
     }
 }
 
-/// Returns the method of gRPC, or the beginning of a path. Paths of REST end in a key.
+/// Returns the gRPC method or the REST path prefix. REST paths are truncated because they end in a
+/// key.
 pub(in crate::api) fn method(uri: &Uri) -> String {
     let path = uri.path();
     let parts = if path.starts_with("/api/") { 4 } else { usize::MAX };
@@ -98,7 +101,7 @@ impl Audit {
         Self { node, refusals: Mutex::default() }
     }
 
-    /// Logs a call that only admins may send, with its result.
+    /// Logs an admin-only call and its result.
     pub(in crate::api) fn admin(&self, caller: &Caller, asked: &AuditedCall, result: &str) {
         tracing::info!(
             target: "audit",
@@ -114,7 +117,7 @@ impl Audit {
         );
     }
 
-    /// Logs a refusal, unless `error` has another reason, or the same was logged just now.
+    /// Logs `error` if it is an authentication or authorization failure, subject to rate limiting.
     pub(in crate::api) fn refused(
         &self,
         caller: Option<&Caller>,
@@ -129,8 +132,8 @@ impl Audit {
         }
     }
 
-    /// As [`Self::refused`], for a reason that is known by its name, with the cause that the caller
-    /// did not learn, and the hash of the key.
+    /// Like [`Self::refused`], but takes the reason's name, the detailed cause that is withheld
+    /// from the client, and the key hash.
     pub(in crate::api) fn refused_for(
         &self,
         caller: Option<&Caller>,
@@ -160,7 +163,7 @@ impl Audit {
         );
     }
 
-    /// Counts a refusal. Returns the number that was left out, if this one is to be logged.
+    /// Counts a denial. If it should be logged, returns the number of denials suppressed before it.
     fn count(&self, refused: DeniedCaller, now: Instant) -> Option<u64> {
         let mut refusals = self.refusals.lock();
         if let Some(repeats) = refusals.get_mut(&refused) {
@@ -183,11 +186,12 @@ impl Audit {
     }
 }
 
-/// The hash of the key that a refusal of REST names. It goes with the answer up to the gate.
+/// The hash of the denied key, passed to the authentication layer as an extension of a REST
+/// response.
 #[derive(Clone)]
 pub(in crate::api) struct DeniedKey(pub(in crate::api) String);
 
-/// The hash of the key that a refusal names; empty if it names none.
+/// Returns the hash of the key that a response denies access to, or an empty string.
 pub(in crate::api) fn refused_key<B>(answer: &Response<B>) -> String {
     if let Some(DeniedKey(hash)) = answer.extensions().get() {
         return hash.clone();
@@ -198,7 +202,8 @@ pub(in crate::api) fn refused_key<B>(answer: &Response<B>) -> String {
     info.and_then(|info| info.metadata.get(KEY_HASH)).cloned().unwrap_or_default()
 }
 
-/// The result of a call as its answer begins. Errors of gRPC without a body stand there.
+/// Returns a call's result from its response headers, which include the status of trailers-only
+/// gRPC errors.
 pub(in crate::api) fn result_of<B>(response: &Response<B>) -> String {
     match tonic::Status::from_header_map(response.headers()) {
         Some(status) => format!("{:?}", status.code()),

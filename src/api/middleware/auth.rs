@@ -1,17 +1,19 @@
-//! The gate in front of both ports: finds out who calls, and refuses what only some may do.
+//! Authentication and per-path authorization for both ports.
 //!
-//! | path | needs |
+//! | path | requires |
 //! |---|---|
-//! | `grpc.health.v1`, `/actuator/health` and its two words for orchestrators | nothing |
-//! | reflection, `/openapi.json`, the console, GetRing, Echo, WhoAmI | to be known |
-//! | operations on keys, over gRPC and REST | to be known; each operation asks for its keys |
-//! | Stats, Status and lists of the cluster; the rest of `/actuator` | `observe` |
-//! | everything else, and whatever is added tomorrow | `admin` |
+//! | `grpc.health.v1`, `/actuator/health` and its liveness and readiness probes | nothing |
+//! | reflection, `/openapi.json`, the console, GetRing, Echo, WhoAmI | a known caller |
+//! | key operations, over gRPC and REST | a known caller; each operation authorizes its keys |
+//! | Stats, Status and cluster listings; the rest of `/actuator` | `observe` |
+//! | everything else, including paths added later | `admin` |
 //!
-//! Paths are compared as they came, byte for byte. An unusual spelling of a path needs more, never
-//! less. The credential is taken out of the request, so that nothing behind the gate can show it.
+//! Paths are compared byte for byte without normalization, so an unusual spelling of a path can
+//! only require more privileges. The credential is removed from the request, so that inner layers
+//! cannot leak it.
 //!
-//! Requests of an open node carry no [`Connection`]. They pass with one look at their extensions.
+//! If authentication is disabled, requests carry no [`Connection`] and pass through at the cost of
+//! one extension lookup.
 
 use std::borrow::Cow;
 use std::future::Future;
@@ -34,19 +36,19 @@ use crate::api::rest::paths;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::util::time::{Clock as _, SystemClock};
 
-/// Asks browsers for a name and a password, which is the token.
+/// Makes browsers prompt for a user name and password. The password is the token.
 const ASK_PERSON: HeaderValue =
     HeaderValue::from_static("Basic realm=\"kvstore: any name, a token as password\"");
 
-/// The right that the gate asks for.
+/// The access level that a path requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RequiredRole {
-    /// None at all.
+    /// No authentication.
     Open,
     Known,
     Observe,
     Admin,
-    /// Other nodes, which prove themselves to the service.
+    /// Other nodes only. They authenticate to the peer service itself.
     Peers,
 }
 
@@ -88,7 +90,7 @@ impl RequiredRole {
     }
 }
 
-/// Puts the gate in front of a service.
+/// A tower layer that adds authentication and authorization to a service.
 #[derive(Clone)]
 pub struct AuthLayer {
     access: Arc<Access>,
@@ -96,35 +98,36 @@ pub struct AuthLayer {
 }
 
 impl AuthLayer {
-    /// A gate for the users of `access`. `audit` notes refusals and calls of admins.
+    /// Creates a layer that authenticates the users of `access`, and logs denials and admin calls
+    /// to `audit`.
     pub(in crate::api) const fn new(access: Arc<Access>, audit: Arc<Audit>) -> Self {
         Self { access, audit }
     }
 
-    /// Finds the caller of a request.
+    /// Authenticates the caller of a request.
     fn identify(
         &self,
         connection: &Connection,
-        door: RequiredRole,
+        required: RequiredRole,
         headers: &HeaderMap,
     ) -> Result<Caller> {
         let secret = secret(headers);
         let found = self.access.identify(connection, secret.as_deref(), SystemClock.now());
         match found {
-            // Probes get their answer also from a node that does not know its users yet.
-            Err(_) if door == RequiredRole::Open && secret.is_none() => Ok(Caller::nobody()),
+            // Health probes must work even before the node has loaded its users.
+            Err(_) if required == RequiredRole::Open && secret.is_none() => Ok(Caller::nobody()),
             found => found,
         }
     }
 }
 
-/// Checks that a caller may use a path, and has a call left.
+/// Checks that a caller may use a path and is within its rate and concurrency limits.
 fn admit(
     caller: &Caller,
-    door: RequiredRole,
+    required: RequiredRole,
     connection: &Connection,
 ) -> Result<Option<CallPermit>> {
-    match door {
+    match required {
         RequiredRole::Open => return Ok(None),
         RequiredRole::Known => allow(caller, Permission::Known).map(drop)?,
         RequiredRole::Observe => allow(caller, Permission::Observe).map(drop)?,
@@ -138,7 +141,8 @@ fn admit(
     caller.enter(|| SystemClock.steady())
 }
 
-/// Returns the token or proof that a request shows. It is empty if the header has another form.
+/// Returns the token or operator proof in the `authorization` header. The string is empty if the
+/// header is malformed.
 pub(in crate::api) fn secret(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     let mut shown = headers.get_all(header::AUTHORIZATION).iter();
     let (first, more) = (shown.next()?, shown.next());
@@ -164,7 +168,7 @@ impl<S> Layer<S> for AuthLayer {
     }
 }
 
-/// See [`AuthLayer`].
+/// The service created by [`AuthLayer`].
 #[derive(Clone)]
 pub struct AuthService<S> {
     inner: S,
@@ -187,7 +191,7 @@ where
         let Some(connection) = request.extensions().get::<Arc<Connection>>() else {
             return Answer { inner: Some(self.inner.call(request)), refused: None, watched: None };
         };
-        let (door, asked) =
+        let (required, asked) =
             (RequiredRole::of(request.uri().path()), AuditedCall::new(connection, &request));
         let AuthLayer { audit, .. } = &self.layer;
         let refuse = |caller: Option<&Caller>, error: &Error| {
@@ -195,11 +199,11 @@ where
             let refused = Some(refuse(error, request.headers()));
             Answer { inner: None, refused, watched: None }
         };
-        let caller = match self.layer.identify(connection, door, request.headers()) {
+        let caller = match self.layer.identify(connection, required, request.headers()) {
             Ok(caller) => caller,
             Err(error) => return refuse(None, &error),
         };
-        let running = match admit(&caller, door, connection) {
+        let running = match admit(&caller, required, connection) {
             Ok(running) => running,
             Err(error) => return refuse(Some(&caller), &error),
         };
@@ -209,15 +213,15 @@ where
         }
         request.headers_mut().remove(header::AUTHORIZATION);
         request.extensions_mut().insert(caller.clone());
-        // An open node asks nobody, so there is nobody to hold to account.
-        let is_admin = door == RequiredRole::Admin && (is_guarded || caller.is_user());
+        // Without authentication, there is no identity to audit.
+        let is_admin = required == RequiredRole::Admin && (is_guarded || caller.is_user());
         let audit = Arc::clone(audit);
         let watched = Some(AuthorizedCall { audit, caller, asked, is_admin, _running: running });
         Answer { inner: Some(self.inner.call(request)), refused: None, watched }
     }
 }
 
-/// A call behind the gate, until its answer begins.
+/// The state of an authorized call, held until its response headers are ready.
 struct AuthorizedCall {
     audit: Arc<Audit>,
     caller: Caller,
@@ -242,7 +246,7 @@ impl AuthorizedCall {
 }
 
 pin_project! {
-    /// The answer to a request.
+    /// The response future, which writes the audit entry on completion.
     pub struct Answer<F> {
         #[pin]
         inner: Option<F>,
@@ -261,7 +265,7 @@ where
         let this = self.project();
         let answer = match this.inner.as_pin_mut() {
             Some(inner) => ready!(inner.poll(context)),
-            None => Ok(this.refused.take().expect("a future is not polled after its end")),
+            None => Ok(this.refused.take().expect("future polled after completion")),
         };
         if let (Some(watched), Ok(answer)) = (this.watched.take(), &answer) {
             watched.end(answer);
@@ -272,11 +276,11 @@ where
 
 fn refuse(error: &Error, headers: &HeaderMap) -> Response<Body> {
     let mut response = refused(error, headers);
-    let is_person = headers
+    let is_browser = headers
         .get(header::ACCEPT)
         .and_then(|accept| accept.to_str().ok())
         .is_some_and(|accept| accept.contains("text/html"));
-    if error.kind() == Kind::Unauthenticated && is_person {
+    if error.kind() == Kind::Unauthenticated && is_browser {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, ASK_PERSON);
     }
     response
@@ -287,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unusual_spellings_never_need_less() {
+    fn unusual_path_spellings_never_require_fewer_privileges() {
         for path in [
             "",
             "kvstore.v1.KvService/Get",
@@ -326,6 +330,6 @@ mod tests {
         for wrong in ["", "kvt_x", "Bearer", "Digest kvt_x", "Basic kvt_x", "Basic bWU="] {
             assert_eq!(read(&[wrong]).as_deref(), Some(""), "{wrong:?}");
         }
-        assert_eq!(read(&["Bearer kvt_x", "Bearer kvt_y"]).as_deref(), Some(""), "which one?");
+        assert_eq!(read(&["Bearer kvt_x", "Bearer kvt_y"]).as_deref(), Some(""), "two headers are ambiguous");
     }
 }

@@ -1,15 +1,16 @@
-//! Keeps other sites' pages away from a node that a browser can reach.
+//! Protection against cross-site request forgery (CSRF) and DNS rebinding.
 //!
-//! A page may send simple requests anywhere without asking, and a node on loopback takes them from
-//! any user of the machine. The guard refuses a changing request if the browser says that another
-//! site's page sent it. The rule is that of Go's `CrossOriginProtection`.
+//! A web page can send simple requests to any address without a preflight, and a node on loopback
+//! accepts requests from any local user. This layer therefore rejects a state-changing request if
+//! the browser marks it as cross-origin, using the same rule as Go's `CrossOriginProtection`.
 //!
-//! A site can also point its own name at 127.0.0.1. The browser then takes page and node for one
-//! site. On loopback a browser therefore has to use a name that no other site can have.
+//! With DNS rebinding, a site points its own name at 127.0.0.1, so that the browser treats the page
+//! and the node as the same origin. On loopback, browsers must therefore use a host name that no
+//! other site can own.
 //!
-//! Programs are not affected: only browsers send `Origin` and `Sec-Fetch-Site`, and call themselves
-//! Mozilla. A page may forge that last name in some browsers. It could then read by GET, but still
-//! change nothing.
+//! Other clients are not affected, because only browsers send `Origin`, `Sec-Fetch-Site` or a
+//! Mozilla user agent. Some browsers let a page forge the user agent. Such a page could read with
+//! GET, but still could not change anything.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -29,16 +30,17 @@ use crate::error::{Error, Reason, Result};
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// The pages that may use a node, and the names by which they may reach it.
+/// The origins that may use a node, and the host names by which browsers may reach it.
 #[derive(Debug)]
 pub(in crate::api) struct OriginPolicy {
-    /// `None` for all pages.
+    /// `None` allows any origin.
     origins: Option<Vec<String>>,
     hosts: Vec<String>,
 }
 
 impl OriginPolicy {
-    /// Admits the pages of `cors.origins`. On loopback browsers may use `host` and `cors.hosts`.
+    /// Allows the origins in `cors.origins`. On loopback, browsers may also use the host names
+    /// `host` and `cors.hosts`.
     pub(in crate::api) fn new(cors: &Cors, host: &str) -> Self {
         let all = cors.origins.iter().any(|origin| origin == "*");
         let hosts = cors.hosts.iter().cloned().chain([host.to_owned()]).collect();
@@ -85,7 +87,7 @@ impl OriginPolicy {
         Err(Error::new(Reason::CrossOrigin, message).with("origin", origin))
     }
 
-    /// True for a `Host` that no other site can have as its name.
+    /// True if `host` is configured for this node or cannot be owned by another site.
     fn is_own(&self, host: &str) -> bool {
         let Ok(authority) = host.parse::<Authority>() else { return false };
         let name = authority.host();
@@ -98,7 +100,7 @@ impl OriginPolicy {
     }
 }
 
-/// A service behind a [`OriginPolicy`], for the requests of one connection.
+/// Enforces an [`OriginPolicy`] on the requests of one connection.
 #[derive(Clone)]
 pub struct OriginService<S> {
     pub(in crate::api) inner: S,
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_other_sites_change_nothing() {
+    fn cross_origin_writes_are_rejected() {
         let guard = guard(&["https://app.example"]);
         let cases: [(&[(&str, &str)], bool); 10] = [
             (&[], true),
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn browsers_reach_loopback_by_names_that_only_it_has() {
+    fn browsers_on_loopback_must_use_a_trusted_host_name() {
         let guard = guard(&[]);
         let browser = [("user-agent", "Mozilla/5.0")];
         for host in [
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn every_page_may_come_where_all_are_allowed() {
+    fn wildcard_allows_any_origin() {
         let headers = [("sec-fetch-site", "cross-site"), ("origin", "http://elsewhere")];
         assert!(allows(&guard(&["*"]), Method::POST, "elsewhere.example", &headers));
     }

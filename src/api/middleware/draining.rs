@@ -1,6 +1,6 @@
-//! Requests on their way in. A node that stops waits for a body that keeps arriving, and gives up
-//! one that does not. A session ends before its connection does, so that its client knows which
-//! operations were applied.
+//! Request body wrappers for graceful shutdown and connection draining. A stopping node waits for a
+//! body that is still arriving, but aborts one that has stalled. A session ends before its
+//! connection closes, so that the client knows which operations were applied.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,48 +17,48 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use crate::api::middleware::admission::{BodyRejection, InFlight};
 use crate::error::{Error, Reason};
 
-/// Silence of a client, while the node stops, after which its request is given up.
+/// How long a request body may stall during shutdown before the request is aborted.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// Frames of a session that are read before its connection is checked again.
+/// Number of consecutive session frames after which the connection is checked for draining.
 const FRAMES_IN_A_ROW: u32 = 256;
 
-/// Cancelled when a connection is about to end because of its age. Travels with the requests that
-/// open a session.
+/// Cancelled when a connection is about to close because it has reached its maximum age. Attached
+/// to requests that open a session.
 #[derive(Debug, Clone)]
 pub struct ConnectionDraining(pub CancellationToken);
 
-/// The body of a request that a stopping node may have to wait for.
+/// A request body that is aborted if it stalls during shutdown.
 pub(in crate::api) struct DrainingBody<B> {
     inner: B,
     in_flight: Arc<InFlight>,
-    /// True for HTTP/1, where the connection, and this body with it, is polled when the node stops.
+    /// True for HTTP/1, whose connection, and thus this body, is polled anyway when the node stops.
     is_http1: bool,
-    /// Set while no bytes arrive.
-    patience: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// The stall timer, which is set while no bytes arrive.
+    stall_timer: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 impl<B> DrainingBody<B> {
     pub(in crate::api) fn new(request: Request<B>, in_flight: &Arc<InFlight>) -> Request<Self> {
         let is_http1 = request.version() < Version::HTTP_2;
         let in_flight = Arc::clone(in_flight);
-        request.map(|inner| Self { inner, in_flight, is_http1, patience: None })
+        request.map(|inner| Self { inner, in_flight, is_http1, stall_timer: None })
     }
 
-    /// Ready when the node stops and the client was silent for too long.
-    fn poll_patience(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    /// Ready when the node is stopping and the body has stalled for too long.
+    fn poll_stalled(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let stopping = self.in_flight.stopping();
-        if self.is_http1 && self.patience.is_none() && !stopping.is_cancelled() {
+        if self.is_http1 && self.stall_timer.is_none() && !stopping.is_cancelled() {
             return Poll::Pending;
         }
-        let patience = self.patience.get_or_insert_with(|| {
+        let stall_timer = self.stall_timer.get_or_insert_with(|| {
             let stopped = stopping.clone().cancelled_owned();
             Box::pin(async {
                 stopped.await;
                 sleep(SILENCE_MAX).await;
             })
         });
-        patience.as_mut().poll(context)
+        stall_timer.as_mut().poll(context)
     }
 }
 
@@ -75,10 +75,10 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(context) {
-            self.patience = None;
+            self.stall_timer = None;
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
-        if self.poll_patience(context).is_pending() {
+        if self.poll_stalled(context).is_pending() {
             return Poll::Pending;
         }
         self.in_flight.add_unfinished();
@@ -98,8 +98,8 @@ where
     }
 }
 
-/// The operations of a session. They end when the connection is about to end. The session then
-/// answers all that it has read.
+/// The request body of a session. It ends when the connection starts draining, and the session then
+/// responds to all operations that it has read.
 pub(in crate::api) struct Operations<B> {
     inner: B,
     leaving: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -111,7 +111,7 @@ impl<B> Operations<B> {
         Self { inner, leaving: Box::pin(leaving.0.cancelled_owned()), in_a_row: 0 }
     }
 
-    /// Ready with the reason when the connection is about to end.
+    /// Returns the error that ends the body once the connection is draining.
     fn poll_leaving(&mut self, context: &mut Context<'_>) -> Poll<BodyRejection> {
         self.in_a_row = 0;
         self.leaving.as_mut().poll(context).map(|()| {

@@ -1,9 +1,9 @@
-//! The header `kvstore-epoch`: tells a client that routes by itself that its ring is old.
+//! The `kvstore-epoch` header, which notifies a shard-aware client that its ring is stale.
 //!
-//! A request may carry the epoch that the client knows. If the ring has another epoch when the
-//! answer begins, the answer carries that one. This holds for gRPC, REST and errors alike. A header
-//! that is no number counts as an old epoch. Requests without the header cost one look into their
-//! headers.
+//! A request may carry the epoch of the client's ring. If the node's epoch differs when the
+//! response starts, the response carries the node's epoch. This applies to gRPC and REST, including
+//! errors. A non-numeric value counts as a stale epoch. Requests without the header cost only one
+//! header lookup.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -16,13 +16,13 @@ use tower::Service;
 
 use crate::api::Api;
 
-/// In requests: the epoch of the client's ring. In answers: that of the node's.
+/// Carries the client's ring epoch in requests, and the node's ring epoch in responses.
 pub(in crate::api) const EPOCH_HEADER: HeaderName = HeaderName::from_static("kvstore-epoch");
 
 /// An epoch that no ring has.
 const NO_EPOCH: u64 = 0;
 
-/// Adds the epoch to an answer for a client that sent another one.
+/// The epoch that a client sent, kept to compare with the node's epoch when responding.
 pub(in crate::api) struct EpochHeader {
     api: Api,
     known: u64,
@@ -36,7 +36,7 @@ impl EpochHeader {
         Some(Self { api: api.clone(), known })
     }
 
-    /// Adds the node's epoch if the client sent another one.
+    /// Adds the node's epoch to the response if it differs from the client's.
     pub(in crate::api) fn tell<B>(self, response: &mut Response<B>) {
         let epoch = self.api.0.cluster.epoch();
         if epoch != self.known {
@@ -45,7 +45,7 @@ impl EpochHeader {
     }
 }
 
-/// A gRPC service whose answers tell the epoch.
+/// Wraps a gRPC service and adds the epoch header to its responses.
 #[derive(Clone)]
 pub(in crate::api) struct EpochService<S> {
     pub(in crate::api) inner: S,
@@ -75,7 +75,7 @@ where
     }
 }
 
-/// See [`EpochService`].
+/// The response future of [`EpochService`].
 pub(in crate::api) struct EpochFuture<F> {
     inner: F,
     announcement: Option<EpochHeader>,

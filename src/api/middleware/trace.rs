@@ -1,11 +1,11 @@
-//! Gives each call its one id, and traces those that are sampled.
+//! Assigns each call a trace id (W3C Trace Context), and records a span for sampled calls.
 //!
-//! The id is that of the caller's trace (`traceparent`), or an `x-request-id` of 32 hex digits, as
-//! proxies send it. Without both it is made where it is needed. Everything behind this layer finds
-//! it as the present call ([`current`](crate::telemetry::traces::current)).
+//! The id comes from the client's `traceparent` header, or from an `x-request-id` of 32 hex digits,
+//! as proxies send. If neither is present, an id is generated lazily. Inner layers read it from the
+//! current call ([`current`](crate::telemetry::traces::current)).
 //!
-//! The span of a call ends with the head of its answer, and that of a stream with the stream. The
-//! work on a stream is not sampled, so a long one makes a single span.
+//! A unary call's span ends with the response headers, and a stream's span ends with the stream.
+//! Work within a stream is not sampled, so a long stream produces a single span.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -27,19 +27,19 @@ use crate::telemetry::traces::{
     ActiveSpan, AttributeValue, Parent, SpanId, TraceContext, TraceId, read_state,
 };
 
-/// The caller's place in its trace.
+/// The W3C header with the client's trace id and parent span.
 pub(in crate::api) const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// The additions of systems on the way.
+/// The W3C header with vendor-specific trace data.
 pub(in crate::api) const TRACE_STATE: HeaderName = HeaderName::from_static("tracestate");
 
 /// The id that a proxy gives a request.
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
-/// Last words of the paths whose answers are streams, over gRPC and REST.
+/// The last path segments of streaming calls, in gRPC and REST.
 const STREAMS: [&str; 5] = ["Session", "Scan", "Watch", "scan", "watch"];
 
-/// Puts [`TraceService`] in front of a service.
+/// A tower layer that wraps a service in [`TraceService`].
 #[derive(Clone)]
 pub struct TraceLayer(pub Tracer);
 
@@ -51,7 +51,7 @@ impl<S> Layer<S> for TraceLayer {
     }
 }
 
-/// A service whose requests are calls with an id.
+/// Runs each request within a call context that carries its trace id.
 #[derive(Clone)]
 pub struct TraceService<S> {
     inner: S,
@@ -97,7 +97,7 @@ fn begin<B>(
     parent: Option<&Parent>,
 ) -> (Call, ActiveSpan) {
     let trace = id.unwrap_or_else(TraceId::random);
-    // Without a legible `traceparent` the state is that of no trace.
+    // `tracestate` is meaningless without a valid `traceparent`.
     let state = parent.map(|_| {
         let values = request.headers().get_all(TRACE_STATE);
         read_state(values.iter().map(HeaderValue::as_bytes))
@@ -112,14 +112,14 @@ fn begin<B>(
     (Call::new(Some(trace), Some(Arc::new(place))), running)
 }
 
-/// Returns the value of a header that stands there once.
+/// Returns a header's value if the header occurs exactly once.
 fn only(headers: &HeaderMap, name: HeaderName) -> Option<&HeaderValue> {
     let mut values = headers.get_all(name).iter();
     let first = values.next()?;
     values.next().is_none().then_some(first)
 }
 
-/// True for calls that are worth a span: no probes, no console, no messages of nodes.
+/// True for API calls. Probes, console files and peer traffic are not traced.
 fn is_of_api(path: &str) -> bool {
     ["/kvstore.v1.", "/kvstore.admin.", "/api/"].iter().any(|prefix| path.starts_with(prefix))
 }
@@ -129,11 +129,11 @@ fn is_stream(path: &str) -> bool {
 }
 
 pin_project! {
-    /// The answer to a request.
+    /// The response future, which records the status in the span.
     pub struct Answer<F> {
         #[pin]
         inner: InCall<F>,
-        // Set if the answer is a stream.
+        // Set if the response is a stream.
         stream: Option<Call>,
         running: Option<ActiveSpan>,
     }
@@ -160,11 +160,12 @@ where
     }
 }
 
-/// Adds the status of an answer to its span.
+/// Records a response's status in its span.
 fn tell(running: &mut ActiveSpan, answer: &Response<Body>) {
     let content_type = answer.headers().get(header::CONTENT_TYPE);
     if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
-        // Other answers have their status at the end.
+        // Only immediate errors have their status in the headers. Other responses have it in the
+        // trailers.
         tell_grpc(running, answer.headers());
         return;
     }
@@ -175,7 +176,7 @@ fn tell(running: &mut ActiveSpan, answer: &Response<Body>) {
     }
 }
 
-/// Adds the status in the headers or trailers of gRPC.
+/// Records the status in gRPC headers or trailers.
 fn tell_grpc(running: &mut ActiveSpan, headers: &HeaderMap) {
     let Some(status) = Status::from_header_map(headers) else { return };
     running.tell("rpc.grpc.status_code", AttributeValue::Number(i32::from(status.code()).into()));
@@ -192,7 +193,7 @@ fn tell_grpc(running: &mut ActiveSpan, headers: &HeaderMap) {
     }
 }
 
-/// The body of a stream, which is made while it is sent.
+/// A streaming response body that is polled within its call context.
 struct TracedBody {
     inner: Body,
     call: Call,
@@ -255,8 +256,8 @@ mod tests {
         headers.iter().fold(request, add).body(()).expect("legal")
     }
 
-    /// Returns the id that the caller of a refused request gets.
-    async fn told(headers: &[(&str, &str)]) -> String {
+    /// Returns the request id in the error response to a rejected request.
+    async fn reported_id(headers: &[(&str, &str)]) -> String {
         let refuse = |_: Request<()>| async {
             Ok::<_, Infallible>(rest::error_answer(&full()).map(Body::new))
         };
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn call_has_the_id_that_its_headers_give() {
+    async fn call_id_comes_from_the_request_headers() {
         let (other, upper) = ("f".repeat(32), TRACE.to_uppercase());
         for headers in [
             &[("traceparent", PARENT)][..],
@@ -278,7 +279,7 @@ mod tests {
             &[("x-request-id", upper.as_str())],
             &[("traceparent", "wrong"), ("x-request-id", TRACE)],
         ] {
-            assert_eq!(told(headers).await, TRACE, "{headers:?}");
+            assert_eq!(reported_id(headers).await, TRACE, "{headers:?}");
         }
         let zeros = "0".repeat(32);
         for headers in [
@@ -287,7 +288,7 @@ mod tests {
             &[("x-request-id", "4bf92f35-77b3-4da6-a3ce-929d0e0e4736")],
             &[("x-request-id", zeros.as_str())],
         ] {
-            let made = [told(headers).await, told(headers).await];
+            let made = [reported_id(headers).await, reported_id(headers).await];
             assert!(made.iter().all(|id| id.len() == 32 && id != TRACE), "{headers:?}");
             assert_ne!(made[0], made[1]);
         }

@@ -1,4 +1,5 @@
-//! The body of a REST request: collected and decompressed, and never held beyond the limit.
+//! Buffers and decompresses REST request bodies. The size limit is enforced while reading, so an
+//! oversized body is never held in memory.
 
 use std::io::Read;
 use std::time::Duration;
@@ -16,14 +17,15 @@ use crate::error::{Error, Reason, Result};
 /// to support it, and all levels below the "ultra" ones stay within it.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
-/// Most bytes of a refused body that are read and thrown away. `DRAINING_MAX` bounds the time.
+/// Maximum number of bytes of a rejected body that are read and discarded. `DRAINING_MAX` limits
+/// the time.
 const DRAINED_BYTES_MAX: usize = 128 << 20;
 const DRAINING_MAX: Duration = Duration::from_secs(5);
 
-/// The body of a request on its way in.
+/// A request body that has not been read yet.
 pub(in crate::api) struct Incoming {
     body: Body,
-    /// True while the client waits for "100 Continue", which goes out when the body is asked for.
+    /// True while the client waits for "100 Continue", which is sent when the body is first polled.
     is_awaited: bool,
 }
 
@@ -32,13 +34,13 @@ impl Incoming {
         Self { body, is_awaited: is_awaited(head.version, &head.headers) }
     }
 
-    /// Reads all of the body, decoded as `Content-Encoding` says; at most `max` bytes before and
-    /// after.
+    /// Reads the entire body and decodes it according to `Content-Encoding`. Both the encoded and
+    /// the decoded size are limited to `max`.
     ///
     /// # Errors
     ///
-    /// LIMIT_EXCEEDED above `max`; INVALID_REQUEST when the encoding is unknown, the bytes are not
-    /// in it or the caller went away.
+    /// LIMIT_EXCEEDED above `max`. INVALID_REQUEST if the encoding is unknown, the body cannot be
+    /// decoded, or the client disconnected.
     pub(in crate::api) async fn collect(
         &mut self,
         headers: &HeaderMap,
@@ -64,9 +66,9 @@ impl Incoming {
         }
     }
 
-    /// Throws away the rest of a refused body, within bounds. Many clients write everything before
-    /// they read. If the connection closed with bytes unread, they would see a reset instead of the
-    /// reason.
+    /// Drains the rest of a rejected body, up to a size and time limit. Many clients write the
+    /// whole request before they read. If the connection closed with unread bytes, they would see a
+    /// TCP reset instead of the error.
     pub(in crate::api) async fn refuse(&mut self) {
         if self.is_awaited {
             return;
@@ -80,7 +82,7 @@ impl Incoming {
                 }
             }
         };
-        // On a timeout, too, the answer goes out and the connection ends.
+        // On timeout, the response is still sent and the connection then closes.
         let _ = tokio::time::timeout(DRAINING_MAX, all).await;
     }
 
@@ -103,7 +105,7 @@ impl Incoming {
             if held + data.len() > max {
                 return Err(too_large(max, format_args!("more than {max}")));
             }
-            // Most bodies come in one piece, which is kept as it is.
+            // Most bodies arrive in a single frame, which is used without copying.
             match &mut rest {
                 Some(rest) => rest.extend_from_slice(&data),
                 None if first.is_empty() => first = data,
@@ -118,19 +120,20 @@ impl Incoming {
     }
 }
 
-/// True if the client of HTTP/1 sends its body only after "100 Continue". HTTP/2 ends such a
-/// request without its connection.
+/// True if an HTTP/1.1 client waits for "100 Continue" before sending its body. HTTP/2 needs no
+/// special handling, because it can end such a request without closing the connection.
 pub(in crate::api) fn is_awaited(version: Version, headers: &HeaderMap) -> bool {
     let expected = headers.get(header::EXPECT).map_or(&b""[..], HeaderValue::as_bytes);
     version == Version::HTTP_11 && expected.eq_ignore_ascii_case(b"100-continue")
 }
 
-/// Says in the answer that the connection ends.
+/// Adds `Connection: close` to the response.
 pub(in crate::api) fn close(response: &mut Response<Body>) {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
 }
 
-/// The one coding that `Content-Encoding` names, in lower case; empty when there is none.
+/// Returns the single coding in `Content-Encoding` in lower case, or an empty string if there is
+/// none.
 fn coding(headers: &HeaderMap) -> Result<String> {
     let lines = headers.get_all(header::CONTENT_ENCODING).iter();
     let names = lines.map(|line| String::from_utf8_lossy(line.as_bytes()).to_ascii_lowercase());
@@ -145,7 +148,8 @@ fn coding(headers: &HeaderMap) -> Result<String> {
     Ok(coding)
 }
 
-/// Limits the window of a frame. A frame of a few bytes may otherwise ask for a window of 128 MiB.
+/// Creates a decoder with a limited window, because a frame of a few bytes could otherwise request
+/// a 128 MiB window.
 fn zstd_decoder(encoded: &[u8]) -> std::io::Result<zstd::Decoder<'_, &[u8]>> {
     let mut decoder = zstd::Decoder::with_buffer(encoded)?;
     decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
@@ -204,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_limit_holds_for_what_comes_out_of_a_compressed_body() {
+    async fn limit_applies_to_the_decompressed_size() {
         let bomb = vec![b' '; 1 << 20];
         for (encoding, body) in
             [("gzip", gzip(&bomb)), ("zstd", zstd::encode_all(&bomb[..], 3).expect("into memory"))]
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_that_are_not_in_their_encoding_are_refused() {
+    async fn undecodable_bodies_are_rejected() {
         for encoding in ["gzip", "zstd", "br", "gzip, gzip"] {
             let error = collected(encoding, b"{}".to_vec(), 100).await.expect_err("not encoded so");
             assert_eq!(error.reason(), Reason::InvalidRequest, "{encoding}");

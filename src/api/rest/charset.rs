@@ -1,7 +1,7 @@
-//! Converts JSON text of any usual encoding to UTF-8.
+//! Converts JSON text in common encodings to UTF-8.
 //!
-//! JSON that travels is UTF-8 without a byte-order mark (RFC 8259, section 8.1). Editors and shells
-//! of Windows save UTF-16 and put marks in front. [`text`] reads both.
+//! JSON on the wire should be UTF-8 without a byte order mark (RFC 8259, section 8.1), but Windows
+//! editors and shells often write UTF-16 or add a BOM. [`text`] handles both.
 
 use bytes::Bytes;
 use http::{HeaderMap, header};
@@ -12,24 +12,27 @@ use crate::util::text;
 /// Names of ISO 8859-1 in `charset=`.
 const LATIN_1: [&str; 3] = ["iso-8859-1", "latin1", "l1"];
 
-/// `body` as UTF-8 without a byte-order mark.
+/// Returns `body` as UTF-8 without a byte order mark.
 ///
 /// # Errors
 ///
-/// INVALID_JSON when it is in none of UTF-8, UTF-16 and, if `headers` say so, ISO 8859-1.
+/// INVALID_JSON if the body is not UTF-8, UTF-16, or ISO 8859-1 as declared in `headers`.
 pub(in crate::api) fn utf8(headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
-    // A mark, or a zero byte as in UTF-16. All other bodies stay where they are.
+    // Look for a BOM, or a zero byte that indicates UTF-16. Plain UTF-8 is returned without
+    // copying.
     let is_marked = matches!(body[..], [0xef, 0xbb, 0xbf, ..] | [0, _, ..] | [_, 0, ..]);
     if !is_marked && std::str::from_utf8(&body).is_ok() {
         return Ok(body);
     }
-    // UTF-8 counts whatever was declared: `charset` means nothing to JSON (RFC 8259, section 11).
+    // Valid UTF-8 is accepted whatever was declared, because JSON defines no `charset` parameter
+    // (RFC 8259, section 11).
     let (at, wrong) = match text::decode(body.to_vec()) {
         Ok(text) => return Ok(text.into()),
         Err(wrong) => wrong,
     };
     let is_latin_1 = charset(headers).is_some_and(|name| LATIN_1.contains(&name.as_str()));
-    // Between 0x80 and 0x9f it has no characters: such a text is in another encoding of Windows.
+    // ISO 8859-1 has no printable characters from 0x80 to 0x9f, so such bytes indicate a Windows
+    // code page.
     if is_latin_1 && !body.iter().any(|byte| (0x80..0xa0).contains(byte)) {
         return Ok(body.iter().copied().map(char::from).collect::<String>().into());
     }
@@ -73,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_character_of_utf_16_is_refused() {
+    fn truncated_utf_16_is_rejected() {
         for body in [&b"\xff\xfe\"\0a"[..], b"\xfe\xff\xd8\0", b"\0\"\0"] {
             assert_eq!(read("", body).expect_err("half").reason(), Reason::InvalidJson);
         }

@@ -1,24 +1,23 @@
-//! Conditions of HTTP on a key: `If-Match` and `If-None-Match` (RFC 9110, section 13).
+//! HTTP conditional requests on a key: `If-Match` and `If-None-Match` (RFC 9110, section 13).
 //!
-//! The entity tag of a key is its version in quotes. A write is not checked here and then done: its
-//! conditions become the version that it requires. The key's shard checks that version together
-//! with the write. Version 0 is an absent key, as in `ifVersion`.
+//! A key's entity tag is its version in quotes. To avoid a check-then-act race, the conditions of a
+//! write are converted into a required version, which the key's shard checks atomically with the
+//! write. Version 0 means that the key is absent, as in `ifVersion`.
 //!
-//! Keys have no date of modification, and answers no parts. The RFC then has `If-Modified-Since`,
-//! `If-Unmodified-Since` and `If-Range` ignored.
+//! Keys have no modification date and range requests are not supported, so `If-Modified-Since`,
+//! `If-Unmodified-Since` and `If-Range` are ignored, as the RFC requires.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::error::{Error, Reason, Result};
 
-/// A version that no key reaches. A write that requires it has all its other fields checked, and is
-/// refused.
+/// A version that no key ever has. A write that requires it is fully validated and then rejected.
 pub(in crate::api) const NO_VERSION: u64 = u64::MAX;
 
 /// The version of a key that does not exist.
 pub(in crate::api) const ABSENT: u64 = 0;
 
-/// The versions of a key at which a request may be done.
+/// The preconditions of a request on the key's version.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::api) struct Conditions {
     matching: Option<Tags>,
@@ -40,11 +39,11 @@ struct Tag {
 }
 
 impl Conditions {
-    /// Reads the conditions of a request; `None` when it has none.
+    /// Parses the preconditions of a request. Returns `None` if there are none.
     ///
     /// # Errors
     ///
-    /// INVALID_VERSION when a header is no list of entity tags.
+    /// INVALID_VERSION if a header is not a list of entity tags.
     pub(in crate::api) fn read(headers: &HeaderMap) -> Result<Option<Self>> {
         let conditions = Self {
             matching: Tags::read(headers, &header::IF_MATCH)?,
@@ -67,7 +66,7 @@ impl Conditions {
         }
     }
 
-    /// Returns the reason why the conditions do not hold at this version.
+    /// Returns an error that explains why the conditions fail at this version.
     pub(in crate::api) fn refusal(&self, version: u64) -> Error {
         let state = match version {
             ABSENT => "the key does not exist".to_owned(),
@@ -89,24 +88,25 @@ impl Conditions {
         if version == NO_VERSION { error } else { error.with("actual", version) }
     }
 
-    /// True if a write may go on at this version.
+    /// True if a write may proceed at this version.
     pub(in crate::api) fn hold(&self, version: u64) -> bool {
         self.matches(version) && self.is_new(version)
     }
 
-    /// True if `If-Match` names the version, or is not there.
+    /// True if `If-Match` is absent or matches the version.
     pub(in crate::api) fn matches(&self, version: u64) -> bool {
         match &self.matching {
             None => true,
             Some(Tags::Any) => version != ABSENT,
-            // A weak tag does not promise equal bytes, so it allows no change.
+            // `If-Match` uses strong comparison, because a weak tag does not guarantee identical
+            // bytes.
             Some(Tags::Listed(tags)) => {
                 version != ABSENT && tags.iter().any(|tag| !tag.is_weak && tag.names(version))
             }
         }
     }
 
-    /// True if `If-None-Match` does not name the version, or is not there.
+    /// True if `If-None-Match` is absent or does not match the version.
     pub(in crate::api) fn is_new(&self, version: u64) -> bool {
         match &self.none_matching {
             None => true,
@@ -119,7 +119,7 @@ impl Conditions {
 }
 
 impl Tags {
-    /// The tags of all lines of a header.
+    /// Parses the tags from all occurrences of a header.
     fn read(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>> {
         let lines: Vec<_> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
         if lines.is_empty() {
@@ -134,8 +134,8 @@ impl Tags {
         })
     }
 
-    /// Reads a list of tags; `None` when `text` is none. Accepts digits without quotes, because a
-    /// shell may have removed them.
+    /// Parses a list of tags, or returns `None` if it is malformed. Accepts unquoted digits,
+    /// because a shell may have removed the quotes.
     fn parse(text: &str) -> Option<Self> {
         let is_space = |letter: char| matches!(letter, ' ' | '\t');
         if text.trim_matches(is_space) == "*" {
@@ -182,7 +182,7 @@ pub(in crate::api) fn entity_tag(version: u64) -> HeaderValue {
     HeaderValue::try_from(format!("\"{version}\"")).expect("digits in quotes")
 }
 
-/// The version that an entity tag of ours names.
+/// Parses the version from an entity tag that this server generated.
 pub(in crate::api) fn version_of(tag: &HeaderValue) -> Option<u64> {
     tag.to_str().ok()?.trim_matches('"').parse().ok()
 }
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_of_tags_is_refused() {
+    fn malformed_tag_lists_are_rejected() {
         for text in ["abc", "\"7", "7\"", "W/7", "\"7\" \"8\"", "*, \"7\"", "-7"] {
             let error = conditions(&[(&header::IF_MATCH, text)]).expect_err(text);
             assert_eq!(error.reason(), Reason::InvalidVersion, "{text}");
@@ -256,7 +256,7 @@ mod tests {
         }
 
         #[test]
-        fn no_other_version_fits_beside_the_only_one(
+        fn only_version_is_the_only_one_that_satisfies_the_conditions(
             matching in prop::option::of("(W/)?\"[0-3]\"(,\"[0-3]\"){0,2}|\\*"),
             none in prop::option::of("(W/)?\"[0-3]\"|\\*"),
         ) {

@@ -1,7 +1,7 @@
-//! The web console: the files of `console/dist`, which are part of the program.
+//! Serves the web console from the files of `console/dist`, which are embedded in the binary.
 //!
-//! Browsers get the files compressed, and ask again only whether they have changed. A page may load
-//! nothing from elsewhere, and no other page may frame it.
+//! Files are served compressed and revalidated by ETag. The content security policy forbids loading
+//! resources from other origins and embedding the console in a frame.
 
 use std::io::Write as _;
 use std::sync::LazyLock;
@@ -14,7 +14,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-/// The sources from which a page of the console may load anything.
+/// The console's content security policy.
 const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 /// Paths with their content type and content.
@@ -30,7 +30,7 @@ const FILES: [(&str, &str, &[u8]); 5] = [
     ),
 ];
 
-/// A file in both forms.
+/// A file in plain and gzip form.
 struct File {
     content_type: HeaderValue,
     tag: HeaderValue,
@@ -47,18 +47,18 @@ static SERVED: LazyLock<Vec<File>> = LazyLock::new(|| {
             content_type: HeaderValue::from_static(content_type),
             tag: HeaderValue::from_str(&tag).expect("it has hexadecimal digits"),
             plain,
-            compressed: compressed.expect("memory takes it").into(),
+            compressed: compressed.expect("writing to a Vec cannot fail").into(),
         }
     };
     FILES.into_iter().map(file).collect()
 });
 
-/// True if the console has a file there.
+/// True if `path` is a console file.
 pub(in crate::api) fn has(path: &str) -> bool {
     FILES.iter().any(|(file, ..)| *file == path)
 }
 
-/// The paths of the console.
+/// Returns the console's routes.
 pub(in crate::api) fn routes() -> Router {
     FILES.iter().enumerate().fold(Router::new(), |router, (number, (path, ..))| {
         router.route(path, get(async move |headers: HeaderMap| serve(&SERVED[number], &headers)))

@@ -1,9 +1,9 @@
-//! Finds the fault in a REST request where the generated router cannot name it. The router knows no
-//! reasons, takes a doubled key as one, and drops a `key` in the body silently.
+//! Produces precise errors for REST requests where the generated router does not. The generated
+//! router sets no error reasons, accepts duplicate keys, and silently ignores a `key` in the body.
 //!
-//! [`before`] refuses requests that the router would wrongly take. [`after`] finds the field at
-//! which the router failed, and gives the refusal its reason. On requests of one key only `after`
-//! costs anything, and it runs only when a request was refused.
+//! [`before`] rejects requests that the router would wrongly accept. [`after`] finds the field on
+//! which the router failed and adds an error reason. For single-key requests only `after` has a
+//! noticeable cost, and it runs only for rejected requests.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -23,12 +23,12 @@ use crate::types::RequestLimits;
 
 const BATCH_PATH: &str = "/api/v1/kv/batch";
 
-/// True if the body at `path` is a map of callers' keys, and not a message with fields.
+/// True if the body at `path` is a map of user keys instead of a message with fields.
 pub(in crate::api) fn is_map(path: &str) -> bool {
     path == BATCH_PATH
 }
 
-/// Refuses requests that the router would misread, or of which it would drop a part.
+/// Rejects requests that the router would misread or partly ignore.
 pub(in crate::api) fn before(
     method: &Method,
     path: &str,
@@ -47,7 +47,7 @@ pub(in crate::api) fn before(
     if *method == Method::POST {
         return match path {
             BATCH_PATH => batch(content, limits),
-            // The router would take one of two ranges, and remove its keys.
+            // Given two conflicting ranges, the router would pick one and delete its keys.
             paths::DELETE_RANGE => fields::agree(query, content),
             _ => Ok(()),
         };
@@ -55,14 +55,14 @@ pub(in crate::api) fn before(
     if takes_body && !query.is_empty() {
         fields::agree(query, content)?;
     }
-    // A key within a value is escaped there (\"key\"), so this rarely matches without cause.
+    // Inside a value the quotes are escaped (\"key\"), so false positives are rare.
     let names_key = query.contains("key=")
         || (takes_body && std::str::from_utf8(content).is_ok_and(|text| text.contains("\"key\"")));
     if names_key { same_key(path, query, content) } else { Ok(()) }
 }
 
-/// Returns the reason why the router refused with the answer `refusal`. `None` when an operation
-/// refused: its answer already has a reason.
+/// Diagnoses the router's error response `refusal`. Returns `None` if the error came from an
+/// operation, because it then already has a reason.
 pub(in crate::api) fn after(
     refusal: &[u8],
     path: &str,
@@ -89,8 +89,8 @@ pub(in crate::api) fn after(
     Some(with_position(error, &refusal.message))
 }
 
-/// The router's own `message`. A body with unknown members may be a document that was sent to the
-/// path of messages.
+/// Falls back to the router's own `message`. A body with unknown fields may be a plain document
+/// sent to an endpoint that expects a request message.
 fn unnamed(path: &str, content: &[u8], message: &str) -> Error {
     if !message.contains("unknown field") {
         return Error::new(Reason::InvalidRequest, message);
@@ -101,7 +101,7 @@ fn unnamed(path: &str, content: &[u8], message: &str) -> Error {
     Error::new(Reason::UnknownField, format!("{message}{pointer}"))
 }
 
-/// Adds line and column of the body, where the router's message names them.
+/// Adds the line and column in the body, if the router's message includes them.
 fn with_position(error: Error, message: &str) -> Error {
     let Some((_, position)) = message.rsplit_once(" at line ") else { return error };
     let Some((line, column)) = position.split_once(" column ") else { return error };
@@ -113,7 +113,7 @@ fn with_position(error: Error, message: &str) -> Error {
     }
 }
 
-/// The parameter of the query that is wrong.
+/// Returns an error for the first invalid query parameter.
 fn in_query(query: &str) -> Option<Error> {
     let mut seen = HashSet::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -133,7 +133,7 @@ fn in_query(query: &str) -> Option<Error> {
     None
 }
 
-/// The member of the body that is wrong.
+/// Returns an error for the first invalid field in the body.
 fn in_body(path: &str, content: &[u8]) -> Option<Error> {
     if content.is_empty() {
         return None;
@@ -181,7 +181,7 @@ fn in_body(path: &str, content: &[u8]) -> Option<Error> {
     None
 }
 
-/// Returns the fault in a number or word, by the name of its field.
+/// Returns an error if `text` is not a valid number, boolean or enum value for the field `name`.
 fn wrong_text(name: &str, text: &str) -> Option<Error> {
     let (reason, allowed) = match name {
         "ttl" if text.parse::<u32>().is_err() => {
@@ -211,7 +211,7 @@ fn wrong_text(name: &str, text: &str) -> Option<Error> {
     )
 }
 
-/// Returns the fault in a field that must be a string.
+/// Returns an error if a string field has an invalid value.
 fn wrong_string(name: &str, is_string: bool, text: &str) -> Option<Error> {
     let (reason, expected) = match name {
         "requestId" | "request_id" if !is_string => (Reason::InvalidRequestId, "a string"),
@@ -229,7 +229,7 @@ fn is_base64(text: &str) -> bool {
         .any(|alphabet| alphabet.decode(text).is_ok())
 }
 
-/// Counts the entries of a batch before they are built, and finds doubled ones.
+/// Checks a batch's entry count and detects duplicate keys, before the entries are built.
 fn batch(content: &[u8], limits: &RequestLimits) -> Result<()> {
     struct Count {
         max: usize,
@@ -245,19 +245,19 @@ fn batch(content: &[u8], limits: &RequestLimits) -> Result<()> {
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
             let mut keys: HashSet<Cow<'de, str>> = HashSet::new();
             let mut count = 0;
-            let mut doubled = None;
+            let mut duplicate = None;
             while let Some(Text(key)) = map.next_key()? {
                 map.next_value::<IgnoredAny>()?;
                 count += 1;
                 // Above the limit, entries are only counted.
-                if count <= self.max && doubled.is_none() && !keys.insert(key.clone()) {
-                    doubled = Some(key);
+                if count <= self.max && duplicate.is_none() && !keys.insert(key.clone()) {
+                    duplicate = Some(key);
                 }
             }
             if count > self.max {
                 return Ok(crate::api::kv::validate::batch_entries(count, self.max));
             }
-            Ok(match doubled {
+            Ok(match duplicate {
                 None => Ok(()),
                 Some(key) => {
                     let shown: String = key.chars().take(64).collect();
@@ -276,7 +276,7 @@ fn batch(content: &[u8], limits: &RequestLimits) -> Result<()> {
     }
 }
 
-/// Refuses a key in the query or the body that is not the one of the path.
+/// Rejects a key in the query or body that differs from the key in the path.
 fn same_key(path: &str, query: &str, content: &[u8]) -> Result<()> {
     let Some(named) = fields::find("key", query, content) else { return Ok(()) };
     if path.rsplit('/').next().and_then(paths::decode).as_deref() == Some(named.as_str()) {
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn document_at_the_path_of_messages_is_told_its_own() {
+    fn plain_document_error_points_to_the_document_path() {
         let refusal = br#"{"code":3,"message":"unknown field `name` at line 1 column 7"}"#;
         let why = |path, body: &str| after(refusal, path, "", body.as_bytes()).expect("no reason");
         let error = why("/api/v1/kv/k", r#"{"name": "Ada"}"#);
@@ -336,18 +336,18 @@ mod tests {
     }
 
     #[test]
-    fn an_operations_own_refusal_stays() {
+    fn operation_errors_are_left_unchanged() {
         let refusal = br#"{"code":5,"message":"m","details":[{"reason":"KEY_NOT_FOUND"}]}"#;
         assert!(after(refusal, "/api/v1/kv/k", "", b"").is_none());
     }
 
     #[test]
-    fn a_batch_with_a_doubled_key_or_too_many_is_refused() {
+    fn batch_with_duplicate_or_too_many_keys_is_rejected() {
         let limits = RequestLimits { batch_entries: 2, ..RequestLimits::default() };
         let check = |body: &str| before(&Method::POST, BATCH_PATH, "", body.as_bytes(), &limits);
         assert!(check(r#"{"a": "1", "b": "2"}"#).is_ok());
         assert_eq!(
-            check(r#"{"a": "1", "\u0061": "2"}"#).expect_err("doubled").reason(),
+            check(r#"{"a": "1", "\u0061": "2"}"#).expect_err("duplicate").reason(),
             Reason::InvalidRequest
         );
         assert_eq!(

@@ -1,8 +1,8 @@
-//! Documents as they are: `/api/v1/json/{key}`, the paths for a person with curl and jq.
+//! Plain JSON documents at `/api/v1/json/{key}`, for convenient use with curl and jq.
 //!
-//! PUT stores the body byte for byte, and GET answers it with its version as ETag. These paths are
-//! plain HTTP, because `google.api.http` has no body that is kept as it is. Below the surface they
-//! call the operations of `kv`.
+//! PUT stores the body byte for byte, and GET returns it with its version as the ETag. These routes
+//! are not generated, because `google.api.http` cannot pass a body through unchanged. They call the
+//! same operations in `kv` as the other routes.
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response, StatusCode, header};
@@ -22,8 +22,8 @@ use crate::proto::v1::{
 };
 
 impl Api {
-    /// Serves one request for the document under `key`; `None` when the method is none of GET, PUT
-    /// and DELETE.
+    /// Serves a request for the document at `key`. Returns `None` if the method is not GET, PUT or
+    /// DELETE.
     pub(in crate::api) async fn document(
         &self,
         method: &Method,
@@ -98,11 +98,12 @@ fn answer(message: &impl Serialize) -> Result<Response<Body>> {
     Ok(json_answer(StatusCode::OK, body))
 }
 
-/// Parameters of a query, each at most once.
+/// Query parameters, without duplicates.
 struct Parameters(Vec<(&'static str, String)>);
 
 impl Parameters {
-    /// Reads `query`. Refuses names that are not in `allowed`, in lowerCamelCase or snake_case.
+    /// Parses `query`. Rejects names that are not in `allowed`, accepting both lowerCamelCase and
+    /// snake_case.
     fn parse(query: &str, allowed: &[&'static str]) -> Result<Self> {
         let mut found: Vec<(&'static str, String)> = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {

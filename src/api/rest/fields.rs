@@ -1,9 +1,9 @@
-//! Reads the fields of a REST request from the query, the body, or both.
+//! Reads and normalizes the fields of a REST request in the query, the body, or both.
 //!
-//! The generated router reads the query, the body or both, depending on the method. It drops fields
-//! that stand elsewhere, and takes one of two values without a word. [`into_query`] and [`agree`]
-//! leave it nothing to drop. [`plain_query`] and [`plain_body`] rewrite forms of proto3 JSON that
-//! the generated readers would refuse.
+//! Depending on the method, the generated router reads the query, the body or both. It ignores
+//! fields in the other location, and silently picks one of two conflicting values. [`into_query`]
+//! and [`agree`] ensure that no field is lost. [`plain_query`] and [`plain_body`] normalize valid
+//! proto3 JSON forms that the generated parsers would reject.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,19 +16,19 @@ use serde_json::value::RawValue;
 use crate::api::rest::paths;
 use crate::error::{Error, Reason, Result};
 
-/// Fields that are whole numbers, in either spelling.
+/// Integer fields, in both spellings.
 const NUMBERS: [&str; 4] = ["ttl", "limit", "ifVersion", "if_version"];
 
-/// Characters that a query has encoded; numbers keep their point.
+/// Characters to percent-encode in a query. The decimal point of numbers is left as is.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.');
 
-/// Deepest message whose fields are written plainly; the messages of this API are flat.
+/// Maximum nesting depth that is normalized. This API's messages are shallow.
 const DEPTH_MAX: usize = 8;
 
-/// Most digits of a 64-bit number.
+/// Maximum number of digits in a 64-bit integer.
 const DIGITS_MAX: usize = 20;
 
-/// The members of an object, doubled ones included.
+/// The members of a JSON object, including duplicates.
 pub(in crate::api) struct Members<'a>(pub(in crate::api) Vec<(Cow<'a, str>, &'a RawValue)>);
 
 /// A string, borrowed where it needs no unescaping.
@@ -59,18 +59,17 @@ impl<'de: 'a, 'a> Deserialize<'de> for Members<'a> {
     }
 }
 
-/// The query with the version that a write requires.
+/// Appends the required version of a write to the query.
 pub(in crate::api) fn with_version(query: &str, version: u64) -> String {
     let separator = if query.is_empty() { "" } else { "&" };
     format!("{query}{separator}ifVersion={version}")
 }
 
-/// Returns the query of a method that reads no body, with the members of a body that came all the
-/// same.
+/// Merges the fields in the body into the query, for methods whose body the router ignores.
 ///
 /// # Errors
 ///
-/// INVALID_REQUEST when the body is not a JSON object of texts, numbers and truth values.
+/// INVALID_REQUEST if the body is not a JSON object of strings, numbers and booleans.
 pub(in crate::api) fn into_query<'a>(query: &'a str, content: &[u8]) -> Result<Cow<'a, str>> {
     if content.trim_ascii().is_empty() {
         return Ok(query.into());
@@ -105,9 +104,9 @@ pub(in crate::api) fn into_query<'a>(query: &'a str, content: &[u8]) -> Result<C
     Ok(whole.into())
 }
 
-/// Refuses a field that has one value in the query and another in the body.
+/// Rejects a field that has different values in the query and the body.
 pub(in crate::api) fn agree(query: &str, content: &[u8]) -> Result<()> {
-    // The reader of the body refuses one that is no object.
+    // A body that is not an object is rejected later, by the body parser.
     let Ok(Members(members)) = serde_json::from_slice(content) else { return Ok(()) };
     for (name, value) in parameters(query) {
         let same = |member: &&(Cow<'_, str>, &RawValue)| {
@@ -134,7 +133,7 @@ pub(in crate::api) fn find(name: &str, query: &str, content: &[u8]) -> Option<St
     Some(unquoted(value))
 }
 
-/// The query with whole numbers as digits only; `None` if it is so already.
+/// Normalizes the integers in a query to plain digits. Returns `None` if nothing changes.
 pub(in crate::api) fn plain_query(query: &str) -> Option<String> {
     let pairs = query.split('&').map(|pair| match pair.split_once('=') {
         Some((name, value)) if NUMBERS.contains(&name) => {
@@ -145,26 +144,26 @@ pub(in crate::api) fn plain_query(query: &str) -> Option<String> {
     Some(pairs.collect::<Vec<_>>().join("&")).filter(|plain| plain != query)
 }
 
-/// Returns a message without null members, and with whole numbers as digits only. `None` if it is
-/// so already.
+/// Normalizes a message by removing null members and writing integers as plain digits. Returns
+/// `None` if nothing changes.
 ///
-/// proto3 JSON takes null for an absent field, and `60.0` or `6e1` for 60. In a map of callers'
-/// keys null is a fault, so callers pass no maps.
+/// proto3 JSON allows null for an absent field, and `60.0` or `6e1` for 60. Do not pass a map of
+/// user keys, because null is an error there.
 pub(in crate::api) fn plain_body(content: &[u8]) -> Option<Vec<u8>> {
     let mut plain = JsonWriter { written: Vec::with_capacity(content.len()), is_changed: false };
     plain.write(serde_json::from_slice(content).ok()?, false, 0);
     plain.is_changed.then_some(plain.written)
 }
 
-/// JSON that is being written plainly.
+/// Writes normalized JSON.
 struct JsonWriter {
     written: Vec<u8>,
-    /// True if a member was left out or a number written in another way.
+    /// True if a member was removed or a number was rewritten.
     is_changed: bool,
 }
 
 impl JsonWriter {
-    /// Writes `value`; `is_number` if it is a whole number also when it stands in quotes.
+    /// Writes `value`. If `is_number` is set, a quoted value is also treated as an integer.
     fn write(&mut self, value: &RawValue, is_number: bool, depth: usize) {
         let text = value.get();
         let first = text.as_bytes().first().filter(|_| depth < DEPTH_MAX);
@@ -209,8 +208,8 @@ impl JsonWriter {
     }
 }
 
-/// Writes a whole number that is not negative as digits only: `60` for `60.0`, `6e1` and `600e-1`.
-/// `None` for all else.
+/// Normalizes a non-negative integer to plain digits: `60` for `60.0`, `6e1` and `600e-1`. Returns
+/// `None` for anything else.
 pub(in crate::api) fn whole(text: &str) -> Option<String> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (before, after) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
@@ -235,7 +234,8 @@ pub(in crate::api) fn whole(text: &str) -> Option<String> {
     Some(format!("{significant}{}", "0".repeat(zeros)))
 }
 
-/// Writes whole figures in `json` without their `.0`: protobuf's double carries counts as well.
+/// Strips the `.0` from integral numbers in `json`, because counts are declared as protobuf
+/// doubles.
 pub(in crate::api) fn counts(json: &[u8]) -> Vec<u8> {
     let mut written = Vec::with_capacity(json.len());
     let (mut in_string, mut is_escaped) = (false, false);
@@ -258,8 +258,8 @@ pub(in crate::api) fn counts(json: &[u8]) -> Vec<u8> {
     written
 }
 
-/// Returns the parameters of a query by name. Skips malformed ones, which the reader of the query
-/// refuses.
+/// Returns the decoded query parameters. Skips malformed ones, which the query parser rejects
+/// later.
 fn parameters(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     query.split('&').filter(|pair| !pair.is_empty()).filter_map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -267,7 +267,7 @@ fn parameters(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)>
     })
 }
 
-/// The text of a string, or of another value as it stands.
+/// Returns the contents of a string, or the raw JSON of any other value.
 fn unquoted(value: &RawValue) -> String {
     serde_json::from_str::<String>(value.get()).unwrap_or_else(|_| value.get().to_owned())
 }
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubled_member_stays_doubled() {
+    fn duplicate_members_are_preserved() {
         let sent = r#"{"value":"1","raw":null,"value":"2"}"#;
         assert_eq!(plainly(sent).as_deref(), Some(r#"{"value":"1","value":"2"}"#));
     }
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_without_a_place_becomes_a_query() {
+    fn body_of_a_bodyless_method_is_merged_into_the_query() {
         let merged = |query, body: &str| into_query(query, body.as_bytes()).map(Cow::into_owned);
         for (query, body, expected) in [
             ("a=1", "", "a=1"),
@@ -374,7 +374,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_whole_number_is_known_in_every_form(number: u64, shift in 0_usize..30, zeros in 1_usize..4) {
+        fn integers_are_recognized_in_every_notation(number: u64, shift in 0_usize..30, zeros in 1_usize..4) {
             let digits = number.to_string();
             let scaled = format!("{digits}{}.{}e-{shift}", "0".repeat(shift), "0".repeat(zeros));
             prop_assert_eq!(whole(&scaled), Some(digits.clone()));
@@ -391,7 +391,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_without_harm(query: String, content: String) {
+        fn arbitrary_input_does_not_panic(query: String, content: String) {
             let _ = (plain_query(&query), plain_body(content.as_bytes()));
             let _ = into_query(&query, content.as_bytes());
             let _ = agree(&query, content.as_bytes());

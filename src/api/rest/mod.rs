@@ -1,8 +1,16 @@
-//! REST: collects a request's body, routes its path, answers in JSON.
+//! The REST transport. This file buffers a request's body, evaluates its preconditions, dispatches
+//! it by path and returns JSON. An unsupported method gets 405 with an `Allow` header, and axum
+//! derives the HEAD response from the GET response.
 //!
-//! `fields` reads or refuses fields wherever they stand. `conditions` turns conditions of HTTP into
-//! versions. `body` limits bodies before they are held and after they are decompressed. A wrong
-//! method is 405 with `Allow`. axum makes the answer to HEAD from the one to GET.
+//! * `paths`: path parsing.
+//! * `body` and `charset`: body size limits, decompression and text decoding.
+//! * `fields`: request fields in the query and the body.
+//! * `conditions`: HTTP preconditions, converted to key versions.
+//! * `transcode`: the adapter to the router generated from the proto annotations.
+//! * `diagnose`: precise errors for requests that the generated router mishandles.
+//! * `documents`: plain JSON documents.
+//! * `sse`: watch streams as JSON lines or server-sent events.
+//! * `console`: the static files of the web console.
 
 pub(super) mod body;
 pub(super) mod charset;
@@ -35,22 +43,22 @@ use super::{Api, status};
 use crate::access::Caller;
 use crate::error::{Error, Kind, Reason, Result};
 
-/// Attempts at a conditional write while other writers change the key in between.
+/// Maximum attempts at a conditional write while concurrent writers keep changing the key.
 const ATTEMPTS_MAX: usize = 16;
 
-/// Time after which the caller may try again when all attempts failed.
+/// Suggested retry delay after all attempts have failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// The REST side of the API. Cheap to clone.
+/// The REST handler. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Rest {
     api: Api,
 }
 
-/// A request whose body has arrived.
+/// A request whose body has been read.
 struct BufferedRequest<'a> {
     method: Method,
-    /// The path as it came.
+    /// The raw request path.
     path: &'a str,
     target: Target<'a>,
     query: Cow<'a, str>,
@@ -60,7 +68,7 @@ struct BufferedRequest<'a> {
 }
 
 impl BufferedRequest<'_> {
-    /// Returns a field beside the path. Members of a document are not fields.
+    /// Returns a field from the query or body. The members of a plain document are not fields.
     fn field(&self, name: &str) -> Option<String> {
         let body = match self.target {
             Target::Document(_) => &[][..],
@@ -75,7 +83,7 @@ impl Rest {
         Self { api }
     }
 
-    /// Serves every path that no other route took.
+    /// Serves every path that no other route matches.
     pub(super) async fn serve(self, request: Request) -> Response<Body> {
         let (head, body) = request.into_parts();
         let announcement = EpochHeader::asked(&self.api, &head.headers);
@@ -128,12 +136,12 @@ impl Rest {
         Ok(response)
     }
 
-    /// Runs the request if the conditions of its headers hold.
+    /// Runs the request if its HTTP preconditions hold.
     async fn under_conditions(&self, asked: &BufferedRequest<'_>) -> Result<Response<Body>> {
         let conditions = match Conditions::read(asked.headers) {
             Ok(None) => return self.run(asked, &asked.query).await,
             Ok(Some(conditions)) => conditions,
-            // A read does no harm: answer it in full when a cache sends foreign tags.
+            // Reads have no side effects, so ignore malformed tags, which a cache may send.
             Err(_) if asked.method == Method::GET => return self.run(asked, &asked.query).await,
             Err(error) => return Err(error),
         };
@@ -157,15 +165,15 @@ impl Rest {
         }
     }
 
-    /// Writes one key. The key's shard checks the condition, as the version that the write
-    /// requires.
+    /// Performs a conditional write of one key. The condition becomes a required version, which the
+    /// key's shard checks atomically.
     async fn write(
         &self,
         asked: &BufferedRequest<'_>,
         conditions: &Conditions,
     ) -> Result<Response<Body>> {
         if let Some(own) = asked.field("ifVersion") {
-            // The reader of the field refuses a version that is no number.
+            // A non-numeric version is rejected later, by the field parser.
             let own = fields::whole(&own).and_then(|digits| digits.parse().ok());
             return Ok(match own.filter(|&version| !conditions.hold(version)) {
                 Some(_) => {
@@ -187,7 +195,8 @@ impl Rest {
         for _ in 0..ATTEMPTS_MAX {
             let version = self.version(asked).await?;
             let holds = conditions.hold(version);
-            // A faulty request is refused for its fault, and not for the version.
+            // Send the write even if the condition fails, so that a validation error takes
+            // precedence over the version mismatch.
             let required = if holds { version } else { NO_VERSION };
             let response = self.require(asked, &fields::with_version(&asked.query, required)).await;
             if response.status() != StatusCode::PRECONDITION_FAILED {
@@ -201,8 +210,8 @@ impl Rest {
         Err(Error::overloaded(message, RETRY_AFTER))
     }
 
-    /// Runs the request with a `query` or body that requires a version. Another version is 412,
-    /// because headers asked for it.
+    /// Runs a request whose `query` or body requires a version. A mismatch returns 412 instead of
+    /// 409, because the condition came from headers.
     async fn require(&self, asked: &BufferedRequest<'_>, query: &str) -> Response<Body> {
         let answer = self.run(asked, query).await;
         let mut response = answer.unwrap_or_else(|error| error_answer(&error));
@@ -212,7 +221,7 @@ impl Rest {
         response
     }
 
-    /// The version that the key has.
+    /// Returns the key's current version.
     async fn version(&self, asked: &BufferedRequest<'_>) -> Result<u64> {
         let key = asked.target.key().unwrap_or_default();
         let call = Call::new(asked.caller.clone(), asked.headers, self.api.limits());
@@ -240,11 +249,11 @@ impl Rest {
     }
 }
 
-/// The answer of a read under conditions: 412 if If-Match does not hold, 304 if If-None-Match does
-/// not.
+/// Applies preconditions to a read response: 412 if `If-Match` fails, and 304 if `If-None-Match`
+/// fails.
 fn checked(conditions: &Conditions, response: Response<Body>) -> Response<Body> {
     let tag = response.headers().get(header::ETAG);
-    // An answer without a tag exists, but no condition names it.
+    // A response without an ETag counts as existing, but matches no listed tag.
     let version = tag.and_then(version_of).unwrap_or(NO_VERSION);
     if !conditions.matches(version) {
         return precondition_failed(&conditions.refusal(version));
@@ -260,14 +269,14 @@ fn checked(conditions: &Conditions, response: Response<Body>) -> Response<Body> 
     unchanged
 }
 
-/// The answer when a condition of the headers does not hold.
+/// Builds a 412 response for a failed precondition.
 fn precondition_failed(error: &Error) -> Response<Body> {
     let mut response = error_answer(error);
     *response.status_mut() = StatusCode::PRECONDITION_FAILED;
     response
 }
 
-/// An answer in JSON.
+/// Builds a JSON response.
 pub(super) fn json_answer(status: StatusCode, body: Vec<u8>) -> Response<Body> {
     let refused = if status == StatusCode::FORBIDDEN { status::key_hash(&body) } else { None };
     let mut response = Response::new(Body::from(body));
@@ -281,7 +290,7 @@ pub(super) fn json_answer(status: StatusCode, body: Vec<u8>) -> Response<Body> {
     response
 }
 
-/// An error as the body of an answer.
+/// Builds an error response.
 pub(super) fn error_answer(error: &Error) -> Response<Body> {
     let (_, status) = status::codes(error.kind());
     let mut response = json_answer(status, status::to_json(error).into_bytes());

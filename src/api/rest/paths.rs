@@ -1,8 +1,8 @@
-//! Takes REST paths apart. No other module does.
+//! Parses REST paths. No other module does.
 //!
-//! A key stands behind its prefix as it is or percent-encoded, slashes included: `a/b` and `a%2Fb`
-//! are the same key. It is decoded once. Every path that reaches the generated router has its key
-//! in one segment.
+//! The key follows the path prefix, either verbatim or percent-encoded, and may contain slashes:
+//! `a/b` and `a%2Fb` are the same key. It is decoded exactly once. Slashes are encoded before a
+//! path reaches the generated router, so that the key is a single segment.
 
 use std::borrow::Cow;
 
@@ -18,20 +18,19 @@ const TRANSCODED: [&str; 2] = ["/api/v1/kv", "/api/v1/keys"];
 /// The prefix of documents, which are not transcoded. The rest of the path is a key.
 const DOCUMENTS: &str = "/api/v1/json";
 
-/// Paths that take POST beside the methods of a key.
+/// Paths that accept POST. Those under a key prefix also accept the methods of a key.
 const POSTED: [&str; 5] = ["/api/v1/kv/batch", "/api/v1/kv/batch-get", TXN, DELETE_RANGE, POLL];
 
-/// The path that tells which node leads each shard. It lies outside the prefixes below which
-/// everything is a key.
+/// The path that returns each shard's leader. It is outside the key prefixes.
 const RING: &str = "/api/v1/ring";
 
-/// The path that tells callers who they are.
+/// The path that returns the caller's identity.
 const WHO_AM_I: &str = "/api/v1/whoami";
 
-/// Paths about users, roles and tokens are this one, or below it.
+/// The root of the paths for users, roles and tokens.
 const ACCESS: &str = "/api/v1/access";
 
-/// The path of transactions, which also lies outside of them.
+/// The path of transactions, also outside the key prefixes.
 const TXN: &str = "/api/v1/txn";
 
 /// The path that removes the keys of a range.
@@ -43,11 +42,11 @@ pub(in crate::api) const WATCH: &str = "/api/v1/watch";
 /// The path that waits for the next changes.
 pub(in crate::api) const POLL: &str = "/api/v1/poll";
 
-/// The path of the node's counts.
+/// The path of the node's statistics.
 pub(in crate::api) const STATS: &str = "/api/v1/kv/stats";
 
-/// Paths that some methods do not take as a key. Each has a link to the path where the key of that
-/// name takes all methods.
+/// Reserved paths, which some methods do not treat as a key. Each has a link to the path at which
+/// the key of that name supports all methods.
 const FIXED_WORDS: [(&str, &str); 5] = [
     ("/api/v1/kv/range", "</api/v1/keys/range>; rel=\"canonical\""),
     ("/api/v1/kv/scan", "</api/v1/keys/scan>; rel=\"canonical\""),
@@ -65,23 +64,23 @@ const READ_METHODS: &str = "GET, HEAD";
 /// Methods of a path that names a key.
 const KEY_METHODS: &str = "GET, HEAD, PUT, DELETE";
 
-/// The target that a path names.
+/// What a path refers to.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::api) enum Target<'a> {
     /// A path for the generated router, with the slashes of its key encoded.
     Transcoded(Cow<'a, str>),
     /// The document under this key.
     Document(String),
-    /// No served path.
+    /// An unknown path.
     Unknown,
 }
 
 impl<'a> Target<'a> {
-    /// Reads `path` as it came over the wire.
+    /// Parses the raw `path`.
     ///
     /// # Errors
     ///
-    /// INVALID_KEY when the key is empty, malformed percent-encoding or not UTF-8.
+    /// INVALID_KEY if the key is empty, has malformed percent-encoding, or is not UTF-8.
     pub(in crate::api) fn parse(path: &'a str) -> Result<Self> {
         if [RING, TXN, DELETE_RANGE, WATCH, POLL].contains(&path)
             || methods_of_users(path).is_some()
@@ -115,7 +114,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Returns the methods of a path about users. `None` for all other paths.
+/// Returns the allowed methods of an access control path, or `None` for any other path.
 fn methods_of_users(path: &str) -> Option<&'static str> {
     if path == WHO_AM_I {
         return Some(READ_METHODS);
@@ -131,13 +130,13 @@ fn methods_of_users(path: &str) -> Option<&'static str> {
     }
 }
 
-/// True if only admins may use a path, whatever it is: all that is about users, but for the
-/// question who one is.
+/// True if a path is admin-only regardless of method. This covers all access control paths except
+/// `whoami`.
 pub(in crate::api) fn is_for_admins(path: &str) -> bool {
     below(path, ACCESS).is_some()
 }
 
-/// True if the path names a key, or several.
+/// True if the path addresses one or more keys.
 pub(in crate::api) fn is_of_keys(path: &str) -> bool {
     ![RING, WATCH, POLL].contains(&path) && methods_of_users(path).is_none()
 }
@@ -156,8 +155,7 @@ pub(in crate::api) fn allowed_methods(path: &str) -> String {
     }
 }
 
-/// Returns the `Link` for a key that is named like a fixed path, if `method` means something else
-/// there.
+/// Returns the `Link` header for a request whose `method` treats a reserved path as a key.
 pub(in crate::api) fn place_of_key(method: &Method, path: &str) -> Option<&'static str> {
     let is_key = match *method {
         Method::PUT | Method::DELETE => true,
@@ -168,7 +166,7 @@ pub(in crate::api) fn place_of_key(method: &Method, path: &str) -> Option<&'stat
     Some(link)
 }
 
-/// True if the path takes POST. Paths of a key do not.
+/// True if the path accepts POST. Ordinary key paths do not.
 pub(in crate::api) fn takes_post(path: &str) -> bool {
     POSTED.contains(&path)
 }
@@ -205,8 +203,8 @@ pub(in crate::api) fn decode(text: &str) -> Option<Cow<'_, str>> {
     percent_decode_str(text).decode_utf8().ok()
 }
 
-/// The query with `consistency=STALE` and its like written out as proto3 JSON names them:
-/// `CONSISTENCY_STALE`.
+/// Expands short enum values in the query, such as `consistency=STALE`, to their proto3 JSON names,
+/// such as `CONSISTENCY_STALE`.
 pub(in crate::api) fn full_consistency(query: &str) -> Cow<'_, str> {
     const NAME: &str = "consistency=";
     let is_short = |pair: &str| {
@@ -280,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn other_paths_are_nobodys() {
+    fn other_paths_are_unknown() {
         for path in [
             "/",
             "/api/v1/ring/",

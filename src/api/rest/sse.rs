@@ -1,5 +1,5 @@
-//! Watches over REST: a JSON line for each message, or a server-sent event whose id is the token.
-//! Browsers send the last id again when they reconnect.
+//! Stream formats for watches over REST: one JSON line per message, or server-sent events (SSE). An
+//! event's id is its resume token, because browsers send the last id back when they reconnect.
 
 use axum::body::Body;
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
@@ -9,50 +9,52 @@ use serde::Deserialize;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// Tells nginx to pass each message on at once.
+/// Disables response buffering in nginx.
 const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 const EVENTS: &str = "text/event-stream";
 
-/// The line of a `WatchResponse` that says `reset` only.
+/// An encoded `WatchResponse` with only `reset` set.
 const RESET: &[u8] = b"{\"events\":[],\"token\":\"\",\"reset\":true}\n";
 
-/// The form in which a caller takes a watch.
+/// The format in which a client receives a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::api) enum StreamFormat {
-    /// One JSON text for each line.
+    /// Newline-delimited JSON.
     Lines,
     /// Server-sent events.
     Events,
 }
 
 impl StreamFormat {
-    /// Reads the form from the headers of a request, and has the generated router answer in lines.
+    /// Determines the format from the request headers, and rewrites `Accept` so that the generated
+    /// router produces JSON lines.
     pub(in crate::api) fn take(headers: &mut HeaderMap) -> Self {
         let accept = headers.insert(ACCEPT, HeaderValue::from_static("application/x-ndjson"));
         let accept = accept.as_ref().and_then(|accept| accept.to_str().ok()).unwrap_or_default();
         if accept.to_ascii_lowercase().contains(EVENTS) { Self::Events } else { Self::Lines }
     }
 
-    /// Makes a line one message of this form.
+    /// Frames a JSON line as one message in this format.
     pub(in crate::api) fn wrap(self, line: Vec<u8>) -> Vec<u8> {
         if self == Self::Lines {
             return line;
         }
-        let token = serde_json::from_slice::<EncodedMessage>(&line).map(|told| told.token);
+        let token = serde_json::from_slice::<EncodedMessage>(&line).map(|message| message.token);
         let token = token.unwrap_or_default();
         let id = if token.is_empty() { String::new() } else { format!("id: {token}\n") };
         [id.as_bytes(), b"data: ", &line, b"\n"].concat()
     }
 
-    /// Returns the message before all others. A browser that loses the stream before its first id
-    /// asks for the state again, and has to forget the part that it got.
+    /// Returns the reset message that opens an SSE stream with an initial snapshot. A browser that
+    /// disconnects before the first event id requests the snapshot again, and must discard the part
+    /// it has received.
     pub(in crate::api) fn opening(self, query: &str) -> Option<Vec<u8>> {
         let wants_state = query.split('&').any(|pair| pair == "state=true");
         (self == Self::Events && wants_state).then(|| self.wrap(RESET.to_vec()))
     }
 
-    /// Marks the answer as a stream.
+    /// Sets the headers of a streaming response.
     pub(in crate::api) fn mark(self, response: &mut Response<Body>) {
         let headers = response.headers_mut();
         if self == Self::Events {
@@ -69,8 +71,8 @@ struct EncodedMessage {
     token: String,
 }
 
-/// Returns the query with the token of a browser that reconnects. It replaces the first one, and
-/// the wish for the state.
+/// Rewrites the query of a reconnecting browser to resume from `Last-Event-ID`, which replaces the
+/// original `token` and `state` parameters.
 pub(in crate::api) fn resumed(query: &str, headers: &HeaderMap) -> Option<String> {
     let token = headers.get(LAST_EVENT_ID)?.to_str().ok().filter(|token| !token.is_empty())?;
     let stays = |pair: &&str| {
@@ -97,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn browser_that_reconnects_goes_on_behind_its_last_id() {
+    fn reconnecting_browser_resumes_from_its_last_event_id() {
         let mut headers = HeaderMap::new();
         assert_eq!(resumed("prefixes=a", &headers), None);
         headers.insert(LAST_EVENT_ID, HeaderValue::from_static("x_1"));

@@ -11,18 +11,18 @@ use tower::service_fn;
 
 use super::endpoint::{Endpoint, connect};
 
-/// Decides when a connection is probed and given up.
+/// HTTP/2 keepalive settings.
 #[derive(Debug, Clone, Copy)]
 pub struct KeepAlive {
-    /// Silence after which the connection is probed.
+    /// Time without received data after which a ping is sent.
     pub interval: Duration,
-    /// Wait for the answer to the probe.
+    /// How long to wait for the ping response before closing the connection.
     pub timeout: Duration,
-    /// True if the connection is probed also while no call runs on it.
+    /// Whether to send pings while no call is in flight.
     pub while_idle: bool,
 }
 
-/// Opens a connection to `endpoint`. An error has the words of the operating system.
+/// Opens a connection to `endpoint`. On failure, returns the operating system's error message.
 pub async fn open(endpoint: &Endpoint, keep_alive: KeepAlive) -> Result<Channel, String> {
     let address = address(endpoint, keep_alive)?;
     let endpoint = endpoint.clone();
@@ -33,8 +33,9 @@ pub async fn open(endpoint: &Endpoint, keep_alive: KeepAlive) -> Result<Channel,
     address.connect_with_connector(connector).await.map_err(|error| root(&error))
 }
 
-/// Speaks gRPC over `stream`, an open connection to `endpoint`. Calls fail with [`ChannelClosed`] once it
-/// has ended. tonic would open another connection, on which nobody has proven anything.
+/// Creates a gRPC channel over `stream`, an open connection to `endpoint`. Once the connection
+/// closes, calls fail with [`ChannelClosed`], because a connection that tonic reopened would not be
+/// authenticated.
 pub async fn open_over<S>(
     endpoint: &Endpoint,
     keep_alive: KeepAlive,
@@ -52,7 +53,7 @@ where
     address.connect_with_connector(connector).await.map_err(|error| root(&error))
 }
 
-/// The connection of a channel has ended. The call was not sent.
+/// The channel's connection is closed. The call was not sent.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("the connection has ended")]
 pub struct ChannelClosed;
@@ -65,7 +66,7 @@ fn address(endpoint: &Endpoint, keep_alive: KeepAlive) -> Result<transport::Endp
         .keep_alive_while_idle(keep_alive.while_idle))
 }
 
-/// Returns the deepest cause: the operating system's message.
+/// Returns the message of the root cause, typically an operating system error.
 pub fn root(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), root)
 }

@@ -1,4 +1,4 @@
-//! The address of a node, as people write it.
+//! Parsing and formatting of node addresses.
 
 use std::fmt;
 use std::io;
@@ -7,8 +7,7 @@ use std::str::FromStr;
 
 use tokio::net::TcpStream;
 
-/// The address of a node's port: `host:port`, also written `http://host:port`. With
-/// `https://host:port` callers speak TLS.
+/// The address of a node: `host:port` or `http://host:port`, or `https://host:port` for TLS.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Endpoint {
     host: String,
@@ -20,10 +19,10 @@ impl Endpoint {
     /// The default address for the command line and the clients.
     pub const DEFAULT: &'static str = "http://127.0.0.1:9090";
 
-    /// Advice for people whose connection was refused.
+    /// A hint to show when a connection is refused.
     pub const NOBODY_THERE: &'static str = "is a node running? start one with kvstore serve";
 
-    /// The default address for callers with a security directory.
+    /// The default address for clients with a security directory.
     pub const DEFAULT_SECURE: &'static str = "https://127.0.0.1:9090";
 
     /// Returns `http://host:port` or `https://host:port`.
@@ -37,18 +36,18 @@ impl Endpoint {
         self.host.trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// True if callers speak TLS there.
+    /// True if the endpoint uses TLS.
     pub const fn is_secure(&self) -> bool {
         self.is_secure
     }
 
-    /// True if the host can only be this machine.
+    /// True if the host is a loopback address or `localhost`.
     pub fn is_loopback(&self) -> bool {
         let address = self.host().parse::<IpAddr>();
         address.map_or(self.host == "localhost", |address| address.to_canonical().is_loopback())
     }
 
-    /// Returns the same address for callers that speak TLS.
+    /// Returns the same address with TLS enabled.
     #[must_use]
     pub fn secured(self) -> Self {
         Self { is_secure: true, ..self }
@@ -60,7 +59,7 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let refuse = |why: &str| Err(format!("{why}: expected http://HOST:PORT or HOST:PORT"));
-        // People write lists with spaces, and files of variables keep the quotes.
+        // Lists often contain spaces, and env files may leave quotes in the value.
         let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\''));
         if text.is_empty() {
             return refuse("an address is empty, there may be a comma too many");
@@ -109,11 +108,11 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Opens a connection, without Nagle's delay.
+/// Opens a TCP connection with Nagle's algorithm disabled.
 ///
 /// # Errors
 ///
-/// The error of the operating system.
+/// Returns the operating system's error.
 pub async fn connect(endpoint: &Endpoint) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(endpoint.to_string()).await?;
     stream.set_nodelay(true)?;
@@ -143,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn https_endpoint_is_another_one() {
+    fn https_endpoint_differs_from_plaintext_endpoint() {
         let secure: Endpoint = "HTTPS://kv.example:9090/".parse().expect("legal");
         assert_eq!(secure.url(), "https://kv.example:9090");
         assert_eq!((secure.is_secure(), secure.is_loopback()), (true, false));
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_endpoint_is_refused_with_the_reason() {
+    fn invalid_endpoints_are_rejected_with_a_reason() {
         for (text, why) in [
             ("localhost", "port is missing"),
             ("http://:9090", "host"),

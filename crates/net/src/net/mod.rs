@@ -1,8 +1,8 @@
-//! Connections to other processes. No other module of this crate opens any.
-//! Only `backup` reaches buckets, by a library of its own.
+//! Outgoing connections. All of them are opened here, except that `backup` accesses object storage
+//! through a separate library.
 //!
-//! Callers: `cli` (a client of the public API), `bench` (load), `peers` (the nodes of a cluster),
-//! `server` (a collector of traces).
+//! Used by `cli` (the public API client), `bench` (the load generator), `peers` (node-to-node
+//! traffic) and `server` (trace export).
 
 mod channel;
 mod client;

@@ -1,18 +1,18 @@
-//! A security directory: the certificates, keys and secrets with which a process shows who it is,
-//! and by which it knows others.
+//! The security directory: the certificates, keys and secrets that a process uses to authenticate
+//! itself and its peers.
 //!
-//! | file | of a node | of a caller |
+//! | file | on a node | on a client |
 //! |---|---|---|
-//! | `ca.crt` | CAs whose certificates callers may show | CAs of the nodes; absent: those of the system |
-//! | `tls.crt`, `tls.key` | the node's certificate and its key | the user's certificate and its key |
-//! | `cluster-secret` | the secrets that nodes prove, one a line | makes the caller the operator |
+//! | `ca.crt` | CAs trusted for client certificates | CAs trusted for nodes; the system CAs if absent |
+//! | `tls.crt`, `tls.key` | the node's certificate and key | the user's certificate and key |
+//! | `cluster-secret` | secrets that authenticate nodes, one per line | authenticates as the operator |
 //! | `token` | - | a bearer token |
-//! | `jwks.json` | the keys of the issuer whose tokens are taken | - |
+//! | `jwks.json` | the keys of the trusted JWT issuer | - |
 //!
-//! Mounted secrets of Kubernetes have the same names. A directory is read as a whole ([`Files`]),
-//! then checked as that of a node ([`NodeFiles`]) or of a caller ([`CallerSecurity`]).
+//! The file names match those of mounted Kubernetes secrets. A directory is first read in full
+//! ([`Files`]), and then validated for a node ([`NodeFiles`]) or a client ([`CallerSecurity`]).
 //!
-//! No message repeats anything from a key, a secret or a token.
+//! Error messages never include any part of a key, secret or token.
 
 mod caller;
 mod certificate;
@@ -40,25 +40,25 @@ pub use self::node::{
 };
 pub use crate::compat::net_tls::*;
 
-/// Name of the file with the certificates of CAs.
+/// Name of the file with the CA certificates.
 pub const CA: &str = "ca.crt";
 
-/// Name of the file with the own certificate, and with those between it and the CA.
+/// Name of the file with this process's certificate and any intermediate certificates.
 pub const CERTIFICATE: &str = "tls.crt";
 
-/// Name of the file with the key of the own certificate.
+/// Name of the file with the certificate's private key.
 pub const KEY: &str = "tls.key";
 
-/// Name of the file with the secrets that nodes prove.
+/// Name of the file with the cluster secrets, which authenticate nodes.
 pub const SECRET: &str = "cluster-secret";
 
 /// Name of the file with a bearer token.
 pub const TOKEN: &str = "token";
 
-/// Name of the file with the keys of an issuer of tokens.
+/// Name of the file with the JWT issuer's public keys.
 pub const ISSUER_KEYS: &str = "jwks.json";
 
-/// Longest file of a directory. A bundle with all public CAs has a quarter of it.
+/// Maximum file size. A bundle of all public CAs is about a quarter of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The reason why a security directory cannot be used.
@@ -71,7 +71,7 @@ pub struct SecurityDirError {
     pub why: String,
 }
 
-/// The files of a security directory at one time. Absent ones are `None`.
+/// A snapshot of the files in a security directory. Missing files are `None`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Files {
     directory: PathBuf,
@@ -125,7 +125,7 @@ impl Files {
         SecurityDirError { path: self.directory.join(name), why: why.to_string() }
     }
 
-    /// The certificates of `ca.crt`; `None` without that file.
+    /// Parses `ca.crt`. Returns `None` if the file is missing.
     fn authorities(&self) -> Result<Option<Arc<RootCertStore>>, SecurityDirError> {
         let Some(pem) = &self.ca else { return Ok(None) };
         let mut roots = RootCertStore::empty();
@@ -149,7 +149,8 @@ impl Files {
         }
     }
 
-    /// The own certificate, with those between it and the CA, and its key. `None` without both.
+    /// Parses this process's certificate chain and private key. Returns `None` if both files are
+    /// missing.
     fn identity(&self) -> Result<Option<Identity>, SecurityDirError> {
         let (certificate, key) = match (&self.certificate, &self.key) {
             (None, None) => return Ok(None),
@@ -173,12 +174,12 @@ impl Files {
         Ok(Some(Identity { chain, key, facts }))
     }
 
-    /// The facts of the own certificate; `None` if there is none.
+    /// Describes this process's certificate. Returns `None` if there is none.
     pub fn certificate(&self) -> Result<Option<CertificateInfo>, SecurityDirError> {
         Ok(self.identity()?.map(|identity| identity.facts))
     }
 
-    /// The facts of all certificates, each with its file.
+    /// Describes all certificates, each with the path of its file.
     pub fn inspect(&self) -> Result<Vec<(PathBuf, CertificateInfo)>, SecurityDirError> {
         let mut found = Vec::new();
         if let Some(pem) = &self.ca {
@@ -192,7 +193,7 @@ impl Files {
         Ok(found)
     }
 
-    /// The lines of `cluster-secret` that are not empty.
+    /// Returns the non-empty lines of `cluster-secret`.
     fn secrets(&self) -> Result<Vec<String>, SecurityDirError> {
         let text = self.text(SECRET, self.secret.as_deref())?;
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
@@ -204,19 +205,20 @@ impl Files {
     }
 }
 
-/// True if a certificate may name `host`.
+/// True if `host` is a valid DNS name or IP address for a certificate.
 pub fn is_host(host: &str) -> bool {
     ServerName::try_from(host).is_ok()
 }
 
-/// A certificate and its key, which fit.
+/// A certificate chain and its matching private key.
 struct Identity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     facts: CertificateInfo,
 }
 
-/// The cryptography of all connections. rustls has no default in a build with two providers.
+/// The crypto provider for all connections. rustls has no default when a build includes two
+/// providers.
 pub fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
         LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));

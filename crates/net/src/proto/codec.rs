@@ -1,7 +1,7 @@
-//! The codec of public calls: prost, made cheap for small messages.
+//! A prost codec for the public API, optimized for small messages.
 //!
-//! tonic's own codec takes two buffers of 8 KiB for each call. Its decoder checks several bounds
-//! for each number. This codec begins with small buffers, and decodes a slice.
+//! tonic's default codec allocates two 8 KiB buffers per call, and its decoder does several bounds
+//! checks per varint. This codec starts with small buffers and decodes from a slice.
 
 use std::marker::PhantomData;
 
@@ -11,17 +11,18 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
-/// First size of a buffer. `BytesMut` remembers no smaller one, and would grow anew from nothing.
+/// Initial buffer size. `BytesMut` does not remember a smaller original capacity, and would regrow
+/// from zero.
 const BUFFER_BYTES: usize = 1 << 10;
 
-/// Size from which a stream sends its messages. Small ones then fit two HTTP/2 frames, and the
-/// buffer need not double once more.
+/// Buffered size at which a stream flushes its messages. Small messages then fit in two HTTP/2
+/// frames, and the buffer does not double again.
 const SEND_BYTES: usize = 31 << 10;
 
-/// Encodes `T` and decodes `U`. See the [module](self).
+/// A gRPC codec that encodes `T` and decodes `U` with small initial buffers.
 pub(super) struct PublicCodec<T, U>(PhantomData<(T, U)>);
 
-/// Decodes `U` from a slice. Fields of bytes are copies, so they keep no buffer alive.
+/// Decodes `U` from a slice. Bytes fields are copied, so they do not keep the receive buffer alive.
 pub(super) struct SliceDecoder<U>(PhantomData<U>);
 
 impl<T, U> Default for PublicCodec<T, U> {
@@ -59,7 +60,8 @@ impl<U: Message + Default> Decoder for SliceDecoder<U> {
     }
 }
 
-/// Decodes and consumes all of `source`. tonic hands over one piece, but does not promise it.
+/// Decodes and consumes all of `source`. tonic passes a contiguous buffer in practice, but does not
+/// guarantee it.
 fn decode_all<U: Message + Default>(source: &mut impl Buf) -> Result<U, DecodeError> {
     let bytes = source.remaining();
     let joined = (source.chunk().len() < bytes).then(|| source.copy_to_bytes(bytes));

@@ -1,4 +1,4 @@
-//! The observer against nodes that answer, keep silent, or are older.
+//! Tests the observer against peers that respond, time out, or run an older release.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,7 +8,7 @@ use super::*;
 use crate::telemetry::Severity;
 use crate::util::fs::Space;
 
-/// Answers everything with the bytes of an error, as programs do that know no observers.
+/// Responds to every request with an error, like a release without `Observe`.
 struct Older;
 
 impl RequestHandler for Older {
@@ -17,8 +17,8 @@ impl RequestHandler for Older {
     }
 }
 
-/// Other nodes by their names: `silent` never answers, `older` does not know the question, `away`
-/// cannot be reached, and all others are observers.
+/// Fake peers whose name selects their behavior: `silent` never responds, `older` does not support
+/// the request, `away` is unreachable, and all others respond normally.
 struct Nodes {
     names: Vec<&'static str>,
     observed: Observation,
@@ -57,7 +57,7 @@ fn alarm(name: &'static str, severity: Severity, text: &str) -> telemetry::Alarm
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_nodes_are_asked_and_silent_ones_are_named() {
+async fn observe_queries_all_nodes_and_lists_unresponsive_ones() {
     let disk = Some(Space { total: 1_000, available: 400 });
     let late = alarm("backup_late", Severity::Warn, "the newest backup is old");
     let observed =
@@ -75,7 +75,7 @@ async fn all_nodes_are_asked_and_silent_ones_are_named() {
     let alarms: Vec<_> =
         answer.alarms.iter().map(|it| (it.name.as_str(), it.nodes.join(" "))).collect();
     let expected = [("disk_full", "n1".to_owned()), ("backup_late", "n1 n2 n3".to_owned())];
-    assert_eq!(alarms, expected, "the same words are one alarm");
+    assert_eq!(alarms, expected, "identical alarms are merged");
     let nodes: Vec<_> = answer.nodes.iter().map(|it| (it.id.as_str(), it.leaders)).collect();
     assert_eq!(nodes, [("n1", 0), ("n2", 3), ("n3", 3)]);
     assert_eq!((answer.nodes[1].disk_total_bytes, answer.nodes[1].disk_free_bytes), (1e3, 4e2));
@@ -87,14 +87,14 @@ async fn all_nodes_are_asked_and_silent_ones_are_named() {
     assert_eq!(silent, expected);
 
     assert_eq!(observer.observe().await, answer);
-    assert_eq!(asked.load(Ordering::Relaxed), 5, "the answer is kept for a moment");
+    assert_eq!(asked.load(Ordering::Relaxed), 5, "the response is cached briefly");
     tokio::time::advance(KEPT).await;
     observer.observe().await;
     assert_eq!(asked.load(Ordering::Relaxed), 10);
 }
 
 #[test]
-fn answer_of_the_largest_cluster_is_short_and_keeps_alarms() {
+fn oversized_response_is_truncated_but_keeps_alarms() {
     let answer = |number: usize| {
         let observer = Observer::new(format!("{number:0>60}"), Arc::default());
         let text = format!("{number} {}", "x".repeat(250));
@@ -114,7 +114,7 @@ fn answer_of_the_largest_cluster_is_short_and_keeps_alarms() {
 }
 
 #[tokio::test]
-async fn other_questions_are_passed_on() {
+async fn other_requests_are_delegated() {
     let observer = Observer::new("n1".to_owned(), Arc::default());
     let (from, question) = (NodeName::from("n2"), Bytes::from_static(&[3, 4]));
     assert_eq!(observer.answering(Older).answer(&from, question).await, &[1, 0][..]);

@@ -1,4 +1,4 @@
-//! Reads a file that a node keeps for a backup as one stream, over several connections if needed.
+//! Reads a backup file from a node as a single stream, resuming on a new connection if needed.
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
@@ -8,10 +8,10 @@ use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, admin};
 use crate::proto::admin::{ReadBackupRequest, ReadBackupResponse};
 
-/// A file, read from its beginning.
+/// A backup file that is read sequentially.
 pub struct BackupFile<'a> {
     client: &'a Client,
-    /// The part that is still to be read.
+    /// The request for the rest of the file.
     request: ReadBackupRequest,
     stream: Option<Streaming<ReadBackupResponse>>,
     waits: Backoff,
@@ -22,7 +22,7 @@ impl<'a> BackupFile<'a> {
         Self { client, request, stream: None, waits: Backoff::default() }
     }
 
-    /// Returns the next bytes, whose checksum was right, and `None` at the end of the file.
+    /// Returns the next chunk after verifying its checksum, or `None` at the end of the file.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         loop {
             match self.step().await {
@@ -50,9 +50,9 @@ impl<'a> BackupFile<'a> {
             let read = async |channel, request| admin(channel).read_backup(request).await;
             self.stream = Some(client.call(calling, &self.request, read).await?);
         }
-        let stream = self.stream.as_mut().expect("it was opened above");
+        let stream = self.stream.as_mut().expect("the stream was opened above");
         let endpoint = client.endpoint();
-        // The disk of the other node may be busy.
+        // Use a longer timeout, because the remote node's disk may be busy.
         match timeout(client.timeout.max(Client::TIMEOUT) * 6, stream.message()).await {
             Ok(Ok(Some(part))) if crc32c::crc32c(&part.data) != part.crc32c => {
                 let ReadBackupRequest { node, file, .. } = &self.request;

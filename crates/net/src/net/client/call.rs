@@ -1,4 +1,5 @@
-//! One call: its tries, the waits between them, its deadline.
+//! The retry loop of a call: endpoint failover and exponential backoff with full jitter, under a
+//! single deadline.
 
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
@@ -15,50 +16,51 @@ use super::{Client, Failure};
 use crate::net::tls::{CallerSecurity, connect_as};
 use crate::net::{Endpoint, KeepAlive, open, open_over};
 
-/// Most tries after the first one.
+/// Maximum number of retries after the first attempt.
 const RETRIES_MAX: u32 = 10;
 
-/// Longest wait before the first retry. It doubles with each retry.
+/// Maximum backoff before the first retry. It doubles with each retry.
 const WAIT_FIRST: Duration = Duration::from_millis(50);
 
-/// Longest wait between two tries.
+/// Maximum backoff between two attempts.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Time for a call that may take some minutes.
+/// Timeout for calls that may take minutes.
 const PATIENCE: Duration = Duration::from_mins(5);
 
-/// Longest wait for a connection. An endpoint that swallows packets then leaves time for the next
-/// one.
+/// Connect timeout. It is short so that an endpoint that drops packets leaves time to try the next
+/// endpoint.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Probing of connections. An idle one is not probed, so it costs a node nothing.
+/// Keepalive settings. Idle connections are not pinged, so they put no load on a node.
 const KEEP_ALIVE: KeepAlive = KeepAlive {
     interval: Duration::from_secs(20),
     timeout: Duration::from_secs(20),
     while_idle: false,
 };
 
-/// Sends one try of a call: it adds the message to the request, and keeps the answer.
+/// Sends one attempt of a call: adds the message to the request and stores the response.
 type Sender<'a> = dyn Fn(Channel, Request<()>) -> BoxFuture<'a, Result<(), Status>> + Sync + 'a;
 
-/// The rules of a call: retries and deadline.
+/// The retry and deadline policy of a call.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CallPolicy {
     repeat: RetryCondition,
-    /// Bounds all tries together.
+    /// Total timeout across all attempts.
     timeout: Option<Duration>,
-    /// True if the node is told the deadline. It would cut off a stream at it.
+    /// Whether the deadline is sent to the node. False for streams, which the node would end at the
+    /// deadline.
     announce: bool,
 }
 
-/// The condition for repeating a failed call.
+/// When a failed call may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RetryCondition {
-    /// Repeats whenever it may help: a read changes nothing.
+    /// Retry on any transient failure, because a read has no side effects.
     Read,
-    /// Repeats whenever it may help: the request id keeps the write from being applied twice.
+    /// Retry on any transient failure, because the request id makes the write idempotent.
     Write,
-    /// Repeats only when the call was certainly not carried out.
+    /// Retry only if the call was definitely not applied.
     Unsent,
     Never,
 }
@@ -72,22 +74,22 @@ impl CallPolicy {
         Self { repeat: RetryCondition::Write, timeout: Some(timeout), announce: true }
     }
 
-    /// Rules of a change without a request id.
+    /// Policy for a mutation without a request id.
     pub(super) const fn order(timeout: Duration) -> Self {
         Self { repeat: RetryCondition::Unsent, timeout: Some(timeout), announce: true }
     }
 
-    /// Rules of an [`order`](Self::order) that may take hours.
+    /// Policy for a mutation without a request id that may take hours.
     pub(super) const fn work(_: Duration) -> Self {
         Self { repeat: RetryCondition::Unsent, timeout: None, announce: false }
     }
 
-    /// Rules of a change that may be repeated at any time, and may take some minutes.
+    /// Policy for an idempotent mutation that may take minutes.
     pub(super) const fn patient(_: Duration) -> Self {
         Self { repeat: RetryCondition::Write, timeout: Some(PATIENCE), announce: false }
     }
 
-    /// Rules of a part of a long change. The caller goes on with the rest.
+    /// Policy for one step of a long-running mutation. The caller continues with the remainder.
     pub(super) const fn part() -> Self {
         Self { repeat: RetryCondition::Unsent, timeout: Some(PATIENCE), announce: false }
     }
@@ -96,7 +98,7 @@ impl CallPolicy {
         Self { repeat: RetryCondition::Never, timeout: Some(timeout), announce: true }
     }
 
-    /// Rules of opening a stream.
+    /// Policy for opening a stream.
     pub(super) const fn stream(timeout: Duration) -> Self {
         Self { repeat: RetryCondition::Read, timeout: Some(timeout), announce: false }
     }
@@ -115,15 +117,15 @@ impl CallPolicy {
     }
 }
 
-/// The waits between tries. Full jitter keeps clients that failed together from returning together.
+/// Exponential backoff. Full jitter keeps clients that failed together from retrying together.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     retries: u32,
 }
 
 impl Backoff {
-    /// Returns the wait before the next try, at least as long as the node asked for. `None` after
-    /// the last try.
+    /// Returns the delay before the next attempt, which is at least the retry delay that the node
+    /// requested. Returns `None` when the retries are exhausted.
     pub(super) fn next(&mut self, failure: &Failure) -> Option<Duration> {
         if self.retries == RETRIES_MAX {
             return None;
@@ -154,7 +156,7 @@ impl Peer {
         Self { endpoint, security: None, open: Mutex::new(None) }
     }
 
-    /// Shows the credential of `security`, and checks the node by it.
+    /// Uses `security` to authenticate to the node and to verify the node's certificate.
     pub(super) fn secure(&mut self, security: CallerSecurity) {
         self.security = Some(security);
     }
@@ -191,8 +193,8 @@ impl Peer {
             let shown = security.and_then(|security| security.authorization(endpoint, None));
             (open(endpoint, KEEP_ALIVE).await.map_err(failed)?, shown)
         };
-        // A sensitive header would be sent in full with each call. HPACK gives this one away to
-        // nobody who cannot guess all of it.
+        // The header is not marked sensitive, because HPACK would then send it in full with each
+        // call. HPACK indexing only reveals the value to an attacker who guesses all of it.
         let authorization = shown.map(MetadataValue::try_from).transpose();
         let authorization = authorization.map_err(|error| failed(error.to_string()))?;
         Ok(OpenConnection { channel, authorization })
@@ -204,34 +206,34 @@ impl Peer {
 }
 
 impl Client {
-    /// Returns the endpoint in use, with the number of its turn.
+    /// Returns the failover counter and the current endpoint.
     fn peer(&self) -> (usize, &Peer) {
         let turn = self.turn.load(Ordering::Relaxed);
         (turn, &self.peers[turn % self.peers.len()])
     }
 
-    /// Ends a turn, unless another call already did.
+    /// Advances to the next endpoint, unless a concurrent call has already advanced past `turn`.
     fn leave(&self, turn: usize) {
         let (next, order) = (turn.wrapping_add(1), Ordering::Relaxed);
         let _ = self.turn.compare_exchange(turn, next, order, order);
     }
 
-    /// Returns the endpoint that calls go to.
+    /// Returns the current endpoint.
     pub(super) fn endpoint(&self) -> &Endpoint {
         &self.peer().1.endpoint
     }
 
-    /// Drops the connection in use and turns to the next endpoint.
+    /// Drops the current connection and fails over to the next endpoint.
     pub(super) async fn move_on(&self) {
         let (turn, peer) = self.peer();
         peer.forget().await;
         self.leave(turn);
     }
 
-    /// Sends `message` until it is answered, must not be sent again, or the time is over.
+    /// Sends `message`, retrying until the call succeeds, cannot be retried, or times out.
     pub(super) async fn call<M, A, C, F>(
         &self,
-        calling: CallPolicy,
+        policy: CallPolicy,
         message: &M,
         method: C,
     ) -> Result<A, Failure>
@@ -250,18 +252,19 @@ impl Client {
                 Ok(())
             })
         };
-        self.until_answered(calling, &send).await?;
-        Ok(answer.lock().take().expect("a try that succeeds keeps its answer"))
+        self.until_answered(policy, &send).await?;
+        Ok(answer.lock().take().expect("a successful attempt stores its response"))
     }
 
-    /// Makes the tries of a call. It knows no messages, so all methods share its code.
-    async fn until_answered(&self, calling: CallPolicy, send: &Sender<'_>) -> Result<(), Failure> {
-        let deadline = calling.timeout.map(|timeout| Instant::now() + timeout);
+    /// Runs the retry loop. It is not generic over the message type, so all methods share one copy
+    /// of the code.
+    async fn until_answered(&self, policy: CallPolicy, send: &Sender<'_>) -> Result<(), Failure> {
+        let deadline = policy.timeout.map(|timeout| Instant::now() + timeout);
         let (mut waits, mut maybe_applied) = (Backoff::default(), false);
-        let (mut unheard, give_up) = (0, self.connects_within.map(|time| Instant::now() + time));
+        let (mut connect_failures, give_up) = (0, self.connects_within.map(|time| Instant::now() + time));
         loop {
             let (turn, peer) = self.peer();
-            let mut failure = match Self::attempt(peer, calling, deadline, send).await {
+            let mut failure = match Self::attempt(peer, policy, deadline, send).await {
                 Ok(()) => return Ok(()),
                 Err(failure) => failure,
             };
@@ -269,16 +272,16 @@ impl Client {
                 peer.forget().await;
             }
             maybe_applied |= failure.maybe_applied;
-            if calling.is_change() {
+            if policy.is_change() {
                 failure = failure.of_change(maybe_applied);
             }
-            if !calling.allows_repeat(&failure) {
+            if !policy.allows_repeat(&failure) {
                 return Err(failure);
             }
             self.leave(turn);
-            unheard = if failure.is_unconnected() { unheard + 1 } else { 0 };
+            connect_failures = if failure.is_unconnected() { connect_failures + 1 } else { 0 };
             let Some(mut wait) = waits.next(&failure) else { return Err(failure) };
-            if let Some(give_up) = give_up.filter(|_| unheard >= self.peers.len()) {
+            if let Some(give_up) = give_up.filter(|_| connect_failures >= self.peers.len()) {
                 let left = give_up.saturating_duration_since(Instant::now());
                 if left.is_zero() {
                     return Err(failure);
@@ -294,7 +297,7 @@ impl Client {
 
     async fn attempt(
         peer: &Peer,
-        calling: CallPolicy,
+        policy: CallPolicy,
         deadline: Option<Instant>,
         send: &Sender<'_>,
     ) -> Result<(), Failure> {
@@ -303,14 +306,14 @@ impl Client {
             None => return Err(Failure::unconnected(&peer.endpoint, "the time is over")),
         };
         let late = || {
-            let timeout = calling.timeout.unwrap_or_default();
-            Failure::late(&peer.endpoint, timeout, calling.is_change())
+            let timeout = policy.timeout.unwrap_or_default();
+            Failure::late(&peer.endpoint, timeout, policy.is_change())
         };
         let mut request = Request::new(());
         if let Some(authorization) = authorization {
             request.metadata_mut().insert("authorization", authorization);
         }
-        if let Some(deadline) = deadline.filter(|_| calling.announce) {
+        if let Some(deadline) = deadline.filter(|_| policy.announce) {
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         }
         match by(deadline, send(channel, request)).await {
@@ -322,7 +325,7 @@ impl Client {
     }
 }
 
-/// Awaits `work` until `deadline`; `None` when it passed.
+/// Awaits `work` until `deadline`. Returns `None` on timeout.
 async fn by<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
     match deadline {
         Some(deadline) => timeout_at(deadline, work).await.ok(),

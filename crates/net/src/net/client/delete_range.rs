@@ -1,7 +1,8 @@
-//! Removes a range of keys, however long it takes.
+//! Deletes a key range of any size.
 //!
-//! A node ends the call after some time, and tells how many keys it has removed by then. The client
-//! goes on with the others. That is safe at any time: what is gone stays gone.
+//! A node ends the call after a time limit and reports how many keys it has deleted so far. The
+//! client then sends the request again to delete the rest. This is always safe, because deletion is
+//! idempotent.
 
 use tokio::time::sleep;
 
@@ -10,7 +11,7 @@ use super::{Client, Failure, kv};
 use crate::proto::v1::DeleteRangeRequest;
 
 impl Client {
-    /// Removes the keys of a range. Returns how many the nodes have told.
+    /// Deletes the keys in a range. Returns the total count that the nodes reported.
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<u64, Failure> {
         let (mut deleted, mut waits) = (0, Backoff::default());
         loop {

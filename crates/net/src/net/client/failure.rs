@@ -1,4 +1,5 @@
-//! The failure of a call: code, reason, facts, and whether it may have had an effect all the same.
+//! The client's error type: status code, reason, metadata, and whether the call may have been
+//! applied despite the error.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -10,24 +11,24 @@ use tonic_types::StatusExt as _;
 
 use crate::net::{ChannelClosed, Endpoint};
 
-/// `ErrorInfo.domain` of every error that a node itself answers.
+/// The `ErrorInfo.domain` of every error that originates from a node.
 const DOMAIN: &str = "kvstore";
 
-/// A call that failed for good, after all retries.
+/// The final error of a call, after all retries.
 #[derive(Debug, Clone)]
 pub struct Failure {
     /// The gRPC code.
     pub code: Code,
-    /// `ErrorInfo.reason`, such as `VERSION_MISMATCH`; empty when no node answered.
+    /// `ErrorInfo.reason`, such as `VERSION_MISMATCH`. Empty if no node responded.
     pub reason: String,
-    /// The sentence for people, on one line.
+    /// A human-readable, single-line message.
     pub message: String,
-    /// The facts for programs, `ErrorInfo.metadata`.
+    /// Machine-readable details from `ErrorInfo.metadata`.
     pub metadata: BTreeMap<String, String>,
-    /// True if the call may have been carried out.
+    /// True if the call may have been applied.
     pub maybe_applied: bool,
     pub(super) retry_after: Option<Duration>,
-    /// True if a process listens there, and no TLS connection came about.
+    /// True if the TCP connection was accepted but the TLS handshake failed.
     pub(super) refused_tls: bool,
 }
 
@@ -50,13 +51,13 @@ impl Failure {
         Self::new(Code::Unavailable, "", message, false)
     }
 
-    /// Creates the failure of a call that was never sent: one side refused the other in TLS.
+    /// Creates the failure of a call that was never sent because the TLS handshake failed.
     pub(super) fn refused_tls(endpoint: &Endpoint, why: impl fmt::Display) -> Self {
         Self { refused_tls: true, ..Self::unconnected(endpoint, why) }
     }
 
-    /// Creates the failure for a deadline of the caller that passed while `endpoint` worked on the
-    /// call.
+    /// Creates the failure of a call whose client-side deadline expired while waiting for
+    /// `endpoint`.
     pub(super) fn late(endpoint: &Endpoint, timeout: Duration, is_write: bool) -> Self {
         let message = format!("no answer from {} within {timeout:?}", endpoint.url());
         if is_write {
@@ -65,7 +66,7 @@ impl Failure {
         Self::new(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", message, false)
     }
 
-    /// Creates the failure from the answer of `endpoint`, or from the end of the connection to it.
+    /// Creates a failure from an error response of `endpoint` or from a transport error.
     pub(super) fn of_status(status: &Status, endpoint: &Endpoint) -> Self {
         let details = status.get_error_details();
         let Some(info) = details.error_info().filter(|info| info.domain == DOMAIN) else {
@@ -92,8 +93,8 @@ impl Failure {
         self.code == Code::Unavailable && self.reason.is_empty() && !self.maybe_applied
     }
 
-    /// True if a process listens at the endpoint, and its certificate or that of the caller was
-    /// refused.
+    /// True if the endpoint accepted the connection, but the server or client certificate was
+    /// rejected.
     pub fn is_refused_tls(&self) -> bool {
         self.refused_tls
     }
@@ -110,33 +111,34 @@ impl Failure {
         false
     }
 
-    /// True if another try, here or elsewhere, may succeed.
+    /// True if the failure is transient, so a retry at this or another endpoint may succeed.
     pub(super) fn is_passing(&self) -> bool {
         match self.code {
             Code::Unavailable | Code::ResourceExhausted => true,
             Code::DeadlineExceeded => self.reason == "OUTCOME_UNKNOWN",
-            // A broken connection gives these codes without a reason. A node that answers gives a
-            // reason.
+            // A broken connection produces these codes without a reason, whereas a node always sets
+            // a reason.
             Code::Unknown | Code::Internal | Code::Cancelled => self.reason.is_empty(),
             _ => false,
         }
     }
 
-    /// True if no node answered. The connection is then useless.
+    /// True if this is a transport failure, after which the connection should be dropped.
     pub(super) fn is_transport(&self) -> bool {
         self.reason.is_empty() && self.is_passing()
     }
 
-    /// True if the answer also settles the earlier tries. A node that refuses a request for its
-    /// content knows the request id.
+    /// True if this response also determines the outcome of earlier attempts. A node that rejects a
+    /// request because of its content has checked the request id.
     fn settles(&self) -> bool {
         let settling =
             matches!(self.code, Code::InvalidArgument | Code::Aborted | Code::FailedPrecondition);
         settling && !self.reason.is_empty()
     }
 
-    /// Returns the failure of a change that an earlier try may have carried out. A final answer of
-    /// a node also holds for the earlier tries, because the node knows the request id.
+    /// Adjusts the failure of a write for earlier attempts that may have been applied. A definitive
+    /// response from a node also covers those attempts, because the node deduplicates by request
+    /// id.
     pub(super) fn of_change(mut self, maybe_applied: bool) -> Self {
         self.maybe_applied = !self.settles() && (maybe_applied || self.maybe_applied);
         if self.maybe_applied && self.reason != "OUTCOME_UNKNOWN" {
@@ -147,7 +149,7 @@ impl Failure {
         self
     }
 
-    /// Returns the reason, or the code's name where there is none.
+    /// Returns the reason, or the name of the status code if there is no reason.
     pub fn word(&self) -> &str {
         if self.reason.is_empty() { code_name(self.code) } else { &self.reason }
     }
@@ -161,7 +163,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// True if the call was not sent, because its connection had ended.
+/// True if the call was not sent because its connection was already closed.
 fn is_over(status: &Status) -> bool {
     let mut next = status.source();
     while let Some(error) = next {
@@ -173,7 +175,7 @@ fn is_over(status: &Status) -> bool {
     false
 }
 
-/// Returns the message with its deepest cause. "transport error" alone says nothing.
+/// Returns the message with its root cause, because "transport error" alone is not informative.
 fn with_root(status: &Status) -> String {
     let mut root = None;
     let mut next = status.source();
@@ -191,7 +193,7 @@ fn one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// Returns the name of a code as gRPC writes it.
+/// Returns the canonical gRPC name of a status code.
 const fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",

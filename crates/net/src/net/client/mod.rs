@@ -1,15 +1,15 @@
-//! A client of a node's APIs, with failover between endpoints. One deadline covers all tries, and
-//! retries never apply a write twice.
+//! A gRPC client for a node's APIs, with failover between endpoints. A single deadline covers all
+//! attempts, and retries never apply a write twice.
 //!
-//! The rules are those of all clients (`clients/README.md`):
+//! It follows the same rules as the other clients (`clients/README.md`):
 //!
-//! * A call goes to the endpoint that answered last.
-//! * After a passing failure it is tried again at the next endpoint, after a random wait that
-//!   grows.
-//! * A write carries one `request_id` over its tries, so that even an unknown outcome may be tried
-//!   again.
-//! * Calls without such an id are repeated only when nothing was sent, or the node said that
-//!   nothing happened.
+//! * A call goes to the endpoint that responded last.
+//! * After a transient failure, the call is retried at the next endpoint, with jittered exponential
+//!   backoff.
+//! * A write uses the same `request_id` for all attempts, so it can be retried even if its outcome
+//!   is unknown.
+//! * Mutations without a request id are retried only if nothing was sent, or the node reported that
+//!   nothing was applied.
 
 mod backup;
 mod call;
@@ -61,30 +61,31 @@ use crate::proto::v1::{
     TxnRequest, TxnResponse, WatchRequest,
 };
 
-/// Largest accepted answer. A page may be configured to 256 MiB; the rest is room for its frame.
+/// Maximum response size. A page can be configured to be up to 256 MiB, and the rest allows for
+/// encoding overhead.
 const ANSWER_BYTES_MAX: usize = 300 << 20;
 
-/// A client of one cluster. Shared by reference; calls may run at the same time.
+/// A client of one cluster. It can be shared by reference for concurrent calls.
 pub struct Client {
     peers: Vec<Peer>,
-    /// Counts up when calls move on to the next endpoint.
+    /// Failover counter, incremented to advance to the next endpoint.
     turn: AtomicUsize,
     timeout: Duration,
-    /// How long calls are tried while no endpoint accepts a connection. `None`: as long as other
-    /// calls.
+    /// How long to retry while no endpoint accepts a connection. With `None`, the normal timeout
+    /// applies.
     connects_within: Option<Duration>,
 }
 
 /// Defines methods that send one message and await one.
 macro_rules! unary {
-    ($($(#[$doc:meta])* $name:ident: $service:ident($request:ty) -> $response:ty, $calling:ident;)+) => {
+    ($($(#[$doc:meta])* $name:ident: $service:ident($request:ty) -> $response:ty, $policy:ident;)+) => {
         $(
             $(#[$doc])*
             pub fn $name(&self, request: $request) -> BoxFuture<'_, Result<$response, Failure>> {
-                // Boxed, the call is compiled once and not for each command that makes it.
+                // Boxed so that the call is compiled once instead of once per command that uses it.
                 Box::pin(async move {
-                    let calling = CallPolicy::$calling(self.timeout);
-                    self.call(calling, &request, |channel, request| async move {
+                    let policy = CallPolicy::$policy(self.timeout);
+                    self.call(policy, &request, |channel, request| async move {
                         $service(channel).$name(request).await
                     })
                     .await
@@ -95,19 +96,19 @@ macro_rules! unary {
 }
 
 impl Client {
-    /// Default time for a call, with all its tries.
+    /// Default timeout of a call, including all retries.
     pub const TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Creates a client of the nodes at `endpoints`, which must not be empty. Connects at the first
-    /// call.
+    /// Creates a client for the nodes at `endpoints`, which must not be empty. Connects lazily on
+    /// the first call.
     pub fn new(endpoints: impl IntoIterator<Item = Endpoint>, timeout: Duration) -> Self {
         let peers: Vec<Peer> = endpoints.into_iter().map(Peer::new).collect();
-        assert!(!peers.is_empty(), "a client has an endpoint");
+        assert!(!peers.is_empty(), "a client needs at least one endpoint");
         Self { peers, turn: AtomicUsize::new(0), timeout, connects_within: None }
     }
 
-    /// Shows the credential of `security` to the nodes. Those at `https://` have to show a
-    /// certificate of its CAs.
+    /// Authenticates with the credential in `security`. Nodes at `https://` endpoints must present
+    /// a certificate signed by one of its CAs.
     #[must_use]
     pub fn secured(mut self, security: &CallerSecurity) -> Self {
         for peer in &mut self.peers {
@@ -116,11 +117,11 @@ impl Client {
         self
     }
 
-    /// Ends calls early when no endpoint accepts a connection for `patience`. Each endpoint is
-    /// tried all the same.
+    /// Fails calls early if no endpoint accepts a connection within the given time. Every endpoint
+    /// is still tried at least once.
     #[must_use]
-    pub fn connects_within(self, patience: Duration) -> Self {
-        Self { connects_within: Some(patience), ..self }
+    pub fn connects_within(self, limit: Duration) -> Self {
+        Self { connects_within: Some(limit), ..self }
     }
 
     /// Stores one value. Adds a `request_id` if there is none.
@@ -132,7 +133,7 @@ impl Client {
         .await
     }
 
-    /// Reads one key; `None` when it is not there.
+    /// Reads one key. Returns `None` if the key does not exist.
     pub async fn get(&self, request: GetRequest) -> Result<Option<GetResponse>, Failure> {
         let answer = self
             .call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
@@ -154,7 +155,7 @@ impl Client {
         .await
     }
 
-    /// Does a transaction. Adds a `request_id` if there is none.
+    /// Executes a transaction. Adds a `request_id` if there is none.
     pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
         request.request_id.get_or_insert_with(request_id);
         self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
@@ -190,12 +191,12 @@ impl Client {
         Scan::new(self, request)
     }
 
-    /// Watches keys. Goes on behind the last token when a stream breaks.
+    /// Watches keys. Resumes a broken stream from the last token.
     pub fn watch(&self, request: WatchRequest) -> Watch<'_> {
         Watch::new(self, request)
     }
 
-    /// Reads a file that a node keeps for a backup. Resumes a broken stream.
+    /// Reads a backup file from a node. Resumes a broken stream.
     pub fn read_backup(&self, request: ReadBackupRequest) -> BackupFile<'_> {
         BackupFile::new(self, request)
     }
@@ -203,21 +204,21 @@ impl Client {
     unary! {
         /// Reads one page of a range.
         range: kv(RangeRequest) -> RangeResponse, read;
-        /// Returns the counts of the node that answers.
+        /// Returns the statistics of the responding node.
         stats: kv(StatsRequest) -> StatsResponse, read;
-        /// Returns the present state of the node that answers. Tried once.
+        /// Returns the status of the responding node. Not retried.
         status: admin(StatusRequest) -> StatusResponse, once;
-        /// Returns what is wrong in the cluster, and what each node does now.
+        /// Returns the cluster's alarms and the current metrics of each node.
         observe: admin(ObserveRequest) -> ObserveResponse, read;
-        /// Returns the slowest calls of the node that answers. Tried once.
+        /// Returns the slowest calls of the responding node. Not retried.
         list_slow: admin(ListSlowRequest) -> ListSlowResponse, once;
         /// Returns the nodes of the cluster.
         list_nodes: admin(ListNodesRequest) -> ListNodesResponse, read;
         /// Returns the shards of the cluster.
         list_shards: admin(ListShardsRequest) -> ListShardsResponse, read;
-        /// Returns the configuration of the node that answers.
+        /// Returns the configuration of the responding node.
         get_config: admin(GetConfigRequest) -> GetConfigResponse, read;
-        /// Returns the settings that all nodes of the cluster share.
+        /// Returns the cluster-wide settings.
         get_cluster_settings: admin(GetClusterSettingsRequest) -> GetClusterSettingsResponse, read;
         /// Adds a node to the cluster.
         add_node: admin(AddNodeRequest) -> AddNodeResponse, order;
@@ -225,53 +226,53 @@ impl Client {
         remove_node: admin(RemoveNodeRequest) -> RemoveNodeResponse, order;
         /// Moves all replicas away from a node.
         drain_node: admin(DrainNodeRequest) -> DrainNodeResponse, order;
-        /// Replaces a node by another one.
+        /// Replaces a node with another node.
         replace_node: admin(ReplaceNodeRequest) -> ReplaceNodeResponse, order;
-        /// Gives a node its name back that lost its data directory.
+        /// Lets a node that lost its data directory rejoin under its old id.
         renew_node: admin(RenewNodeRequest) -> RenewNodeResponse, order;
-        /// Changes the settings that all nodes of the cluster share.
+        /// Updates the cluster-wide settings.
         update_cluster_settings: admin(UpdateClusterSettingsRequest) -> UpdateClusterSettingsResponse, order;
-        /// Gives the cluster the newest version that all its nodes speak.
+        /// Raises the cluster version to the newest version that all nodes support.
         finish_upgrade: admin(FinishUpgradeRequest) -> FinishUpgradeResponse, order;
         /// Starts a consistency check.
         start_check: admin(StartCheckRequest) -> StartCheckResponse, order;
         /// Returns the results of a consistency check so far.
         get_check: admin(GetCheckRequest) -> GetCheckResponse, read;
-        /// Tells who the caller is. Tried once.
+        /// Returns the client's identity. Not retried.
         who_am_i: admin(WhoAmIRequest) -> WhoAmIResponse, once;
         /// Returns roles, users and tokens.
         get_access: admin(GetAccessRequest) -> GetAccessResponse, read;
-        /// Makes or replaces a role. A repeat changes nothing, as for all calls that set something.
+        /// Creates or replaces a role. Idempotent, like all `set_` calls.
         set_role: admin(SetRoleRequest) -> SetRoleResponse, write;
         /// Removes a role.
         delete_role: admin(DeleteRoleRequest) -> DeleteRoleResponse, order;
-        /// Makes or changes a user.
+        /// Creates or updates a user.
         set_user: admin(SetUserRequest) -> SetUserResponse, write;
         /// Removes a user.
         delete_user: admin(DeleteUserRequest) -> DeleteUserResponse, order;
-        /// Gives a user a token.
+        /// Adds a token to a user.
         add_token: admin(AddTokenRequest) -> AddTokenResponse, write;
         /// Revokes a token.
         delete_token: admin(DeleteTokenRequest) -> DeleteTokenResponse, order;
-        /// Hands a shard's leadership over.
+        /// Transfers the leadership of a shard.
         move_leader: admin(MoveLeaderRequest) -> MoveLeaderResponse, order;
         /// Frees the space of deleted data. Has no deadline.
         compact: admin(CompactRequest) -> CompactResponse, work;
-        /// Writes everything to durable tables. Has no deadline.
+        /// Flushes memtables to SSTables. Has no deadline.
         flush: admin(FlushRequest) -> FlushResponse, work;
-        /// Copies all shards of the cluster on its nodes. Has no deadline.
+        /// Creates a checkpoint of every shard on the cluster's nodes. Has no deadline.
         begin_backup: admin(BeginBackupRequest) -> BeginBackupResponse, work;
-        /// Lets the nodes remove such copies.
+        /// Releases the checkpoints of a backup.
         end_backup: admin(EndBackupRequest) -> EndBackupResponse, once;
-        /// Closes an empty cluster for the rows of a backup.
+        /// Puts an empty cluster into restore mode, which closes it to clients.
         begin_restore: admin(BeginRestoreRequest) -> BeginRestoreResponse, patient;
-        /// Stores rows of a backup. A repeat changes nothing.
+        /// Loads rows from a backup. Idempotent.
         load_rows: admin(LoadRowsRequest) -> LoadRowsResponse, patient;
-        /// Stores request ids of a backup. A retry changes nothing.
+        /// Loads request ids from a backup. Idempotent.
         load_request_ids: admin(LoadRequestIdsRequest) -> LoadRequestIdsResponse, patient;
-        /// Opens the cluster after a restore. A repeat changes nothing.
+        /// Reopens the cluster after a restore. Idempotent.
         end_restore: admin(EndRestoreRequest) -> EndRestoreResponse, patient;
-        /// Makes a backup on the node. Has no deadline.
+        /// Creates a local backup on the node. Has no deadline.
         create_backup: admin(CreateBackupRequest) -> CreateBackupResponse, work;
     }
 }

@@ -1,8 +1,9 @@
-//! Reads a range as one stream, over several connections if needed.
+//! Scans a range as a single stream, resuming on a new connection if needed.
 //!
-//! A stream ends early when its node stops or its connection grows too old. The client then opens
-//! it again, at any endpoint, from the last key received. Keys are in order, so none is skipped or
-//! repeated. The moment of a snapshot ends with its stream.
+//! A stream ends early when its node stops or its connection reaches the maximum age. The client
+//! then reopens the stream at any endpoint, from the last key received. Keys are sorted, so none is
+//! skipped or repeated. A snapshot scan cannot be resumed, because the snapshot is released with
+//! its stream.
 
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
@@ -48,8 +49,8 @@ impl<'a> Scan<'a> {
                 Err(failure) => {
                     self.stream = None;
                     let is_snapshot = self.request.consistency == i32::from(Consistency::Snapshot);
-                    let may_go_on = failure.is_passing() && !(is_snapshot && self.last.is_some());
-                    let wait = self.waits.next(&failure).filter(|_| may_go_on);
+                    let can_resume = failure.is_passing() && !(is_snapshot && self.last.is_some());
+                    let wait = self.waits.next(&failure).filter(|_| can_resume);
                     let Some(wait) = wait else { return Err(failure) };
                     sleep(wait).await;
                 }
@@ -57,16 +58,16 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Opens a stream of the remaining items. The call has its own tries.
+    /// Opens a stream of the remaining items. This call has its own retries.
     async fn open(&self) -> Result<Streaming<ScanResponse>, Failure> {
-        let calling = CallPolicy::stream(self.client.timeout);
+        let policy = CallPolicy::stream(self.client.timeout);
         let scan = async |channel, request| kv(channel).scan(request).await;
-        self.client.call(calling, &self.rest(), scan).await
+        self.client.call(policy, &self.rest(), scan).await
     }
 
     async fn step(&mut self) -> Result<Option<ScanResponse>, Failure> {
         let client = self.client;
-        let stream = self.stream.as_mut().expect("it was opened above");
+        let stream = self.stream.as_mut().expect("the stream was opened above");
         let endpoint = client.endpoint();
         match timeout(client.timeout, stream.message()).await {
             Ok(Ok(item)) => Ok(item),
@@ -88,8 +89,8 @@ impl<'a> Scan<'a> {
         if rest.reverse {
             rest.end_key.clone_from(last);
         } else {
-            // The key itself comes again and is skipped: the next possible key may be too long for
-            // a bound.
+            // The last key is returned again and skipped, because its successor may be too long for
+            // a range bound.
             rest.start_key.clone_from(last);
             rest.limit = rest.limit.map(|limit| limit.saturating_add(1));
         }

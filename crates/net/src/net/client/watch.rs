@@ -1,7 +1,7 @@
-//! Watches keys over as many connections as it takes.
+//! Watches keys, reconnecting as often as needed.
 //!
-//! A stream ends when its node stops or its connection grows too old. The client then goes on
-//! behind the last token, at any endpoint. Changes after that token may come again.
+//! A stream ends when its node stops or its connection reaches the maximum age. The client then
+//! resumes from the last token at any endpoint. Changes after that token may be delivered again.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
 use crate::proto::v1::{WatchRequest, WatchResponse};
 
-/// Silence after which a stream counts as broken. Nodes send a token every 30 seconds.
+/// Time without messages after which a stream is considered broken. Nodes send a token every 30
+/// seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 
 /// An open watch.
@@ -20,9 +21,9 @@ pub struct Watch<'a> {
     client: &'a Client,
     request: WatchRequest,
     stream: Option<Streaming<WatchResponse>>,
-    /// True once a stream was open. From then on failures to open another one are waited out.
+    /// True once a stream has been opened. After that, transient failures to reopen it are retried.
     has_begun: bool,
-    /// True if a part of the state came, and no token behind it.
+    /// True if part of the initial snapshot has been received, but not the token that completes it.
     is_partial: bool,
     waits: Backoff,
 }
@@ -33,7 +34,7 @@ impl<'a> Watch<'a> {
         Self { client, request, stream: None, has_begun, is_partial, waits }
     }
 
-    /// Returns the next message. Waits for as long as nothing changes.
+    /// Returns the next message, waiting indefinitely for a change.
     pub async fn next(&mut self) -> Result<WatchResponse, Failure> {
         loop {
             match self.step().await {
@@ -55,10 +56,10 @@ impl<'a> Watch<'a> {
     async fn step(&mut self) -> Result<Option<WatchResponse>, Failure> {
         let Some(stream) = &mut self.stream else {
             let watch = async |channel, request| kv(channel).watch(request).await;
-            let calling = CallPolicy::stream(self.client.timeout);
-            self.stream = Some(self.client.call(calling, &self.request, watch).await?);
+            let policy = CallPolicy::stream(self.client.timeout);
+            self.stream = Some(self.client.call(policy, &self.request, watch).await?);
             self.has_begun = true;
-            // The state comes once more, from its beginning.
+            // An interrupted initial snapshot is sent again from the start.
             let reset = WatchResponse { reset: true, ..WatchResponse::default() };
             return Ok(std::mem::take(&mut self.is_partial).then_some(reset));
         };
@@ -74,7 +75,8 @@ impl<'a> Watch<'a> {
         };
         self.waits = Backoff::default();
         if message.reset {
-            // The caller forgets all keys, so changes behind the old token are not enough.
+            // The caller discards all keys on a reset, so resuming from the old token would not be
+            // enough.
             self.request.token.clear();
             self.request.state = true;
         }

@@ -1,7 +1,8 @@
-//! The security of a caller: the CAs of the nodes, and the credential that the caller shows.
+//! Client-side security: the CAs trusted for nodes, and the client's credential.
 //!
-//! A caller shows its token. Without one it proves the cluster's secret and is the operator.
-//! Without both its certificate tells who it is.
+//! A client authenticates with its token if it has one. Otherwise it proves knowledge of the
+//! cluster secret, which authenticates it as the operator. With neither, it uses its client
+//! certificate.
 
 use std::fmt;
 use std::io;
@@ -19,15 +20,15 @@ use tokio_util::either::Either;
 use super::{CA, Files, SecurityDirError, Stream, TOKEN, connect_secured, key_of, provider};
 use crate::net::endpoint::{Endpoint, connect};
 
-/// The protocol of the public API in TLS (ALPN).
+/// The ALPN protocol id of the public API.
 const PROTOCOL: &[u8] = b"h2";
 
-/// The credential that goes with each request.
+/// The credential sent with each request.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credential {
     /// A bearer token.
     Token(String),
-    /// The cluster's secret, which is proven and never sent.
+    /// The cluster secret. Only a proof of it is sent, never the secret itself.
     Operator(String),
 }
 
@@ -41,8 +42,8 @@ impl fmt::Debug for Credential {
 }
 
 impl Credential {
-    /// The value of the header `authorization` over a connection with the key `channel`. `None` if
-    /// the credential cannot be shown there.
+    /// Returns the `authorization` header value for a connection with the channel binding
+    /// `channel`. Returns `None` if the credential needs a channel binding and there is none.
     pub fn authorization(&self, channel: Option<&[u8; 32]>) -> Option<String> {
         match self {
             Self::Token(token) => Some(format!("Bearer {token}")),
@@ -51,15 +52,16 @@ impl Credential {
     }
 }
 
-/// The operator's proof: HMAC-SHA256 of a channel's key. It holds on that connection only.
+/// Computes the operator's proof: the HMAC-SHA256 of the TLS channel binding, keyed with the
+/// secret. It is valid only on that connection.
 pub fn operator_proof(secret: &str, channel: &[u8; 32]) -> String {
     let mut mac =
-        Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("a key may have any length");
+        Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC accepts keys of any length");
     mac.update(channel);
     format!("kvo_{}", URL_SAFE_NO_PAD.encode(mac.finalize().into_bytes()))
 }
 
-/// The security of a caller. Clones share it.
+/// A client's TLS configuration and credential. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct CallerSecurity {
     client: Arc<ClientConfig>,
@@ -69,7 +71,7 @@ pub struct CallerSecurity {
 }
 
 impl CallerSecurity {
-    /// Reads the security directory of a caller, or of a node whose operator calls. Blocks.
+    /// Reads a client's security directory, or a node's directory to act as the operator. Blocks.
     pub fn read(directory: &Path) -> Result<Self, SecurityDirError> {
         let files = Files::read(directory)?;
         let roots = match files.authorities()? {
@@ -87,7 +89,8 @@ impl CallerSecurity {
         };
         let builder = builder(roots);
         let client = match files.identity()? {
-            // A wrong credential is refused, so only the one that counts is shown.
+            // A node rejects any invalid credential, so present the certificate only if there is no
+            // other credential.
             Some(identity) if credential.is_none() => {
                 builder.with_client_auth_cert(identity.chain, identity.key)
             }
@@ -98,18 +101,18 @@ impl CallerSecurity {
         Ok(Self { client: offering(client), authorities, credential })
     }
 
-    /// The security of a caller without a directory: nodes need a certificate of a CA that this
-    /// system knows. Blocks.
+    /// Creates the configuration for a client without a security directory, which trusts the system
+    /// CAs. Blocks.
     ///
     /// # Errors
     ///
-    /// When the system has no such list.
+    /// Fails if the system has no CA certificates.
     pub fn of_system() -> Result<Self, String> {
         let client = builder(system_authorities()?).with_no_client_auth();
         Ok(Self { client: offering(client), authorities: None, credential: None })
     }
 
-    /// The text of the directory's `ca.crt`; `None` if the system's CAs count.
+    /// The contents of `ca.crt`, or `None` if the system CAs are used.
     pub fn authorities(&self) -> Option<&[u8]> {
         self.authorities.as_deref()
     }
@@ -119,28 +122,28 @@ impl CallerSecurity {
         &self.client
     }
 
-    /// The value of the header `authorization` for requests to `endpoint`, over a connection with
-    /// the key `channel`. `None` if the certificate says all, or if others could read the
-    /// credential.
+    /// Returns the `authorization` header value for requests to `endpoint` on a connection with the
+    /// channel binding `channel`. Returns `None` if the client has no credential besides its
+    /// certificate, or if the credential would cross the network in plaintext.
     pub fn authorization(&self, endpoint: &Endpoint, channel: Option<&[u8; 32]>) -> Option<String> {
         let is_private = endpoint.is_secure() || endpoint.is_loopback();
         self.credential.as_ref().filter(|_| is_private)?.authorization(channel)
     }
 }
 
-/// An open connection of a caller.
+/// An open client connection.
 pub struct ClientConnection {
-    /// The connection, over TLS to `https://`.
+    /// The stream, which uses TLS for `https://` endpoints.
     pub stream: Either<TcpStream, Box<Stream>>,
-    /// The value of the header `authorization` for its requests.
+    /// The `authorization` header value for requests on this connection.
     pub authorization: Option<String>,
 }
 
-/// Connects to `endpoint` as the caller that `security` describes.
+/// Connects to `endpoint` with the client identity in `security`.
 ///
 /// # Errors
 ///
-/// That of the operating system, or the reason why one side refused the other.
+/// Returns the operating system's error or the TLS handshake error.
 pub async fn connect_as(
     endpoint: &Endpoint,
     security: Option<&CallerSecurity>,
@@ -175,7 +178,7 @@ fn offering(mut client: ClientConfig) -> Arc<ClientConfig> {
     Arc::new(client)
 }
 
-/// The CAs that this system knows.
+/// Loads the system's CA certificates.
 fn system_authorities() -> Result<Arc<RootCertStore>, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

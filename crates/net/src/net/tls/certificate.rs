@@ -1,4 +1,4 @@
-//! Reads the facts of a certificate that this program shows and decides by.
+//! Extracts the X.509 certificate fields that kvstore displays or uses for authentication.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
@@ -6,38 +6,40 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 use super::issue::{EARLY, LIFETIME};
 use crate::util::time::Timestamp;
 
-/// The facts of one certificate.
+/// The relevant fields of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateInfo {
-    /// Its alternative names, with their kind: `DNS:localhost`, `IP:::1`, `URI:kvstore:user:ada`.
+    /// Subject alternative names, prefixed with their type: `DNS:localhost`, `IP:::1`,
+    /// `URI:kvstore:user:ada`.
     pub names: Vec<String>,
-    /// The time from which it holds.
+    /// Start of the validity period.
     pub begins: Timestamp,
-    /// The time at which it ends.
+    /// Expiry time.
     pub ends: Timestamp,
     /// The name of the CA that signed it.
     pub issuer: String,
 }
 
 impl CertificateInfo {
-    /// The user or node in its names: the rest of the first one that begins with `kind`.
+    /// Returns the user or node name: the rest of the first alternative name that starts with
+    /// `kind`.
     pub fn named(&self, kind: &str) -> Option<&str> {
         self.names.iter().find_map(|name| name.strip_prefix(kind))
     }
 
-    /// The time at which it was made, as far as it tells. Those of `kvstore cert create` begin a
-    /// day before, and are known by how long they hold.
+    /// Estimates when the certificate was issued. Certificates from `kvstore cert create` are
+    /// backdated by a day, and are recognized by the length of their validity period.
     pub fn made(&self) -> Timestamp {
         let is_own = self.ends.saturating_since(self.begins) == EARLY + LIFETIME;
         if is_own { self.begins.saturating_add(EARLY) } else { self.begins }
     }
 }
 
-/// Reads the facts of `certificate`.
+/// Parses `certificate`.
 ///
 /// # Errors
 ///
-/// When it is damaged, in a sentence.
+/// Returns a message if the certificate is malformed.
 pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, String> {
     let damaged = || "has a certificate that cannot be read".to_owned();
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| damaged())?;
@@ -55,7 +57,8 @@ pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, String
     })
 }
 
-/// Writes a name with its kind; `None` for kinds that name neither hosts nor callers.
+/// Formats a name with its type prefix. Returns `None` for types that identify neither hosts nor
+/// clients.
 fn written(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some(format!("DNS:{name}")),

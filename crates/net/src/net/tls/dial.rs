@@ -16,14 +16,15 @@ use crate::net::endpoint::{Endpoint, connect};
 /// An outgoing TLS connection.
 pub type Stream = TlsStream<BufReader<TcpStream>>;
 
-/// Bytes that one call of the system reads. The TLS library asks for 4 KiB at a time.
+/// Read buffer size. It reduces system calls, because the TLS library reads only 4 KiB at a time.
 const READ_BYTES: usize = 64 << 10;
 
-/// Label of a channel's key in the standard (RFC 9266, `tls-exporter`).
+/// Exporter label of the `tls-exporter` channel binding (RFC 9266).
 const CHANNEL_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
-/// The key of a TLS channel, which only its two ends know. Who relays between two connections has
-/// two different ones. `None` before TLS 1.3, where that is not certain.
+/// Returns the TLS channel binding, which only the two ends of the connection know. A man in the
+/// middle gets a different binding on each side. Returns `None` before TLS 1.3, where this is not
+/// guaranteed.
 pub fn channel_key<Data>(connection: &ConnectionCommon<Data>) -> Option<[u8; 32]> {
     if connection.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
         return None;
@@ -31,17 +32,17 @@ pub fn channel_key<Data>(connection: &ConnectionCommon<Data>) -> Option<[u8; 32]
     connection.export_keying_material([0; 32], CHANNEL_LABEL, Some(&[])).ok()
 }
 
-/// The key of an outgoing connection's channel.
+/// Returns the channel binding of an outgoing connection.
 pub fn key_of(stream: &Stream) -> Option<[u8; 32]> {
     let connection: &ConnectionCommon<ClientConnectionData> = stream.get_ref().1;
     channel_key(connection)
 }
 
-/// Opens a connection to `endpoint` and speaks TLS over it.
+/// Opens a TLS connection to `endpoint`.
 ///
 /// # Errors
 ///
-/// That of the operating system, or the reason why one side refused the other.
+/// Returns the operating system's error or the TLS handshake error.
 pub async fn connect_secured(
     endpoint: &Endpoint,
     config: &Arc<ClientConfig>,
@@ -49,12 +50,13 @@ pub async fn connect_secured(
     let name = ServerName::try_from(endpoint.host().to_owned())
         .map_err(|_| io::Error::other(format!("{} is no name of a host", endpoint.host())))?;
     let stream = BufReader::with_capacity(READ_BYTES, connect(endpoint).await?);
-    // The state of TLS is large, and most connections are plain.
+    // Boxed because the TLS state is large and most connections are plaintext.
     Box::pin(TlsConnector::from(Arc::clone(config)).connect(name, stream)).await.map(Box::new)
 }
 
-/// True if a connection failed because the other side does not speak TLS. It answered something
-/// else, or hung up at the first message. False if it refused in TLS.
+/// True if the handshake failed because the peer does not use TLS: it responded with something
+/// else, or closed the connection after the first message. False if the peer rejected the handshake
+/// with a TLS alert.
 pub fn speaks_no_tls(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     if matches!(error.kind(), Kind::UnexpectedEof | Kind::ConnectionReset | Kind::BrokenPipe) {

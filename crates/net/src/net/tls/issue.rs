@@ -1,4 +1,4 @@
-//! Makes certificates: a CA, and those of nodes and users that it signs.
+//! Issues certificates: a self-signed CA, and the node and user certificates that it signs.
 
 use std::time::Duration;
 
@@ -11,22 +11,22 @@ use rustls::pki_types::pem::PemObject as _;
 
 use crate::util::time::Timestamp;
 
-/// The kind of all keys: the fastest that every client knows. rcgen's own choice differs by
-/// library.
+/// The algorithm of all keys: the fastest that every client supports. It is set explicitly because
+/// rcgen's default depends on the crypto backend.
 static KIND: &SignatureAlgorithm = &PKCS_ECDSA_P256_SHA256;
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// Time for which a certificate holds. Apple's systems take no more than 825 days.
+/// Validity period of a certificate. Apple platforms accept at most 825 days.
 pub(super) const LIFETIME: Duration = DAY.saturating_mul(800);
 
-/// Time for which a CA holds.
+/// Validity period of a CA.
 const CA_LIFETIME: Duration = DAY.saturating_mul(3_650);
 
-/// Certificates begin this much before they are made, because the clocks of machines differ.
+/// Certificates are backdated by this much to tolerate clock skew.
 pub(super) const EARLY: Duration = DAY;
 
-/// Names under which every node is reached on its own machine.
+/// Loopback names included in every node certificate.
 const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// A CA with its key. It signs certificates of nodes and users.
@@ -46,14 +46,14 @@ pub struct IssuedCertificate {
 /// The owner of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// A node, and the host names and addresses at which others reach it.
+    /// A node, and the host names and addresses at which it is reachable.
     Node(String, Vec<String>),
     /// A user.
     User(String),
 }
 
 impl Subject {
-    /// The name by which the program knows the owner.
+    /// The URI that identifies the subject in its certificate.
     pub fn uri(&self) -> String {
         match self {
             Self::Node(name, _) => format!("kvstore:node:{name}"),
@@ -63,10 +63,10 @@ impl Subject {
 }
 
 impl Authority {
-    /// Makes a new CA, which holds from `now` on.
+    /// Creates a CA that is valid from `now`.
     pub fn new(now: Timestamp) -> Result<Self, String> {
         let key = KeyPair::generate_for(KIND).map_err(|error| error.to_string())?;
-        // Two CAs of one name could not be told apart.
+        // A random suffix keeps CA names distinct.
         let mark = format!("kvstore CA {:08x}", rand::random::<u32>());
         let mut parameters = parameters(&mark, now, CA_LIFETIME);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -75,7 +75,7 @@ impl Authority {
         Ok(Self { certificate: certificate.pem(), issuer: Issuer::new(parameters, key) })
     }
 
-    /// Reads a CA whose key is `key`. `certificates` may have those of others, too.
+    /// Loads the CA whose private key is `key`. `certificates` may also contain other CAs.
     pub fn read(certificates: &str, key: &str) -> Result<Self, String> {
         use rcgen::PublicKeyData as _;
         use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -103,7 +103,7 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Makes a key and a certificate for `subject`, which holds from `now` on.
+    /// Creates a key and a certificate for `subject`, valid from `now`.
     pub fn issue(&self, subject: &Subject, now: Timestamp) -> Result<IssuedCertificate, String> {
         let failed = |error: rcgen::Error| error.to_string();
         let (name, hosts) = match subject {
@@ -134,9 +134,10 @@ impl Authority {
     }
 }
 
-/// Parameters of a certificate for `name` that is made at `now` and holds for `lifetime`.
+/// Returns the parameters of a certificate for `name`, issued at `now` and valid for `lifetime`.
 fn parameters(name: &str, now: Timestamp, lifetime: Duration) -> CertificateParams {
-    // Certificates count in seconds. Rounded up, so that none seems to be older than it is.
+    // Certificate times are in whole seconds. Round up so that a certificate never appears older
+    // than it is.
     let now = Duration::from_secs(now.as_millis().div_ceil(1_000));
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     let mut parameters = CertificateParams::default();
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_of_the_kind_that_every_client_knows() {
+    fn keys_use_ecdsa_p256() {
         let now = Timestamp::from_millis(1_800_000_000_000);
         let authority = Authority::new(now).expect("a CA");
         let issued = authority.issue(&Subject::User("ada".to_owned()), now).expect("made");
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_tell_when_they_were_made() {
+    fn issue_time_is_derived_from_the_validity_period() {
         let now = Timestamp::from_millis(1_800_000_000_001);
         let authority = Authority::new(now).expect("a CA");
         let issued = authority.issue(&Subject::User("ada".to_owned()), now).expect("made");
@@ -175,7 +176,7 @@ mod tests {
         assert_eq!(facts.made(), Timestamp::from_millis(1_800_000_001_000), "never too old");
         assert_eq!(facts.made().saturating_since(facts.begins), EARLY);
         assert_eq!(facts.ends.saturating_since(facts.made()), LIFETIME);
-        // Those of other CAs have no such rule.
+        // Other certificates are not assumed to be backdated.
         let authority = read(authority.certificate());
         assert_eq!(authority.made(), authority.begins);
     }

@@ -1,13 +1,15 @@
-//! The security of a node: its certificate, the CAs of its callers, and the secrets of its cluster.
+//! Node-side security: the node's certificate, the CAs trusted for clients, and the cluster
+//! secrets.
 //!
-//! [`NodeFiles`] is one checked state of the directory. [`NodeSecurity`] holds the state in use,
-//! which is exchanged while the node runs. Connections that exist keep theirs.
+//! [`NodeFiles`] is a validated snapshot of the security directory. [`NodeSecurity`] holds the
+//! current snapshot, which can be replaced while the node runs. Existing connections are not
+//! affected by a reload.
 //!
 //! # Between nodes
 //!
-//! A node proves that it knows the secret, over the key of its TLS channel. So its certificate need
-//! not be checked, and no cluster ends because certificates do. With
-//! `kvstore.security.peer-certificates` both sides check certificates as well.
+//! A node proves knowledge of the cluster secret, bound to its TLS channel. Peer certificates
+//! therefore need not be verified, and an expired certificate cannot take a cluster down. With
+//! `kvstore.security.peer-certificates`, both sides also verify certificates.
 
 use std::fmt;
 use std::path::Path;
@@ -28,19 +30,19 @@ use super::{
 };
 use crate::util::time::Timestamp;
 
-/// The protocol that nodes offer to each other in TLS (ALPN).
+/// The ALPN protocol id of node-to-node connections.
 pub const PEER_PROTOCOL: &[u8] = b"kvstore-peer";
 
-/// Most lines of `cluster-secret`.
+/// Maximum number of secrets in `cluster-secret`.
 pub const SECRETS_MAX: usize = 4;
 
-/// Longest secret, in bytes.
+/// Maximum length of a secret, in bytes.
 const SECRET_BYTES_MAX: usize = 1_024;
 
-/// Fewest characters of a secret that nobody can guess: 128 bits in Base64.
+/// Minimum length of a secret that is considered unguessable: 128 bits in Base64.
 const SECRET_LENGTH_SAFE: usize = 22;
 
-/// The facts about a node that its directory has to fit.
+/// The node settings that a security directory is validated against.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRequirements {
     /// `kvstore.node.id`.
@@ -53,14 +55,14 @@ pub struct NodeRequirements {
     pub peer_certificates: bool,
 }
 
-/// The checked files of a node.
+/// The validated contents of a node's security directory.
 pub struct NodeFiles {
     identity: Identity,
     authorities: Option<Arc<RootCertStore>>,
     secrets: Vec<String>,
     issuer_keys: Option<Vec<u8>>,
     peer_client: Arc<ClientConfig>,
-    /// The file of each certificate, with its end.
+    /// Each certificate file with its earliest expiry time.
     ends: Vec<(&'static str, Timestamp)>,
 }
 
@@ -71,8 +73,8 @@ impl fmt::Debug for NodeFiles {
 }
 
 impl NodeFiles {
-    /// Checks the files of a node. Its certificate may have ended: nodes do without, and callers
-    /// decide for themselves.
+    /// Validates a node's files. An expired certificate is accepted, because peers do not depend on
+    /// it and clients verify it themselves.
     pub fn check(files: &Files, expected: &NodeRequirements) -> Result<Self, SecurityDirError> {
         let identity = files.identity()?.ok_or_else(|| {
             let node = &expected.node;
@@ -129,37 +131,38 @@ impl NodeFiles {
         Ok(Self { identity, authorities, secrets, issuer_keys, peer_client, ends })
     }
 
-    /// The facts of the node's certificate.
+    /// Describes the node's certificate.
     pub fn facts(&self) -> &CertificateInfo {
         &self.identity.facts
     }
 
-    /// The files with certificates, each with the time at which the first of them ends.
+    /// The certificate files, each with its earliest expiry time.
     pub fn ends(&self) -> &[(&'static str, Timestamp)] {
         &self.ends
     }
 
-    /// The secrets that other nodes may prove. This node proves the first.
+    /// The secrets accepted from other nodes. This node authenticates with the first.
     pub fn secrets(&self) -> &[String] {
         &self.secrets
     }
 
-    /// The text with the keys of an issuer of tokens; `None` without that file. It is not checked.
+    /// The unvalidated contents of `jwks.json`, or `None` if the file is missing.
     pub fn issuer_keys(&self) -> Option<&[u8]> {
         self.issuer_keys.as_deref()
     }
 
-    /// True if somebody could guess the secret that this node proves.
+    /// True if the secret that this node authenticates with is short enough to be guessed.
     pub fn is_guessable(&self) -> bool {
         self.secrets[0].chars().count() < SECRET_LENGTH_SAFE
     }
 
-    /// Makes the configuration of a port that speaks `protocols` (ALPN). It shares no sessions with
-    /// others: rustls would resume those of callers whose CA was dropped.
+    /// Creates the TLS configuration of a port that offers the ALPN `protocols`. Each configuration
+    /// has its own session cache, because rustls would otherwise resume sessions of clients whose
+    /// CA was removed.
     ///
     /// # Errors
     ///
-    /// When `ca.crt` cannot be used for callers.
+    /// Fails if `ca.crt` cannot be used to verify clients.
     pub fn server(&self, protocols: &[&[u8]]) -> Result<ServerConfig, String> {
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider()))
             .with_protocol_versions(&[&version::TLS13, &version::TLS12])
@@ -180,7 +183,7 @@ impl NodeFiles {
     }
 }
 
-/// True if a certificate with `names` is that of `node`.
+/// True if a certificate with the alternative names `names` identifies `node`.
 pub fn is_of_node(names: &[String], node: &str) -> bool {
     names.iter().any(|name| name.strip_prefix("URI:kvstore:node:") == Some(node))
 }
@@ -197,8 +200,8 @@ fn check_secrets(secrets: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes the configuration for connections to other nodes. Their certificates are checked against
-/// `roots`, if there are any.
+/// Creates the TLS configuration for connections to other nodes. Peer certificates are verified
+/// against `roots`, if given.
 fn peer_client(
     identity: &Identity,
     roots: Option<Arc<RootCertStore>>,
@@ -219,8 +222,9 @@ fn peer_client(
     Ok(config)
 }
 
-/// Checks the certificate of a node that was called. Its name is checked later, against the name
-/// that the node proves. Without `roots` any certificate does: the proof covers the channel.
+/// Verifies the certificate of a dialed peer. The name is checked later, against the node id that
+/// the peer authenticates as. Without `roots`, any certificate is accepted, because the proof of
+/// the cluster secret is bound to the channel.
 #[derive(Debug)]
 struct PeerVerifier {
     roots: Option<Arc<RootCertStore>>,
@@ -274,11 +278,11 @@ impl ServerCertVerifier for PeerVerifier {
     }
 }
 
-/// The security of a running node.
+/// The reloadable security configuration of a running node.
 pub struct NodeSecurity {
     expected: NodeRequirements,
     current: ArcSwap<NodeFiles>,
-    /// Hears each state that is used.
+    /// Called with each configuration that takes effect.
     listener: OnceLock<Listener>,
 }
 
@@ -291,8 +295,8 @@ impl fmt::Debug for NodeSecurity {
 }
 
 impl NodeSecurity {
-    /// Reads and checks `directory`. Blocks. Returns the bytes, too, with which later states are
-    /// compared.
+    /// Reads and validates `directory`. Blocks. Also returns the raw files, so that the caller can
+    /// detect later changes.
     pub fn open(
         directory: &Path,
         expected: NodeRequirements,
@@ -302,20 +306,20 @@ impl NodeSecurity {
         Ok((Self { expected, current, listener: OnceLock::new() }, files))
     }
 
-    /// Tells `listener` the state in use, now and whenever it is exchanged. To be called once,
-    /// before the first exchange.
+    /// Calls `listener` with the current configuration, now and after every reload. Must be called
+    /// only once, before the first reload.
     pub fn listen(&self, listener: impl Fn(&NodeFiles) + Send + Sync + 'static) {
         listener(&self.current.load());
         let first = self.listener.set(Box::new(listener)).is_ok();
-        assert!(first, "a node has one listener");
+        assert!(first, "the listener may be set only once");
     }
 
-    /// The facts that every state has to fit.
+    /// The settings that every reloaded configuration is validated against.
     pub fn expected(&self) -> &NodeRequirements {
         &self.expected
     }
 
-    /// The state in use.
+    /// The current configuration.
     pub fn current(&self) -> Arc<NodeFiles> {
         self.current.load_full()
     }
