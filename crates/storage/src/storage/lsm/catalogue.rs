@@ -1,16 +1,16 @@
-//! The catalogue of an environment: its engines by name, and the number of each. It is replaced as
-//! a whole, atomically.
+//! The catalogue of an environment, which maps engine names to engine ids. Every change replaces
+//! the entire file atomically.
 //!
 //! | file `catalogue` | bytes | |
 //! |---|---|---|
 //! | magic | 8 | `kvLSMcat` |
 //! | version | 4 | 1 |
-//! | next | 8 | number of the next engine; never goes back, so that no number is used twice |
-//! | count | 4 | engines |
-//! | engine | * | number (8); varint length, name |
-//! | checksum | 4 | CRC-32C of all before |
+//! | next | 8 | next engine id; never decreases, so that no id is reused |
+//! | count | 4 | number of engines |
+//! | engine | * | id (8); varint length, name |
+//! | checksum | 4 | CRC-32C of all preceding bytes |
 //!
-//! Numbers are little-endian. The file is kept twice (`util/fs/mirrored`).
+//! Integers are little-endian. The file is mirrored (`util/fs/mirrored`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,27 +26,27 @@ pub(super) const FILE_NAME: &str = "catalogue";
 const MAGIC: &[u8; 8] = b"kvLSMcat";
 const VERSION: u32 = 1;
 
-/// Bounds the memory that a damaged size can reserve.
+/// Limits the allocation that a corrupt file size can cause.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// Numbers an engine, and its owner in the log.
+/// Identifies an engine. Also serves as the engine's owner id in the write-ahead log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct EngineId(pub(super) u64);
 
 impl EngineId {
-    /// Name of its directory.
+    /// Returns the name of the engine's directory.
     pub(super) fn directory_name(self) -> String {
         format!("engine-{}", self.0)
     }
 
-    /// The number in the name of a directory.
+    /// Parses the id from the name of an engine directory.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let id = Self(name.strip_prefix("engine-")?.parse().ok()?);
         (id.directory_name() == name).then_some(id)
     }
 }
 
-/// See the [module](self).
+/// The names and ids of all engines of an environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Catalogue {
     engines: BTreeMap<String, EngineId>,
@@ -60,8 +60,8 @@ impl Default for Catalogue {
 }
 
 impl Catalogue {
-    /// Reads the catalogue in `directory`, or its copy if it is damaged. Returns `None` if there is
-    /// none.
+    /// Reads the catalogue in `directory`, falling back to the mirror if the file is corrupt.
+    /// Returns `None` if there is no catalogue.
     pub(super) fn open(fs: &dyn FileSystem, directory: &Path) -> Result<Option<Self>> {
         let read = read_twice(fs, directory, FILE_NAME, BYTES_MAX, |bytes| {
             Self::decode(bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
@@ -69,7 +69,7 @@ impl Catalogue {
         read.map_err(|error| Self::unread(directory, error))
     }
 
-    /// Does the same as [`Self::open`], and changes nothing: damage is an error.
+    /// Like [`Self::open`], but read-only: corruption is returned as an error and not repaired.
     pub(super) fn inspect(fs: &dyn FileSystem, directory: &Path) -> Result<Option<Self>> {
         match read_file(fs, &directory.join(FILE_NAME), BYTES_MAX) {
             Ok(bytes) => {
@@ -87,17 +87,17 @@ impl Catalogue {
         }
     }
 
-    /// Returns the error for damage of the catalogue in `directory`.
+    /// Returns a corruption error for the catalogue in `directory`.
     pub(super) fn damaged(directory: &Path, damage: &str) -> Error {
         Error::corruption(directory.join(FILE_NAME), 0, damage)
     }
 
-    /// True if the number was ever given to an engine, even one that is gone.
+    /// True if `id` was ever assigned, even if its engine has since been removed.
     pub(super) const fn knew(&self, id: EngineId) -> bool {
         id.0 < self.next
     }
 
-    /// Makes this the catalogue of `directory`, durably.
+    /// Durably replaces the catalogue in `directory`.
     pub(super) fn store(&self, fs: &dyn FileSystem, directory: &Path) -> Result<()> {
         replace_twice(fs, directory, FILE_NAME, &self.encode()).map_err(|error| {
             name_shortage(Error::io(Operation::Write, directory.join(FILE_NAME), error))
@@ -109,7 +109,7 @@ impl Catalogue {
         &self.engines
     }
 
-    /// Gives `name` a new number, whatever it had before.
+    /// Assigns a new id to `name`, replacing any previous id.
     pub(super) fn add(&mut self, name: &str) -> EngineId {
         let id = EngineId(self.next);
         self.next += 1;
@@ -117,7 +117,7 @@ impl Catalogue {
         id
     }
 
-    /// Forgets `name`.
+    /// Removes `name` and returns its id.
     pub(super) fn remove(&mut self, name: &str) -> Option<EngineId> {
         self.engines.remove(name)
     }
@@ -126,7 +126,7 @@ impl Catalogue {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&VERSION.to_le_bytes());
         bytes.extend_from_slice(&self.next.to_le_bytes());
-        let count = u32::try_from(self.engines.len()).expect("far fewer engines");
+        let count = u32::try_from(self.engines.len()).expect("the engine count fits in 32 bits");
         bytes.extend_from_slice(&count.to_le_bytes());
         for (name, id) in &self.engines {
             bytes.extend_from_slice(&id.0.to_le_bytes());
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn any_damage_is_found() {
+    fn any_corruption_is_detected() {
         let mut catalogue = Catalogue::default();
         catalogue.add("main");
         let bytes = catalogue.encode();

@@ -1,21 +1,21 @@
-//! Checkpoints: a copy of an engine in a directory of its own, which shares the tables' files by
-//! hard links.
+//! Checkpoints: a copy of an engine in a separate directory. Tables are immutable, so the copy
+//! shares them through hard links.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
 //! | `NNNNNN.sst` | the tables |
-//! | `checkpoint` | which level each is in, the newest write and the clock |
+//! | `checkpoint` | the level of each table, the last seqno and the clock |
 //!
 //! | file `checkpoint` | bytes | |
 //! |---|---|---|
 //! | magic | 8 | `kvLSMchk` |
 //! | version | 4 | 1, little-endian |
-//! | tree | * | an edit of the manifest that makes the tree of an empty one |
-//! | checksum | 4 | CRC-32C of all before, little-endian |
+//! | tree | * | a version edit that builds the tree from an empty version |
+//! | checksum | 4 | CRC-32C of all preceding bytes, little-endian |
 //!
-//! The file `checkpoint` is written last, under another name, then synced and renamed. So a
-//! directory that has it is complete. A manifest would not do: a torn end of a manifest is cut, but
-//! a torn checkpoint must be refused.
+//! The `checkpoint` file is written last, under a temporary name, then synced and renamed, so its
+//! presence means that the checkpoint is complete. The manifest format is not used because recovery
+//! truncates a torn manifest, whereas a torn checkpoint must be rejected.
 
 use std::io;
 use std::path::Path;
@@ -38,14 +38,14 @@ pub(in crate::storage) const FILE_NAME: &str = "checkpoint";
 const MAGIC: &[u8; 8] = b"kvLSMchk";
 const VERSION: u32 = 1;
 
-/// Bounds the memory that a damaged size can reserve.
+/// Limits the allocation that a corrupt file size can cause.
 const BYTES_MAX: u64 = 1 << 30;
 
-/// Bytes copied at once where a link cannot be made.
+/// Buffer size for copying a table that cannot be hard-linked.
 const COPY_BYTES: usize = 1 << 20;
 
-/// Writes the tables of `version` into `directory`, durably. The caller keeps them from being
-/// removed meanwhile.
+/// Durably writes a checkpoint of `version` to `directory`. The caller must keep the tables from
+/// being deleted in the meantime.
 pub(super) fn write(
     fs: &dyn FileSystem,
     directory: &Path,
@@ -58,22 +58,22 @@ pub(super) fn write(
         let name = table.number.table_name();
         link_or_copy(fs, &from.table_path(table.number), &directory.join(name))?;
     }
-    // Positions of the log mean nothing elsewhere.
+    // Log positions are meaningless in another environment.
     if let Some(flushed) = &mut tree.flushed {
         flushed.log = Position::BEGINNING;
     }
-    // The names of the tables are synced first: the file `checkpoint` relies on them.
+    // Sync the tables' directory entries first, because the `checkpoint` file refers to them.
     sync_directory(fs, directory)?;
     replace_file(fs, directory, FILE_NAME, &encode(&tree))
         .map_err(|error| failed(Operation::Write, &directory.join(FILE_NAME), error))
 }
 
-/// Reads the checkpoint in `directory` and checks all of it.
+/// Reads the checkpoint in `directory` and verifies all of its tables.
 pub(super) fn read(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<VersionEdit> {
     read_whole(fs, directory).map(|(tree, _)| tree)
 }
 
-/// Opens the checkpoint in `directory` where it lies, and checks all of it.
+/// Opens the checkpoint in `directory` in place, and verifies all of its tables.
 pub(in crate::storage) fn open(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<ClosedEngine> {
     let (_, version) = read_whole(fs, directory)?;
     Ok(ClosedEngine::new(directory.display().to_string(), version))
@@ -88,7 +88,7 @@ pub(in crate::storage) fn uids(
     Ok(tables.map(|added| (added.number.table_name(), added.metadata.uid.0)).collect())
 }
 
-/// Reads every byte of the table at `path`, which must have this uid.
+/// Verifies every byte of the table at `path`, and that the table has the given uid.
 pub(in crate::storage) fn check_table(fs: &dyn FileSystem, path: &Path, uid: u64) -> Result<()> {
     Table::open(fs, path, &BlockCache::new(0), Some(TableUid(uid)))?.verify()
 }
@@ -125,8 +125,7 @@ fn read_whole(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<(VersionEdit
     Ok((tree, version))
 }
 
-/// Links the tables of a checkpoint, which was read, into the directory of a new engine, and makes
-/// that durable.
+/// Durably links the tables of a verified checkpoint into the directory of a new engine.
 pub(super) fn link_tables(
     fs: &dyn FileSystem,
     checkpoint: &Path,

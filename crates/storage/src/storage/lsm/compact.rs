@@ -1,9 +1,9 @@
-//! Running compactions. `compaction::picker` chooses the work, and decides what may run at the same
-//! time. `compaction::job` does it. This file makes the result the current tree.
+//! Runs compactions and installs their results as the current tree. `compaction::picker` chooses
+//! the work and decides what may run concurrently, and `compaction::job` performs the merge.
 //!
-//! Views keep memtables and tables of their own ([`Tree`](super::tree::Tree)), so a compaction
-//! keeps nothing for them. It preserves one moment only: the present, at the clock of the flushed
-//! writes.
+//! Unlike RocksDB snapshots, views pin their own memtables and tables
+//! ([`Tree`](super::tree::Tree)), so a compaction does not retain old versions for them. It only
+//! preserves the latest state, as of the clock of the last flushed write.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,13 +19,14 @@ use super::engine::Engine;
 use super::version::Version;
 use crate::storage::{KeyRange, Result};
 
-/// A compaction that was picked, with the version it was picked from. It counts as running until it
-/// is dropped.
+/// A picked compaction and the version it was picked from. It counts as running until it is
+/// dropped.
 struct PickedCompaction<'a> {
     version: Arc<Version>,
     reason: CompactionReason,
     choice: CompactionPlan,
-    /// Dropped last, so that a compaction that has ended does not use the merged tables.
+    /// Dropped last, so that the input tables are released before the compaction counts as
+    /// finished.
     _turn: RunningGuard<'a>,
 }
 
@@ -43,8 +44,8 @@ impl Drop for RunningGuard<'_> {
 }
 
 impl Engine {
-    /// Runs one compaction as a background job, if there is any to do. `urgent` allows only level
-    /// 0.
+    /// Runs one background compaction, if any is needed. If `urgent` is set, only level 0 is
+    /// considered.
     pub(super) fn compact_in_background(&self, urgent: bool) {
         if !self.shared.options.compaction || !self.is_alive() || self.is_aborted() {
             return;
@@ -58,14 +59,15 @@ impl Engine {
         let picked = match self.pick(scope) {
             Ok(Some(picked)) => picked,
             Ok(None) => {
-                // Readers may have let go of tables meanwhile.
+                // Readers may have released obsolete tables in the meantime.
                 let _ = self.directory.remove_garbage();
                 return;
             }
             Err(error) => return self.note_outcome(Err(self.judge(error))),
         };
-        // Another thread may find a compaction that can run at the same time. After a failure it
-        // would be tried again without end: the next flush, or a writer that waits, does that.
+        // Let another thread look for a compaction that can run concurrently. Skip this after a
+        // failure, because it would cause an endless retry loop. The next flush or a stalled writer
+        // triggers the retry instead.
         if self.shared.options.threads > 0 && self.trouble.lock().is_none() {
             self.shared.queue.compaction_due(self.id());
         }
@@ -77,7 +79,7 @@ impl Engine {
         self.note_outcome(outcome);
     }
 
-    /// Rewrites the entries of `range`, and returns when that is done.
+    /// Compacts the entries in `range`, and blocks until done.
     pub(super) fn compact(&self, range: KeyRange<'_>) -> Result<()> {
         self.flush()?;
         if range.is_empty() {
@@ -90,7 +92,7 @@ impl Engine {
                 ManualAction::Do(picked) => {
                     let outcome = self.carry_out(&picked);
                     drop(picked);
-                    // Compactions that could not run beside this one may run after it.
+                    // Compactions that conflicted with this one can run now.
                     self.shared.queue.compaction_due(self.id());
                     outcome?;
                 }
@@ -101,7 +103,8 @@ impl Engine {
         self.directory.remove_garbage().map(drop)
     }
 
-    /// Describes a compaction of `range` over all tables that exist at the moment of the call.
+    /// Returns a manual compaction of `range` that covers all tables existing at the time of the
+    /// call.
     fn manual(&self, range: KeyRange<'_>) -> ManualCompaction {
         let (before, _) = self.directory.allocate();
         ManualCompaction {
@@ -127,8 +130,8 @@ impl Engine {
         let picked = self.pick_by(Scope::Space, |version, hints, running| {
             match choose_manual(version, &self.shared.options.picker, hints, manual) {
                 ManualStep::Do(choice) => return Some((CompactionReason::Manual, choice)),
-                // Another thread still holds tables that it has merged. They take space on the disk
-                // until then.
+                // Another thread still references the inputs of a finished merge. Wait, because
+                // they take up disk space until they are released.
                 ManualStep::Done if running.has_obsolete() => step = ManualAction::Wait,
                 ManualStep::Wait => step = ManualAction::Wait,
                 ManualStep::Done => step = ManualAction::Done,
@@ -138,7 +141,7 @@ impl Engine {
         Ok(picked?.map_or(step, ManualAction::Do))
     }
 
-    /// Registers the choice of `choose` as a running compaction, and returns it.
+    /// Calls `choose`, registers its result as a running compaction, and returns it.
     fn pick_by(
         &self,
         scope: Scope,
@@ -149,7 +152,8 @@ impl Engine {
         ) -> Option<(CompactionReason, CompactionPlan)>,
     ) -> Result<Option<PickedCompaction<'_>>> {
         let mut running = self.running.lock();
-        // Loaded under the lock, so that it has the results of all compactions that have ended.
+        // Load the version under the lock, so that it includes the results of all finished
+        // compactions.
         let version = Arc::clone(&self.tree().version);
         let readers = present(&version);
         let deletions = range_deletions(&version)?;
@@ -161,7 +165,7 @@ impl Engine {
         Ok(Some(PickedCompaction { version, reason, choice, _turn: turn }))
     }
 
-    /// Waits for progress if a compaction of another thread runs.
+    /// Waits for progress if another thread is running a compaction.
     fn wait_for_compaction(&self) {
         let mut trouble = self.trouble.lock();
         if !self.running.lock().is_empty() && !self.is_aborted() && self.is_alive() {
@@ -245,7 +249,7 @@ mod tests {
         let manual = engine.manual(KeyRange::ALL);
         while let ManualAction::Do(picked) = engine.pick_manual(&manual).expect("sound") {
             engine.carry_out(&picked).expect("merges");
-            // This is as if another thread had merged the tables and still held them.
+            // Simulates another thread that has merged the tables and still references them.
             assert!(!matches!(engine.pick_manual(&manual), Ok(ManualAction::Done)));
         }
         assert!(matches!(engine.pick_manual(&manual), Ok(ManualAction::Done)));

@@ -1,25 +1,26 @@
-//! Ranges of keys in which a scan has found nothing: all of them were deleted, or had expired.
+//! A cache of key ranges that a scan found to be empty, because all their keys were deleted or had
+//! expired.
 //!
-//! Callers that delete many keys one by one leave a tombstone for each. Seeks and scans there step
-//! over all of them until a compaction has removed them. The first scan that steps over many notes
-//! the **deleted range**, and later ones leave it out.
+//! Deleting many keys individually leaves one tombstone per key, and every seek or scan has to step
+//! over these tombstones until a compaction removes them. The first scan that steps over many of
+//! them records a **deleted range**, which later scans skip.
 //!
-//! # Why nothing is missed
+//! # Why no live key is skipped
 //!
-//! A deleted range shows nothing at the moment of the scan that noted it. It shows nothing later
-//! either, until a key is put there: hidden entries stay hidden, and expired ones stay expired.
+//! A deleted range is empty at the read point of the scan that recorded it. It stays empty until a
+//! key is put into it, because shadowed entries stay shadowed and expired entries stay expired.
 //!
-//! * A writer announces each batch here before any reader can see it ([`DeletedRanges::begin`]).
-//!   That cuts the deleted ranges that the batch puts keys into.
-//! * If no write was announced after the moment of a scan, the range that it notes is a deleted
-//!   range at once.
-//! * Otherwise one of those writes may have put a key there. Then the range is only **watched** at
-//!   first: puts cut it as well. A second scan, whose moment sees all writes before the watch, may
-//!   find nothing there either. That makes it a deleted range. So under steady writes two scans
-//!   step over the keys, not one.
-//! * A reader asks for deleted ranges after it has taken its moment. Each put that the moment sees
-//!   was announced by then. Either it has cut the deleted range, or the range was noted at a moment
-//!   that sees the put.
+//! * A writer announces each batch before it becomes visible to readers ([`DeletedRanges::begin`]).
+//!   This splits every deleted range that the batch puts a key into.
+//! * If no write was announced after a scan's read point, the range that the scan records is valid
+//!   immediately.
+//! * Otherwise, one of those writes may have put a key into the range, so the range is only
+//!   **watched** (tentative) at first. Puts split watched ranges too. The range becomes valid when
+//!   it is found empty by a second scan, whose read point includes all writes made before the watch
+//!   began. Under a steady write load, two scans therefore step over the tombstones instead of one.
+//! * A reader looks up deleted ranges after taking its read point, so every put visible to the
+//!   reader has been announced. Either that put has split the range, or the range was recorded at a
+//!   read point that includes the put.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -27,23 +28,23 @@ use parking_lot::Mutex;
 
 use crate::storage::{Direction, KeyRange, Operation, Seqno, WriteBatch};
 
-/// Keys that a scan has to step over in a row to note a deleted range.
+/// Minimum number of consecutive dead keys that a scan must step over to record a deleted range.
 pub(super) const KEYS_MIN: usize = if cfg!(test) { 2 } else { 512 };
 
-/// Number of deleted ranges that are kept: those with most keys.
+/// Maximum number of cached ranges. The ranges with the most keys are kept.
 const RANGES_MAX: usize = 16;
 
-/// See the [module](self).
+/// The key ranges of one engine that are known to contain no live keys.
 #[derive(Debug, Default)]
 pub(super) struct DeletedRanges {
-    /// False while there are no ranges, which spares scans the lock.
+    /// False while there are no ranges, so that scans can avoid the lock.
     any: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The newest write that was announced.
+    /// The seqno of the last announced write.
     announced: Seqno,
     deleted_ranges: Vec<DeletedRange>,
 }
@@ -52,11 +53,11 @@ struct State {
 struct DeletedRange {
     start: Vec<u8>,
     end: Vec<u8>,
-    /// Keys that were put there after this write are cut out.
+    /// Puts after this seqno have been excluded from the range.
     watched: Seqno,
-    /// The first moment at which the range shows nothing; `None` while it is only watched.
+    /// The first seqno at which the range is known to be empty; `None` while it is only watched.
     since: Option<Seqno>,
-    /// The approximate number of keys that a scan steps over there.
+    /// The approximate number of dead keys in the range.
     keys: usize,
 }
 
@@ -71,8 +72,8 @@ impl DeletedRange {
 }
 
 impl DeletedRanges {
-    /// Announces `batch`, which is about to be inserted, and whose last seqno is `last`. Batches
-    /// come one at a time, in the order of their seqnos.
+    /// Announces `batch`, which is about to be inserted and whose last seqno is `last`. Batches
+    /// must be announced one at a time, in seqno order.
     pub(super) fn begin(&self, batch: &WriteBatch, last: Seqno) {
         let mut state = self.state.lock();
         state.announced = last;
@@ -87,8 +88,8 @@ impl DeletedRanges {
         self.any.store(!state.deleted_ranges.is_empty(), Ordering::Relaxed);
     }
 
-    /// Notes that a scan at `at` has stepped over `keys` keys from `start` to before `end`, and
-    /// found nothing.
+    /// Records that a scan at seqno `at` stepped over `keys` dead keys in `start..end` and found no
+    /// live key.
     pub(super) fn note(&self, start: &[u8], end: &[u8], at: Seqno, keys: usize) {
         let mut state = self.state.lock();
         let watched = state.announced;
@@ -108,15 +109,15 @@ impl DeletedRanges {
         self.any.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the first deleted range that a scan of `range` at the moment `at` meets: its first
-    /// key, and the first key beyond it.
+    /// Returns the start (inclusive) and end (exclusive) of the first deleted range that a scan of
+    /// `range` at seqno `at` would reach.
     pub(super) fn first_in(
         &self,
         range: KeyRange<'_>,
         direction: Direction,
         at: Seqno,
     ) -> Option<(Vec<u8>, Vec<u8>)> {
-        // A reader that does not see a new deleted range yet reads as if there were none.
+        // A stale value is harmless: the reader just scans the range instead of skipping it.
         if !self.any.load(Ordering::Relaxed) {
             return None;
         }
@@ -135,7 +136,7 @@ impl DeletedRanges {
 }
 
 impl State {
-    /// Leaves `key` out of all deleted ranges.
+    /// Splits every range that contains `key`, so that `key` is excluded.
     fn cut_at(&mut self, key: &[u8]) {
         while let Some(at) =
             self.deleted_ranges.iter().position(|deleted| deleted.range().contains(key))
@@ -151,13 +152,13 @@ impl State {
         }
     }
 
-    /// Adds a range, and drops those within it that say no more.
+    /// Adds a range, and drops the ranges that it makes redundant.
     fn add(&mut self, mut deleted: DeletedRange) {
         self.deleted_ranges.retain(|other| {
             let says_more = other.since.is_some() && deleted.since.is_none();
             let stays = says_more || !other.is_within(&deleted);
             if !stays && other.since.is_some() {
-                // The scan has left out that range, so its keys are not in the new count yet.
+                // The scan skipped that range, so the new count does not include its keys yet.
                 deleted.keys += other.keys;
             }
             stays
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_range_is_met_by_scans_that_are_not_older_than_it() {
+    fn deleted_range_applies_only_to_scans_at_or_after_its_seqno() {
         let deleted_ranges = DeletedRanges::default();
         deleted_ranges.begin(&put(b"a"), Seqno(5));
         deleted_ranges.note(b"c", b"f", Seqno(5), 100);
@@ -212,7 +213,7 @@ mod tests {
         deleted_ranges.note(b"c", b"f", Seqno(4), 100);
         assert_eq!(met(&deleted_ranges, 9), None, "something was written since: perhaps d");
         deleted_ranges.note(b"c", b"f", Seqno(4), 100);
-        assert_eq!(met(&deleted_ranges, 9), None, "another one at that moment knows no more");
+        assert_eq!(met(&deleted_ranges, 9), None, "a scan at the same seqno proves nothing");
         deleted_ranges.begin(&put(b"d"), Seqno(6));
         deleted_ranges.begin(&put(b"x"), Seqno(7));
         deleted_ranges.note(b"b", b"d", Seqno(6), 100);
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn put_cuts_a_deleted_range_and_delete_does_not() {
+    fn put_splits_a_deleted_range_and_delete_does_not() {
         let deleted_ranges = DeletedRanges::default();
         deleted_ranges.note(b"c", b"f", Seqno(5), 100);
         let mut delete = WriteBatch::new();

@@ -1,9 +1,9 @@
-//! Room on the disk: writes are refused while there is still some left. Flushes, compactions and
-//! the log free space, and need that rest to do so.
+//! Rejects writes before the disk is completely full, because flushes, compactions and the log need
+//! some free space in order to reclaim more.
 //!
-//! The file system is not asked before each write. Its last answer gives a **credit**, a part of
-//! the room above the reserve, which writes use up. Near the reserve there is no credit, and each
-//! write asks.
+//! To avoid a system call per write, each free-space query grants a **credit**: a fraction of the
+//! space above the reserve, which writes consume. Close to the reserve the credit is too small, and
+//! every write queries the file system.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,19 +12,19 @@ use crate::storage::limits::reserve_for;
 use crate::storage::{Error, Result, WriteBatch};
 use crate::util::fs::{FileSystem, Operation};
 
-/// Disk bytes that each byte of a batch takes until it is in a table and the log is cut.
+/// Disk bytes used per batch byte (log plus table) until the log is truncated.
 const DISK_BYTES_PER_BYTE: u64 = 2;
 
-/// The credit is one part in this many of the room, because others use the disk as well.
+/// The credit is the free space divided by this number, because other processes use the disk too.
 const CREDIT_PARTS: u64 = 8;
 
-/// Largest credit.
+/// Maximum credit.
 const CREDIT_BYTES_MAX: u64 = 64 << 20;
 
-/// The least that a write takes from the credit: one question covers at most a thousand writes.
+/// Minimum credit charged per write, so that one query covers at most about a thousand writes.
 const COST_BYTES_MIN: u64 = 64 << 10;
 
-/// See the [module](self).
+/// Checks that writes leave a reserve of free disk space.
 #[derive(Debug)]
 pub(super) struct DiskSpaceGuard {
     reserve_bytes: u64,
@@ -37,8 +37,8 @@ impl DiskSpaceGuard {
         Self { reserve_bytes, credit_bytes: AtomicU64::new(0) }
     }
 
-    /// Returns [`Error::DiskFull`] if there is no room for `batch`. A batch that only deletes may
-    /// use a part of the reserve.
+    /// Returns [`Error::DiskFull`] if there is not enough free space for `batch`. A delete-only
+    /// batch may use part of the reserve.
     #[inline]
     pub(super) fn check(
         &self,
@@ -55,7 +55,7 @@ impl DiskSpaceGuard {
         self.ask(fs, directory, cost, reserve_for(batch, self.reserve_bytes))
     }
 
-    /// Does the same as [`Self::check`] for something new that is not a batch.
+    /// Like [`Self::check`], but for new data other than a batch, such as a new engine.
     pub(super) fn check_any(&self, fs: &dyn FileSystem, directory: &Path) -> Result<()> {
         self.ask(fs, directory, 0, self.reserve_bytes)
     }

@@ -1,18 +1,18 @@
-//! One engine: its tree, its locks, and the reason why it may refuse writes. Its phases are in
-//! `write.rs`, `flush.rs`, `compact.rs`, `checkpoint.rs`, `recovery.rs` and `status.rs`. This file
-//! has what they share.
+//! The state of one LSM engine: its tree, its locks and its failure state. The operations on this
+//! state are in `write.rs`, `flush.rs`, `compact.rs`, `checkpoint.rs`, `recovery.rs` and
+//! `status.rs`.
 //!
-//! # Locks, in the order in which they may be taken
+//! # Lock order
 //!
-//! | lock | held | over |
+//! | lock | held | slowest work under the lock |
 //! |---|---|---|
-//! | `flushing` | by one flush at a time | writing a table, the manifest |
+//! | `flushing` | by one flush at a time | writing a table and the manifest |
 //! | `running` | while a compaction is picked | reading range deletions |
-//! | `writer` | by one writer at a time | memory only, and taking a place in the log |
+//! | `writer` | by one writer at a time | in-memory work, and reserving a log position |
 //! | `manifest` | while an edit is made durable | a sync |
 //! | `switch` | while the tree is replaced | reporting its load to the pacer |
 //!
-//! Readers take none of them.
+//! Readers take none of these locks.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -34,14 +34,14 @@ use crate::storage::{Error, Result, Seqno};
 use crate::util::interleave;
 use crate::wal::{Owner, Position};
 
-/// See the [module](self).
+/// One LSM tree with its writer, flush and compaction state.
 #[derive(Debug)]
 pub(super) struct Engine {
-    // Constant.
+    // Immutable.
     id: EngineId,
     pub(super) shared: Arc<Shared>,
     pub(super) directory: Arc<TableDirectory>,
-    // Own synchronisation.
+    // Internally synchronised.
     tree: ArcSwap<Tree>,
     /// The newest write that is known to survive a power loss.
     durable: AtomicU64,
@@ -51,27 +51,27 @@ pub(super) struct Engine {
     pub(super) wants_flush: AtomicBool,
     pub(super) figures: EngineCounters,
     pub(super) pacer: Pacer,
-    // Locks, see above.
+    // Locks, in the order given in the module documentation.
     pub(super) flushing: Mutex<()>,
-    /// The compactions that run.
+    /// The running compactions.
     pub(super) running: Mutex<RunningCompactions>,
     pub(super) writer: Mutex<Writer>,
     manifest: Mutex<Manifest>,
     switch: Mutex<()>,
-    /// The last failure of background work that may go away by itself. `progress` is signalled with
-    /// each change, and whenever the tree becomes lighter.
+    /// The last transient error of a background job. `progress` is signalled whenever this changes,
+    /// and whenever the flush or compaction backlog shrinks.
     pub(super) trouble: Mutex<Option<Error>>,
     pub(super) progress: Condvar,
-    /// The first damage that was met.
+    /// The first corruption detected.
     pub(super) damage: Arc<FirstCorruption>,
 }
 
-/// The first damage that calls or background work have met.
+/// The first corruption error that a read or a background job encountered.
 #[derive(Debug, Default)]
 pub(super) struct FirstCorruption(OnceLock<Error>);
 
 impl FirstCorruption {
-    /// Remembers the error if it is the first one that tells of damage.
+    /// Records `error` if it is the first corruption error.
     #[cold]
     pub(super) fn note(&self, error: &Error) {
         if matches!(error, Error::Corruption { .. }) {
@@ -84,17 +84,17 @@ impl FirstCorruption {
     }
 }
 
-/// The state of the one writer.
+/// The state protected by the writer lock.
 #[derive(Debug)]
 pub(super) struct Writer {
-    /// The newest write.
+    /// The seqno of the last write.
     pub(super) last: Seqno,
-    /// Its place in the log, if it has one.
+    /// The log position of the last write, if it has one.
     pub(super) position: Option<Position>,
 }
 
 impl Engine {
-    /// Starts from the version in the manifest.
+    /// Creates an engine from the manifest's current version.
     pub(super) fn new(
         id: EngineId,
         shared: Arc<Shared>,
@@ -135,19 +135,19 @@ impl Engine {
         self.id
     }
 
-    /// Returns its owner in the log.
+    /// Returns the engine's owner id in the log.
     pub(super) const fn owner(&self) -> Owner {
         Owner(self.id.0)
     }
 
-    /// The tree, for a short read.
+    /// Returns the current tree, for short-lived use.
     #[inline]
     pub(super) fn tree(&self) -> arc_swap::Guard<Arc<Tree>> {
         self.tree.load()
     }
 
-    /// Returns the tree and the moment to read at, for a short read. The tree comes first, see
-    /// [`Tree`].
+    /// Returns the current tree and read point, for short-lived use. The tree must be loaded first,
+    /// see [`Tree`].
     #[inline]
     pub(super) fn pin(&self) -> (arc_swap::Guard<Arc<Tree>>, ReadPoint) {
         let tree = self.tree();
@@ -157,18 +157,18 @@ impl Engine {
         (tree, moment)
     }
 
-    /// Returns the tree and the moment to read at, to keep.
+    /// Returns the current tree and read point, for long-lived use.
     pub(super) fn pin_owned(&self) -> (Arc<Tree>, ReadPoint) {
         let (tree, moment) = self.pin();
         (arc_swap::Guard::into_inner(tree), moment)
     }
 
-    /// The tree, to keep.
+    /// Returns the current tree, for long-lived use.
     pub(super) fn tree_owned(&self) -> Arc<Tree> {
         self.tree.load_full()
     }
 
-    /// Makes the edit durable, then switches to the tree that it leads to.
+    /// Commits `edit` to the manifest, then installs the resulting tree.
     pub(super) fn commit_edit(&self, edit: &VersionEdit) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let version = manifest.commit(edit)?;
@@ -188,7 +188,7 @@ impl Engine {
         self.report_load();
     }
 
-    /// True if memtables wait for their flush.
+    /// True if any sealed memtable is waiting to be flushed.
     pub(super) fn has_sealed(&self) -> bool {
         !self.tree().sealed.is_empty()
     }
@@ -197,7 +197,7 @@ impl Engine {
     fn report_load(&self) {
         let tree = self.tree();
         let mut load = Load { sealed: tree.sealed.len(), ..Load::default() };
-        // A caller that compacts by hand must not wait for itself.
+        // Without automatic compaction, a stall would block the only caller that could end it.
         if self.shared.options.compaction {
             load.l0_tables = tree.version.level(0).tables().len();
             load.debt_bytes = debt_bytes(&tree.version, &self.shared.options.picker);
@@ -206,13 +206,13 @@ impl Engine {
         self.pacer.report(load);
     }
 
-    /// True if the content of the manifest on disk is known: no write to it has failed.
+    /// True if no manifest write has failed, so that the manifest's on-disk state is known.
     pub(super) fn manifest_is_sound(&self) -> bool {
         self.manifest.lock().poison().is_none()
     }
 
-    /// Seals the active memtable and begins a new one. The caller holds the lock of writers, and
-    /// all writes in the active memtable are published.
+    /// Seals the active memtable and starts a new one. The caller must hold the writer lock, and
+    /// all writes in the active memtable must be published.
     pub(super) fn seal(&self, _writer: &mut Writer, log_end: Position) {
         self.replace_tree(|tree| tree.with_active(Arc::new(tree.active.next()), log_end));
     }
@@ -227,7 +227,7 @@ impl Engine {
         Seqno(self.durable.load(Ordering::Acquire))
     }
 
-    /// Fails if this engine or the whole environment refuses writes.
+    /// Fails if this engine or the environment is poisoned.
     pub(super) fn check_alive(&self) -> Result<()> {
         self.failure.check()?;
         self.shared.failure.check()
@@ -237,18 +237,19 @@ impl Engine {
         !self.failure.is_set() && !self.shared.failure.is_set()
     }
 
-    /// Returns why this engine refuses writes. Failures that all engines share are not included.
+    /// Returns why this engine is poisoned. Environment-wide failures are not included.
     pub(super) fn why_dead(&self) -> Option<String> {
         self.failure.cause()
     }
 
-    /// Refuses all writes from here on.
+    /// Rejects all further writes.
     pub(super) fn poison(&self, cause: &str) {
         self.failure.set(cause);
         self.note_progress();
     }
 
-    /// Refuses further writes if the error of a flush or compaction demands it. Returns the error.
+    /// Poisons the engine if a flush or compaction error cannot be retried safely. Returns the
+    /// error.
     pub(super) fn judge(&self, error: Error) -> Error {
         let error = super::shared::name_shortage(error);
         if !changed_nothing(&error) {
@@ -257,14 +258,14 @@ impl Engine {
         error
     }
 
-    /// Wakes the threads that wait for the tree to become lighter.
+    /// Wakes the threads that wait for a flush or compaction to make progress.
     pub(super) fn note_progress(&self) {
-        // Under the lock, so that no thread checks before this call and waits after it.
+        // Notify under the lock, so that a thread about to wait cannot miss the wakeup.
         let _trouble = self.trouble.lock();
         self.progress.notify_all();
     }
 
-    /// Tells background work to give up soon.
+    /// Signals background jobs to stop as soon as possible.
     pub(super) fn abort(&self) {
         self.aborted.store(true, Ordering::Release);
         self.note_progress();
@@ -278,7 +279,7 @@ impl Engine {
         self.aborted.load(Ordering::Acquire)
     }
 
-    /// Lets the next search for compactions also find those that only save space.
+    /// Lets the next pick also consider compactions that only reclaim space.
     pub(super) fn want_space(&self) {
         self.wants_space.store(true, Ordering::Release);
     }
@@ -294,7 +295,8 @@ mod tests {
     use crate::storage::testing::put;
     use crate::util::fs::sim::SimFileSystem;
 
-    /// The model runs all its threads on one, so a thread must not block on a real lock.
+    /// Spins, because the model checker runs all its threads on one OS thread, so blocking on a
+    /// real lock would deadlock.
     fn wait_until_unlocked(engine: &Engine) {
         while engine.switch.is_locked() {
             thread::yield_now();

@@ -1,21 +1,22 @@
-//! All engines of a node: one directory, one log, one cache, one set of threads; and the handles
-//! that callers have.
+//! The LSM environment: all engines of a node, sharing one directory, write-ahead log, block cache
+//! and thread pool. Also defines the engine handles that callers use.
 //!
-//! | in the directory | |
+//! | path | contents |
 //! |---|---|
-//! | `LOCK` | held by the process |
-//! | `catalogue` | which engines there are |
-//! | `wal/` | the log of all engines, if there is one |
+//! | `LOCK` | lock file, held by the process |
+//! | `catalogue` | the list of engines |
+//! | `wal/` | the shared log, if enabled |
 //! | `engine-N/` | manifest and tables of engine N |
-//! | `NAME.engine-N.damaged/` | the same of an engine that was damaged and set aside |
+//! | `NAME.engine-N.damaged/` | manifest and tables of a corrupt engine that was quarantined |
 //!
-//! All engines that the catalogue names are in memory while the environment is open, with or
-//! without a handle. Their memtables exist elsewhere only in the log, and the log is replayed only
-//! once. Removing and installing an engine switch the catalogue in one step, and erase files
-//! afterwards.
+//! Every engine in the catalogue stays in memory while the environment is open, even without a
+//! handle, because its memtables can only be rebuilt from the log, and the log is replayed only
+//! once. Removing or installing an engine first replaces the catalogue atomically, and deletes
+//! files afterwards.
 //!
-//! An engine whose files are damaged is not opened, and all others are. Only a log that has writes
-//! of the damaged one keeps the environment closed, because replay would lose them.
+//! A corrupt engine stays closed while the other engines open normally. The environment itself
+//! fails to open only if the log contains writes of the corrupt engine, because replay would lose
+//! them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,7 +46,8 @@ use crate::storage::{
 use crate::util::fs::{DirLock, FileSystem, Operation};
 use crate::util::time::Timestamp;
 
-/// See the [module](self).
+/// A set of LSM engines that share a directory, write-ahead log, block cache and background
+/// threads.
 #[derive(Debug)]
 pub struct LsmEnvironment {
     node: Arc<EnvironmentState>,
@@ -67,7 +69,8 @@ struct EnvironmentState {
 impl Drop for EnvironmentState {
     fn drop(&mut self) {
         self.shared.queue.stop(std::mem::take(&mut self.threads));
-        // The queue has stopped, so nothing else holds `shared`. A failure here breaks no promise.
+        // The queue has stopped, so nothing else references `shared`. A failure to close the log
+        // does not violate any durability guarantee.
         if let Some(shared) = Arc::get_mut(&mut self.shared)
             && let Some(log) = shared.log.take()
         {
@@ -77,7 +80,7 @@ impl Drop for EnvironmentState {
 }
 
 impl LsmEnvironment {
-    /// Opens the environment in `directory`, or makes an empty one.
+    /// Opens the environment in `directory`, or creates an empty one.
     pub fn open(
         fs: Arc<dyn FileSystem>,
         directory: impl Into<PathBuf>,
@@ -116,8 +119,8 @@ impl LsmEnvironment {
         Ok(Self { node: Arc::new(node) })
     }
 
-    /// Queues a search for compactions that only save space, for all engines. Environments with
-    /// threads do this each [`compaction_interval`](LsmOptions::compaction_interval).
+    /// Schedules a search for space-reclaiming compactions in all engines. Environments with
+    /// background threads do this every [`compaction_interval`](LsmOptions::compaction_interval).
     pub fn save_space(&self) {
         self.node.shared.queue.space_due();
     }
@@ -128,8 +131,8 @@ impl LsmEnvironment {
         self.node.engine(name).expect("opens")
     }
 
-    /// Does one background job on this thread, for environments without threads. Returns false if
-    /// there was none.
+    /// Runs one background job on the calling thread, for environments without threads. Returns
+    /// false if no job was pending.
     pub fn drive(&self) -> bool {
         let log = self.node.shared.log();
         let driven = log.is_some_and(crate::wal::Wal::drive);
@@ -141,7 +144,7 @@ impl LsmEnvironment {
 }
 
 impl EnvironmentState {
-    /// Returns the engine `name`, which the caller has claimed.
+    /// Returns the engine `name`, creating it if necessary. The caller must have claimed the name.
     fn engine(&self, name: &str) -> Result<Arc<Engine>> {
         let mut catalogue = self.catalogue.lock();
         if let Some(&id) = catalogue.engines().get(name) {
@@ -160,8 +163,8 @@ impl EnvironmentState {
         self.add_engine(&mut catalogue, name, &empty, |_| Ok(()))
     }
 
-    /// Makes a new engine with the given tree under `name`, durably. `fill` puts the tables into
-    /// its directory.
+    /// Durably creates an engine called `name` with the given tree. `fill` puts the tables into the
+    /// engine's directory.
     fn add_engine(
         &self,
         catalogue: &mut Catalogue,
@@ -176,8 +179,8 @@ impl EnvironmentState {
         let engine = match made {
             Ok(engine) => engine,
             Err(error) => {
-                // The catalogue does not name the engine. The next opening erases what cannot be
-                // erased here.
+                // The engine is not in the catalogue, so if this cleanup fails, the next open
+                // deletes the files.
                 let _ = erase(&*self.shared.fs, directory.path());
                 return Err(name_shortage(error));
             }
@@ -195,7 +198,7 @@ impl EnvironmentState {
         fill: impl FnOnce(&super::files::TableDirectory) -> Result<()>,
     ) -> Result<Arc<Engine>> {
         let (fs, path) = (&*self.shared.fs, directory.path());
-        // A failed attempt may have left something under this number.
+        // A failed earlier attempt may have left files under this id.
         erase(fs, path)?;
         fs.create_dir_all(path).map_err(|error| Error::io(Operation::CreateDir, path, error))?;
         fill(directory)?;
@@ -205,8 +208,8 @@ impl EnvironmentState {
         Ok(Engine::new(id, Arc::clone(&self.shared), Arc::clone(directory), manifest))
     }
 
-    /// Makes `next` the catalogue. After a failure that may have replaced the file, it is unknown
-    /// which catalogue the next opening finds. Then all further writes are refused.
+    /// Stores `next` as the catalogue. If a failure may have replaced the file, the environment is
+    /// poisoned, because it is unknown which catalogue the next open will find.
     fn store(&self, catalogue: &mut Catalogue, next: Catalogue) -> Result<()> {
         if let Err(error) = next.store(&*self.shared.fs, &self.shared.directory) {
             if !changed_nothing(&error) {
@@ -218,7 +221,7 @@ impl EnvironmentState {
         Ok(())
     }
 
-    /// Ends an engine that was removed from the catalogue.
+    /// Stops an engine that was removed from the catalogue, and deletes its files.
     fn retire(&self, id: EngineId) -> Result<()> {
         let engine = self.shared.queue.engine(id);
         self.shared.queue.retire(id);
@@ -261,7 +264,8 @@ impl Environment for LsmEnvironment {
         let Some(id) = next.remove(name.name()) else { return Ok(None) };
         shared.failure.check()?;
         shared.queue.retire(id);
-        // A crash after this leaves an engine without files in the catalogue, which is damaged.
+        // A crash after the rename leaves a catalogue entry without files, which the next open
+        // treats as a corrupt engine.
         let aside = set_aside(&*shared.fs, &shared.directory, name.name(), id)?;
         self.node.store(&mut catalogue, next)?;
         drop(catalogue);
@@ -334,7 +338,7 @@ impl Scan for OpenScan {
     }
 }
 
-/// A handle of an engine.
+/// A handle to an open engine.
 struct LsmEngine {
     // Dropped before `open`, which keeps the environment open.
     engine: Arc<Engine>,
@@ -414,7 +418,7 @@ impl StorageEngine for LsmEngine {
     }
 }
 
-/// The state of an engine at one moment, with a tree of its own.
+/// A point-in-time view of an engine, which pins its own tree.
 struct LsmView {
     tree: Arc<Tree>,
     moment: ReadPoint,

@@ -1,13 +1,14 @@
-//! The table files of one engine: their names and numbers, and how they are opened and removed.
+//! Naming, opening and deletion of one engine's table files.
 //!
-//! A [`TableFile`] is a table as the manifest knows it: a number and its metadata. It is opened by
-//! its first read, so that opening an engine does not open all its tables. Its handle may be closed
-//! and opened again at any time ([`OpenFiles`]), so readers of a table keep its [`TableFile`].
+//! A [`TableFile`] is a table as recorded in the manifest: a file number and metadata. The table is
+//! opened lazily by its first read, so that opening an engine does not open all its tables. Its
+//! file handle may be closed and reopened at any time ([`OpenFiles`]), so readers must keep the
+//! [`TableFile`] alive.
 //!
-//! A file lives as long as any [`Version`](super::version::Version) that names it. When the last
-//! one goes, the file of a table that the manifest has dropped becomes **garbage**. A background
-//! thread removes it later ([`TableDirectory::remove_garbage`]). The last owner may be a reader,
-//! and readers do not wait for the disk.
+//! A file is kept as long as any [`Version`](super::version::Version) references it. When the last
+//! reference to an obsolete table is dropped, its file becomes **garbage**. A background thread
+//! deletes garbage later ([`TableDirectory::remove_garbage`]), because the last reference may
+//! belong to a reader, which should not block on the deletion.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,7 +25,7 @@ use super::table::{Properties, Table, TableMetadata, TableUid};
 use crate::storage::{Error, Result};
 use crate::util::fs::{FileSystem, Operation};
 
-/// Numbers the files of an engine. No number is given out twice while the engine is open.
+/// Identifies a file of an engine. Numbers are not reused while the engine is open.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct FileNumber(pub(crate) u64);
 
@@ -39,7 +40,8 @@ impl FileNumber {
         format!("{:06}.manifest", self.0)
     }
 
-    /// The number in a name that ends with `.extension`, if it is the name that [`Self`] gives.
+    /// Parses the number from a file name ending in `.extension`. Only accepts the exact format
+    /// that [`Self`] generates.
     pub(crate) fn parse(name: &str, extension: &str) -> Option<Self> {
         let digits = name.strip_suffix(extension)?.strip_suffix('.')?;
         let number = digits.parse().ok()?;
@@ -50,23 +52,23 @@ impl FileNumber {
 /// The directory of one engine.
 #[derive(Debug)]
 pub(crate) struct TableDirectory {
-    // Constant.
+    // Immutable.
     files: Arc<OpenFiles>,
     path: PathBuf,
     cache: Arc<BlockCache>,
     uid_seed: u64,
-    // Own synchronisation.
+    // Internally synchronised.
     next: AtomicU64,
     garbage: Mutex<Vec<FileNumber>>,
-    /// Held while garbage is removed. Taken before `garbage`, which readers take.
+    /// Held while garbage is deleted. Acquired before `garbage`, which readers also lock.
     removing: Mutex<()>,
-    /// Files that the manifest did not name when it was opened.
+    /// Files that the manifest did not reference when it was opened.
     orphans: Mutex<Vec<String>>,
 }
 
 impl TableDirectory {
-    /// Returns the directory at `path`, which exists. `uid_seed` must be random: the uids of new
-    /// tables come from it.
+    /// Wraps the existing directory at `path`. `uid_seed` must be random, because the uids of new
+    /// tables are derived from it.
     pub(crate) fn new(
         files: Arc<OpenFiles>,
         path: PathBuf,
@@ -83,7 +85,7 @@ impl TableDirectory {
     pub(super) fn engine(&self) -> u16 {
         let name = self.path.file_name().and_then(|name| name.to_str());
         let number = name.and_then(EngineId::parse).map_or(0, |id| id.0 & u64::from(u16::MAX));
-        u16::try_from(number).expect("16 bits of it")
+        u16::try_from(number).expect("masked to 16 bits")
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -107,20 +109,20 @@ impl TableDirectory {
         (FileNumber(number), TableUid(uid))
     }
 
-    /// Makes all later numbers larger than `number`.
+    /// Ensures that all numbers allocated from now on are larger than `number`.
     pub(super) fn skip(&self, number: FileNumber) {
         self.next.fetch_max(number.0 + 1, Ordering::Relaxed);
     }
 
-    /// Makes the names of new files durable.
+    /// Syncs the directory, which makes the entries of new files durable.
     pub(super) fn sync(&self) -> Result<()> {
         let synced = self.fs().sync_dir(&self.path);
         synced.map_err(|error| name_shortage(Error::io(Operation::Sync, &self.path, error)))
     }
 
-    /// Removes the garbage, and returns the number of removed files. Waits first if another thread
-    /// removes some. The next call tries again to remove a file that could not be removed. The next
-    /// opening of the engine treats it as an orphan.
+    /// Deletes garbage files and returns their count, after waiting for any concurrent call. A file
+    /// that cannot be deleted is retried by the next call, or treated as an orphan by the next
+    /// open.
     pub(crate) fn remove_garbage(&self) -> Result<usize> {
         let _removing = self.removing.lock();
         let garbage = std::mem::take(&mut *self.garbage.lock());
@@ -133,19 +135,19 @@ impl TableDirectory {
         Ok(garbage.len())
     }
 
-    /// Records the files that the manifest does not name.
+    /// Records the files that the manifest does not reference.
     pub(super) fn set_orphans(&self, names: Vec<String>) {
         *self.orphans.lock() = names;
     }
 
-    /// Removes the orphans. The caller must be certain that the manifest is the newest one: before
-    /// that, they may be needed for a repair.
+    /// Deletes the orphans. The caller must have established that the manifest is not stale,
+    /// because otherwise the orphans may be needed for a repair.
     pub(super) fn remove_orphans(&self) -> Result<()> {
         let orphans = std::mem::take(&mut *self.orphans.lock());
         orphans.iter().try_for_each(|name| self.remove(name))
     }
 
-    /// Removes a file. It is no error if there is none.
+    /// Deletes a file, if it exists.
     pub(super) fn remove(&self, name: &str) -> Result<()> {
         let path = self.path.join(name);
         match self.fs().remove(&path) {
@@ -157,20 +159,21 @@ impl TableDirectory {
     }
 }
 
-/// One table of an engine. See the [module](self).
+/// A table's file number and metadata. The file is opened lazily, and becomes garbage when an
+/// obsolete table is dropped.
 #[derive(Debug)]
 pub(crate) struct TableFile {
-    // Constant.
+    // Immutable.
     directory: Arc<TableDirectory>,
     number: FileNumber,
     metadata: TableMetadata,
-    // Own synchronisation.
+    // Internally synchronised.
     table: OnceLock<Arc<Table>>,
     obsolete: AtomicBool,
 }
 
 impl TableFile {
-    /// Returns the table `number` with its metadata from when it was written.
+    /// Creates a reference to table `number`, given the metadata recorded when it was written.
     pub(crate) fn new(
         directory: Arc<TableDirectory>,
         number: FileNumber,
@@ -193,7 +196,7 @@ impl TableFile {
         &self.metadata.properties
     }
 
-    /// Bytes of the file.
+    /// Returns the file size.
     pub(crate) const fn size_bytes(&self) -> u64 {
         self.metadata.size_bytes
     }
@@ -224,12 +227,13 @@ impl TableFile {
         Ok(self.table.get_or_init(|| Arc::new(table)))
     }
 
-    /// Marks the table as dropped by the manifest: its file goes with its last owner.
+    /// Marks the table as removed from the manifest. Its file becomes garbage when the last
+    /// reference is dropped.
     pub(super) fn set_obsolete(&self) {
         self.obsolete.store(true, Ordering::Release);
     }
 
-    /// True if the manifest has dropped the table.
+    /// True if the table was removed from the manifest.
     pub(crate) fn is_obsolete(&self) -> bool {
         self.obsolete.load(Ordering::Acquire)
     }

@@ -1,11 +1,11 @@
-//! Flushing: sealed memtables become tables of level 0, in order, one at a time.
+//! Flushes sealed memtables to level 0 tables, one at a time and oldest first.
 //!
-//! 1. The table is written and synced.
-//! 2. The edit is made durable. It names the table, its last write and clock, and the position up
-//!    to which the engine has released the log. A crash before this step leaves an orphan, which
-//!    the next opening removes.
-//! 3. The tree is exchanged: readers find in the table what they found in the memtable.
-//! 4. The log learns that its records are released.
+//! 1. Write and sync the table.
+//! 2. Commit a manifest edit that records the table, its last seqno and clock, and the position up
+//!    to which the engine no longer needs the log. A crash before this step leaves an orphan file,
+//!    which the next open deletes.
+//! 3. Install the new tree, so that readers use the table instead of the memtable.
+//! 4. Release the flushed records in the log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,20 +19,20 @@ use super::version::{AddedTable, FlushPoint, Version, VersionEdit};
 use crate::storage::{KeyRange, Result, Seqno};
 
 impl Engine {
-    /// Writes everything that was written so far into tables, durably.
+    /// Durably flushes all writes so far to tables.
     pub(super) fn flush(&self) -> Result<()> {
         self.check_alive()?;
         self.seal_active();
         let flushed = self.flush_sealed();
-        // This caller gets the failure, so there is no need to record it for others.
+        // The error is returned to the caller, so it is not recorded as a background error.
         flushed.inspect(|()| _ = self.directory.remove_garbage())
     }
 
-    /// Writes everything that was written so far into tables, durably, and nothing later. Calls
-    /// `taken` before that takes time. Returns the version with just these tables.
+    /// Durably flushes all writes so far, and no later ones. Calls `taken` once that cut-off is
+    /// fixed, before the slow work starts. Returns the version that contains exactly these writes.
     pub(super) fn flush_at(&self, taken: &mut dyn FnMut()) -> Result<Arc<Version>> {
         self.check_alive()?;
-        // No other flush can add later writes to the version meanwhile.
+        // The lock keeps other flushes from adding later writes to the version.
         let flushing = self.flushing.lock();
         self.seal_active();
         let newest = self.tree().sealed.first().map(|sealed| sealed.memtable.moment().seqno);
@@ -51,13 +51,14 @@ impl Engine {
         self.note_outcome(outcome);
     }
 
-    /// Asks for a flush of the memtables soon, full or not.
+    /// Schedules a flush of the memtables, even if they are not full.
     pub(super) fn want_flush(&self) {
         self.wants_flush.store(true, Ordering::Release);
         self.shared.queue.flush_due(self.id());
     }
 
-    /// Seals the active memtable if it holds anything, even if only a clock.
+    /// Seals the active memtable if it has received any write, even one that only advanced the
+    /// clock.
     pub(super) fn seal_active(&self) {
         let mut writer = self.writer.lock();
         let tree = self.tree_owned();
@@ -77,8 +78,8 @@ impl Engine {
         self.flush_upto(Seqno(u64::MAX)).map(drop)
     }
 
-    /// Flushes the sealed memtables whose last write is at most `newest`, and returns the version
-    /// after that. The caller holds the lock of flushes.
+    /// Flushes the sealed memtables whose last seqno is at most `newest`, and returns the resulting
+    /// version. The caller must hold the `flushing` lock.
     fn flush_upto(&self, newest: Seqno) -> Result<Arc<Version>> {
         loop {
             let tree = self.tree_owned();
@@ -109,8 +110,8 @@ impl Engine {
                 self.commit_edit(&edit)
             });
             if let Err(error) = committed {
-                // After a failed commit the manifest may name the table. Then the file stays, and
-                // the next opening decides.
+                // After a failed commit, the manifest may reference the table. In that case keep
+                // the file, and let recovery decide.
                 if self.manifest_is_sound() {
                     let _ = self.shared.fs.remove(&path);
                 }
@@ -127,8 +128,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Writes the newest version of each key, and the range deletions. A key that a range deletion
-    /// of the same memtable hides is left out. Views need no table: they keep the memtable itself.
+    /// Writes the newest version of each key, and the range deletions. Omits keys covered by a
+    /// newer range deletion in the same memtable. Views do not need older versions in the table,
+    /// because they pin the memtable itself.
     fn write_table(
         &self,
         path: &std::path::Path,
@@ -161,7 +163,7 @@ impl Engine {
         builder.finish()
     }
 
-    /// Records a failure for the threads that wait, or tells them that work goes on.
+    /// Records the result of a background job, and wakes waiting threads.
     pub(super) fn note_outcome(&self, outcome: Result<()>) {
         let outcome = outcome.inspect_err(|error| self.damage.note(error));
         if outcome.is_err() {

@@ -1,5 +1,5 @@
-//! The decoders of the environment, for fuzzers: see [`crate::fuzzing`]. Tables and manifests have
-//! their own.
+//! Fuzz targets for the environment's decoders: see [`crate::fuzzing`]. The targets for tables and
+//! manifests are defined in their own modules.
 
 use super::catalogue::Catalogue;
 use super::manifest::encode_edit;
@@ -10,7 +10,7 @@ pub use super::table::fuzzing::{
 use super::{checkpoint as checkpoints, recovery};
 use crate::storage::{Operation, WriteBatch};
 
-/// The file `catalogue`.
+/// Fuzzes the decoder of the `catalogue` file.
 pub fn catalogue(data: &[u8]) {
     for bytes in [data.to_vec(), with_crc(data)] {
         if let Ok(catalogue) = Catalogue::decode(&bytes) {
@@ -19,7 +19,7 @@ pub fn catalogue(data: &[u8]) {
     }
 }
 
-/// The file `checkpoint`.
+/// Fuzzes the decoder of the `checkpoint` file.
 pub fn checkpoint(data: &[u8]) {
     for bytes in [data.to_vec(), with_crc(data)] {
         if let Ok(tree) = checkpoints::decode(&bytes) {
@@ -31,13 +31,14 @@ pub fn checkpoint(data: &[u8]) {
     }
 }
 
-/// A batch, alone and as the log has it: after the seqno of its first operation.
+/// Fuzzes the write batch decoder, both on a bare batch and on a log record, where the seqno of the
+/// first operation precedes the batch.
 pub fn write_batch(data: &[u8]) {
     if let Some((_, batch)) = recovery::decode(data) {
         judge_batch(&batch);
     }
     let Some(batch) = WriteBatch::decode(data) else { return };
-    assert_eq!(batch.encoded(), data, "a batch is its encoding");
+    assert_eq!(batch.encoded(), data, "decoding preserves the encoded bytes");
     judge_batch(&batch);
 }
 
@@ -54,10 +55,10 @@ fn judge_batch(batch: &WriteBatch) {
     assert_eq!(again.len(), batch.len());
     assert!(again.operations().eq(batch.operations()), "operations are written as they were read");
     let decoded = WriteBatch::decode(again.encoded());
-    assert_eq!(decoded, Some(again), "and read as they were written");
+    assert_eq!(decoded, Some(again), "the re-encoded batch round-trips");
 }
 
-/// The bytes with their last four replaced by the checksum of the others.
+/// Returns `data` with its last four bytes replaced by the checksum of the rest.
 fn with_crc(data: &[u8]) -> Vec<u8> {
     let mut bytes = data.to_vec();
     if let Some((body, checksum)) = bytes.split_last_chunk_mut() {

@@ -1,11 +1,11 @@
-//! Inspects the directory of an environment that no process has open, for operators. It finds
-//! damage and reads the data.
+//! Offline inspection for operators: verifies and reads an environment that no process has open.
 //!
-//! No file is created, cut or removed. Records that are only in the log are read into memory. A
-//! lock keeps other processes from opening the directory meanwhile, and leaves no trace.
+//! No file is created, truncated or deleted. Records that exist only in the log are replayed into
+//! memory. A lock, which leaves nothing on disk, keeps other processes from opening the directory
+//! in the meantime.
 //!
-//! An environment without a log of its own has a caller that keeps one. That caller writes the
-//! records that the engines lack to [`Inspection::engines`], in memory.
+//! If the environment has no log of its own, the caller keeps one, and applies the unflushed
+//! records to [`Inspection::engines`] in memory.
 
 mod engine;
 
@@ -29,16 +29,16 @@ use crate::util::fs::{DirLock, FileSystem, Operation};
 use crate::util::time::Timestamp;
 use crate::wal::{RecordRef, Recovery, TornTail, Wal};
 
-/// Budget of the cache for blocks that were read.
+/// Capacity of the block cache.
 const CACHE_BYTES: usize = 8 << 20;
 
-/// End of the names of files that were being replaced.
+/// Suffix of the temporary files used for atomic replacement.
 const TEMPORARY_SUFFIX: &str = ".tmp";
 
-/// End of the names of the log's segments.
+/// Suffix of log segment files.
 const LOG_SUFFIX: &str = ".wal";
 
-/// See the [module](self).
+/// Read-only access to the directory of a closed environment.
 #[derive(Debug)]
 pub struct Inspection {
     fs: Arc<dyn FileSystem>,
@@ -51,22 +51,23 @@ pub struct Inspection {
 /// The result of [`Inspection::verify`].
 #[derive(Debug, Default)]
 pub struct Verification {
-    /// Files that were read to the end.
+    /// Number of files that were read completely.
     pub files: u64,
-    /// Their bytes.
+    /// Total size of those files.
     pub bytes: u64,
-    /// Damage, with the file and the place in it.
+    /// Corruption errors, each with its file and offset.
     pub damage: Vec<Error>,
-    /// Findings that are no damage: the tail of a crash, files that the next opening removes.
+    /// Harmless findings, such as a torn tail after a crash or files that the next open deletes.
     pub remarks: Vec<String>,
 }
 
 impl Inspection {
-    /// Takes hold of the environment in `directory`.
+    /// Opens and locks the environment in `directory`.
     ///
     /// # Errors
     ///
-    /// [`Error::Locked`] while a process has it open, [`Error::Invalid`] when there is none.
+    /// [`Error::Locked`] if a process has the environment open, [`Error::Invalid`] if it does not
+    /// exist.
     pub fn open(fs: Arc<dyn FileSystem>, directory: impl Into<PathBuf>) -> Result<Self> {
         let directory = directory.into();
         let exists = fs.exists(&directory.join(super::catalogue::FILE_NAME));
@@ -109,17 +110,17 @@ impl Inspection {
         found
     }
 
-    /// The figures of each engine.
+    /// Returns statistics for each engine.
     ///
     /// # Errors
     ///
-    /// When manifests or log are damaged; [`Self::verify`] tells more.
+    /// If a manifest or the log is corrupt; [`Self::verify`] gives details.
     pub fn stats(&self) -> Result<Vec<EngineStats>> {
         Ok(self.engines()?.iter().map(ClosedEngine::figures).collect())
     }
 
-    /// Hands `visit` each entry that a read would find, engine by engine, in the order of the keys.
-    /// Each comes with the name and the clock of its engine. Stops at the first error of `visit`.
+    /// Calls `visit` for each live entry, engine by engine and in key order, with the engine's name
+    /// and clock. Stops at the first error from `visit`.
     pub fn dump<E: From<Error>>(
         &self,
         mut visit: impl FnMut(&str, Timestamp, EntryRef<'_>) -> Result<(), E>,
@@ -131,8 +132,8 @@ impl Inspection {
         Ok(())
     }
 
-    /// Does the same as [`Self::dump`] for every version, tombstone and range deletion. The
-    /// versions of a key come from the newest to the oldest. All range deletions come last.
+    /// Like [`Self::dump`], but visits every version, tombstone and range deletion. The versions of
+    /// a key are visited newest first, and range deletions come last.
     pub fn dump_raw<E: From<Error>>(
         &self,
         mut visit: impl FnMut(&str, RawEntry<'_>) -> Result<(), E>,
@@ -153,23 +154,23 @@ impl Inspection {
         TableDirectory::new(Arc::clone(&self.files), path, Arc::clone(&self.cache), 0)
     }
 
-    /// Returns every engine as its tables and the environment's log make it, in the order of their
-    /// names.
+    /// Rebuilds every engine from its tables and the environment's log, and returns them sorted by
+    /// name.
     ///
     /// # Errors
     ///
-    /// When manifests or log are damaged; [`Self::verify`] tells more.
+    /// If a manifest or the log is corrupt; [`Self::verify`] gives details.
     pub fn engines(&self) -> Result<Vec<ClosedEngine>> {
         let (engines, damaged) = self.engines_left()?;
         damaged.into_values().next().map_or(Ok(engines), Err)
     }
 
-    /// Does the same as [`Self::engines`], but leaves out engines whose manifest is damaged, and
-    /// returns their damage by their names.
+    /// Like [`Self::engines`], but skips engines with a corrupt manifest, and returns their errors
+    /// by engine name.
     ///
     /// # Errors
     ///
-    /// When the catalogue or the log is damaged.
+    /// If the catalogue or the log is corrupt.
     pub fn engines_left(&self) -> Result<(Vec<ClosedEngine>, BTreeMap<String, Error>)> {
         let catalogue = self.catalogue()?;
         let (mut engines, mut damaged) = (BTreeMap::new(), BTreeMap::new());
@@ -196,12 +197,12 @@ impl Inspection {
         Ok((engines, damaged))
     }
 
-    /// Copies the tables of the engine `name` into `directory`, as a checkpoint of the running
-    /// engine would be. Writes that only a log has are not in it.
+    /// Writes a checkpoint of the engine `name` to `directory`, in the same format as for a running
+    /// engine. Unflushed writes are not included.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] when there is no such engine, or `directory` is not empty.
+    /// [`Error::Invalid`] if the engine does not exist, or `directory` is not empty.
     pub fn checkpoint(&self, name: &str, directory: &Path) -> Result<()> {
         let catalogue = self.catalogue()?;
         let Some(&id) = catalogue.engines().get(name) else {
@@ -225,7 +226,7 @@ impl Inspection {
         exists.then(read).transpose()
     }
 
-    /// Returns the last write that the engine's tables hold, or `None` if that is unknown.
+    /// Verifies an engine's files. Returns its last flushed seqno, or `None` if that is unknown.
     fn verify_engine(&self, id: EngineId, found: &mut Verification) -> Option<Seqno> {
         let files = self.files_of(id);
         let path = files.path();
@@ -257,7 +258,7 @@ impl Inspection {
             let number = FileNumber::parse(name, "sst");
             let current = manifest.as_ref().map(|manifest| manifest.number.manifest_name());
             if number.is_some_and(|number| !tables.contains_key(&number)) && version.is_none() {
-                // The manifest does not say which tables there are: all of them may be needed.
+                // Without a readable manifest, any table may be live, so verify them all.
                 self.verify_table(&file, None, found);
             } else if number.is_some_and(|number| !tables.contains_key(&number))
                 || FileNumber::parse(name, "manifest").is_some() && current.as_ref() != Some(name)
@@ -304,17 +305,17 @@ impl Inspection {
 }
 
 impl Verification {
-    /// True if nothing is damaged.
+    /// True if no corruption was found.
     pub fn is_sound(&self) -> bool {
         self.damage.is_empty()
     }
 
-    /// Records an error as damage.
+    /// Records the error of `result`, if any, as corruption.
     pub fn note<T>(&mut self, result: Result<T>) -> Option<T> {
         result.map_err(|error| self.damage.push(error)).ok()
     }
 
-    /// Counts the files of the log in `directory`, which was read to its end.
+    /// Counts the log files in `directory` after the log has been read completely.
     pub fn count_log(&mut self, fs: &dyn FileSystem, directory: &Path, torn: Option<&TornTail>) {
         if let Some(TornTail { file, offset, reason }) = torn {
             let remark = format!(

@@ -1,18 +1,18 @@
-//! Internal keys: how the versions of a user's key are told apart and ordered.
+//! Internal keys, which distinguish and order the versions of a user key.
 //!
-//! An entry of a memtable or table is one write to one key. Entries are ordered by user key,
-//! ascending, then by [`Ordinal`], ascending: the newest write of a key comes first.
+//! Each memtable or table entry is one write to one key. As in LevelDB, entries are sorted by user
+//! key and then newest first, which is ascending [`Ordinal`] order.
 //!
 //! | internal key | bytes | |
 //! |---|---|---|
-//! | user key | * | as the user gave it |
-//! | ordinal | 8 | `!(seqno * 256 + kind)`, big-endian where it is written as bytes |
+//! | user key | * | unmodified |
+//! | ordinal | 8 | `!(seqno * 256 + kind)`, big-endian when encoded |
 //!
-//! Internal keys must be compared by their two parts. As plain bytes, the ordinal of a short key
-//! would be compared with the tail of a longer one. Seqnos are 56 bits wide, one for each operation
-//! of a batch. Every view sees the entries whose seqno is zero.
+//! Internal keys must be compared part by part, because a bytewise comparison would compare the
+//! ordinal of a short key with the tail of a longer key. Seqnos are 56 bits wide, and each
+//! operation of a batch has its own. Entries with seqno zero are visible to every view.
 //!
-//! A reader or writer hashes a user key once. Filters and blocks share that hash: [`KeyHash`].
+//! A read or write hashes the user key once, and filters and blocks share that [`KeyHash`].
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -22,22 +22,23 @@ use crate::util::time::Timestamp;
 /// The largest sequence number: 56 bits.
 pub(crate) const SEQNO_MAX: Seqno = Seqno((1 << 56) - 1);
 
-/// The kind of a write. The numbers are part of the formats.
+/// The kind of a write. The discriminants are part of the on-disk formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    /// Stored a value that does not expire.
+    /// A value that does not expire.
     Put = 1,
-    /// Stored a value that expires.
+    /// A value with an expiry time.
     PutTtl = 2,
-    /// Removed the key.
+    /// A tombstone.
     Delete = 3,
-    /// Removed a range of keys. Never among the entries of a table: ranges have their own block.
+    /// A range tombstone. Never stored among a table's entries, because range deletions have their
+    /// own block.
     RangeDelete = 4,
 }
 
 impl Kind {
-    /// The kind with that number.
+    /// Decodes a kind from its discriminant.
     pub(crate) const fn from_byte(byte: u8) -> Option<Self> {
         match byte {
             1 => Some(Self::Put),
@@ -66,8 +67,8 @@ impl Ordinal {
         Self::from_packed(seqno.0 << 8 | kind as u64)
     }
 
-    /// Sorts before the newest entry that a read at `seqno` sees, and after all that it does not
-    /// see.
+    /// Returns the seek target for a read at `seqno`. It sorts after all entries that are too new
+    /// for the read, and before the newest visible entry.
     pub(crate) const fn seek(seqno: Seqno) -> Self {
         Self::from_packed(seqno.0 << 8 | 0xff)
     }
@@ -82,12 +83,12 @@ impl Ordinal {
         !self.0
     }
 
-    /// From the number that orders.
+    /// Creates an ordinal from its raw sort value.
     pub(crate) const fn from_u64(value: u64) -> Self {
         Self(value)
     }
 
-    /// The number that orders.
+    /// Returns the raw sort value.
     pub(crate) const fn as_u64(self) -> u64 {
         self.0
     }
@@ -97,19 +98,18 @@ impl Ordinal {
         Seqno(self.packed() >> 8)
     }
 
-    /// Returns the kind of the write; `None` for a number that no write has, such as
-    /// [`Self::seek`].
+    /// Returns the kind of the write, or `None` for a synthetic ordinal such as [`Self::seek`].
     pub(crate) const fn kind(self) -> Option<Kind> {
         Kind::from_byte(self.packed().to_le_bytes()[0])
     }
 }
 
-/// Bytes that `a` and `b` both begin with.
+/// Returns the length of the common prefix of `a` and `b`.
 pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// The one hash of a user key: filters and blocks use different bits of it.
+/// The hash of a user key. Filters and blocks use different bits of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct KeyHash(pub(crate) u64);
 
@@ -120,9 +120,9 @@ impl KeyHash {
     }
 }
 
-/// One write to one key, borrowed from where it is kept.
+/// One write to one key, borrowed from a memtable or block.
 ///
-/// * `expires_at` is there exactly when the kind is [`Kind::PutTtl`].
+/// * `expires_at` is set if and only if the kind is [`Kind::PutTtl`].
 /// * The value of a [`Kind::Delete`] is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct InternalEntry<'a> {
@@ -139,7 +139,7 @@ pub(crate) struct InternalEntry<'a> {
 }
 
 impl<'a> InternalEntry<'a> {
-    /// A stored value.
+    /// Creates an entry for a put.
     pub(crate) const fn put(
         key: &'a [u8],
         seqno: Seqno,
@@ -150,12 +150,12 @@ impl<'a> InternalEntry<'a> {
         Self { key, seqno, kind, expires_at, value }
     }
 
-    /// A removed key.
+    /// Creates a tombstone.
     pub(crate) const fn delete(key: &'a [u8], seqno: Seqno) -> Self {
         Self { key, seqno, kind: Kind::Delete, expires_at: None, value: &[] }
     }
 
-    /// Its place among the entries of its key.
+    /// Returns the entry's sort position among the versions of its key.
     pub(crate) const fn ordinal(&self) -> Ordinal {
         Ordinal::new(self.seqno, self.kind)
     }
@@ -183,7 +183,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_ordinal_reads_back(seqno in 0..=SEQNO_MAX.0, kind in 1..=4u8) {
+        fn every_ordinal_round_trips(seqno in 0..=SEQNO_MAX.0, kind in 1..=4u8) {
             let kind = Kind::from_byte(kind).expect("there are four");
             let ordinal = Ordinal::new(Seqno(seqno), kind);
             prop_assert_eq!((ordinal.seqno(), ordinal.kind()), (Seqno(seqno), Some(kind)));

@@ -1,8 +1,7 @@
-//! One level of a tree: its tables, and the search for those that a key or a range concerns.
+//! One level of the LSM tree, and the search for the tables that cover a key or range.
 //!
-//! In level 0 tables overlap and are ordered from the newest to the oldest; each has only seqnos
-//! below those of the one before it. In every other level tables do not overlap and are ordered by
-//! key.
+//! In level 0, tables may overlap and are ordered newest first, with disjoint seqno ranges. In all
+//! other levels, tables do not overlap and are ordered by key.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,25 +10,24 @@ use super::files::TableFile;
 use super::table::UpperBound;
 use crate::storage::KeyRange;
 
-/// A run of user keys. Its end may be inclusive, like that of a table, or missing, like that of a
-/// range.
+/// A range of user keys. Unlike `KeyRange`, its end may be inclusive, as a table's is. The end may
+/// also be unbounded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span<'a> {
     /// First key.
     pub(crate) start: &'a [u8],
-    /// The last key when the flag is set, otherwise the first key beyond; `None`: there is no end.
+    /// The end key and whether it is inclusive, or `None` if unbounded.
     pub(crate) end: Option<(&'a [u8], bool)>,
 }
 
 impl<'a> Span<'a> {
-    /// The keys of a table: of its entries and its range deletions.
+    /// Returns the span of a table's entries and range deletions.
     pub(crate) fn of(table: &'a TableFile) -> Self {
         let UpperBound { key, inclusive } = &table.properties().largest;
         Self { start: &table.properties().smallest, end: Some((key, *inclusive)) }
     }
 
-    /// Returns the span from the least to the greatest key of some tables. Returns `None` without
-    /// tables.
+    /// Returns the smallest span that covers all `tables`, or `None` if there are no tables.
     pub(crate) fn hull(tables: impl IntoIterator<Item = &'a Arc<TableFile>>) -> Option<Self> {
         let spans = tables.into_iter().map(|table| Self::of(table));
         spans.reduce(|a, b| Self { start: a.start.min(b.start), end: a.end.max(b.end) })
@@ -52,23 +50,23 @@ impl<'a> From<KeyRange<'a>> for Span<'a> {
     }
 }
 
-/// The tables of one level. See the [module](self).
+/// The tables of one level: newest first in level 0, and in key order otherwise.
 #[derive(Debug, Default)]
 pub(crate) struct Level {
     tables: Vec<Arc<TableFile>>,
     size_bytes: u64,
     /// True if any table has range deletions.
     deletes_ranges: bool,
-    /// The common beginning of the greatest keys of all tables.
+    /// The common prefix of the tables' largest keys.
     prefix: Vec<u8>,
-    /// The next 8 bytes of the greatest key of each table. A search reads this array. Otherwise it
-    /// would load a table and then its key in each step.
+    /// The 8 bytes after `prefix` of each table's largest key. Binary search uses this array to
+    /// avoid chasing pointers to a table and its key at each step.
     heads: Vec<u64>,
 }
 
 impl Level {
-    /// Makes level `number` of these tables, which come in any order. The error tells why they
-    /// cannot be one level.
+    /// Builds level `number` from tables in any order. Fails if the tables overlap: by seqno in
+    /// level 0, and by key otherwise.
     pub(super) fn new(number: usize, mut tables: Vec<Arc<TableFile>>) -> Result<Self, String> {
         if number == 0 {
             tables.sort_by_key(|table| std::cmp::Reverse(table.properties().seqno_max));
@@ -96,7 +94,7 @@ impl Level {
         &self.tables
     }
 
-    /// Bytes of their files.
+    /// Returns the total size of the table files.
     pub(crate) const fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
@@ -116,8 +114,7 @@ impl Level {
         (*table.properties().smallest <= *key).then_some(table)
     }
 
-    /// Returns the position of the first table that does not lie before `key` altogether. Not for
-    /// level 0.
+    /// Returns the index of the first table that is not entirely before `key`. Not for level 0.
     #[inline]
     pub(crate) fn position(&self, key: &[u8]) -> usize {
         debug_assert_eq!(self.heads.len(), self.tables.len(), "level 0 is not ordered by key");
@@ -150,18 +147,18 @@ impl Level {
     }
 }
 
-/// Returns the common beginning of all greatest keys, and the next 8 bytes of each.
+/// Returns the common prefix of the tables' largest keys, and the next 8 bytes of each key.
 fn heads(tables: &[Arc<TableFile>]) -> (Vec<u8>, Vec<u64>) {
     let keys = || tables.iter().map(|table| &table.properties().largest.key[..]);
     let (Some(first), Some(last)) = (keys().next(), keys().next_back()) else {
         return Default::default();
     };
-    // The keys are sorted: a beginning that the first and the last share is common to all.
+    // The keys are sorted, so a prefix of both the first and the last key is common to all.
     let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
     (first[..shared].to_vec(), keys().map(|key| head(&key[shared..])).collect())
 }
 
-/// Returns the first 8 bytes as a number, which orders as the bytes do.
+/// Returns the first 8 bytes as an integer that preserves their sort order.
 fn head(bytes: &[u8]) -> u64 {
     let mut head = [0; 8];
     let length = bytes.len().min(8);
@@ -213,8 +210,8 @@ mod tests {
         assert!(Level::new(1, tables).is_ok(), "only the later one has m");
     }
 
-    /// Makes a level of tables that do not overlap. Each kind gives a table from one key to before
-    /// the next, a table of one key, or none.
+    /// Builds a level of non-overlapping tables. Each element of `kinds` selects a table that spans
+    /// from one key up to the next, a single-key table, or a gap.
     fn level(keys: &[Vec<u8>], kinds: &[u8]) -> Level {
         let pairs = keys.windows(2).zip(kinds).enumerate();
         let tables = pairs.filter_map(|(index, (pair, kind))| {
@@ -228,7 +225,7 @@ mod tests {
         Level::new(3, tables.collect()).expect("they do not overlap")
     }
 
-    /// Keys that share long prefixes, and differ in length, and in zeros.
+    /// Generates keys that share long prefixes and differ in length and in zero bytes.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         let tail = proptest::collection::vec(prop_oneof![Just(0), Just(1), Just(255)], 0..12);
         (proptest::bool::weighted(0.9), tail).prop_map(|(shares, tail)| {
@@ -241,7 +238,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(1000))]
 
         #[test]
-        fn level_search_finds_the_same_tables_as_a_full_look(
+        fn level_search_matches_a_linear_search(
             keys in proptest::collection::btree_set(key(), 0..12),
             kinds in proptest::collection::vec(0..3u8, 12),
             wanted in key(),

@@ -1,16 +1,15 @@
-//! Merges many sorted sources into one: memtables, tables, levels.
+//! A k-way merge iterator over sorted sources: memtables, tables and levels.
 //!
-//! The sources that stand on an entry are kept in the order of their entries. The first source
-//! moves on. It stays first while its entry is before that of the second: one comparison for each
-//! entry of a run. Otherwise a binary search finds its new place. The first bytes of the keys are
-//! kept beside the sources, and decide most comparisons.
+//! Instead of a heap, the non-exhausted sources are kept in a vector sorted by their current entry.
+//! After the first source advances, it is compared with the second, so a run of entries from one
+//! source costs one comparison per entry. If it is no longer first, a binary search finds its new
+//! position. A key prefix is cached next to each source and decides most comparisons.
 //!
-//! Sources are given from the newest to the oldest: the entries of a key in one source are newer
-//! than those in later sources.
+//! Sources are passed newest first: a key's entries in one source are newer than its entries in
+//! later sources.
 //!
-//! A caller that is done with a key moves all sources that stand on it past it at once
-//! ([`Merge::skip_key`]). So a tombstone and the entries that it hides cost one new place for each
-//! source, not one for each step.
+//! [`Merge::skip_key`] advances all sources past the current key at once. Skipping a tombstone and
+//! the entries that it shadows thus repositions each source once, rather than once per entry.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -79,7 +78,7 @@ impl Source {
         }
     }
 
-    /// Moves forwards, to the first entry of the next key. Memtables must show one entry of each
+    /// Advances to the first entry of the next key. Memtable cursors must yield only one entry per
     /// key.
     #[inline]
     fn next_key(&mut self) -> Result<bool> {
@@ -102,20 +101,19 @@ impl Source {
     }
 }
 
-/// The tables of one level below level 0, one after the other. A table is opened when it is
-/// reached.
+/// A concatenating cursor over the tables of a level other than level 0. Tables are opened lazily.
 pub(super) struct LevelCursor {
     level: Arc<Level>,
     access: Access,
     start: Vec<u8>,
     end: Option<Vec<u8>>,
-    /// Tables that are still to come, by their place in the level.
+    /// Indexes of the tables that have not been visited yet.
     left: std::ops::Range<usize>,
     cursor: Option<TableCursor<Arc<Table>>>,
 }
 
 impl LevelCursor {
-    /// Covers the keys of `range`. Returns `None` if no table can have any.
+    /// Creates a cursor over `range`. Returns `None` if no table overlaps the range.
     pub(super) fn new(level: &Arc<Level>, access: Access, range: KeyRange<'_>) -> Option<Self> {
         let left = level.range(Span::from(range));
         let (start, end) = (range.start.to_vec(), range.end.map(<[u8]>::to_vec));
@@ -133,7 +131,7 @@ impl LevelCursor {
         if there { Ok(true) } else { self.next_table(direction) }
     }
 
-    /// Moves forwards, to the first entry of the next key. No two tables of a level share a key.
+    /// Advances to the first entry of the next key. A key never spans two tables of a level.
     #[inline]
     fn next_key(&mut self) -> Result<bool> {
         let Some(cursor) = &mut self.cursor else { return Ok(false) };
@@ -163,8 +161,8 @@ impl LevelCursor {
     }
 }
 
-/// The beginning of a key: its first 16 bytes as a number, and its length, up to 17. Heads that
-/// differ are ordered like their keys.
+/// The first 16 bytes of a key as an integer, and the key's length, capped at 17. Unequal prefixes
+/// sort in the same order as their keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct KeyPrefix {
     bytes: u128,
@@ -185,30 +183,30 @@ impl KeyPrefix {
         Self { bytes: u128::from_be_bytes(bytes), length: key.len() }
     }
 
-    /// True if the head is the whole key.
+    /// True if the prefix is the entire key.
     const fn is_whole(self) -> bool {
         self.length <= Self::BYTES
     }
 }
 
-/// A source that stands on an entry, and the head of its key.
+/// The index of a non-exhausted source, and the prefix of its current key.
 #[derive(Debug, Clone, Copy)]
 struct PositionedSource {
     head: KeyPrefix,
     source: usize,
 }
 
-/// See the [module](self). After an error it must not be used further.
+/// A cursor that yields the entries of all sources in order. Must not be used after an error.
 pub(super) struct Merge {
     sources: Vec<Source>,
     direction: Direction,
-    /// By entry, in the direction of the merge.
+    /// The non-exhausted sources, sorted by current entry in the merge direction.
     order: Vec<PositionedSource>,
 }
 
 impl Merge {
-    /// Moves to the first entry of all, in the given direction. `sources` are ordered from the
-    /// newest to the oldest.
+    /// Positions the merge at the first entry in `direction`. `sources` must be ordered newest
+    /// first.
     pub(super) fn start(mut sources: Vec<Source>, direction: Direction) -> Result<Self> {
         let mut order = Vec::with_capacity(sources.len());
         for (source, cursor) in sources.iter_mut().enumerate() {
@@ -223,18 +221,18 @@ impl Merge {
         Ok(merge)
     }
 
-    /// Sets the purpose for which blocks are read from here on.
+    /// Sets the access pattern for subsequent block reads.
     pub(super) fn set_access(&mut self, access: Access) {
         self.sources.iter_mut().for_each(|source| source.set_access(access));
     }
 
-    /// Key and ordinal of the entry it stands on.
+    /// Returns the key and ordinal of the current entry.
     #[inline]
     pub(super) fn key(&self) -> Option<(&[u8], Ordinal)> {
         self.sources[self.order.first()?.source].key()
     }
 
-    /// The entry it stands on.
+    /// Returns the current entry.
     #[inline]
     pub(super) fn entry(&self) -> Option<InternalEntry<'_>> {
         self.sources[self.order.first()?.source].entry()
@@ -249,13 +247,13 @@ impl Merge {
         Ok(())
     }
 
-    /// Moves forwards, past all entries of the current key. Memtables must show one entry of each
+    /// Advances past all entries of the current key. Memtable cursors must yield only one entry per
     /// key ([`MemtableCursor::seen_at`]).
     #[inline]
     pub(super) fn skip_key(&mut self) -> Result<()> {
         debug_assert_eq!(self.direction, Direction::Forward);
         let Some((&first, others)) = self.order.split_first() else { return Ok(()) };
-        // The sources that stand on the key come first.
+        // The sources positioned on this key are at the front.
         let others = others.iter().take_while(|&&other| self.are_on_one_key(first, other)).count();
         for on_key in &self.order[..=others] {
             self.sources[on_key.source].next_key()?;
@@ -281,8 +279,8 @@ impl Merge {
         ordinal(a) < ordinal(b)
     }
 
-    /// Finds the new place of the source at `place`, which has moved on, among those behind it.
-    /// Removes it if it has ended.
+    /// Restores the sort order after the source at index `place` has advanced. Removes the source
+    /// if it is exhausted.
     #[inline]
     fn settle(&mut self, place: usize) {
         let source = self.order[place].source;
@@ -291,7 +289,7 @@ impl Merge {
             return;
         };
         if self.order.len() == 1 {
-            // The last source is compared with no other, so its head is not needed.
+            // The only remaining source is never compared, so its prefix need not be updated.
             return;
         }
         let moved = PositionedSource { head: KeyPrefix::of(key), source };
@@ -302,8 +300,8 @@ impl Merge {
         }
     }
 
-    /// Moves the source at `place` behind the next one, and behind others that are before it. A
-    /// function of its own keeps the usual path short.
+    /// Moves the source at index `place` past the next source and any others that sort before it.
+    /// Not inlined, to keep the fast path short.
     #[inline(never)]
     fn move_back(&mut self, place: usize) {
         let moved = self.order[place];
@@ -344,7 +342,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(5000))]
 
         #[test]
-        fn heads_order_as_keys_do(one in key(), other in key()) {
+        fn prefixes_sort_like_their_keys(one in key(), other in key()) {
             let (a, b) = (KeyPrefix::of(&one), KeyPrefix::of(&other));
             let heads = a.cmp(&b);
             if heads.is_ne() || a.is_whole() {

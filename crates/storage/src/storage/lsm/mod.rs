@@ -1,24 +1,25 @@
-//! The LSM engine: sorted, immutable tables under one cache, and the code that merges them.
+//! The LSM storage engine: a leveled log-structured merge tree in the style of LevelDB and RocksDB.
+//! All engines of a node share one write-ahead log, block cache and thread pool.
 //!
-//! Built from the bottom up; each file opens with what it is.
+//! The modules, from the bottom up:
 //!
-//! | what | where |
+//! | topic | modules |
 //! |---|---|
 //! | internal keys and their order | `key` |
-//! | tables: written once, read by anyone; blocks in memory, of all engines of a process | `table`, `options`, `cache` |
+//! | immutable sorted tables (SSTables), and the shared block cache | `table`, `options`, `cache` |
 //! | memtables | `memtable` |
-//! | which tables there are: levels, versions, the manifest; which of them are open | `files`, `open_files`, `level`, `version`, `manifest` |
-//! | what is merged when, and how | `compaction` |
-//! | reading: one key, a range | `tree`, `read`, `merge`, `scan` |
-//! | one engine, phase by phase | `engine`, `write`, `flush`, `compact`, `checkpoint`, `recovery`, `status` |
-//! | all engines of a node | `environment`, `catalogue`, `set_aside`, `shared`, `room`, `settings`, `worker` |
+//! | table files and their handles, levels, versions, the manifest | `files`, `open_files`, `level`, `version`, `manifest` |
+//! | compaction policy, merging and write stalls | `compaction` |
+//! | point reads and scans | `tree`, `read`, `merge`, `scan`, `deleted_ranges` |
+//! | operations of one engine | `engine`, `write`, `flush`, `compact`, `checkpoint`, `recovery`, `status` |
+//! | all engines of a node | `environment`, `catalogue`, `quarantine`, `shared`, `disk_space`, `settings`, `worker` |
 //! | checksum verification of an open engine | `scrub` |
-//! | a closed environment, for operators | `inspect` |
+//! | offline inspection, for operators | `inspect` |
 //!
-//! ARCHITECTURE.md tells a write and a read through all of it, down to the bytes.
+//! See `docs/internals/` for an overview of the design.
 //!
-//! Invariants: synchronous; no file but through [`util::fs`](crate::util::fs); no clock, no
-//! randomness of its own.
+//! Invariants: all code is synchronous, all file access goes through [`util::fs`](crate::util::fs),
+//! and timestamps and random seeds come from the caller.
 
 pub(crate) mod cache;
 mod catalogue;

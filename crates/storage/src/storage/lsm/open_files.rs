@@ -1,24 +1,24 @@
-//! The open table files. Their number is limited for all engines of an environment, because a
-//! process has a limited number of handles.
+//! A cache of open table file handles, with CLOCK (second chance) eviction. All engines of an
+//! environment share one limit, because file descriptors are limited per process.
 //!
-//! An opened table keeps its index and its other metadata in memory for as long as it lives. Its
-//! **handle** may be closed meanwhile. The next read that no cache answers opens it again, by its
-//! path. A clock (second chance) chooses the handle to close. A hand goes round the open handles,
-//! and passes over those that were read since its last visit. It closes the first that was not.
+//! An opened table keeps its index and other metadata in memory for its whole lifetime, but its
+//! **handle** may be closed. The next read that misses the block cache reopens the file by path. To
+//! evict, the clock hand sweeps the ring of open handles, skips those that were read since its last
+//! pass, and closes the first handle that was not.
 //!
 //! Invariants:
 //!
-//! * A handle is open if and only if it is on the ring, and the ring never holds more than the
-//!   limit. A table that is gone has closed its handle. Its place on the ring is free once the hand
-//!   comes by.
-//! * Each thread that reads may have one more handle open for a moment. A handle is closed when the
-//!   last read from it is done, and opened before there is room for it.
-//! * The file of a table keeps its name as long as its [`TableFile`](super::files::TableFile)
-//!   exists, and readers of a table keep that. The checksums of blocks cover the table's uid, so
-//!   they uncover another file in its place.
+//! * A handle is open if and only if it is on the ring, and the ring never exceeds the limit. A
+//!   dropped table closes its handle immediately, and its slot is reclaimed when the hand reaches
+//!   it.
+//! * Each reading thread may briefly hold one extra handle, because an evicted handle stays open
+//!   until its last read finishes, and a new handle is opened before another is evicted.
+//! * A table file keeps its name as long as its [`TableFile`](super::files::TableFile) exists,
+//!   which readers keep alive. Block checksums cover the table's uid, so they detect a different
+//!   file at the same path.
 //!
-//! A read takes no lock while its handle is open. The lock of the ring is a leaf; no file is opened
-//! or read under it.
+//! Reading from an open handle takes no lock. The ring's lock is a leaf lock, and no file is opened
+//! or read while it is held.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,13 +30,13 @@ use parking_lot::Mutex;
 
 use crate::util::fs::{File, FileSystem};
 
-/// See the [module](self).
+/// A bounded set of open table files, shared by all engines of an environment.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
-    // Constant.
+    // Immutable.
     fs: Arc<dyn FileSystem>,
     limit: usize,
-    // Own synchronisation.
+    // Internally synchronised.
     ring: Mutex<Ring>,
     opened: AtomicU64,
 }
@@ -44,24 +44,24 @@ pub(crate) struct OpenFiles {
 #[derive(Debug, Default)]
 struct Ring {
     files: Vec<Weak<TableHandle>>,
-    /// Where the hand is.
+    /// Index of the clock hand in `files`.
     hand: usize,
 }
 
-/// The file of one table: open now, or opened by the next read.
+/// A handle to one table file, which is reopened on demand after eviction.
 #[derive(Debug)]
 struct TableHandle {
-    // Constant.
+    // Immutable.
     owner: Arc<OpenFiles>,
     path: PathBuf,
     this: Weak<Self>,
     /// Changed under the ring's lock only.
     open: ArcSwapOption<OpenFile>,
-    /// True if the file was read since the hand last came by.
+    /// The reference bit: true if the file was read since the hand last passed.
     was_read: AtomicBool,
 }
 
-/// An open file behind a thin pointer, which the swap needs.
+/// Wraps an open file, because `ArcSwapOption` requires a thin pointer.
 #[derive(Debug)]
 struct OpenFile(Arc<dyn File>);
 
@@ -77,8 +77,7 @@ impl OpenFiles {
         &self.fs
     }
 
-    /// Opens a file for reading. Its handle may be closed and opened again without the reader's
-    /// notice.
+    /// Opens a file for reading. The underlying handle may be closed and reopened transparently.
     pub(crate) fn open(self: &Arc<Self>, path: &Path) -> io::Result<Arc<dyn File>> {
         Ok(self.handle(path)?)
     }
@@ -95,7 +94,7 @@ impl OpenFiles {
         Ok(file)
     }
 
-    /// Returns the number of open handles, and how often one was opened.
+    /// Returns the number of currently open handles, and the total number of opens.
     pub(crate) fn figures(&self) -> (usize, u64) {
         let ring = self.ring.lock();
         let open = ring.files.iter().filter(|file| file.strong_count() > 0).count();
@@ -104,10 +103,10 @@ impl OpenFiles {
 }
 
 impl Ring {
-    /// Takes handles off the ring until one more has room. Dropping the returned files closes them.
+    /// Evicts handles until one more fits. Dropping the returned files closes them.
     fn make_room(&mut self, limit: usize) -> Vec<Arc<OpenFile>> {
         let mut closed = Vec::new();
-        // After one round each has had its second chance, however often it is read.
+        // Allow only one sweep of second chances, so that concurrent reads cannot prevent eviction.
         let mut chances = self.files.len();
         while self.files.len() >= limit {
             self.hand %= self.files.len();
@@ -129,8 +128,8 @@ impl TableHandle {
     fn with<T>(&self, read: impl FnOnce(&dyn File) -> io::Result<T>) -> io::Result<T> {
         let open = self.open.load();
         let Some(open) = &*open else { return read(&*self.reopen()?.0) };
-        // Most often the flag is set already. Then readers need not take the cache line from each
-        // other.
+        // The flag is usually set already. Checking first avoids cache line contention between
+        // readers.
         if !self.was_read.load(Ordering::Relaxed) {
             self.was_read.store(true, Ordering::Relaxed);
         }
@@ -158,7 +157,7 @@ impl TableHandle {
 }
 
 fn unsupported() -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, "a table is only read once it is there")
+    io::Error::new(io::ErrorKind::Unsupported, "table files are read-only")
 }
 
 impl File for TableHandle {
@@ -226,7 +225,7 @@ mod tests {
         }
         assert_eq!(tables[5].size().expect("it is there"), 8);
         drop(tables);
-        assert_eq!(open_files.figures().0, 0, "handles go with their tables");
+        assert_eq!(open_files.figures().0, 0, "dropping a table closes its handle");
     }
 
     #[test]
@@ -252,9 +251,10 @@ mod tests {
         }
         let (_, opened) = open_files.figures();
         read(&*hot);
-        // The first files come before any handle has had its second chance.
+        // The first evictions happen while all reference bits are still set, and may close the hot
+        // file.
         assert!(opened <= 50 + 2, "{opened} times for 50 files");
-        assert_eq!(open_files.figures().1, opened, "it is open still");
+        assert_eq!(open_files.figures().1, opened, "the hot file is still open");
     }
 
     #[test]

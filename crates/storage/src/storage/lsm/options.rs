@@ -1,36 +1,38 @@
-//! The layout of a table. Readers need none of these settings: a table describes itself.
+//! Options for writing tables. Readers do not need them, because tables are self-describing.
 
-/// How blocks are compressed. A block that would save less than 12 % is stored as it is.
+/// The block compression algorithm. A block is stored uncompressed if compression would save less
+/// than 12 %.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compression {
     /// No compression: for levels that are rewritten soon.
     None,
     /// LZ4: cheap to read.
     Lz4,
-    /// Zstandard at this level: smaller, dearer to read.
+    /// Zstandard at the given level: smaller, but slower to read.
     Zstd(i32),
 }
 
 /// The layout of a table to be written.
 #[derive(Debug, Clone)]
 pub struct TableOptions {
-    /// Size of a data block before compression, in bytes. A larger entry has a block of its own.
-    /// Default 4 KiB: most blocks outside our cache are in the page cache. Such a read costs the
-    /// bytes that are checked and decompressed for it. With 8 and 16 KiB it took 1.3 and 2 times as
-    /// long, and a table was 4 and 6 % smaller. Scans and reads of blocks in the cache took the
-    /// same time.
+    /// Target size of a data block before compression, in bytes. A larger entry gets its own block.
+    /// Default 4 KiB, because most block cache misses hit the OS page cache, where the cost of a
+    /// read is dominated by checksumming and decompression. With 8 and 16 KiB blocks, such reads
+    /// took 1.3 and 2 times as long, while tables were only 4 and 6 % smaller. Scans and cached
+    /// reads were unaffected.
     pub block_bytes: usize,
-    /// Keys that share one stored prefix; a power of two up to 128. Default 16.
+    /// Number of keys that share one stored prefix; a power of two up to 128. Default 16.
     pub bundle_entries: usize,
-    /// Filter bits for each distinct key; 0: no filter. Default 10: 1.2 % of the lookups for a
-    /// missing key read a block.
+    /// Filter bits per distinct key, or 0 for no filter. Default 10, for a false positive rate of
+    /// 1.2 %.
     pub filter_bits_per_key: usize,
-    /// One byte for each entry, by which a point read finds it without comparing keys. Default on.
+    /// Stores a one-byte hash per entry, so that a point read can locate the entry without key
+    /// comparisons. Default on.
     pub fingerprints: bool,
-    /// How its blocks are compressed. Default none.
+    /// Block compression. Default none.
     pub compression: Compression,
-    /// From this size on, the index is cut into pieces that are cached like data blocks. Default
-    /// 256 KiB.
+    /// An index of this size or more is split into partitions, which are cached like data blocks.
+    /// Default 256 KiB.
     pub index_bytes_max: usize,
 }
 
@@ -47,13 +49,14 @@ impl Default for TableOptions {
     }
 }
 
-/// The first level that is compressed: the ones above are rewritten soon.
+/// The first compressed level. Higher levels are rewritten too soon to be worth compressing.
 const COMPRESSED_LEVEL: usize = 2;
 
 impl TableOptions {
-    /// Returns the layout that suits a table of `level`; `last` is true if nothing lies below it.
-    /// Filter bits go down with the level, to 8 on the last, where most lookups hit. A bit spent on
-    /// a small level saves more reads (Dayan et al., SIGMOD '17).
+    /// Returns the default options for a table in `level`; `last` is true for the bottommost level.
+    /// As in Monkey (Dayan et al., SIGMOD '17), deeper levels get fewer filter bits, because a bit
+    /// spent on a small level saves more reads. The last level, where most lookups find their key,
+    /// gets 8.
     pub(crate) fn for_level(level: usize, last: bool) -> Self {
         let filter_bits_per_key = match level {
             _ if last && level > 0 => 8,

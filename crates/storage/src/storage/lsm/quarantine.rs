@@ -1,7 +1,7 @@
-//! Keeps the files of damaged engines, for those who want to look at them.
+//! Quarantines the files of corrupt engines, so that an operator can examine them.
 //!
-//! The directory `engine-N` of the engine NAME becomes `NAME.engine-N.damaged`. No opening touches
-//! it. The newest [`KEPT_MAX`] stay, and older ones are erased.
+//! The directory `engine-N` of the engine NAME is renamed to `NAME.engine-N.damaged`, which
+//! recovery ignores. The newest [`KEPT_MAX`] directories are kept, and older ones are deleted.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use super::recovery::erase;
 use crate::storage::{Error, Result};
 use crate::util::fs::{DAMAGED, FileSystem, Operation};
 
-/// Most engines that are kept. Each may be as large as all of a shard.
+/// Maximum number of quarantined engines. Each may be as large as an entire shard.
 const KEPT_MAX: usize = 3;
 
 /// Renames the directory of engine `id`, durably, and returns its new path. The engine must be
@@ -24,7 +24,7 @@ pub(super) fn set_aside(
     let from = directory.join(id.directory_name());
     let to = directory.join(format!("{name}.{}{DAMAGED}", id.directory_name()));
     match fs.rename(&from, &to) {
-        // An attempt that was cut short has moved it.
+        // An earlier, interrupted attempt has already renamed the directory.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         renamed => renamed.map_err(|error| Error::io(Operation::Rename, &from, error))?,
     }
@@ -38,7 +38,7 @@ pub(super) fn set_aside(
     Ok(to)
 }
 
-/// Returns the number of the engine whose files were set aside under `name`.
+/// Parses the engine id from the name of a quarantine directory.
 fn number(name: &str) -> Option<EngineId> {
     EngineId::parse(name.strip_suffix(DAMAGED)?.rsplit_once('.')?.1)
 }
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_engine_does_not_hinder_others_and_is_kept() {
+    fn corrupt_engine_is_quarantined_without_affecting_others() {
         let fs = SimFileSystem::new(1);
         for round in 1..=KEPT_MAX + 2 {
             let environment = open(&fs);

@@ -1,8 +1,8 @@
-//! Point reads: ask from the newest to the oldest, stop at the first answer.
+//! Point reads: search the memtables and levels from newest to oldest, and stop at the first match.
 //!
-//! All entries of a key in a memtable or level are newer than those further down. So the first
-//! entry found is the newest. A range deletion that covers the key hides everything below the place
-//! where it was found.
+//! A key's entries in one memtable or level are newer than its entries further down, so the first
+//! entry found is the newest. A range deletion that covers the key also ends the search, because it
+//! shadows everything further down.
 
 use super::files::TableFile;
 use super::key::{InternalEntry, KeyHash, Kind};
@@ -11,7 +11,8 @@ use super::memtable::{Memtable, ReadPoint};
 use super::tree::Tree;
 use crate::storage::{EntryRef, Result, Seqno};
 
-/// Hands `visit` the entry under `key` at `moment`; returns whether there is one.
+/// Calls `visit` with the entry for `key` at the read point `moment`. Returns whether the key
+/// exists.
 pub(super) fn get(
     tree: &Tree,
     moment: ReadPoint,
@@ -44,7 +45,8 @@ pub(super) fn get(
     Ok(false)
 }
 
-/// True if a read at `moment` sees the entry; `covered` is the newest range deletion over it.
+/// True if `entry` is live at `moment`. `covered` is the seqno of the newest range deletion that
+/// covers the key.
 #[inline]
 pub(super) fn is_visible(
     entry: &InternalEntry<'_>,
@@ -64,7 +66,7 @@ struct Lookup<'a> {
 }
 
 impl Lookup<'_> {
-    /// Returns `None` if the read has to go on further down.
+    /// Returns whether the key exists, or `None` if the search must continue in older data.
     #[inline]
     fn ask_memtable(&mut self, memtable: &Memtable) -> Option<bool> {
         let covered = memtable.newest_covering(self.key, self.moment.seqno);

@@ -1,25 +1,26 @@
-//! Opening an environment: reads the catalogue, the manifests and the log, in this order.
+//! Crash recovery: opening an environment reads the catalogue, the manifests and the log, in that
+//! order.
 //!
-//! 1. The directory is locked. The catalogue is read and its name synced; it is created if there is
-//!    nothing at all.
-//! 2. Each manifest is opened. It has the tree as of the last edit, and the last write that tables
-//!    hold. An engine whose manifest is damaged, or lacks a table, stays closed and as it is.
-//! 3. The log is replayed into memtables. Records that are in tables are skipped; the others must
-//!    follow each other without a gap. A full memtable is sealed, and flushed in the background
-//!    after the opening. Before that, replay flushes the memtable that was sealed earlier. It also
-//!    flushes the largest one when all together are over the budget.
-//! 4. The log makes the replayed records durable, and records durably where they ended, before it
-//!    takes a new record (`wal/recovery.rs`). So replayed records may stay in memtables: a second
-//!    crash finds them again.
-//! 5. Engines release the records that tables hold. Owners whose engine is gone release everything.
-//! 6. Leftovers of a crash are removed: files that no manifest names, and directories of engines
-//!    that the catalogue does not name. The latter come from a creation, a removal or an
-//!    installation that was cut short.
+//! 1. Lock the directory, read the catalogue and sync its directory entry. Create the catalogue if
+//!    the environment is new.
+//! 2. Open each manifest, which gives the engine's current version and last flushed seqno. An
+//!    engine with a corrupt manifest or a missing table is left closed and unmodified.
+//! 3. Replay the log into memtables. Flushed records are skipped, and the rest must have contiguous
+//!    seqnos. A full memtable is sealed, and flushed in the background after recovery. To bound
+//!    memory, replay first flushes any previously sealed memtable, and it flushes the largest
+//!    memtable when the total exceeds the budget.
+//! 4. Before accepting new records, the log syncs the replayed records and durably records where
+//!    they end (`wal/recovery.rs`). Replayed records therefore need not be flushed: they survive a
+//!    second crash.
+//! 5. Release flushed records in the log, and all records of engines that no longer exist.
+//! 6. Delete crash leftovers: files that no manifest references, and engine directories that are
+//!    not in the catalogue. Such directories come from an interrupted creation, removal or
+//!    installation.
 //!
-//! Nothing is erased before the log has been replayed. The replay uncovers a manifest or catalogue
-//! that is an older copy of itself. Then writes are missing between it and the log. Or the log has
-//! writes of an engine that it does not know yet. An older copy that fits the log cannot be told
-//! from the right one.
+//! Nothing is deleted before the log has been replayed, because replay is what detects a stale
+//! manifest or catalogue: a stale manifest leaves a seqno gap before the log's records, and a stale
+//! catalogue lacks an engine that has records in the log. A stale copy that is consistent with the
+//! log cannot be detected.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,24 +39,25 @@ use crate::wal::{RecordRef, Wal};
 /// Name of the directory of the log.
 pub(super) const LOG_DIRECTORY: &str = "wal";
 
-/// Replay checks the budget of memtables this many times for each budget's worth of records.
+/// Replay checks the memtable budget this many times per budget's worth of records.
 const BUDGET_LOOKS: usize = 64;
 
 type Engines = BTreeMap<EngineId, Arc<Engine>>;
 
-/// Engines that could not be opened, with their damage.
+/// Engines that could not be opened, with their corruption errors.
 pub(super) type CorruptEngines = BTreeMap<EngineId, Error>;
 
-/// Step 1, after the locking.
+/// Reads or creates the catalogue (step 1). The directory must be locked.
 pub(super) fn open_catalogue(shared: &Shared) -> Result<Catalogue> {
     let (fs, directory) = (&*shared.fs, &shared.directory);
     if let Some(catalogue) = Catalogue::open(fs, directory)? {
-        // A killed process may have left the catalogue's name in the page cache only. After a power
-        // loss, an older catalogue could then meet what this opening has written and erased.
+        // A killed process may not have synced the catalogue's directory entry. Without this sync,
+        // a power loss could bring back an older catalogue that does not match the files written
+        // and deleted from now on.
         sync_directory(fs, directory)?;
         return Ok(catalogue);
     }
-    // The catalogue is created before all else: without it there can be neither engines nor a log.
+    // The catalogue is created first, so engines or a log without a catalogue indicate corruption.
     let names = fs.list(directory).map_err(|error| Error::io(Operation::List, directory, error))?;
     let ours = |name: &&String| *name == LOG_DIRECTORY || EngineId::parse(name).is_some();
     if let Some(name) = names.iter().find(ours) {
@@ -66,7 +68,7 @@ pub(super) fn open_catalogue(shared: &Shared) -> Result<Catalogue> {
     Ok(catalogue)
 }
 
-/// Step 6.
+/// Deletes engine directories that are not in the catalogue (step 6).
 fn erase_strays(shared: &Shared, catalogue: &Catalogue) -> Result<()> {
     let (fs, directory) = (&*shared.fs, &shared.directory);
     let names = fs.list(directory).map_err(|error| Error::io(Operation::List, directory, error))?;
@@ -84,7 +86,7 @@ fn erase_strays(shared: &Shared, catalogue: &Catalogue) -> Result<()> {
     Ok(())
 }
 
-/// Steps 2 to 6. Returns the engines that are damaged.
+/// Opens all engines and replays the log (steps 2 to 6). Returns the corrupt engines.
 pub(super) fn open_engines(shared: &Arc<Shared>, catalogue: &Catalogue) -> Result<CorruptEngines> {
     let (mut engines, mut damaged) = (Engines::new(), CorruptEngines::new());
     for &id in catalogue.engines().values() {
@@ -102,8 +104,8 @@ pub(super) fn open_engines(shared: &Arc<Shared>, catalogue: &Catalogue) -> Resul
         if shared.options.log {
             shared.log.set(log).expect("the log is opened once");
         } else {
-            // The log was in use earlier: its records are flushed, so that none is lost, and
-            // released.
+            // The log is disabled now but was enabled earlier. Flush its records so that none is
+            // lost, then release them.
             for engine in engines.values() {
                 engine.flush()?;
                 log.release_all(engine.owner());
@@ -125,7 +127,7 @@ fn open_engine(shared: &Arc<Shared>, id: EngineId) -> Result<Arc<Engine>> {
     Ok(Engine::new(id, Arc::clone(shared), directory, manifest))
 }
 
-/// The directory of an engine, with a seed of its own.
+/// Returns an engine's directory, with a fresh seed for table uids.
 pub(super) fn engine_directory(shared: &Shared, id: EngineId) -> Arc<TableDirectory> {
     let path = shared.directory.join(id.directory_name());
     TableDirectory::new(Arc::clone(&shared.files), path, Arc::clone(&shared.cache), shared.seed())
@@ -141,8 +143,8 @@ fn replay(
     let options = shared.options.log_options();
     let fs = Arc::clone(&shared.fs);
     let budget = shared.options.memtables_bytes_max;
-    // Bytes since the last check of the budget. Asking all engines after each record would take
-    // longer than the rest of the replay.
+    // Bytes replayed since the last budget check. Polling all engines after every record would take
+    // longer than the replay itself.
     let mut unchecked = 0;
     let visit = |record: RecordRef<'_>| {
         let id = EngineId(record.owner.0);
@@ -166,8 +168,8 @@ fn replay(
         if engines.values().map(bytes).sum::<usize>() > budget
             && let Some(largest) = engines.values().max_by_key(|engine| bytes(engine))
         {
-            // The position of the record itself: one record too many is kept, and skipped the next
-            // time.
+            // Using this record's own position retains one extra record, which the next replay
+            // skips.
             largest.seal(&mut largest.writer.lock(), record.position);
             largest.flush_for_replay()?;
         }
@@ -179,7 +181,7 @@ fn replay(
             None => log.release_all(owner.owner),
             Some(engine) => {
                 log.release(owner.owner, engine.tree().version.flushed().log);
-                // The opening of the log has made all of it durable.
+                // Opening the log has synced all replayed records.
                 engine.note_durable(engine.tree().seqno());
             }
         }
@@ -188,7 +190,7 @@ fn replay(
 }
 
 impl Engine {
-    /// Step 3, for one record.
+    /// Replays one log record (step 3).
     fn replay(&self, path: &Path, record: &RecordRef<'_>) -> Result<()> {
         let newest = self.writer.lock().last;
         let Some(LoggedBatch { first, last, batch }) = LoggedBatch::after(newest, path, record)?
@@ -208,14 +210,14 @@ impl Engine {
 
     /// Flushes the sealed memtables.
     fn flush_for_replay(&self) -> Result<()> {
-        // Orphans may take the last room on the disk. They may go: the replayed records fit the
-        // manifest.
+        // Orphans may occupy the last free disk space. Deleting them is safe, because the replayed
+        // records are consistent with the manifest.
         self.directory.remove_orphans()?;
         self.flush_sealed()
     }
 }
 
-/// A batch as it was logged.
+/// A write batch decoded from the log, with its seqno range.
 #[derive(Debug)]
 pub(super) struct LoggedBatch {
     pub(super) first: Seqno,
@@ -224,9 +226,9 @@ pub(super) struct LoggedBatch {
 }
 
 impl LoggedBatch {
-    /// Reads `record` of the log in `path`, for an engine that has everything up to `newest`.
-    /// Returns `None` if the engine has this record as well. Fails with [`Error::Corruption`] if
-    /// the record holds no batch, or not the next one.
+    /// Decodes `record` from the log at `path`, for an engine whose last seqno is `newest`. Returns
+    /// `None` if the engine already contains the record. Fails with [`Error::Corruption`] if the
+    /// record is not a batch or leaves a seqno gap.
     pub(super) fn after(
         newest: Seqno,
         path: &Path,
@@ -246,7 +248,8 @@ impl LoggedBatch {
         Ok(Some(logged))
     }
 
-    /// Reads `record` of the log in `path`. Fails with [`Error::Corruption`] if it holds no batch.
+    /// Decodes `record` from the log at `path`. Fails with [`Error::Corruption`] if it is not a
+    /// batch.
     pub(super) fn read(path: &Path, record: &RecordRef<'_>) -> Result<Self> {
         let damaged = |detail: String| damaged(path, record, detail);
         if record.kind != KIND_BATCH {
@@ -275,7 +278,7 @@ pub(super) fn decode(body: &[u8]) -> Option<(Seqno, WriteBatch)> {
     Some((Seqno(first), batch))
 }
 
-/// Removes a directory of files, the directory included.
+/// Deletes a directory and the files in it. Does not recurse.
 pub(super) fn erase(fs: &dyn FileSystem, directory: &Path) -> Result<()> {
     let names = match fs.list(directory) {
         Ok(names) => names,

@@ -1,12 +1,13 @@
-//! Scans: the entries of a range at one moment, in order, in either direction.
+//! Range scans: iterate over the live entries of a key range at one read point, in either
+//! direction.
 //!
-//! Forwards, the newest version of a key that the moment sees comes first, and older ones are
-//! skipped. Backwards it comes last, so versions are copied until the next key shows which was the
-//! newest. A memtable may have thousands of versions of a key, and shows one of them
-//! ([`MemtableCursor::seen_at`]). A table has hardly more than one.
+//! A forward scan reaches the newest visible version of a key first, and skips the older versions.
+//! A reverse scan reaches it last, so it copies each version until the key changes. This is cheap
+//! because a table rarely has more than one version of a key, and a memtable, which may have
+//! thousands, yields only one ([`MemtableCursor::seen_at`]).
 //!
-//! Deleted ranges ([`DeletedRanges`](super::deleted_ranges)) are left out: a scan reads the
-//! **pieces** between them.
+//! Ranges known to be empty ([`DeletedRanges`](super::deleted_ranges)) are skipped: a scan reads
+//! only the **pieces** between them.
 
 use std::sync::Arc;
 
@@ -40,25 +41,25 @@ impl Deletions {
     }
 }
 
-/// A running scan. It keeps `G` as long as it lives, and that keeps the engine open.
+/// A scan in progress. The guard `G` keeps the engine open.
 pub(super) struct TreeScan<G> {
     /// The merge of the current piece.
     merge: Option<Merge>,
     deletions: Vec<Deletions>,
-    /// The range that is left after the current piece: its first key, and its end if there is one.
+    /// The start and optional end of the range that remains after the current piece.
     left: Option<(Vec<u8>, Option<Vec<u8>>)>,
     moment: ReadPoint,
     direction: Direction,
-    /// Forwards: true if the entry that the merge stands on was handed out.
+    /// Forward scans: true if the merge's current entry has already been returned.
     is_out: bool,
-    /// Backwards: the key whose versions are being compared. Forwards: the last key that showed
-    /// nothing, once there are many in a row.
+    /// Reverse scans: the key whose versions are being examined. Forward scans: a recent key in a
+    /// long run of dead keys.
     key: Vec<u8>,
-    /// Backwards: the newest version of that key so far.
+    /// Reverse scans: the value of the newest version of `key` so far.
     value: Vec<u8>,
     expires_at: Option<Timestamp>,
-    /// Forwards: the number of keys in a row that showed nothing, and the key from which a deleted
-    /// range is noted.
+    /// Forward scans: the number of consecutive dead keys, and the start key of the deleted range
+    /// to record.
     passed: usize,
     passed_from: Vec<u8>,
     tree: Arc<Tree>,
@@ -118,7 +119,7 @@ impl<G> TreeScan<G> {
         Ok(())
     }
 
-    /// Goes on to the next piece. Returns false if there is none.
+    /// Advances to the next piece. Returns false if there is none.
     #[cold]
     fn next_piece(&mut self) -> Result<bool> {
         let Some((start, end)) = self.left.take() else { return Ok(false) };
@@ -133,8 +134,8 @@ impl<G> TreeScan<G> {
             }
             if !self.next_piece()? {
                 if self.passed >= KEYS_MIN {
-                    // The scan knows nothing beyond the last key that it has passed: the range ends
-                    // right behind it.
+                    // Nothing is known beyond the last recorded dead key, so the range ends
+                    // immediately after it.
                     self.key.push(0);
                     let Self { key, passed_from, passed, moment, .. } = self;
                     self.tree.deleted_ranges.note(passed_from, key, moment.seqno, *passed);
@@ -155,7 +156,7 @@ impl<G> TreeScan<G> {
                 merge.advance()?;
                 continue;
             }
-            // The key alone decides about most entries.
+            // For most entries the kind is enough, so the value need not be decoded.
             let is_shown = match ordinal.kind() {
                 Some(Kind::Delete) => false,
                 Some(Kind::Put) if self.deletions.is_empty() => true,
@@ -255,14 +256,15 @@ fn is_shown(entry: &InternalEntry<'_>, deletions: &[Deletions], moment: ReadPoin
     is_visible(entry, deletions.iter().filter_map(covering).max(), moment)
 }
 
-/// Merges every entry of a tree, in order, visible or not. The tree must live as long as the merge.
+/// Returns a merge over all entries of `tree`, including dead ones. The tree must outlive the
+/// merge.
 pub(super) fn merge_of(tree: &Tree) -> Result<Merge> {
     let (sources, _) = sources(tree, KeyRange::ALL, None)?;
     Merge::start(sources, Direction::Forward)
 }
 
-/// Returns the sources with entries in `range`, and the range deletions that may cover them. With
-/// `at`, memtables show only the newest version of each key that a read at that moment sees.
+/// Returns the sources with entries in `range`, and the range deletions that may cover them. If
+/// `at` is set, memtables yield only the newest version of each key that is visible at that seqno.
 fn sources(
     tree: &Tree,
     range: KeyRange<'_>,
@@ -292,7 +294,7 @@ fn sources(
     }
     for level in deeper {
         sources.extend(LevelCursor::new(level, Access::Scan, range).map(Source::Level));
-        // Spares small scans a look at every table of a level.
+        // Skip the table search in levels without range deletions, which matters for short scans.
         if level.deletes_ranges() {
             level.overlapping(span).iter().try_for_each(&mut add_deletions)?;
         }

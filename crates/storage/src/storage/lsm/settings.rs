@@ -1,4 +1,5 @@
-//! Settings of an environment. Nothing here is needed to read what was written.
+//! Options of an LSM environment. They can change between opens, because none is needed to read
+//! existing data.
 
 use std::time::Duration;
 
@@ -8,30 +9,32 @@ use super::options::{Compression, TableOptions};
 use super::version::LAST_LEVEL;
 use crate::wal;
 
-/// Table files that are open at once, where nothing else is said.
+/// Default limit on open table files.
 pub(super) const OPEN_FILES_MAX: usize = 1_000;
 
 /// Settings of an environment.
 #[derive(Debug, Clone)]
 pub struct LsmOptions {
-    /// A memtable of this size is flushed. Default 100 MiB, at most 1 GiB: it must fit into one
-    /// table.
+    /// A memtable is flushed when it reaches this size. Default 100 MiB, and at most 1 GiB because
+    /// it must fit into one table.
     pub memtable_bytes: usize,
-    /// All memtables of all engines together; above it the largest is flushed. Replaced entries
-    /// and those of reserved keys may take a twelfth of it. Default four times a memtable.
+    /// Limit on the memtables of all engines combined. Above it, the largest memtable is flushed.
+    /// Overwritten entries and entries of reserved keys may use a twelfth of the limit. Default
+    /// four times `memtable_bytes`.
     pub memtables_bytes_max: usize,
     /// Size of the block cache. Default 256 MiB.
     pub cache_bytes: usize,
-    /// Table files that are open at once, of all engines together, at least one. Each thread that
-    /// reads may have one more open for a moment. Default 1,000.
+    /// Limit on open table files across all engines, at least one. Each reading thread may briefly
+    /// hold one more. Default 1,000.
     pub open_files_max: usize,
-    /// No table of a compaction is larger, unless one key needs it. Default 100 MiB.
+    /// Maximum size of a compaction output table, exceeded only if a single key requires it.
+    /// Default 100 MiB.
     pub table_bytes_max: u64,
-    /// Compresses tables of the last level by Zstandard at this level, instead of LZ4: smaller
-    /// files, dearer reads. Default none.
+    /// Zstandard level for tables in the last level, which otherwise use LZ4. Gives smaller files
+    /// but slower reads. Default none.
     pub last_level_zstd: Option<i32>,
-    /// True if writes go to a log. Without a log, only a flush makes them durable, and the caller
-    /// replays the rest. Default true.
+    /// Enables the write-ahead log. Without it, only a flush makes writes durable, and the caller
+    /// must replay unflushed writes after a restart. Default true.
     pub log: bool,
     /// Largest size of a segment of the log. Segments grow with the log, from an eighth of this
     /// size. Default 16 MiB: an empty log has two segments of 2 MiB.
@@ -39,21 +42,21 @@ pub struct LsmOptions {
     /// Above this size of the log, the engine that needs its oldest segment is flushed. Default 512
     /// MiB.
     pub log_bytes_max: u64,
-    /// True if compactions start by themselves. Default true.
+    /// Enables automatic compaction. Default true.
     pub compaction: bool,
-    /// Time between two searches for compactions that only save space. Default 300 s.
+    /// Interval between searches for compactions that only reclaim space. Default 300 s.
     pub compaction_interval: Duration,
-    /// Threads for flushes and compactions, besides one that only flushes and one that only
-    /// compacts level 0. With 0 there are no threads at all: callers do the work on their own
-    /// thread, for simulations. Default: one less than there are processors, but at least one.
+    /// Number of general flush and compaction threads, in addition to one dedicated flush thread
+    /// and one dedicated level 0 thread. 0 disables all threads, for simulations: callers then run
+    /// the jobs themselves. Default: the number of processors minus one, but at least one.
     pub threads: usize,
-    /// Free bytes that writes leave on the file system. A write that would need them is refused
-    /// with [`Error::DiskFull`](crate::storage::Error::DiskFull). Batches that only delete may use
-    /// three quarters of them. Default 16 MiB.
+    /// Disk space to keep free. A write that would use it is rejected with
+    /// [`Error::DiskFull`](crate::storage::Error::DiskFull). Delete-only batches may use three
+    /// quarters of it. Default 16 MiB.
     pub disk_reserve_bytes: u64,
-    /// A random number, another one for each opening.
+    /// A random seed, which must differ each time the environment is opened.
     pub seed: u64,
-    /// The layout of all tables. `None` uses the layout that suits the level.
+    /// Table options for all levels. `None` uses per-level defaults.
     pub table: Option<TableOptions>,
     /// Settings that decide which tables are compacted, and when.
     pub picker: PickerOptions,
@@ -86,9 +89,9 @@ impl LsmOptions {
         }
     }
 
-    /// Settings so small that a few writes exercise everything: memtables from 1 KiB, log segments
-    /// from 4 KiB, level 0 of one table on, blocks of one entry, indexes of many pieces, fewer
-    /// handles than tables. The seed chooses among them.
+    /// Returns randomised options, chosen by `seed`, that are small enough for a few writes to
+    /// exercise every code path: memtables as small as 1 KiB, 4 KiB log segments, a level 0 trigger
+    /// of one table, single-entry blocks, partitioned indexes, and fewer file handles than tables.
     #[cfg(any(test, feature = "testing"))]
     pub fn tiny(seed: u64) -> Self {
         use rand::rngs::StdRng;

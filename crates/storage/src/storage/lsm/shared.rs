@@ -18,18 +18,18 @@ use crate::storage::{Error, Result};
 use crate::util::fs::{FileSystem, Operation, is_disk_full, is_out_of_handles};
 use crate::wal::{self, Wal};
 
-/// Kind of the log's records that hold a batch: first seqno (8 bytes, little-endian), encoded
-/// batch.
+/// The log record kind for write batches. The body is the first seqno (8 bytes, little-endian),
+/// followed by the encoded batch.
 pub(super) const KIND_BATCH: wal::Kind = wal::Kind(16);
 
-/// Largest memtable. With the batch that fills it, it fits into the 3 GiB of data that a table
-/// takes.
+/// Maximum memtable size. Even with the batch that overflows it, a memtable fits within a table's 3
+/// GiB data limit.
 const MEMTABLE_BYTES_MAX: usize = 1 << 30;
 
-/// See the [module](self).
+/// The resources shared by all engines of an environment.
 #[derive(Debug)]
 pub(super) struct Shared {
-    // Constant.
+    // Immutable.
     pub(super) fs: Arc<dyn FileSystem>,
     pub(super) directory: PathBuf,
     pub(super) options: LsmOptions,
@@ -37,13 +37,13 @@ pub(super) struct Shared {
     pub(super) files: Arc<OpenFiles>,
     /// Set once, after its records have been replayed. Never set without `options.log`.
     pub(super) log: OnceLock<Wal>,
-    // Own synchronisation.
+    // Internally synchronised.
     pub(super) room: DiskSpaceGuard,
     pub(super) queue: Queue,
-    /// The log has failed: no engine takes writes.
+    /// Set after a log or catalogue failure, which makes all engines reject writes.
     pub(super) failure: Failure,
     seeds: AtomicU64,
-    /// Where the pacers' time begins.
+    /// The time origin for the pacers.
     pub(super) started: Instant,
 }
 
@@ -66,18 +66,18 @@ impl Shared {
         }
     }
 
-    /// Returns a number that looks random, another one for each call and each opening.
+    /// Returns a pseudo-random seed that differs for each call and each open.
     pub(super) fn seed(&self) -> u64 {
         let number = self.seeds.fetch_add(1, Ordering::Relaxed);
         xxh3_64_with_seed(&number.to_le_bytes(), self.options.seed)
     }
 
-    /// [`Error::DiskFull`] when there is no room for anything new.
+    /// Returns [`Error::DiskFull`] if free disk space is below the reserve.
     pub(super) fn check_room(&self) -> Result<()> {
         self.room.check_any(&*self.fs, &self.directory)
     }
 
-    /// The log, when there is one and it was opened.
+    /// Returns the log, if it is enabled and has been opened.
     pub(super) fn log(&self) -> Option<&Wal> {
         self.log.get()
     }
@@ -119,7 +119,7 @@ pub(super) fn from_log(error: wal::Error) -> Error {
     }
 }
 
-/// Creates a directory and all that lead to it, durably.
+/// Durably creates a directory and any missing parents.
 pub(super) fn create_directory(fs: &dyn FileSystem, directory: &Path) -> Result<()> {
     let failed = |operation, path: &Path, error| name_shortage(Error::io(operation, path, error));
     let mut missing = vec![directory];
@@ -130,15 +130,16 @@ pub(super) fn create_directory(fs: &dyn FileSystem, directory: &Path) -> Result<
         missing.push(parent);
     }
     fs.create_dir_all(directory).map_err(|error| failed(Operation::CreateDir, directory, error))?;
-    // The name of an existing directory is synced as well: its creator may have been killed before
-    // that.
+    // Sync the entry of an existing directory too, because its creator may have been killed before
+    // syncing.
     for path in missing.into_iter().rev() {
         path.parent().map_or(Ok(()), |parent| sync_directory(fs, parent))?;
     }
     Ok(())
 }
 
-/// Makes the names in a directory durable; the parent of a relative path of one component is empty.
+/// Syncs a directory. An empty path, the parent of a single-component relative path, means the
+/// current directory.
 pub(super) fn sync_directory(fs: &dyn FileSystem, directory: &Path) -> Result<()> {
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
     fs.sync_dir(directory).map_err(|error| Error::io(Operation::SyncDir, directory, error))
@@ -150,9 +151,10 @@ impl From<wal::Error> for Error {
     }
 }
 
-/// Turns a failed call into [`Error::NoHandles`] or [`Error::DiskFull`] if that is its cause.
+/// Converts an I/O error caused by resource exhaustion into [`Error::NoHandles`] or
+/// [`Error::DiskFull`].
 ///
-/// A sync that met a full disk stays [`Error::Io`]: the state that it leaves behind is unknown.
+/// A sync that fails on a full disk remains [`Error::Io`], because the resulting state is unknown.
 pub(super) fn name_shortage(error: Error) -> Error {
     use Operation::{Other, Sync, SyncDir};
     match error {
@@ -165,8 +167,8 @@ pub(super) fn name_shortage(error: Error) -> Error {
     }
 }
 
-/// True if the failure has changed nothing that callers rely on, so that the work may be tried
-/// again. After any other failure, above all that of a write or a sync, writes must end.
+/// True if the failed operation changed nothing that callers rely on, so that it can be retried.
+/// After any other failure, especially of a write or sync, the caller must stop accepting writes.
 pub(super) fn changed_nothing(error: &Error) -> bool {
     use Operation::{Create, CreateDir, Open, Read, Size};
     match error {
@@ -178,7 +180,7 @@ pub(super) fn changed_nothing(error: &Error) -> bool {
     }
 }
 
-/// Why writes are refused; set once.
+/// The reason why writes are rejected. Set at most once.
 #[derive(Debug, Default)]
 pub(super) struct Failure {
     is_set: AtomicBool,

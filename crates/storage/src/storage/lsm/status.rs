@@ -1,10 +1,10 @@
-//! The status of an engine and of an environment.
+//! Status and statistics of an engine and of an environment.
 //!
-//! `keys` and `bytes` are sums over memtables and tables: exact numbers would cost each write a
-//! read. A value counts as that of a new key, and a tombstone as the end of an older one. The same
-//! memtable or table, or an empty tree below it, may show otherwise. So the sums are exact until a
-//! key is overwritten, expires or goes with a range after its memtable was flushed. They are exact
-//! again once compaction has met both entries.
+//! `keys` and `bytes` are estimates summed over memtables and tables, because exact counts would
+//! need a read for every write. Each value is assumed to add a key and each tombstone to remove
+//! one, unless the same memtable or table, or the absence of older data, shows otherwise. The sums
+//! are exact until an already flushed key is overwritten, expires or is covered by a range
+//! deletion, and become exact again once compaction has merged the entries involved.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,14 +21,14 @@ use super::version::{LEVELS, Version};
 use crate::storage::{EngineStatus, EnvironmentStatus};
 use crate::util::time::Timestamp;
 
-/// Counters of one engine since its opening.
+/// Counters of one engine since it was opened.
 #[derive(Debug, Default)]
 pub(super) struct EngineCounters {
     flushes: AtomicU64,
     flushed_bytes: AtomicU64,
     compactions: [AtomicU64; 6],
     compacted_bytes: AtomicU64,
-    /// Flushes and compactions in the background that failed.
+    /// Number of failed background flushes and compactions.
     failures: AtomicU64,
 }
 
@@ -36,7 +36,7 @@ const WRITE_AMPLIFICATION: &str = "write_amplification";
 const READ_AMPLIFICATION: &str = "read_amplification_max";
 const SPACE_AMPLIFICATION: &str = "space_amplification_estimate";
 
-/// Figures that have no sum.
+/// Statistics that cannot be summed across engines.
 const RATIOS: [&str; 3] = [WRITE_AMPLIFICATION, READ_AMPLIFICATION, SPACE_AMPLIFICATION];
 
 const TABLES: [&str; LEVELS] =
@@ -76,7 +76,7 @@ impl EngineCounters {
         self.failures.fetch_add(1, Ordering::Relaxed);
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "figures for people")]
+    #[expect(clippy::cast_precision_loss, reason = "statistics need not be exact")]
     fn report(&self, into: &mut BTreeMap<&'static str, f64>) {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
         into.insert("flushes", read(&self.flushes));
@@ -95,7 +95,7 @@ impl EngineCounters {
 
 impl Engine {
     /// See [`StorageEngine::status`](crate::storage::StorageEngine::status).
-    #[expect(clippy::cast_precision_loss, reason = "figures for people")]
+    #[expect(clippy::cast_precision_loss, reason = "statistics need not be exact")]
     pub(super) fn status(&self) -> EngineStatus {
         let tree = self.tree_owned();
         let mut figures = BTreeMap::new();
@@ -129,9 +129,9 @@ impl Engine {
         }
     }
 
-    /// See [`StorageEngine::next_expiry`](crate::storage::StorageEngine::next_expiry). The earliest
-    /// and the latest expiry of each memtable and table are known. While the clock lies between
-    /// them, something may expire at any time.
+    /// See [`StorageEngine::next_expiry`](crate::storage::StorageEngine::next_expiry). Only the
+    /// earliest and latest expiry time of each memtable and table are known, so while the clock is
+    /// between the two, a key may expire at any time.
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
         let tree = self.tree_owned();
         let clock = tree.moment().clock;
@@ -152,15 +152,15 @@ impl Engine {
     }
 }
 
-/// Tables that a point read may have to ask.
+/// Returns the number of sorted runs, which is the most tables that a point read may search.
 pub(super) fn runs(version: &Version) -> usize {
     let deeper = version.levels().iter().skip(1).filter(|level| !level.is_empty());
     version.level(0).tables().len() + deeper.count()
 }
 
-/// Returns the bytes of all tables for each byte of the deepest level. That level holds about as
-/// much as can be read. Returns `None` without tables.
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+/// Estimates space amplification as the total table size divided by the size of the deepest level,
+/// which approximates the live data. Returns `None` if there are no tables.
+#[expect(clippy::cast_precision_loss, reason = "statistics need not be exact")]
 pub(super) fn space_amplification(version: &Version) -> Option<f64> {
     let deepest = version.levels().iter().rev().find(|level| !level.is_empty())?;
     let bytes: u64 = version.levels().iter().map(|level| level.size_bytes()).sum();
@@ -178,7 +178,7 @@ pub(super) struct Totals {
 impl Totals {
     pub(super) fn of(tree: &Tree) -> Self {
         let (mut totals, mut deleted) = (Self::default(), 0);
-        // From the oldest to the newest: a tombstone over nothing has removed nothing.
+        // Go from oldest to newest, because a tombstone with no older data below it removes no key.
         for (number, level) in tree.version.levels().iter().enumerate().rev() {
             for table in level.tables().iter().rev() {
                 let properties = table.properties();
@@ -207,7 +207,7 @@ impl Totals {
     }
 }
 
-/// True if there may be older entries of the keys of a table of level `number`.
+/// True if older tables may contain keys of `table`, which is in level `number`.
 fn lies_over_others(version: &Version, number: usize, table: &TableFile) -> bool {
     let span = Span::of(table);
     let is_older = |other: &TableFile| other.properties().seqno_max < table.properties().seqno_min;
@@ -216,9 +216,9 @@ fn lies_over_others(version: &Version, number: usize, table: &TableFile) -> bool
         || version.levels()[number + 1..].iter().any(|level| !level.range(span).is_empty())
 }
 
-/// See [`Environment::status`](crate::storage::Environment::status). Figures of engines are summed,
-/// and ratios are computed from the sums.
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+/// See [`Environment::status`](crate::storage::Environment::status). Per-engine statistics are
+/// summed, and ratios are computed from the sums.
+#[expect(clippy::cast_precision_loss, reason = "statistics need not be exact")]
 pub(super) fn of_environment(shared: &Shared) -> EnvironmentStatus {
     let cache = shared.cache.status();
     let (open_files, opened) = shared.files.figures();
@@ -282,8 +282,8 @@ pub(super) fn of_environment(shared: &Shared) -> EnvironmentStatus {
     status
 }
 
-/// Reports how filters and cache have answered point reads.
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+/// Adds the filter and block cache statistics of point reads.
+#[expect(clippy::cast_precision_loss, reason = "statistics need not be exact")]
 fn report_lookups(counts: LookupCounts, into: &mut BTreeMap<&'static str, f64>) {
     let LookupCounts { filtered, found, missed, cached, read } = counts;
     into.extend([
@@ -293,7 +293,7 @@ fn report_lookups(counts: LookupCounts, into: &mut BTreeMap<&'static str, f64>) 
         ("cache_hits", cached as f64),
         ("cache_misses", read as f64),
     ]);
-    // The filter spared this share of the tables that did not have the key.
+    // Of the lookups in tables without the key, the fraction that the filter rejected.
     if filtered + missed > 0 {
         into.insert("filter_hit_ratio", filtered as f64 / (filtered + missed) as f64);
     }

@@ -3,12 +3,12 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-/// The allocations of one thread while a function ran.
+/// The allocations that one thread made during a function call.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Allocations {
-    /// Calls of the allocator that asked for memory.
+    /// Number of allocations and reallocations.
     pub(crate) count: usize,
-    /// Bytes in all, freed or not.
+    /// Total bytes allocated, including bytes freed since.
     pub(crate) bytes: usize,
     /// The largest single allocation, in bytes.
     pub(crate) largest_bytes: usize,
@@ -33,7 +33,8 @@ struct Counting;
 static ALLOCATOR: Counting = Counting;
 
 fn note(bytes: usize) {
-    // The counter of a thread that ends may be gone: then nothing is counted.
+    // The thread-local may already be destroyed during thread exit, in which case nothing is
+    // counted.
     let _ = COUNTED.try_with(|counted| {
         let mut so_far = counted.get();
         so_far.count += 1;
@@ -44,28 +45,28 @@ fn note(bytes: usize) {
 }
 
 #[expect(unsafe_code, reason = "an allocator that counts; only in tests")]
-// SAFETY: every call goes on to the system's allocator as it came.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the same contract that the system allocator requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the same contract that the system allocator requires.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         note(size);
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the same contract that the system allocator requires.
         unsafe { System.realloc(pointer, layout, size) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the same contract that the system allocator requires.
         unsafe { System.dealloc(pointer, layout) }
     }
 }

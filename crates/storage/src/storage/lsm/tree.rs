@@ -1,11 +1,12 @@
-//! The memtables and tables that a read of an engine may have to ask, at one moment.
+//! A consistent set of an engine's memtables and tables, like RocksDB's `SuperVersion`.
 //!
-//! A [`Tree`] never changes, except for its active memtable. The engine has one current tree. A
-//! reader loads that tree first, and only then the moment to read at, from its active memtable. In
-//! the other order, a flush or a compaction could remove entries that the moment needs.
+//! A [`Tree`] is immutable except for its active memtable, and each engine has one current tree. A
+//! reader must load the tree first, and then take the read point from the tree's active memtable.
+//! In the opposite order, a flush or compaction in between could drop entries that the read point
+//! needs.
 //!
-//! A view keeps its tree, and with it memtables and tables. So flushes and compactions need not
-//! know of views.
+//! A view pins its tree, including the memtables and tables, so flushes and compactions do not need
+//! to track views.
 
 use std::sync::Arc;
 
@@ -15,15 +16,15 @@ use super::version::Version;
 use crate::storage::Seqno;
 use crate::wal::Position;
 
-/// A memtable that takes no more writes and waits for its flush.
+/// An immutable memtable that is waiting to be flushed.
 #[derive(Debug)]
 pub(super) struct SealedMemtable {
     pub(super) memtable: Arc<Memtable>,
-    /// Everything in the memtable lies before this position of the log.
+    /// All of the memtable's log records are before this position.
     pub(super) log_end: Position,
 }
 
-/// See the [module](self).
+/// The memtables and tables that a read searches.
 #[derive(Debug)]
 pub(super) struct Tree {
     pub(super) active: Arc<Memtable>,
@@ -35,7 +36,7 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// Returns the first tree of an engine that is opened.
+    /// Creates the initial tree of a newly opened engine.
     pub(super) fn new(active: Arc<Memtable>, version: Arc<Version>) -> Self {
         Self { active, sealed: Vec::new(), version, deleted_ranges: Arc::default() }
     }
@@ -46,13 +47,13 @@ impl Tree {
         std::iter::once(&self.active).chain(self.sealed.iter().map(|sealed| &sealed.memtable))
     }
 
-    /// Returns the moment at which reads happen.
+    /// Returns the current read point: the last published seqno and the clock.
     #[inline]
     pub(super) fn moment(&self) -> ReadPoint {
         self.active.moment()
     }
 
-    /// Returns the tree after its active memtable was sealed.
+    /// Returns a tree in which the current memtable is sealed and `active` replaces it.
     pub(super) fn with_active(&self, active: Arc<Memtable>, log_end: Position) -> Self {
         let sealed = Arc::new(SealedMemtable { memtable: Arc::clone(&self.active), log_end });
         let sealed = std::iter::once(sealed).chain(self.sealed.iter().cloned()).collect();
@@ -61,8 +62,8 @@ impl Tree {
         Self { active, sealed, version, deleted_ranges }
     }
 
-    /// Returns the tree over another version, without the memtables that this version holds
-    /// completely.
+    /// Returns a tree with the given version, without the sealed memtables that this version has
+    /// flushed.
     pub(super) fn with_version(&self, version: Arc<Version>) -> Self {
         let flushed = version.flushed().seqno;
         let waits = |sealed: &&Arc<SealedMemtable>| sealed.memtable.moment().seqno > flushed;
@@ -71,7 +72,7 @@ impl Tree {
         Self { active, sealed, version, deleted_ranges }
     }
 
-    /// Returns the newest write in the tree.
+    /// Returns the seqno of the last write in the tree.
     pub(super) fn seqno(&self) -> Seqno {
         self.moment().seqno
     }

@@ -1,16 +1,18 @@
-//! The tree of an engine at one moment: the tables of each level, and the writes that they hold.
+//! Versions and version edits, as in LevelDB. A version lists the tables in each level, and records
+//! which writes have been flushed.
 //!
-//! A [`Version`] never changes. A [`VersionEdit`] turns it into the next one, and is what the
-//! manifest records. Readers keep the version they began with, and with it its tables.
+//! A [`Version`] is immutable. Applying a [`VersionEdit`] produces the next version, and the
+//! manifest is a log of these edits. Readers pin the version that they started with, and thereby
+//! its tables.
 //!
-//! A read asks the levels from the top and stops at the first answer. These invariants make that
-//! right:
+//! A read searches the levels from the top and stops at the first match. This is correct because of
+//! these invariants:
 //!
-//! * of one user key, every entry in a level is newer than every entry in a deeper level;
-//! * within level 0, a table has only seqnos below those of the tables before it; elsewhere tables
-//!   do not overlap;
-//! * a range deletion lies within the keys of its table, and hides older entries in its own table
-//!   and below it.
+//! * For a given user key, every entry in a level is newer than every entry in deeper levels.
+//! * In level 0, all seqnos of a table are lower than those of the tables before it. In other
+//!   levels, tables do not overlap.
+//! * A range deletion lies within its table's key range, and shadows older entries in that table
+//!   and below.
 
 use std::sync::Arc;
 
@@ -22,57 +24,57 @@ use crate::storage::Seqno;
 use crate::util::time::Timestamp;
 use crate::wal::Position;
 
-/// Levels of a tree. Each holds about a tenth of the next; the last one takes the rest.
+/// Number of levels. Each holds about a tenth as much as the next, and the last is unbounded.
 pub(crate) const LEVELS: usize = 7;
 
 /// The deepest level.
 pub(crate) const LAST_LEVEL: usize = LEVELS - 1;
 
-/// The writes that the tables of an engine hold. Never goes backwards.
+/// How far an engine has flushed. Never moves backwards.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct FlushPoint {
     /// Every write up to this one is in tables, and none after it.
     pub(crate) seqno: Seqno,
-    /// The clock after that write. A compaction must not act on a later clock. A crash may lose the
-    /// end of the log, and the clock with it. Entries that were dropped as expired would then be
-    /// missing.
+    /// The clock after that write. Compaction must not expire entries by a later clock, because a
+    /// crash may lose the tail of the log and set the clock back. Entries dropped as expired would
+    /// then be wrongly missing.
     pub(crate) clock: Timestamp,
-    /// The engine needs nothing of the log before this position.
+    /// The engine needs no log records before this position.
     pub(crate) log: Position,
 }
 
-/// See the [module](self).
+/// An immutable set of tables, arranged in levels, and its flush point.
 #[derive(Debug, Default)]
 pub(crate) struct Version {
     levels: [Arc<Level>; LEVELS],
     flushed: FlushPoint,
 }
 
-/// A table that joins a level.
+/// A table that an edit adds to a level.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AddedTable {
-    /// The level that it joins.
+    /// The target level.
     pub(crate) level: usize,
-    /// Number of its file.
+    /// The table's file number.
     pub(crate) number: FileNumber,
-    /// The metadata from when it was written.
+    /// The metadata recorded when the table was written.
     pub(crate) metadata: TableMetadata,
 }
 
-/// The changes from one version to the next. A table that is removed from one level and added to
-/// another moves.
+/// The changes from one version to the next. A move is expressed by removing a table from one level
+/// and adding it to another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct VersionEdit {
-    /// Tables that join.
+    /// Added tables.
     pub(crate) added: Vec<AddedTable>,
-    /// Tables that leave a level.
+    /// Level and file number of each removed table.
     pub(crate) removed: Vec<(usize, FileNumber)>,
-    /// The writes that the tables hold, if that changes.
+    /// The new flush point, if it changes.
     pub(crate) flushed: Option<FlushPoint>,
 }
 
 impl VersionEdit {
-    /// True if the edit adds a table that did not only move.
+    /// True if the edit adds a newly written table, as opposed to only moving tables.
     pub(crate) fn has_new_tables(&self) -> bool {
         let moved = |number| self.removed.iter().any(|&(_, removed)| removed == number);
         self.added.iter().any(|table| !moved(table.number))
@@ -90,7 +92,7 @@ impl Version {
         &self.levels[number]
     }
 
-    /// Returns the writes that the tables hold.
+    /// Returns the flush point.
     pub(crate) const fn flushed(&self) -> FlushPoint {
         self.flushed
     }
@@ -111,8 +113,8 @@ impl Version {
         VersionEdit { added: added.collect(), removed: Vec::new(), flushed: Some(self.flushed) }
     }
 
-    /// Returns the next version, and the tables that it drops. The error tells why the edit does
-    /// not fit.
+    /// Applies `edit`, and returns the next version and the tables that became obsolete. Fails if
+    /// the edit is inconsistent with this version.
     pub(crate) fn apply(
         &self,
         edit: &VersionEdit,

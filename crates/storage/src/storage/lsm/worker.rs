@@ -1,18 +1,20 @@
-//! Flushes and compactions in the background: one queue for all engines of an environment.
+//! Schedules background flushes and compactions, with one job queue for all engines of an
+//! environment.
 //!
-//! | thread | does |
+//! | thread | work |
 //! |---|---|
-//! | `lsm-flush` | flushes: writers wait for them |
-//! | `lsm-level-0` | compactions of level 0: writers wait for those next |
-//! | `lsm-work-N` | whatever is most urgent |
-//! | `lsm-space` | each interval: tells all engines to look for what only saves space, and for what failed before |
+//! | `lsm-flush` | flushes, which stall writers first |
+//! | `lsm-level-0` | level 0 compactions, which stall writers next |
+//! | `lsm-work-N` | the most urgent job of any kind |
+//! | `lsm-space` | periodically schedules space-reclaiming compactions, and retries of failed jobs |
 //!
-//! So neither a flush nor level 0 waits for a merge of deeper levels. Such a merge may take minutes
-//! (Balmau et al., ATC '19). An engine is in a queue at most once. In an environment without
-//! threads, callers of [`Queue::drive`] do the same jobs one by one.
+//! As in SILK (Balmau et al., ATC '19), the dedicated threads keep flushes and level 0 compactions
+//! from waiting behind a deeper merge, which may take minutes. An engine appears in each queue at
+//! most once. In an environment without threads, callers run the same jobs one at a time through
+//! [`Queue::drive`].
 //!
-//! The queue holds the engines, and the threads hold the queue until they end. [`Queue::stop`] ends
-//! both.
+//! The queue references the engines, and the threads reference the queue until they exit.
+//! [`Queue::stop`] releases both.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -42,11 +44,11 @@ enum WorkerRole {
     All,
 }
 
-/// See the [module](self).
+/// The pending and running background jobs of all engines.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
-    /// Signalled when a job is due, a job has ended, or all threads shall end.
+    /// Signalled when a job is queued or finishes, and on shutdown.
     changed: Condvar,
 }
 
@@ -57,7 +59,7 @@ struct State {
     /// Served by the thread that only compacts level 0.
     level_zero: VecDeque<EngineId>,
     compactions: VecDeque<EngineId>,
-    /// One item for each thread that works.
+    /// The engine of each running job.
     running: Vec<EngineId>,
     stopping: bool,
 }
@@ -84,11 +86,11 @@ impl Queue {
         self.state.lock().engines.insert(engine.id(), Arc::clone(engine));
     }
 
-    /// Removes an engine. Returns when none of its jobs runs.
+    /// Removes an engine, aborts its running jobs and waits for them to finish.
     pub(super) fn retire(&self, id: EngineId) {
         let mut state = self.state.lock();
-        // Under one lock: a worker that took a job of a removed engine would find no work, and
-        // would sleep although other engines have jobs queued.
+        // Remove the engine and its jobs atomically. Otherwise a worker could dequeue a job of the
+        // removed engine, and go to sleep although other engines have jobs queued.
         let engine = state.engines.remove(&id);
         state.flushes.retain(|other| *other != id);
         state.level_zero.retain(|other| *other != id);
@@ -108,7 +110,7 @@ impl Queue {
         self.state.lock().engines.values().cloned().collect()
     }
 
-    /// One engine.
+    /// Returns the engine with the given id.
     pub(super) fn engine(&self, id: EngineId) -> Option<Arc<Engine>> {
         self.state.lock().engines.get(&id).cloned()
     }
@@ -137,8 +139,8 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    /// Queues a search for compactions that only save space, for all engines. Also queues sealed
-    /// memtables again, in case their flush has failed.
+    /// Queues a search for space-reclaiming compactions in all engines. Also requeues sealed
+    /// memtables, in case their flush has failed.
     pub(super) fn space_due(&self) {
         for engine in self.engines() {
             engine.want_space();
@@ -149,7 +151,7 @@ impl Queue {
         }
     }
 
-    /// Does one job on this thread. Returns false if there was none.
+    /// Runs one job on the calling thread. Returns false if no job was pending.
     pub(super) fn drive(&self) -> bool {
         let job = self.state.lock().take(WorkerRole::All);
         let Some((job, engine)) = job else { return false };
@@ -157,7 +159,7 @@ impl Queue {
         true
     }
 
-    /// Ends the threads and forgets the engines.
+    /// Stops and joins the threads, and drops the engines.
     pub(super) fn stop(&self, threads: Vec<JoinHandle<()>>) {
         self.state.lock().stopping = true;
         self.changed.notify_all();
@@ -165,10 +167,10 @@ impl Queue {
             engine.abort();
         }
         for thread in threads {
-            // A panic was reported by the hook, and its engine is poisoned.
+            // If the thread panicked, the panic hook has reported it and the engine is poisoned.
             let _ = thread.join();
         }
-        // Dropped outside of the lock: an engine may be the last owner of much.
+        // Drop the engines outside the lock, because that may free a lot of memory.
         let engines = std::mem::take(&mut self.state.lock().engines);
         drop(engines);
     }
@@ -204,7 +206,7 @@ impl Queue {
         }
     }
 
-    /// Makes compactions that only save space due everywhere, once in each interval.
+    /// Schedules space-reclaiming compactions for all engines once per `interval`.
     fn work_by_the_hour(&self, interval: std::time::Duration) {
         let mut state = self.state.lock();
         let mut next = Instant::now() + interval;

@@ -1,5 +1,6 @@
-//! Writing: under one short lock, a batch gets its seqnos and its place in the log, and is
-//! inserted. A writer that asks for more durability then waits for the log, together with others.
+//! The write path. Under a short lock, a batch is assigned seqnos, appended to the log buffer and
+//! inserted into the memtable. A writer that requested durability then waits for the log outside
+//! the lock, which allows group commit.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use crate::storage::limits::check_batch;
 use crate::storage::{Durability, Error, Result, Seqno, WriteBatch};
 use crate::wal::{Level, Position};
 
-/// Cold entries may take one part in this many of the limit for all memtables.
+/// Cold entries may use up to 1/`COLD_PARTS_MIN` of the total memtable budget.
 const COLD_PARTS_MIN: usize = 12;
 
 impl Engine {
@@ -33,7 +34,7 @@ impl Engine {
         self.pacer.rate().is_some()
     }
 
-    /// Makes all earlier writes as safe as `durability` says.
+    /// Waits until all earlier writes have reached the requested `durability`.
     fn barrier(&self, durability: Durability) -> Result<Seqno> {
         self.check_alive()?;
         let (seqno, position) = {
@@ -44,7 +45,7 @@ impl Engine {
         Ok(seqno)
     }
 
-    /// Takes seqnos and a place in the log, inserts, publishes.
+    /// Assigns seqnos, appends the batch to the log, inserts it into the memtable and publishes it.
     fn append(&self, batch: &WriteBatch) -> Result<(Seqno, Option<Position>)> {
         let mut writer = self.writer.lock();
         self.check_alive()?;
@@ -65,20 +66,20 @@ impl Engine {
                 Some(appended.map_err(|error| self.shared.refused(error))?)
             }
         };
-        // The lock of writers keeps the active memtable from being sealed.
+        // The writer lock keeps the active memtable from being sealed.
         let tree = self.tree();
         let memory_bytes = tree.active.memory_bytes();
         tree.deleted_ranges.begin(batch, batch.last_seqno(first));
         let last = tree.active.apply(first, batch).seqno;
         (writer.last, writer.position) = (last, position.or(writer.position));
-        // Memory is taken in large pieces, so that this is rare.
+        // Memtables allocate in large chunks, so this check rarely runs.
         if tree.active.memory_bytes() > memory_bytes {
             self.keep_budgets();
         }
         Ok((last, position))
     }
 
-    /// Waits until the write `seqno`, at `position` of the log, is as safe as `durability` says.
+    /// Waits until the write `seqno`, at log `position`, has reached the requested `durability`.
     fn commit(
         &self,
         seqno: Seqno,
@@ -91,10 +92,11 @@ impl Engine {
             Durability::Sync => Level::Sync,
         };
         let Some(log) = self.shared.log() else {
-            // Only a flush makes it durable.
+            // Without a log, only a flush makes the write durable.
             return if self.known_durable() >= seqno { Ok(()) } else { self.flush() };
         };
-        // A write without a position is in tables or was replayed from the log: it is durable.
+        // A write without a position was flushed or replayed from the log, so it is already
+        // durable.
         if let Some(position) = position {
             log.commit(position, level).map_err(|error| self.shared.in_doubt(error))?;
         }
@@ -118,14 +120,14 @@ impl Engine {
         self.known_durable()
     }
 
-    /// Returns the end of the log: all records of this engine lie before it. The caller holds the
-    /// lock of writers.
+    /// Returns the end of the log, which is after all of this engine's records. The caller must
+    /// hold the writer lock.
     pub(super) fn log_end(&self) -> Position {
         self.shared.log().map_or(Position::BEGINNING, crate::wal::Wal::end)
     }
 
-    /// Slows the writer down while flushes or compactions are behind. It waits shortly if they are
-    /// a little behind, and until they have caught up if they are far behind.
+    /// Applies write stalls. Delays the writer briefly if flushes or compactions are slightly
+    /// behind, and blocks it until they catch up if they are far behind.
     fn admit(&self, bytes: usize) -> Result<()> {
         loop {
             match self.pacer.admit(bytes as u64, || self.shared.started.elapsed()) {
@@ -153,7 +155,7 @@ impl Engine {
 
     fn wait_for_progress(&self) -> Result<()> {
         self.check_alive()?;
-        // This includes work that failed before: the disk may have room again.
+        // This also retries failed jobs, because disk space may have been freed.
         self.shared.queue.flush_due(self.id());
         self.shared.queue.compaction_due(self.id());
         if self.shared.options.threads == 0 {
@@ -166,13 +168,14 @@ impl Engine {
         trouble.as_ref().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    /// Keeps the memory of all memtables, and the size of the log, within their limits.
+    /// Keeps total memtable memory and the log size within their limits.
     ///
-    /// * Above the memory limit, the engine with the largest active memtable is flushed. This is
-    ///   skipped if sealed memtables, which are on their way out, take half of the limit.
-    /// * If cold entries take a part of that limit, the engine with most of them is flushed.
-    ///   Replaced entries are cold, and so are those of reserved keys.
-    /// * Above the log limit, the engine that needs the oldest segment is flushed.
+    /// * Above the memory limit, flushes the engine with the largest active memtable, unless active
+    ///   memtables use at most half of the limit. The rest is then sealed and about to be freed
+    ///   anyway.
+    /// * If cold entries exceed their share of that limit, flushes the engine that has the most.
+    ///   Cold entries are overwritten entries and entries of reserved keys.
+    /// * Above the log limit, flushes the engine that pins the oldest segment.
     fn keep_budgets(&self) {
         let options = &self.shared.options;
         let engines = self.shared.queue.engines();

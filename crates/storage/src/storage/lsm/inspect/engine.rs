@@ -1,5 +1,4 @@
-//! One engine of an environment that no process has open: its tables, and in memory the writes that
-//! they lack.
+//! Offline access to one engine: its tables, plus a memtable for unflushed writes.
 
 use std::sync::Arc;
 
@@ -16,57 +15,58 @@ use crate::storage::{
 };
 use crate::util::time::Timestamp;
 
-/// Size of the memtable for the records of one engine in the log.
+/// Size of the memtable into which an engine's log records are replayed.
 const MEMTABLE_BYTES: usize = 64 << 20;
 
-/// See the [module](self). Reads find what was written to it, and no file changes.
+/// An engine opened for inspection. Writes are visible to reads but stay in memory, so no file is
+/// modified.
 #[derive(Debug)]
 pub struct ClosedEngine {
     name: String,
     tree: Arc<Tree>,
 }
 
-/// One engine, as far as its files tell.
+/// Statistics of one engine, derived from its files.
 #[derive(Debug)]
 pub struct EngineStats {
-    /// Its name.
+    /// The engine's name.
     pub name: String,
-    /// Its newest write, in a table or in the log.
+    /// The seqno of the last write, whether in a table or in the log.
     pub newest: Seqno,
-    /// The last write that tables hold: up to here the log is not needed.
+    /// The last flushed seqno. Log records up to this seqno are not needed.
     pub flushed: Seqno,
-    /// The clock that reads happen at.
+    /// The clock that reads use for expiry.
     pub clock: Timestamp,
-    /// Keys that can be read, by estimate, without reserved ones.
+    /// Estimated number of live keys, excluding reserved keys.
     pub keys: u64,
-    /// Bytes of its tables.
+    /// Total size of the tables.
     pub table_bytes: u64,
     /// Entries that are in the log only.
     pub log_entries: u64,
     /// The levels that have tables.
     pub levels: Vec<LevelStats>,
-    /// Sources that a read may have to ask.
+    /// Number of sorted runs that a read may have to search.
     pub read_amplification: usize,
-    /// Bytes of tables for each byte of the deepest level.
+    /// Total table size divided by the size of the deepest level.
     pub space_amplification: f64,
 }
 
-/// One level of an engine.
+/// Statistics of one level.
 #[derive(Debug)]
 pub struct LevelStats {
-    /// Its number.
+    /// The level number.
     pub level: usize,
-    /// Tables.
+    /// Number of tables.
     pub tables: usize,
-    /// Their bytes.
+    /// Total size of the tables.
     pub bytes: u64,
-    /// Entries, tombstones among them.
+    /// Number of entries, including tombstones.
     pub entries: u64,
-    /// Tombstones, range deletions included.
+    /// Number of tombstones, including range deletions.
     pub tombstones: u64,
-    /// The least key.
+    /// The smallest key.
     pub smallest: Vec<u8>,
-    /// The greatest key, or the end of a range deletion that reaches further.
+    /// The largest key, or the end of a range deletion that extends beyond it.
     pub largest: Vec<u8>,
 }
 
@@ -79,14 +79,14 @@ pub struct RawEntry<'a> {
     pub seqno: Seqno,
     /// `put`, `delete` or `delete-range`.
     pub kind: &'static str,
-    /// The value, or the first key beyond a range deletion.
+    /// The value, or the exclusive end key of a range deletion.
     pub value: &'a [u8],
-    /// When it expires.
+    /// The expiry time, if any.
     pub expires_at: Option<Timestamp>,
 }
 
 impl ClosedEngine {
-    /// An engine with the tables of `version`.
+    /// Creates an engine with the tables of `version`.
     pub(in crate::storage::lsm) fn new(name: String, version: Version) -> Self {
         let flushed = version.flushed();
         let moment = ReadPoint { seqno: flushed.seqno, clock: flushed.clock };
@@ -94,25 +94,24 @@ impl ClosedEngine {
         Self { name, tree: Arc::new(Tree::new(active, Arc::new(version))) }
     }
 
-    /// Its name.
+    /// Returns the engine's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its newest write.
+    /// Returns the seqno of the last write.
     pub(super) fn newest(&self) -> Seqno {
         self.tree.seqno()
     }
 
-    /// Applies `batch` in memory, as the write after the newest one.
+    /// Applies `batch` in memory, with the next seqnos.
     pub fn write(&mut self, batch: &WriteBatch) {
         let first = Seqno(self.newest().0 + 1);
         self.tree.deleted_ranges.begin(batch, batch.last_seqno(first));
         self.tree.active.apply(first, batch);
     }
 
-    /// Hands `visit` each entry that a read would find, in the order of the keys. Stops at the
-    /// first error of `visit`.
+    /// Calls `visit` for each live entry, in key order. Stops at the first error from `visit`.
     pub fn dump<E: From<Error>>(
         &self,
         mut visit: impl FnMut(EntryRef<'_>) -> Result<(), E>,
@@ -124,8 +123,8 @@ impl ClosedEngine {
         Ok(())
     }
 
-    /// Does the same as [`Self::dump`] for every version, tombstone and range deletion. The
-    /// versions of a key come from the newest to the oldest. All range deletions come last.
+    /// Like [`Self::dump`], but visits every version, tombstone and range deletion. The versions of
+    /// a key are visited newest first, and range deletions come last.
     pub fn dump_raw<E: From<Error>>(
         &self,
         mut visit: impl FnMut(RawEntry<'_>) -> Result<(), E>,
@@ -156,7 +155,7 @@ impl ClosedEngine {
         Ok(())
     }
 
-    /// Its figures.
+    /// Returns the engine's statistics.
     pub fn figures(&self) -> EngineStats {
         let version = &self.tree.version;
         let Totals { keys, disk_bytes, .. } = Totals::of(&self.tree);
