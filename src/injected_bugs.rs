@@ -1,50 +1,51 @@
-//! Bugs that simulations inject. A simulation that does not find them would prove nothing.
+//! Known bugs that tests inject to validate the simulations: a simulation that cannot find them
+//! proves nothing.
 //!
-//! Each bug is a short cut that somebody could take in the code. In a build without tests [`is`] is
-//! constant, and the short cuts are gone.
+//! Each bug is a plausible shortcut in the code. In non-test builds [`is`] is constant false, so
+//! the buggy branches are compiled out.
 
 #[cfg(test)]
 use std::cell::Cell;
 
 use crate::util::time::Timestamp;
 
-/// A short cut.
+/// An injectable bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(not(test), expect(dead_code, reason = "only tests plant one"))]
+#[cfg_attr(not(test), expect(dead_code, reason = "only tests inject bugs"))]
 pub(crate) enum Bug {
     /// The log is not synced: written data counts as durable.
     SkippedSync,
-    /// A vote is not durable when it is given.
+    /// A Raft vote is granted before it is durable.
     UnsyncedVote,
-    /// A leader takes silence for consent, and acknowledges entries without a majority.
+    /// A leader treats a missing response as success, and commits entries without a quorum.
     CommitAlone,
-    /// A write with an unknown outcome is sent again without a request id.
+    /// A write with an unknown outcome is retried without a request id.
     BlindRepeat,
-    /// Repeats of a request id are applied again.
+    /// Retries with the same request id are applied again.
     NoDedup,
-    /// Each replica applies entries with the time of its own clock.
+    /// Each replica applies entries using its own clock.
     LocalClock,
-    /// A leader stamps the time of its wall clock.
+    /// A leader timestamps entries with its raw wall clock.
     RawClock,
-    /// The leader reads without asking a quorum if it still leads.
+    /// The leader serves reads without confirming its leadership with a quorum.
     UnconfirmedRead,
-    /// A leader forgets commits that it has announced and not applied.
+    /// A leader's reads ignore commits that it has announced but not yet applied.
     ForgottenCommit,
-    /// A confirmation also serves reads that came after it was asked for.
+    /// A ReadIndex confirmation also serves reads that arrived after it was requested.
     LateRead,
     /// The log is purged up to the last applied entry, flushed or not.
     EarlyPurge,
-    /// A replica that was just restarted votes at once.
+    /// A restarted replica votes immediately.
     NoQuarantine,
-    /// A node erases a replica because its own copy of the state does not name it.
+    /// A node erases a replica just because its local copy of the cluster state does not list it.
     BlindErase,
-    /// A node does not remember which replicas it has erased.
+    /// A node keeps no tombstones for the replicas that it has erased.
     NoTombstone,
-    /// A shard that a split has closed answers reads.
+    /// A shard that a split has closed still serves reads.
     ReadClosed,
-    /// A split does not copy what changes meanwhile.
+    /// A split does not copy the changes made during its initial copy.
     CopyOnce,
-    /// Writes go on while a backup of several shards begins.
+    /// A multi-shard backup starts without a write barrier.
     NoHold,
     /// A range delete does not count the bytes of rows that were written earlier in its chunk.
     ChunkDependentDelete,
@@ -62,25 +63,27 @@ pub(crate) enum Bug {
     RelativeExpiryAtSplit,
     /// A snapshot hides a locked key whose ttl is over, although the key still exists.
     LockedKeyExpiresInSnapshot,
-    /// A read takes what is under the lock of a transaction that has committed elsewhere.
+    /// A read ignores the lock of a transaction that has committed in another shard, and returns
+    /// the old value.
     SkippedLocks,
-    /// A transaction is aborted in some shards although its home may commit it.
+    /// A transaction is aborted in some participants although its primary shard may commit it.
     BlindAbort,
-    /// Locks end after some time, whatever the home has decided.
+    /// Locks expire after a timeout, regardless of the primary shard's decision.
     ExpiredLocks,
-    /// A shard follows a decision that names another vote than that of its lock.
+    /// A participant applies a decision whose prepare sequence number differs from that of its
+    /// lock.
     UncomparedVote,
-    /// A home forgets a decision that another shard has not followed yet.
+    /// A primary shard discards a decision that a participant has not applied yet.
     EarlyForget,
-    /// A home commits a transaction after its time.
+    /// A primary shard commits a transaction after its time window has ended.
     LateCommit,
     /// The state machine trusts that leaders propose no write of a locked key.
     TrustedLeader,
     /// A key expires although a transaction has checked it.
     CheckedKeyExpires,
-    /// A snapshot takes the present decisions of a home, and not those of its view.
+    /// A snapshot uses a primary shard's current decisions instead of those in its view.
     PresentDecisions,
-    /// A watcher gets a token while its state has only a part of a transaction.
+    /// A watcher gets a token while its initial snapshot contains only part of a transaction.
     EarlyToken,
     /// An AppendEntries request carries the commit index of a later leader than its sender.
     LaterCommit,
@@ -92,7 +95,7 @@ pub(crate) enum Bug {
     EarlySnapshotResponse,
     /// A standalone replica keeps committing commands after it was stopped.
     AppendAfterStop,
-    /// A replica sleeps on although no pulse names it.
+    /// A replica stays quiesced although no coalesced heartbeat covers it.
     DeepSleep,
     /// Versions continue a fixed distance above those of a backup, however often it is restored.
     FixedVersionGap,
@@ -108,13 +111,13 @@ thread_local! {
     static BEFORE_CHUNK: Cell<u64> = const { Cell::new(0) };
 }
 
-/// True if the running thread has this bug.
+/// True if this bug is injected into the current thread.
 #[cfg(test)]
 pub(crate) fn is(bug: Bug) -> bool {
     INJECTED.get() == Some(bug)
 }
 
-/// True if the running thread has this bug.
+/// True if this bug is injected into the current thread.
 #[cfg(not(test))]
 pub(crate) const fn is(_: Bug) -> bool {
     false

@@ -1,4 +1,4 @@
-//! The program: see `kvstore::cli`.
+//! The entry point of the `kvstore` binary. The command line is implemented in `kvstore::cli`.
 
 use std::process::ExitCode;
 
@@ -11,7 +11,7 @@ fn main() -> ExitCode {
     kvstore::cli::run()
 }
 
-/// Used when the program contains the GNU C library (`scripts/release`, `Dockerfile`).
+/// Used when glibc is linked statically (`scripts/release`, `Dockerfile`).
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[expect(unsafe_code, reason = "a function of the C library that no crate wraps")]
 mod static_libc {
@@ -21,14 +21,14 @@ mod static_libc {
         fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
     }
 
-    /// Looks host names up in /etc/hosts and by DNS, whatever /etc/nsswitch.conf says.
+    /// Resolves host names with /etc/hosts and DNS only, ignoring /etc/nsswitch.conf.
     ///
-    /// The C library would load the machine's modules for other services, such as systemd's
-    /// `resolve`. These need the machine's C library, and the process crashes if its version
-    /// differs from the one inside.
+    /// Otherwise glibc would load the host's NSS modules for other services, such as systemd's
+    /// `resolve`. Those modules need the host's glibc, and the process crashes if its version
+    /// differs from the statically linked one.
     pub(super) fn use_own_name_lookup() {
-        // SAFETY: both texts end with a zero byte, and no other thread runs yet.
+        // SAFETY: both strings are NUL-terminated, and no other thread is running yet.
         let status = unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
-        assert_eq!(status, 0, "the C library knows the database `hosts` and both services");
+        assert_eq!(status, 0, "glibc supports the `hosts` database and both services");
     }
 }

@@ -1,4 +1,4 @@
-//! Turns an [`Error`] into the status of gRPC and HTTP. No other module does.
+//! Maps an [`Error`] to a gRPC or HTTP status. No other module does.
 //!
 //! | kind | gRPC | HTTP |
 //! |---|---|---|
@@ -15,11 +15,11 @@
 //! | corruption | DATA_LOSS | 500 |
 //! | internal | INTERNAL | 500 |
 //!
-//! Both carry `google.rpc.ErrorInfo` with domain `kvstore` and the reason: gRPC in the trailer
-//! `grpc-status-details-bin`, HTTP as JSON in the body. For damaged files and defects the details
-//! go to the log and not to the public.
+//! Both carry a `google.rpc.ErrorInfo` with the domain `kvstore` and the reason: gRPC in the
+//! `grpc-status-details-bin` trailer, and HTTP as JSON in the body. The details of corruption and
+//! internal errors are logged instead of being sent to the client.
 //!
-//! `google.rpc.RequestInfo` has the id of the call, under which the log tells more.
+//! `google.rpc.RequestInfo` carries the call's trace id, which identifies the related log lines.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -39,7 +39,7 @@ use crate::telemetry::traces::{TraceId, current};
 /// `ErrorInfo.domain` of every error of this server.
 pub(super) const DOMAIN: &str = "kvstore";
 
-/// The code and HTTP status of a kind.
+/// Returns the gRPC code and HTTP status of an error kind.
 pub(crate) const fn codes(kind: Kind) -> (Code, StatusCode) {
     match kind {
         Kind::Invalid => (Code::InvalidArgument, StatusCode::BAD_REQUEST),
@@ -57,32 +57,34 @@ pub(crate) const fn codes(kind: Kind) -> (Code, StatusCode) {
     }
 }
 
-/// Returns the message for the public. Paths and offsets of damaged files are for the operator.
+/// Returns the message for the client. The paths and offsets of corrupt files are only logged.
 fn public_message(error: &Error) -> Cow<'_, str> {
     match error.kind() {
-        // Written for callers: it names the shard, and no path outside of the data directory.
+        // This message is written for clients: it names the shard, and no path outside the data
+        // directory.
         Kind::Corruption if error.metadata().iter().any(|(name, _)| *name == "shard") => {
             error.message().into()
         }
         Kind::Corruption => {
-            tracing::error!(%error, "damaged data");
-            format!("stored data is damaged on this node; its log names the file{}", under_id())
+            tracing::error!(%error, "corrupt data");
+            format!("stored data is corrupt on this node; its log names the file{}", under_id())
                 .into()
         }
         Kind::Internal => {
             tracing::error!(%error, "internal error");
-            format!("internal error; the node's log tells more{}", under_id()).into()
+            format!("internal error; see the node's log for details{}", under_id()).into()
         }
         _ => error.message().into(),
     }
 }
 
-/// Names the lines of the log that are about the present call.
+/// Returns a message suffix with the current trace id, for finding the call in the log.
 fn under_id() -> String {
     current::trace_id().map(|id| format!(" (trace_id={id})")).unwrap_or_default()
 }
 
-/// Returns the id of the present call. A caller who gave none needs none for an expected "no".
+/// Returns the trace id of the current call. No id is generated for expected outcomes such as a
+/// missing key, but one that the client sent is returned.
 fn call_id(error: &Error) -> Option<TraceId> {
     match error.kind() {
         Kind::NotFound | Kind::Mismatch => current::known_trace_id(),
@@ -104,7 +106,7 @@ pub(super) fn to_tonic(error: &Error) -> tonic::Status {
     tonic::Status::with_error_details(codes(error.kind()).0, public_message(error), details)
 }
 
-/// Converts an error for an answer of a session.
+/// Converts an error for a session response.
 pub(super) fn to_rpc(error: &Error) -> tonic_types::Status {
     let status = to_tonic(error);
     tonic_types::Status::decode(status.details()).unwrap_or_else(|_| tonic_types::Status {
@@ -161,14 +163,14 @@ fn json_details(error: &Error) -> Vec<Value> {
     details
 }
 
-/// Reads the hash of the refused key from an HTTP body that [`to_json`] or [`to_rest`] has made.
+/// Extracts the hash of the denied key from an HTTP body produced by [`to_json`] or [`to_rest`].
 pub(super) fn key_hash(body: &[u8]) -> Option<String> {
     let body: Value = serde_json::from_slice(body).ok()?;
     body["details"][0]["metadata"][KEY_HASH].as_str().map(str::to_owned)
 }
 
-/// Gives a refusal by tonic itself, before a handler ran, this API's code and reason. Returns other
-/// statuses as they are.
+/// Maps an error that tonic raised before a handler ran to this API's code and reason. Other
+/// statuses are returned unchanged.
 pub(super) fn of_transport(status: tonic::Status, request_bytes_max: usize) -> tonic::Status {
     let message = status.message();
     let too_large =
@@ -204,7 +206,7 @@ mod tests {
 
     #[test]
     fn errors_have_the_id_of_their_call_in_both_forms() {
-        let told = |error: &Error| {
+        let reported_id = |error: &Error| {
             let details = to_tonic(error).get_error_details();
             let json: Value = serde_json::from_str(&to_json(error)).expect("JSON");
             let json = json["details"]
@@ -216,19 +218,19 @@ mod tests {
         };
         let (missing, full) =
             (Error::new(Reason::KeyNotFound, "none"), Error::overloaded("full", Duration::ZERO));
-        assert_eq!(told(&full), None, "outside of calls");
+        assert_eq!(reported_id(&full), None, "outside of calls");
         let id = TraceId::random();
         let call = Call::new(Some(id), None);
         for error in [&missing, &full] {
-            assert_eq!(call.run(|| told(error)), Some(id.to_string()));
+            assert_eq!(call.run(|| reported_id(error)), Some(id.to_string()));
         }
         let unnamed = Call::default();
-        assert_eq!(unnamed.run(|| told(&missing)), None);
-        assert!(unnamed.run(|| told(&full)).is_some(), "it is made");
+        assert_eq!(unnamed.run(|| reported_id(&missing)), None);
+        assert!(unnamed.run(|| reported_id(&full)).is_some(), "an id is generated");
     }
 
     #[test]
-    fn reason_and_facts_travel_in_both_forms() {
+    fn reason_and_metadata_are_sent_over_grpc_and_json() {
         let error = Error::limit("kvstore.limits.key-size", "the key", 4, 5, "bytes");
         let status = to_tonic(&error);
         let info = status.get_error_details().error_info().expect("always there").clone();
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_not_described_to_the_public() {
+    fn corruption_details_are_hidden_from_clients() {
         let storage = crate::storage::Error::corruption("/data/secret", 7, "bad checksum");
         let status = to_tonic(&Error::from(storage));
         assert_eq!(status.code(), Code::DataLoss);
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overload_says_when_to_come_back() {
+    fn overload_errors_include_a_retry_delay() {
         let json = to_json(&Error::overloaded("full", Duration::from_millis(50)));
         let json: Value = serde_json::from_str(&json).expect("JSON");
         assert_eq!(json["details"][1]["retryDelay"], "0.050s");

@@ -1,5 +1,5 @@
-//! Tests the API's view of a cluster over each transport. A fake takes the place of the cluster,
-//! and the memory engine stores the data.
+//! Tests the API's cluster operations over each transport, with a fake cluster and the memory
+//! engine.
 
 mod closing;
 mod delete_range;
@@ -44,7 +44,7 @@ use crate::wal::Level;
 
 const SHARDS: u32 = 4;
 
-/// A cluster of two nodes that changes nothing but its users, and records the requests.
+/// A fake two-node cluster that records requests and applies only changes to users.
 struct FakeCluster {
     users: Mutex<Arc<Document>>,
     access: Arc<Access>,
@@ -242,7 +242,7 @@ impl Bench {
         AdminServiceClient::new(self.grpc.clone())
     }
 
-    /// Sends a request with the epoch that the caller knows. Returns status, headers and body.
+    /// Sends a REST request with the client's ring epoch. Returns the status, headers and body.
     async fn rest(
         &self,
         method: Method,
@@ -262,8 +262,8 @@ impl Bench {
     }
 }
 
-/// Wraps `message` in a request of a caller that knows `epoch`.
-fn knowing<T>(message: T, epoch: Option<&str>) -> tonic::Request<T> {
+/// Wraps `message` in a request that carries `epoch`.
+fn with_epoch<T>(message: T, epoch: Option<&str>) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     if let Some(epoch) = epoch {
         let epoch = epoch.parse().expect("ASCII");
@@ -282,27 +282,27 @@ fn get(key: &str) -> GetRequest {
 }
 
 #[tokio::test]
-async fn epoch_is_told_only_to_callers_that_know_another_one() {
+async fn epoch_is_returned_only_to_clients_with_a_different_epoch() {
     let bench = Bench::new(FakeCluster::new(SHARDS));
-    for (known, told) in
+    for (known, returned) in
         [(None, None), (Some("7"), None), (Some("6"), Some("7")), (Some("x"), Some("7"))]
     {
         let text =
             |value: &tonic::metadata::AsciiMetadataValue| value.to_str().expect("ASCII").to_owned();
-        let stored = bench.kv().put(knowing(put("k"), known)).await.expect("stored");
-        assert_eq!(stored.metadata().get("kvstore-epoch").map(text).as_deref(), told, "{known:?}");
-        let missing = bench.kv().get(knowing(get("none"), known)).await.expect_err("missing");
+        let stored = bench.kv().put(with_epoch(put("k"), known)).await.expect("stored");
+        assert_eq!(stored.metadata().get("kvstore-epoch").map(text).as_deref(), returned, "{known:?}");
+        let missing = bench.kv().get(with_epoch(get("none"), known)).await.expect_err("missing");
         assert_eq!(missing.code(), Code::NotFound);
-        assert_eq!(missing.metadata().get("kvstore-epoch").map(text).as_deref(), told, "{known:?}");
+        assert_eq!(missing.metadata().get("kvstore-epoch").map(text).as_deref(), returned, "{known:?}");
         for path in
             ["/api/v1/kv/k", "/api/v1/kv/none", "/api/v1/json/k", "/api/v1/kv/", "/api/v1/ring"]
         {
             let (_, headers, _) = bench.rest(Method::GET, path, known).await;
             let epoch = headers.get(EPOCH_HEADER).map(|epoch| epoch.to_str().expect("ASCII"));
-            assert_eq!(epoch, told, "{path} {known:?}");
+            assert_eq!(epoch, returned, "{path} {known:?}");
         }
-        // Only the services for reading and writing keys tell the epoch.
-        let nodes = bench.admin().list_nodes(knowing(ListNodesRequest {}, known)).await;
+        // Only the key/value services return the epoch.
+        let nodes = bench.admin().list_nodes(with_epoch(ListNodesRequest {}, known)).await;
         assert!(nodes.expect("an answer").metadata().get("kvstore-epoch").is_none());
     }
     bench.cluster.change(|ring| ring.epoch = 8);
@@ -334,7 +334,7 @@ async fn the_ring_is_the_same_over_grpc_and_rest() {
 }
 
 #[tokio::test]
-async fn the_ring_of_the_largest_cluster_fits_into_an_answer() {
+async fn ring_of_the_largest_cluster_fits_in_a_response() {
     let bench = Bench::new(FakeCluster::new(16_384));
     let ring = bench.kv().get_ring(GetRingRequest {}).await.expect("an answer").into_inner();
     assert_eq!(ring.placements.len(), 16_384);
@@ -387,11 +387,11 @@ async fn valid_admin_requests_reach_the_cluster_and_others_do_not() {
 }
 
 #[tokio::test]
-async fn settings_are_told_and_changed_within_their_bounds() {
+async fn settings_are_returned_and_updated_within_their_bounds() {
     let bench = Bench::new(FakeCluster::new(SHARDS));
     let mut admin = bench.admin();
-    let told = admin.get_cluster_settings(GetClusterSettingsRequest {}).await.expect("told");
-    assert_eq!(told.into_inner().settings.expect("set").replace_after_seconds, 1_800);
+    let returned = admin.get_cluster_settings(GetClusterSettingsRequest {}).await.expect("a response");
+    assert_eq!(returned.into_inner().settings.expect("set").replace_after_seconds, 1_800);
     let none = UpdateClusterSettingsRequest::default();
     let moves = UpdateClusterSettingsRequest { moves_max: Some(4), ..none };
     let changed = admin.update_cluster_settings(moves).await.expect("changed").into_inner();
@@ -439,7 +439,7 @@ async fn shards_are_listed_with_what_this_node_stores_of_them() {
     let shards =
         bench.admin().list_shards(ListShardsRequest {}).await.expect("listed").into_inner();
     let keys: Vec<f64> = shards.shards.iter().map(|shard| shard.keys).collect();
-    assert_eq!(keys.len(), 2 * SHARDS as usize, "also those that are not here");
+    assert_eq!(keys.len(), 2 * SHARDS as usize, "remote shards are listed too");
     let own = crate::router::shard_of(b"k", SHARDS).0 as usize;
     assert!((keys[own] - 1.0).abs() < 0.1 && (keys.iter().sum::<f64>() - 1.0).abs() < 0.1);
     let nodes = bench.admin().list_nodes(ListNodesRequest {}).await.expect("listed").into_inner();

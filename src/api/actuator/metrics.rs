@@ -51,7 +51,7 @@ pub(super) fn one(metrics: &Metrics, name: &str, query: &Query) -> Answer {
             Answer::not_found("there is no such metric; GET /actuator/metrics lists them")
         }
         Err(ReadingError::UnknownTag) => {
-            let message = "no series has these tags; without tags the answer lists them";
+            let message = "no series has these tags; omit the tags to list the available ones";
             Answer::not_found(message)
         }
     }

@@ -186,7 +186,7 @@ async fn answer(actuator: Arc<Actuator>, request: Request) -> Response {
     actuator.respond(answer, uri.path(), version, &headers)
 }
 
-const UNKNOWN_PATH: &str = "no such path; GET /actuator lists what there is";
+const UNKNOWN_PATH: &str = "no such path; GET /actuator lists the available endpoints";
 
 impl Actuator {
     async fn answer(&self, endpoint: Endpoint, uri: &Uri, headers: &HeaderMap) -> Answer {
@@ -228,7 +228,7 @@ impl Actuator {
         };
         tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
             tracing::error!(%error, "a health check or a metric failed");
-            let message = "a health check or a metric failed; the node's log tells more";
+            let message = "a health check or a metric failed; see the node's log for details";
             Answer::Refused(StatusCode::INTERNAL_SERVER_ERROR, message.to_owned())
         })
     }

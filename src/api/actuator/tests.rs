@@ -259,7 +259,7 @@ async fn metrics_refuse_unknown_names_and_wrong_tags() {
     node.refuses("/actuator/metrics/nothing", 404, "Not Found", message).await;
     node.refuses("/actuator/metrics/", 404, "Not Found", message).await;
     let name = "/actuator/metrics/kvstore_operations_total";
-    let message = "no series has these tags; without tags the answer lists them";
+    let message = "no series has these tags; omit the tags to list the available ones";
     for tags in ["tag=op:fly", "tag=colour:red", "tag=op:", "tag=:", "tag=op:get&tag=op:put"] {
         node.refuses(&format!("{name}?{tags}"), 404, "Not Found", message).await;
     }
@@ -393,7 +393,7 @@ async fn head_answers_as_get_does_without_the_body() {
 async fn health_check_that_panics_fails_only_its_own_request() {
     let node = Node::new();
     node.health.register("bad", Box::new(|| panic!("a defect")));
-    let message = "a health check or a metric failed; the node's log tells more";
+    let message = "a health check or a metric failed; see the node's log for details";
     for _ in 0..2 * AT_A_TIME {
         node.refuses("/actuator/health", 500, "Internal Server Error", message).await;
     }

@@ -65,7 +65,7 @@ fn shard(taken: ShardCheckpoint) -> BackupShard {
 
 fn run(text: &str) -> Result<Uuid> {
     Uuid::try_parse(text).map_err(|_| {
-        Error::new(Reason::InvalidRequest, format!("{text:?} names no run; BeginBackup does"))
+        Error::new(Reason::InvalidRequest, format!("{text:?} is not a backup run id; use the id returned by BeginBackup"))
     })
 }
 
@@ -119,12 +119,12 @@ pub(in crate::api) async fn load(agent: &Agent, request: LoadRowsRequest) -> Res
 fn row(row: LoadedRow) -> Result<LoadRow> {
     let LoadedRow { key, value, version, lives_ms } = row;
     let key =
-        Key::new(key).map_err(|_| Error::new(Reason::InvalidKey, "a row has no legal key"))?;
+        Key::new(key).map_err(|_| Error::new(Reason::InvalidKey, "a row has an invalid key"))?;
     let value = match value {
         Some(LoadedValue::Json(text)) => {
             let text = std::str::from_utf8(&text).ok();
             let text =
-                text.ok_or_else(|| Error::new(Reason::InvalidJson, "a document is no text"))?;
+                text.ok_or_else(|| Error::new(Reason::InvalidJson, "a document is not valid UTF-8"))?;
             validate::json_text(text)?;
             Value::Json(bytes::Bytes::copy_from_slice(text.as_bytes()))
         }
@@ -132,7 +132,7 @@ fn row(row: LoadedRow) -> Result<LoadRow> {
         None => return Err(Error::new(Reason::InvalidValue, "a row has no value")),
     };
     if version == 0 || lives_ms == Some(0) {
-        let message = "a row has a version and a lifetime of at least 1";
+        let message = "a row's version and lifetime must be at least 1";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     Ok(LoadRow { key, value, version: Version(version), lives_ms })
@@ -149,7 +149,7 @@ pub(in crate::api) async fn load_request_ids(
 pub(in crate::api) async fn end_restore(agent: &Agent, request: EndRestoreRequest) -> Result<()> {
     let EndRestoreRequest { run, last_version, give_up } = request;
     if last_version > RESTORED_VERSION_MAX {
-        let message = format!("last_version is {last_version}; at most {RESTORED_VERSION_MAX}");
+        let message = format!("last_version is {last_version}; it must be at most {RESTORED_VERSION_MAX}");
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     agent.end_load(run, Version(last_version), give_up).await

@@ -108,7 +108,7 @@ impl Member {
     fn without(&self, name: &NodeName, state: &ClusterState) -> String {
         if (self.is_wiped)(name) {
             return format!(
-                "its data directory was wiped; to give it its name back: kvstore node renew {name}"
+                "its data directory was wiped; to let it rejoin, run: kvstore node renew {name}"
             );
         }
         let is_stuck = |shard: &Shard| {
@@ -117,9 +117,9 @@ impl Member {
             voters.clone().any(|voter| voter == name) && 2 * up <= voters.count()
         };
         match state.numbered().filter(|(_, shard)| is_stuck(shard)).count() {
-            0 => "its shards go on without it".to_owned(),
-            1 => "1 shard has no majority: it refuses writes and reads".to_owned(),
-            stuck => format!("{stuck} shards have no majority: they refuse writes and reads"),
+            0 => "its shards remain available".to_owned(),
+            1 => "1 shard has no majority: it rejects writes and reads".to_owned(),
+            stuck => format!("{stuck} shards have no majority: they reject writes and reads"),
         }
     }
 
@@ -189,7 +189,7 @@ impl Member {
                 match state.numbered().filter(|it| it.1.renews(name)).count() {
                     0 => ("up", String::new()),
                     renewed => {
-                        ("up", format!("{renewed} replicas get their data from other nodes"))
+                        ("up", format!("{renewed} replicas are being rebuilt from other nodes"))
                     }
                 }
             }
@@ -197,7 +197,7 @@ impl Member {
             NodeLifecycle::Draining => ("draining", format!("{moving} replicas have yet to leave")),
             NodeLifecycle::Leaving => ("leaving", format!("{moving} replicas have yet to leave")),
             NodeLifecycle::Lost => {
-                ("lost", format!("{moving} replicas are made anew on other nodes"))
+                ("lost", format!("{moving} replicas are being rebuilt on other nodes"))
             }
         };
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -308,7 +308,7 @@ impl ClusterAdmin for Member {
         let Some(route) = id.and_then(|id| node.route(id)).cloned() else {
             let count = state.serving().count();
             return refused(format!(
-                "there is no {shard}; this cluster has {count} shards, from 0"
+                "there is no {shard}; this cluster has {count} shards, numbered from 0"
             ));
         };
         async move { route.move_leader(&to).await }.boxed()
@@ -337,12 +337,12 @@ impl ClusterAdmin for Member {
             // There may be too few other nodes to take over its replicas.
             if let Err(TransitionError(why)) = (*state).clone().remove(&name) {
                 return refused(format!(
-                    "{why}. If only the data of {name} is lost, start it with an empty data directory, and give it its name back: kvstore node renew {name}"
+                    "{why}. If only the data of {name} is lost, start it with an empty data directory and run: kvstore node renew {name}"
                 ));
             }
             if !force {
                 return refused(format!(
-                    "node {name} cannot be reached, so that nothing can be copied from it; start it, or, when it is lost for good, remove it with --force: the other nodes make its replicas anew"
+                    "node {name} cannot be reached, so its data cannot be copied; start it, or, if it is permanently lost, remove it with --force to rebuild its replicas from the other nodes"
                 ));
             }
         }
@@ -414,7 +414,7 @@ impl ClusterAdmin for Member {
             return Err(version_unknown());
         }
         let message = format!(
-            "{} need version {} of the cluster; kvstore cluster upgrade tells which nodes have an older program",
+            "{} need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
             feature.name(),
             feature.since()
         );
@@ -528,7 +528,7 @@ fn being_split() -> ShardChange {
 }
 
 fn not_met() -> Error {
-    let message = "this node has not met its cluster yet";
+    let message = "this node has not joined its cluster yet";
     Error::new(Reason::NotServing, message)
 }
 

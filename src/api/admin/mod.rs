@@ -165,7 +165,7 @@ impl AdminApi {
         name: Option<String>,
     ) -> Result<CreateBackupResponse> {
         let Some(directory) = &self.operations.backups else {
-            let message = "backups are switched off; set kvstore.backup.dir to the directory that they go into";
+            let message = "backups are disabled; set kvstore.backup.dir to the backup directory";
             return Err(Error::new(Reason::FailedPrecondition, message));
         };
         let users = self.cluster().users()?;

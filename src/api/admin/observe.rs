@@ -75,7 +75,7 @@ impl PeerNodes for Arc<OnceLock<Arc<Node>>> {
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
         let Some(here) = self.get() else {
-            return Box::pin(ready(Err("this node has not met its cluster yet".to_owned())));
+            return Box::pin(ready(Err("this node has not joined its cluster yet".to_owned())));
         };
         match here.meta().route().ask(node, question, limit) {
             Ok(asked) => Box::pin(async move { asked.await.map_err(|why| why.to_string()) }),
@@ -195,9 +195,9 @@ impl LocalObservation {
 /// Decodes a peer's response.
 fn decode(answer: &Bytes) -> Result<ObserveResponse, String> {
     let Some((&KIND, message)) = answer.split_first() else {
-        return Err("its program is older, and does not know the question".to_owned());
+        return Err("it runs an older release that does not support this request".to_owned());
     };
-    ObserveResponse::decode(message).map_err(|error| format!("its answer is malformed: {error}"))
+    ObserveResponse::decode(message).map_err(|error| format!("its response is malformed: {error}"))
 }
 
 /// Merges the responses of all nodes. Identical alarms are combined into one.

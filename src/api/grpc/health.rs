@@ -69,7 +69,7 @@ impl health_server::Health for HealthService {
         let service = request.into_inner().service;
         if !NAMES.contains(&service.as_str()) {
             let names = NAMES[1..].join(", ");
-            let message = format!("there is no such service; ask about {names}, or no name");
+            let message = format!("there is no such service; use one of {names}, or an empty name");
             return Err(Status::not_found(message));
         }
         Ok(Response::new(answer(in_words_of_grpc(self.health.readiness()))))

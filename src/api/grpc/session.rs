@@ -169,7 +169,7 @@ impl Session {
         }
         let error = Error::new(
             Reason::NotServing,
-            "the node is stopping; operations without an answer were not started",
+            "the node is stopping; operations without a response were not started",
         );
         self.end = Some(EndReason::Failed(status::to_tonic(&error)));
         true

@@ -20,7 +20,7 @@ impl Api {
         let first = if prefix.is_empty() { &start_key } else { &prefix };
         self.observed(Op::DeleteRange, Subject::of(first), async {
             if !all && [&start_key, &end_key, &prefix].into_iter().all(String::is_empty) {
-                let message = "no bound is set, and that would remove every key; set prefix, start_key or end_key, or all if that is meant";
+                let message = "no bound is set, which would delete every key; set prefix, start_key or end_key, or set all to confirm";
                 return Err(Error::new(Reason::InvalidRequest, message).with("field", "all"));
             }
             let query = self.query(&start_key, &end_key, Some(&prefix), false, true)?;

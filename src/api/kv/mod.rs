@@ -382,7 +382,7 @@ impl Api {
             let mut begun = if is_first { query } else { query.resume(&page_token)? };
             let wants_snapshot = validate::is_snapshot(consistency);
             if wants_snapshot && !is_first && begun.snapshot().is_none() {
-                let message = "page_token belongs to a range without SNAPSHOT; begin again";
+                let message = "page_token belongs to a range without SNAPSHOT; restart from the first page";
                 return Err(Error::new(Reason::InvalidPageToken, message));
             }
             let router = self.router(allow(&call.caller, Permission::ReadRange(begun.range()))?);

@@ -104,7 +104,7 @@ impl State {
         if self.api.0.stopping.is_cancelled() {
             return Err(Error::new(
                 Reason::NotServing,
-                "the node is stopping; continue the scan at another one",
+                "the node is stopping; continue the scan at another node",
             ));
         }
         let deadline = self.deadline.unwrap_or_else(|| Instant::now() + STEP_DEADLINE);

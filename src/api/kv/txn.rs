@@ -240,7 +240,7 @@ fn answer(outcome: TxnOutcome, gets: Gets, limits: &RequestLimits) -> Result<Txn
 fn obstacle(why: OperationError, limits: &RequestLimits) -> Error {
     let message = match why {
         OperationError::NoInteger => {
-            "the value is no JSON integer of 64 bits, so nothing can be added; nothing was changed"
+            "cannot add to the value, because it is not a 64-bit JSON integer; nothing was changed"
         }
         OperationError::Overflow => "the sum does not fit into 64 bits; nothing was changed",
         OperationError::TooLarge => {

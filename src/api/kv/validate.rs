@@ -83,7 +83,7 @@ fn value_size(bytes: usize, limits: &RequestLimits) -> Result<()> {
 }
 
 /// A hint appended to invalid JSON errors, for clients that meant to send a plain document.
-const POINTER: &str = "; a value is JSON text in a string, documents as they are go to ";
+const POINTER: &str = "; a value must be JSON text in a string; send plain documents to ";
 
 /// Rewords an error for the document endpoint, removing the hint that points to that endpoint.
 pub(in crate::api) fn of_document(error: Error) -> Error {
@@ -167,7 +167,7 @@ pub(in crate::api) fn freshness(consistency: i32, limits: &RequestLimits) -> Res
         Ok(Consistency::Lease) if limits.leases => Ok(Freshness::Lease),
         Ok(Consistency::Lease) => Err(Error::new(
             Reason::InvalidConsistency,
-            "consistency LEASE is not switched on (kvstore.raft.leases); use LINEARIZABLE or STALE",
+            "consistency LEASE is not enabled (kvstore.raft.leases); use LINEARIZABLE or STALE",
         )),
         Err(_) => Err(Error::new(
             Reason::InvalidConsistency,
@@ -257,7 +257,7 @@ pub(in crate::api) fn node(field: &'static str, name: String) -> Result<NodeName
         return Ok(NodeName(name));
     }
     let message = format!(
-        "{field} is {name:?}; a node has a name of 1 to 64 characters of A-Z a-z 0-9 . _ -"
+        "{field} is {name:?}; a node name must be 1 to 64 characters of A-Z a-z 0-9 . _ -"
     );
     Err(Error::new(Reason::InvalidRequest, message).with("field", field))
 }
@@ -277,7 +277,7 @@ pub(in crate::api) fn address(address: String) -> Result<String> {
 pub(in crate::api) fn exchange(request: ReplaceNodeRequest) -> Result<(NodeName, NodeName)> {
     let (leaving, by) = (node("id", request.id)?, node("by", request.by)?);
     if leaving == by {
-        let message = format!("{by} cannot take its own place; name another node in by");
+        let message = format!("{by} cannot replace itself; set `by` to a different node");
         return Err(Error::new(Reason::InvalidRequest, message).with("field", "by"));
     }
     Ok((leaving, by))
@@ -295,7 +295,7 @@ pub(in crate::api) fn settings_change(
         _ => Ok(()),
     };
     if change == UpdateClusterSettingsRequest::default() {
-        let message = "nothing is to be changed; set replication_factor, replace_after_seconds, moves_max, upgrade_by_hand or backups";
+        let message = "no setting was given; set replication_factor, replace_after_seconds, moves_max, upgrade_by_hand or backups";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     within("replication_factor", change.replication_factor, config::REPLICATION_FACTOR_MAX)?;

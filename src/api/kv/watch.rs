@@ -98,7 +98,7 @@ impl Api {
             (token, false) => Start::Token(token),
             (_, true) => {
                 let message =
-                    "state and token exclude each other: a token goes on behind the state";
+                    "state and token are mutually exclusive: a token resumes after the initial state";
                 return Err(Error::new(Reason::InvalidRequest, message));
             }
         };
@@ -134,7 +134,7 @@ impl Api {
             loop {
                 let message = self.next(&mut watcher, Some(until), &mut caller, &filter).await?;
                 if message.reset {
-                    let message = "the changes behind the token are not kept any more; read the keys again, behind a new token";
+                    let message = "the changes after the token are no longer retained; get a new token, then read the keys again";
                     return Err(Error::new(Reason::TokenExpired, message));
                 }
                 if let Some(token) = message.token {
@@ -173,7 +173,7 @@ impl Api {
         let permit = Arc::clone(&self.0.watchers).try_acquire_owned().map_err(|_| {
             let max = self.0.limits.watchers;
             let message =
-                format!("{max} callers wait for changes already (kvstore.limits.watchers)");
+                format!("the limit of {max} watchers is reached (kvstore.limits.watchers)");
             Error::overloaded(message, RETRY_AFTER).with("limit", "kvstore.limits.watchers")
         })?;
         let place = WatchPermit { _permit: permit, _counted: self.0.metrics.held.watcher() };
@@ -220,7 +220,7 @@ impl State {
                 return Ok(response);
             }
             if self.until.is_some_and(|until| Instant::now() >= until) {
-                let message = "the deadline of the watch has passed; go on behind the last token";
+                let message = "the deadline of the watch has passed; resume from the last token";
                 return Err(Error::new(Reason::DeadlineExceeded, message));
             }
             let Self { api, watcher, until, caller, filter, .. } = self;
@@ -239,7 +239,7 @@ fn allowed(caller: &Caller, filter: &Filter) -> Result<Grant> {
 }
 
 fn stopping() -> Error {
-    let message = "the node is stopping; go on at another one, behind the last token";
+    let message = "the node is stopping; resume from the last token at another node";
     Error::new(Reason::NotServing, message)
 }
 

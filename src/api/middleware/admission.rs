@@ -91,7 +91,7 @@ impl InFlight {
         let max = self.requests_max;
         Err(overloaded(
             "kvstore.limits.in-flight-requests",
-            format!("{max} requests are being worked on"),
+            format!("{max} requests are already in flight"),
             max,
             "requests",
         ))
@@ -121,7 +121,7 @@ impl AdmissionPermit {
             return Ok(());
         }
         let what =
-            format!("requests of {before} bytes are being worked on, at most {max} are allowed");
+            format!("{before} bytes of requests are already in flight, at most {max} are allowed");
         Err(overloaded("kvstore.limits.in-flight-size", what, max, "bytes"))
     }
 }

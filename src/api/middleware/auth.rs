@@ -134,7 +134,7 @@ fn admit(
         RequiredRole::Admin => allow(caller, Permission::Admin).map(drop)?,
         RequiredRole::Peers if !connection.is_guarded => return Ok(None),
         RequiredRole::Peers => {
-            let message = "nodes talk to each other on connections of their own; no credential opens this service to others";
+            let message = "this service is available only on node-to-node connections, regardless of the credential";
             return Err(Error::new(Reason::NotAllowed, message));
         }
     }

@@ -63,7 +63,7 @@ impl OriginPolicy {
             && !self.is_own(host)
         {
             let message = format!(
-                "a browser asks for {host:?}, which is not known as a name of this node; list the name in kvstore.cors.hosts"
+                "the browser requested the host {host:?}, which is not a known name of this node; add it to kvstore.cors.hosts"
             );
             return Err(Error::new(Reason::CrossOrigin, message).with("host", host));
         }
@@ -82,7 +82,7 @@ impl OriginPolicy {
         }
         let origin = origin.unwrap_or("another site");
         let message = format!(
-            "a page of {origin} may not change anything here; it was not applied; list the page's origin in kvstore.cors.origins"
+            "a cross-origin write from {origin} is not allowed; it was not applied; add the origin to kvstore.cors.origins"
         );
         Err(Error::new(Reason::CrossOrigin, message).with("origin", origin))
     }

@@ -84,7 +84,7 @@ where
         self.in_flight.add_unfinished();
         let error = Error::new(
             Reason::NotServing,
-            "the node is stopping and the rest of the request did not come; it was not applied",
+            "the node is stopping and the rest of the request did not arrive; it was not applied",
         );
         Poll::Ready(Some(Err(BodyRejection::new(error).into())))
     }
@@ -117,7 +117,7 @@ impl<B> Operations<B> {
         self.leaving.as_mut().poll(context).map(|()| {
             BodyRejection::new(Error::new(
                 Reason::NotServing,
-                "the connection has reached kvstore.http2.connection-age; operations without an answer were not started",
+                "the connection has reached kvstore.http2.connection-age; operations without a response were not started",
             ))
         })
     }

@@ -307,7 +307,7 @@ mod tests {
         let service = TraceLayer(tracer).layer(service_fn(fail));
         let request = request("/kvstore.v1.KvService/Scan", &[("traceparent", PARENT)]);
         let Ok(answer) = service.oneshot(request).await;
-        assert!(queue.try_recv().is_err(), "the stream goes on");
+        assert!(queue.try_recv().is_err(), "the stream is still open");
         let error = answer.into_body().collect().await.expect_err("it fails");
         let details = tonic_types::StatusExt::get_error_details(&error);
         assert_eq!(details.request_info().expect("it is there").request_id, TRACE);

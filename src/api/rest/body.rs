@@ -174,7 +174,7 @@ fn incomplete(error: &axum::Error) -> Error {
 }
 
 fn undecodable(error: &std::io::Error) -> Error {
-    Error::new(Reason::InvalidRequest, format!("the body is not in its content encoding: {error}"))
+    Error::new(Reason::InvalidRequest, format!("the body does not match its content encoding: {error}"))
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ impl Conditions {
     pub(in crate::api) fn refusal(&self, version: u64) -> Error {
         let state = match version {
             ABSENT => "the key does not exist".to_owned(),
-            NO_VERSION => "this answer has no ETag".to_owned(),
+            NO_VERSION => "this response has no ETag".to_owned(),
             version => format!("the key has version {version}"),
         };
         let is_weak = |tags: &Tags| match tags {
@@ -82,7 +82,7 @@ impl Conditions {
         } else if self.matching.as_ref().is_some_and(is_weak) {
             format!("{state}, which If-Match names by a weak tag; leave out the W/")
         } else {
-            format!("{state}, which If-Match does not name")
+            format!("{state}, which If-Match does not list")
         };
         let error = Error::new(Reason::VersionMismatch, message);
         if version == NO_VERSION { error } else { error.with("actual", version) }
@@ -128,7 +128,7 @@ impl Tags {
         let text = String::from_utf8_lossy(&lines.join(&b","[..])).into_owned();
         Self::parse(&text).map(Some).ok_or_else(|| {
             let message = format!(
-                "{name} is {text:?}; it must be *, or versions in quotes as the ETag has them: \"7\", \"8\""
+                "{name} is {text:?}; it must be * or a list of quoted versions, as in the ETag: \"7\", \"8\""
             );
             Error::new(Reason::InvalidVersion, message).with("header", name)
         })

@@ -96,7 +96,7 @@ fn unnamed(path: &str, content: &[u8], message: &str) -> Error {
         return Error::new(Reason::InvalidRequest, message);
     }
     let is_document = !content.is_empty() && !paths::takes_post(path) && paths::is_of_keys(path);
-    let pointer = format!("; documents as they are go to {DOCUMENT_PATH}");
+    let pointer = format!("; send plain documents to {DOCUMENT_PATH}");
     let pointer = if is_document { pointer.as_str() } else { "" };
     Error::new(Reason::UnknownField, format!("{message}{pointer}"))
 }
@@ -144,7 +144,7 @@ fn in_body(path: &str, content: &[u8]) -> Option<Error> {
             let kind = if error.is_data() { "not a JSON object" } else { "not JSON" };
             let mut message = format!("the body is {kind}: {error}");
             if paths::is_of_keys(path) {
-                message.push_str("; documents as they are go to ");
+                message.push_str("; send plain documents to ");
                 message.push_str(DOCUMENT_PATH);
             }
             return Some(Error::new(Reason::InvalidJson, message));
@@ -161,7 +161,7 @@ fn in_body(path: &str, content: &[u8]) -> Option<Error> {
         if path == BATCH_PATH || name == "value" {
             if !is_string {
                 let message = format!(
-                    "{name:?} is not a string; a value is JSON text in a string, documents as they are go to {DOCUMENT_PATH}"
+                    "{name:?} is not a string; a value must be JSON text in a string; send plain documents to {DOCUMENT_PATH}"
                 );
                 return Some(Error::new(Reason::InvalidJson, message).with("field", name));
             }
@@ -282,7 +282,7 @@ fn same_key(path: &str, query: &str, content: &[u8]) -> Result<()> {
     if path.rsplit('/').next().and_then(paths::decode).as_deref() == Some(named.as_str()) {
         return Ok(());
     }
-    let message = "the request names another key than its path; leave it out beside the path";
+    let message = "the key in the request differs from the key in the path; give the key only in the path";
     Err(Error::new(Reason::InvalidKey, message).with("field", "key"))
 }
 

@@ -68,7 +68,7 @@ impl Api {
             self.get(GetRequest { key, consistency: parameters.consistency()? }, call).await?;
         let Some(get_response::Content::Value(text)) = found.content else {
             let message =
-                "the key holds raw bytes, which are no document; read it at /api/v1/kv/{key}";
+                "the key holds raw bytes, not a JSON document; read it at /api/v1/kv/{key}";
             return Err(Error::new(Reason::InvalidValue, message));
         };
         let mut response = json_answer(StatusCode::OK, text.into_bytes());
@@ -116,7 +116,7 @@ impl Parameters {
             let Some(&name) = allowed.iter().find(|known| fields::is_same_name(known, &name))
             else {
                 let message = format!(
-                    "there is no parameter {name:?} here; allowed are {}",
+                    "there is no parameter {name:?} here; the allowed parameters are {}",
                     allowed.join(", ")
                 );
                 return Err(Error::new(Reason::UnknownField, message).with("field", name));

@@ -91,7 +91,7 @@ pub(in crate::api) fn into_query<'a>(query: &'a str, content: &[u8]) -> Result<C
         }
         if text.starts_with(['{', '[']) {
             let message =
-                format!("{name:?} in the body is neither text nor number, as parameters are here");
+                format!("{name:?} in the body must be a string, number or boolean for this method");
             return Err(Error::new(Reason::InvalidRequest, message).with("field", name));
         }
         if !whole.is_empty() {

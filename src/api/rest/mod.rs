@@ -188,7 +188,7 @@ impl Rest {
             return Ok(self.require(asked, &fields::with_version(&asked.query, version)).await);
         }
         if asked.field("requestId").is_some() {
-            let message = "with a requestId the condition names one version, so that a repeat is the same write: \
+            let message = "with a requestId the condition must name exactly one version, so that a retry is the same write: \
                            one tag in If-Match, If-None-Match: *, or ifVersion";
             return Err(Error::new(Reason::InvalidRequest, message).with("field", "requestId"));
         }
@@ -206,7 +206,7 @@ impl Rest {
                 return Ok(precondition_failed(&conditions.refusal(version)));
             }
         }
-        let message = "others change the key faster than its condition can be checked; the write was not applied";
+        let message = "concurrent writes change the key faster than the condition can be checked; the write was not applied";
         Err(Error::overloaded(message, RETRY_AFTER))
     }
 
@@ -306,7 +306,7 @@ fn not_allowed(path: &str) -> Response<Body> {
     let allowed = paths::allowed_methods(path);
     let error = Error::new(
         Reason::MethodNotAllowed,
-        format!("this path does not take this method; it takes {allowed}"),
+        format!("this path does not support this method; use {allowed}"),
     );
     let mut response = error_answer(&error);
     if let Ok(allowed) = HeaderValue::from_str(&allowed) {

@@ -182,7 +182,7 @@ fn decode_key(encoded: &str) -> Result<Cow<'_, str>> {
     if encoded.is_empty() {
         return Err(Error::new(
             Reason::InvalidKey,
-            "the path ends where the key should stand; a key has at least 1 byte",
+            "the path has no key; a key must have at least 1 byte",
         ));
     }
     decode(encoded).ok_or_else(|| {

@@ -1,5 +1,5 @@
-//! Serves the paths of the annotations in `proto/` with the router that is generated from them, and
-//! adds what that router leaves open.
+//! gRPC-to-REST transcoding. Serves the routes annotated in `proto/` with the generated router, and
+//! adds what that router lacks: precise errors, input normalization, ETags and server-sent events.
 
 use std::borrow::Cow;
 use std::pin::Pin;
@@ -36,8 +36,8 @@ use crate::proto::v1::{
     WatchRequest, WatchResponse,
 };
 
-/// Serves the annotated paths to one caller. The generated router hands over no more of a request
-/// than its headers, which a caller may forge.
+/// Serves the annotated routes for one caller. The caller is stored here because the generated
+/// router passes only the request headers to handlers, and a client can forge those.
 pub(in crate::api) struct TranscodingService {
     api: Api,
     router: Transcoder<Handlers, Handlers>,
@@ -50,7 +50,7 @@ impl TranscodingService {
         Self { api, router }
     }
 
-    /// Serves a path of the annotations; `None` when it does not take the method.
+    /// Serves an annotated route. Returns `None` if the route does not support the method.
     pub(in crate::api) async fn serve(
         &self,
         method: &Method,
@@ -76,8 +76,8 @@ impl TranscodingService {
                 Some(TranscodeResponse::Unary(unary)) => unary,
                 Some(TranscodeResponse::Streaming(streaming)) => {
                     let (content_type, _, frames) = streaming.into_parts();
-                    // A failure in the middle cuts the connection, so that a broken answer never
-                    // looks complete.
+                    // An error in mid-stream aborts the connection, so that a truncated response
+                    // never looks complete.
                     let frames =
                         frames.map_err(|status| std::io::Error::other(status.message().to_owned()));
                     let frames = frames.map_ok(move |frame| match form {
@@ -100,8 +100,8 @@ impl TranscodingService {
             let Some(error) = diagnose::after(unary.body(), path, &query, &content) else {
                 return Ok(Some(answered(path, unary)));
             };
-            // The generated reader refused before any work was done. It may have failed on a form
-            // that proto3 JSON allows.
+            // The generated parser rejected the request before any work was done. It may have
+            // failed on a valid proto3 JSON form, so retry once with normalized input.
             let plain_query = fields::plain_query(&query);
             let plain_body = fields::plain_body(&content).filter(|_| !diagnose::is_map(path));
             if is_plain
@@ -117,7 +117,7 @@ impl TranscodingService {
     }
 }
 
-/// Adapts the answer of the generated router to this API.
+/// Converts a response of the generated router to this API's format.
 fn answered(path: &str, mut unary: HttpResponse) -> Response<Body> {
     let (status, headers) = (unary.status(), std::mem::take(unary.headers_mut()));
     let body = unary.into_body();
@@ -127,7 +127,7 @@ fn answered(path: &str, mut unary: HttpResponse) -> Response<Body> {
     response
 }
 
-/// The operations as the generated router calls them, for one caller.
+/// The handlers that the generated router calls, bound to one caller.
 #[derive(Clone)]
 struct Handlers(Api, Caller);
 
@@ -150,8 +150,8 @@ impl KvService for Handlers {
     async fn get(&self, request: GetRequest, context: &mut Context) -> Result<GetResponse, Status> {
         let call = self.call(context);
         let found = self.0.get(request, call).await.map_err(refuse)?;
-        // The answer for a key that expires contains the seconds that are left, so it changes every
-        // second and gets no tag.
+        // The response for a key with a TTL contains the remaining seconds. It changes every
+        // second, so it gets no ETag.
         if found.ttl.is_none() {
             context.insert_response_header(header::ETAG, entity_tag(found.version));
         }

@@ -1,4 +1,4 @@
-//! Tests calls that meet the moment at which the node leaves its cluster or stops.
+//! Tests calls that race with the node stopping or leaving its cluster.
 
 use super::*;
 use crate::api::call::Call;

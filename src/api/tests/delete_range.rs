@@ -1,4 +1,4 @@
-//! Tests of deletes of ranges over gRPC and REST, on a node with several shards.
+//! Tests `DeleteRange` over gRPC and REST, on a node with several shards.
 
 use super::*;
 use crate::proto::v1::{DeleteRangeRequest, RangeRequest};
@@ -21,7 +21,7 @@ async fn keys(bench: &Bench) -> Vec<String> {
     page.items.into_iter().map(|item| item.key).collect()
 }
 
-/// Sends a request to the path. Returns the status and the body.
+/// Posts a delete-range request. Returns the status and the body.
 async fn post(bench: &Bench, query: &str, body: &str) -> (StatusCode, Value) {
     let request = Request::post(format!("/api/v1/delete-range{query}"));
     let request = request.body(Body::from(body.to_owned())).expect("a request");
@@ -31,7 +31,7 @@ async fn post(bench: &Bench, query: &str, body: &str) -> (StatusCode, Value) {
 }
 
 #[tokio::test]
-async fn exactly_the_keys_of_the_range_go() {
+async fn deletes_exactly_the_keys_in_the_range() {
     let names = ["a", "b/1", "b/2", "b/3", "c"].map(str::to_owned);
     let bench = with_keys(names).await;
     let deleted = async |range: DeleteRangeRequest| {
@@ -69,7 +69,7 @@ async fn request_that_may_be_a_mistake_removes_nothing() {
     }
     let refused = bench.kv().delete_range(range("", "", "")).await.expect_err("no bound is set");
     assert_eq!(refused.code(), Code::InvalidArgument);
-    assert!(refused.message().contains("or all if that is meant"), "{}", refused.message());
+    assert!(refused.message().contains("or set all to confirm"), "{}", refused.message());
     let (status, headers, _) = bench.rest(Method::GET, "/api/v1/delete-range", None).await;
     assert_eq!(
         (status, &headers["allow"]),

@@ -1,8 +1,8 @@
-//! One table of who may do what: every method and path, for ten callers, over gRPC, gRPC-Web, REST
-//! and sessions.
+//! The authorization matrix: tests every method and path with ten kinds of caller, over gRPC,
+//! gRPC-Web, REST and sessions.
 //!
-//! A method or path without a row fails the test. A new one needs `admin` until the gate and this
-//! table say otherwise.
+//! A method or path without a row fails the test. A new method or path requires `admin` until the
+//! authentication middleware and this table are updated.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -28,25 +28,25 @@ use crate::proto::v1::{
 use crate::proto::{DESCRIPTORS, OPENAPI};
 use crate::util::time::Timestamp;
 
-/// The callers, with the letter that stands for each in the rows. Small letters never get in but
-/// where nothing is needed.
+/// The callers, each identified by a letter in the tables. Lowercase callers are unauthenticated,
+/// so they can at most access open paths.
 ///
 /// | letter | caller | letter | caller |
 /// |---|---|---|---|
-/// | n | without a credential | P | reader and writer of another prefix |
-/// | w | with an unknown token | R | reader of the prefix |
-/// | e | with a token that has ended | W | writer of the prefix |
-/// | d | disabled | O | observer |
-/// | c | with a node's certificate | A | admin |
+/// | n | no credential | P | reader and writer of another prefix |
+/// | w | unknown token | R | reader of the prefix |
+/// | e | expired token | W | writer of the prefix |
+/// | d | disabled user | O | observer |
+/// | c | node certificate | A | admin |
 const CALLERS: &str = "nwedcPROWA";
 
-/// Everybody who shows no wrong credential.
+/// All callers that do not present an invalid credential.
 const OPEN: &str = "ncPROWA";
 
-/// Every user.
+/// All authenticated users.
 const KNOWN: &str = "PROWA";
 
-/// The callers who may use a method. Operations name a key of the prefix.
+/// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
 const METHODS: [(&str, &str); 59] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
@@ -112,7 +112,7 @@ const METHODS: [(&str, &str); 59] = [
 /// A transaction that writes a key of the prefix.
 const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operations": [{"delete": {"key": "a/1"}}]}"#;
 
-/// The callers who may use a path, with the request that names a key of the prefix.
+/// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
 const PATHS: [(&str, &str, &str, &str, &str); 48] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
@@ -166,25 +166,25 @@ const PATHS: [(&str, &str, &str, &str, &str); 48] = [
 
 /// A caller's secret and certificate.
 #[derive(Clone)]
-struct Shows {
+struct Credentials {
     secret: Option<String>,
     connection: Arc<Connection>,
 }
 
-/// A node with users, behind its gate.
+/// A node with users and authentication enabled.
 struct Guarded {
     bench: Bench,
-    callers: HashMap<char, Shows>,
+    callers: HashMap<char, Credentials>,
 }
 
 /// A connection of one caller to the node.
 #[derive(Clone)]
-struct Door {
+struct CallerChannel {
     service: AuthService<Routes>,
-    shows: Shows,
+    shows: Credentials,
 }
 
-impl Service<Request<tonic::body::Body>> for Door {
+impl Service<Request<tonic::body::Body>> for CallerChannel {
     type Response = Response<tonic::body::Body>;
     type Error = Infallible;
     type Future = futures::future::BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -222,7 +222,7 @@ fn connection(certificate: Option<&str>) -> Arc<Connection> {
     })
 }
 
-/// The document of the table, with the token of each caller.
+/// Returns the access document for the matrix, and each caller's token.
 fn document() -> (Document, HashMap<char, String>) {
     let mut document = Document::default();
     let below = |prefix: &str| vec![prefix.to_owned()];
@@ -262,7 +262,7 @@ impl Guarded {
         *bench.cluster.users.lock() = Arc::new(document);
         tokens.insert('w', make_token([99; 32]));
         let node = |letter| (letter == 'c').then_some("URI:kvstore:node:n1");
-        let shows = |letter| Shows {
+        let shows = |letter| Credentials {
             secret: tokens.get(&letter).cloned(),
             connection: connection(node(letter)),
         };
@@ -270,21 +270,21 @@ impl Guarded {
         Self { bench, callers }
     }
 
-    fn door_of(&self, shows: Shows) -> Door {
+    fn channel_with(&self, shows: Credentials) -> CallerChannel {
         let audit = Arc::new(Audit::new("n1".to_owned()));
         let gate = AuthLayer::new(Arc::clone(&self.bench.cluster.access), audit);
-        Door { service: gate.layer(Routes::from(self.bench.http.clone()).prepare()), shows }
+        CallerChannel { service: gate.layer(Routes::from(self.bench.http.clone()).prepare()), shows }
     }
 
-    fn door(&self, letter: char) -> Door {
-        self.door_of(self.callers[&letter].clone())
+    fn channel_for(&self, letter: char) -> CallerChannel {
+        self.channel_with(self.callers[&letter].clone())
     }
 
-    /// Asks as each caller, and compares those who get in with `allowed`.
+    /// Sends the request as each caller, and checks that exactly those in `allowed` are accepted.
     async fn check(&self, what: &str, allowed: &str, request: impl Fn() -> Request<String>) {
         for letter in CALLERS.chars() {
             let request = request().map(tonic::body::Body::new);
-            let answer = self.door(letter).call(request).await.expect("it always answers");
+            let answer = self.channel_for(letter).call(request).await.expect("it always answers");
             let refusal = refusal(answer).await;
             let expected = if allowed.contains(letter) {
                 None
@@ -300,7 +300,7 @@ impl Guarded {
     }
 }
 
-/// The reason of the gate or an operation why a caller may not, if that is the answer.
+/// Returns the error reason if the response is an authentication or authorization failure.
 async fn refusal(answer: Response<tonic::body::Body>) -> Option<&'static str> {
     // METHOD_NOT_ALLOWED is another reason.
     let find = |bytes: &[u8]| {
@@ -318,7 +318,7 @@ async fn refusal(answer: Response<tonic::body::Body>) -> Option<&'static str> {
         .is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
     {
         let body = answer.into_body().collect().await.expect("a body").to_bytes();
-        // Metrics name reasons, too.
+        // The metrics output also contains reason names.
         let reason = find(&body).filter(|_| status.is_client_error());
         let expected = match reason {
             Some("NOT_ALLOWED") => StatusCode::FORBIDDEN,
@@ -328,7 +328,7 @@ async fn refusal(answer: Response<tonic::body::Body>) -> Option<&'static str> {
         assert_eq!(status, expected);
         return reason;
     }
-    // The first piece of a refusal in gRPC-Web is its end. Streams that stay open have none.
+    // The first frame of a gRPC-Web error holds the trailers. Streams that stay open send no frame.
     let mut body = answer.into_body();
     let piece = tokio::time::timeout(Duration::from_millis(20), body.frame()).await.ok()??;
     let data = piece.expect("a piece").into_data().unwrap_or_default();
@@ -360,7 +360,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
     ]
 }
 
-/// The message of an operation that names a key of the prefix. Others get an empty one.
+/// Encodes a request for a key in the prefix. Methods without keys get an empty message.
 fn message(method: &str) -> Vec<u8> {
     let name = method.rsplit('/').next().unwrap_or_default();
     let message =
@@ -376,11 +376,11 @@ fn message(method: &str) -> Vec<u8> {
             },
         );
     let scan = ScanRequest { prefix: Some("a/".to_owned()), ..ScanRequest::default() };
-    // A token that is none ends the call at once, for those who may watch.
+    // An invalid token ends the call immediately for callers that may watch.
     let (prefixes, token) = (vec!["a/".to_owned()], "x".to_owned());
     let watch = WatchRequest { prefixes, token, ..WatchRequest::default() };
     message.unwrap_or_else(|| match name {
-        // The fields that are set have the same numbers.
+        // Both messages use the same field numbers for the fields that are set.
         "Scan" | "DeleteRange" => scan.encode_to_vec(),
         "Watch" | "Poll" => watch.encode_to_vec(),
         _ => Vec::new(),
@@ -413,14 +413,14 @@ fn served() -> Vec<String> {
 }
 
 #[tokio::test]
-async fn every_method_is_for_those_in_its_row() {
+async fn every_method_allows_exactly_the_callers_in_its_row() {
     let node = Guarded::new();
     for path in served() {
         assert!(METHODS.iter().any(|(method, _)| *method == path), "{path} has no row");
     }
     for (method, allowed) in METHODS {
         for content_type in ["application/grpc", "application/grpc-web+proto"] {
-            // Peers have no messages over gRPC-Web, nor do two-way streams.
+            // gRPC-Web carries neither peer messages nor bidirectional streams.
             node.check(&format!("{method} as {content_type}"), allowed, || {
                 Request::post(format!("http://node{method}"))
                     .version(::http::Version::HTTP_2)
@@ -435,7 +435,7 @@ async fn every_method_is_for_those_in_its_row() {
 }
 
 #[tokio::test]
-async fn every_path_is_for_those_in_its_row() {
+async fn every_path_allows_exactly_the_callers_in_its_row() {
     let node = Guarded::new();
     let described: Value = serde_json::from_str(OPENAPI).expect("JSON");
     for (path, methods) in described["paths"].as_object().expect("paths") {
@@ -458,19 +458,19 @@ async fn every_path_is_for_those_in_its_row() {
 }
 
 #[tokio::test]
-async fn session_answers_each_operation_by_its_own_right() {
+async fn session_authorizes_each_operation_separately() {
     let node = Guarded::new();
     for letter in KNOWN.chars() {
         let requests: Vec<_> = (0..)
             .zip(operations())
             .map(|(id, (_, operation))| SessionRequest { id, operation: Some(operation) })
             .collect();
-        let mut client = KvServiceClient::new(node.door(letter));
+        let mut client = KvServiceClient::new(node.channel_for(letter));
         let answers = client.session(futures::stream::iter(requests)).await.expect("known");
         let answers: Vec<_> = answers.into_inner().collect().await;
         assert_eq!(answers.len(), operations().len(), "a refusal does not end the stream");
         for answer in answers {
-            let answer = answer.expect("the stream goes on");
+            let answer = answer.expect("the stream stays open");
             let (name, _) = operations()[usize::try_from(answer.id).expect("small")];
             let method = format!("/kvstore.v1.KvService/{name}");
             let (_, allowed) = METHODS.iter().find(|row| row.0 == method).expect("a row");
@@ -481,16 +481,16 @@ async fn session_answers_each_operation_by_its_own_right() {
 }
 
 #[tokio::test]
-async fn range_goes_only_if_all_of_it_may_be_written() {
+async fn delete_range_requires_write_permission_on_the_entire_range() {
     let node = Guarded::new();
-    let mut admin = KvServiceClient::new(node.door('A'));
+    let mut admin = KvServiceClient::new(node.channel_for('A'));
     for key in ["a/1", "a/2", "b/1"] {
         admin.put(put(key)).await.expect("stored");
     }
     let delete = async |letter, start: &str, end: &str| {
         let (start_key, end_key) = (start.to_owned(), end.to_owned());
         let range = DeleteRangeRequest { start_key, end_key, all: true, ..Default::default() };
-        KvServiceClient::new(node.door(letter)).delete_range(range).await
+        KvServiceClient::new(node.channel_for(letter)).delete_range(range).await
     };
     for (start, end) in [("", ""), ("a/", ""), ("a/", "a1"), ("a", "a/2")] {
         let refused = delete('W', start, end).await.expect_err("there are other keys");
@@ -504,14 +504,14 @@ async fn range_goes_only_if_all_of_it_may_be_written() {
 #[tokio::test]
 async fn page_token_gives_no_rights() {
     let node = Guarded::new();
-    let mut admin = KvServiceClient::new(node.door('A'));
+    let mut admin = KvServiceClient::new(node.channel_for('A'));
     for key in ["a/1", "a/2", "b/1", "b/2"] {
         admin.put(put(key)).await.expect("stored");
     }
     let all = RangeRequest { limit: Some(3), ..RangeRequest::default() };
     let page = admin.range(all.clone()).await.expect("an admin").into_inner();
     let page_token = page.next_page_token;
-    let mut other = KvServiceClient::new(node.door('P'));
+    let mut other = KvServiceClient::new(node.channel_for('P'));
     let resumed = RangeRequest { page_token, ..all };
     let refused = other.range(resumed).await.expect_err("the range goes beyond the prefix");
     assert_eq!(refused.code(), Code::PermissionDenied);
@@ -522,11 +522,11 @@ async fn page_token_gives_no_rights() {
 #[tokio::test]
 async fn revoked_token_ends_scan_and_session() {
     let node = Guarded::new();
-    let mut admin = KvServiceClient::new(node.door('A'));
+    let mut admin = KvServiceClient::new(node.channel_for('A'));
     for number in 0..3_000 {
         admin.put(put(&format!("a/{number}"))).await.expect("stored");
     }
-    let mut reader = KvServiceClient::new(node.door('R'));
+    let mut reader = KvServiceClient::new(node.channel_for('R'));
     let prefix = Some("a/".to_owned());
     let scan = reader.scan(ScanRequest { prefix, ..ScanRequest::default() }).await;
     let mut scan = scan.expect("a reader").into_inner();
@@ -537,10 +537,10 @@ async fn revoked_token_ends_scan_and_session() {
     let mut ask = async || {
         let operation = Some(Operation::Get(get("a/1")));
         sender.try_send(SessionRequest { id: 1, operation }).expect("there is room");
-        session.message().await.expect("it goes on").expect("an answer").result
+        session.message().await.expect("the stream stays open").expect("an answer").result
     };
     assert!(matches!(ask().await, Some(session_response::Result::Get(_))));
-    let mut operator = AdminServiceClient::new(node.door('A'));
+    let mut operator = AdminServiceClient::new(node.channel_for('A'));
     let revoke = admin::DeleteUserRequest { name: "user-R".to_owned(), force: false };
     assert!(operator.delete_user(revoke).await.expect("an admin").into_inner().deleted);
     match ask().await {
@@ -550,7 +550,7 @@ async fn revoked_token_ends_scan_and_session() {
     let mut items = 0;
     let end = loop {
         match scan.message().await {
-            Ok(item) => assert!(item.is_some(), "the scan ended well"),
+            Ok(item) => assert!(item.is_some(), "the scan completed despite the revocation"),
             Err(status) => break status,
         }
         items += 1;
@@ -563,7 +563,7 @@ async fn revoked_token_ends_scan_and_session() {
 async fn operator_gets_in_when_everybody_is_locked_out() {
     let node = Guarded::new();
     node.bench.cluster.access.trust(Secrets::new(["hunter2"]));
-    let mut client = AdminServiceClient::new(node.door('A'));
+    let mut client = AdminServiceClient::new(node.channel_for('A'));
     for name in ["admin", "user-A", "user-e"] {
         let delete = admin::DeleteUserRequest { name: name.to_owned(), force: true };
         if let Err(status) = client.delete_user(delete).await {
@@ -574,18 +574,18 @@ async fn operator_gets_in_when_everybody_is_locked_out() {
     let status = client.get_access(admin::GetAccessRequest {}).await.expect_err("locked out");
     assert_eq!(status.code(), Code::Unauthenticated);
     let proof = make_proof("hunter2", &[7; 32]);
-    let operator = Shows { secret: Some(proof), connection: connection(None) };
-    let mut operator = AdminServiceClient::new(node.door_of(operator));
+    let operator = Credentials { secret: Some(proof), connection: connection(None) };
+    let mut operator = AdminServiceClient::new(node.channel_with(operator));
     let who = operator.who_am_i(admin::WhoAmIRequest {}).await.expect("the operator");
     assert_eq!(who.into_inner().user, "operator");
     let roles = Some(admin::Names { names: vec!["admin".to_owned()] });
     let user = admin::SetUserRequest { name: "ada".to_owned(), roles, ..Default::default() };
     operator.set_user(user).await.expect("the operator may do everything");
-    let named = Shows { secret: None, connection: connection(Some("URI:kvstore:user:ada")) };
-    let mut ada = AdminServiceClient::new(node.door_of(named));
+    let named = Credentials { secret: None, connection: connection(Some("URI:kvstore:user:ada")) };
+    let mut ada = AdminServiceClient::new(node.channel_with(named));
     let users = ada.get_access(admin::GetAccessRequest {}).await.expect("an admin").into_inner();
     let changed = users.users.iter().find(|user| user.name == "ada").expect("she is there");
-    assert_eq!(changed.changed.as_ref().expect("told").by, "operator");
+    assert_eq!(changed.changed.as_ref().expect("recorded").by, "operator");
 }
 
 /// Collects the log of a test.
@@ -604,7 +604,7 @@ impl std::io::Write for Log {
 }
 
 #[tokio::test]
-async fn answers_and_logs_have_no_secret() {
+async fn responses_and_logs_contain_no_secrets() {
     let node = Guarded::new();
     let log = Log::default();
     let lines = log.clone();
@@ -612,28 +612,28 @@ async fn answers_and_logs_have_no_secret() {
         tracing_subscriber::fmt().with_ansi(false).with_max_level(tracing::Level::TRACE);
     let subscriber = subscriber.with_writer(move || lines.clone()).finish();
     let _guard = tracing::subscriber::set_default(subscriber);
-    let mut told = String::new();
+    let mut responses = String::new();
     for letter in CALLERS.chars() {
         for (method, _, target, body, _) in PATHS {
             let request = Request::builder().method(method).uri(target);
             let request = request.body(tonic::body::Body::new(body.to_owned())).expect("legal");
-            let answer = node.door(letter).call(request).await.expect("it always answers");
-            write!(told, "{:?}", answer.headers()).expect("memory takes it");
+            let answer = node.channel_for(letter).call(request).await.expect("it always answers");
+            write!(responses, "{:?}", answer.headers()).expect("writing to a String cannot fail");
             let body = answer.into_body().collect().await.expect("a body").to_bytes();
-            told.push_str(&String::from_utf8_lossy(&body));
+            responses.push_str(&String::from_utf8_lossy(&body));
         }
     }
-    let mut admin = AdminServiceClient::new(node.door('A'));
+    let mut admin = AdminServiceClient::new(node.channel_for('A'));
     let users = admin.get_access(admin::GetAccessRequest {}).await.expect("an admin");
-    write!(told, "{users:?}").expect("memory takes it");
+    write!(responses, "{users:?}").expect("writing to a String cannot fail");
     let who = admin.who_am_i(admin::WhoAmIRequest {}).await.expect("an admin");
-    write!(told, "{who:?}").expect("memory takes it");
+    write!(responses, "{who:?}").expect("writing to a String cannot fail");
     let log = String::from_utf8_lossy(&log.0.lock()).into_owned();
     assert!(log.contains("BAD_CREDENTIAL") && log.contains("user-P"), "refusals are logged: {log}");
     let audited = log.lines().filter(|line| line.contains("INFO audit"));
     assert!(audited.clone().count() > 2 && audited.clone().all(|line| !line.contains("a/1")));
     for secret in node.callers.values().filter_map(|shows| shows.secret.as_deref()) {
-        assert!(!told.contains(secret) && !log.contains(secret), "{secret}");
+        assert!(!responses.contains(secret) && !log.contains(secret), "{secret}");
     }
 }
 
@@ -655,12 +655,12 @@ async fn refusals_are_audited_with_id_and_hash_of_the_key() {
         let request = Request::builder().method(method).uri(target);
         let request = request.header("x-request-id", format!("id-of-{letter}"));
         let request = request.body(tonic::body::Body::new(body)).expect("legal");
-        let answer = node.door(letter).call(request).await.expect("it always answers");
+        let answer = node.channel_for(letter).call(request).await.expect("it always answers");
         assert_eq!(answer.status(), StatusCode::FORBIDDEN, "{target}");
     }
-    // Another caller, of whom nothing was logged yet.
-    let named = Shows { secret: None, connection: connection(Some("URI:kvstore:user:user-P")) };
-    let mut other = KvServiceClient::new(node.door_of(named));
+    // Use a different caller, whose denials are not rate-limited yet.
+    let named = Credentials { secret: None, connection: connection(Some("URI:kvstore:user:user-P")) };
+    let mut other = KvServiceClient::new(node.channel_with(named));
     other.batch_get(batch).await.expect_err("one of the keys has another prefix");
     let log = String::from_utf8_lossy(&log.0.lock()).into_owned();
     let hash = crate::access::hash_of_key(b"a/1");
@@ -671,13 +671,13 @@ async fn refusals_are_audited_with_id_and_hash_of_the_key() {
 }
 
 #[tokio::test]
-async fn user_beyond_its_limits_is_told_to_wait() {
+async fn user_over_its_rate_limit_is_throttled() {
     let node = Guarded::new();
-    let mut admin = AdminServiceClient::new(node.door('A'));
+    let mut admin = AdminServiceClient::new(node.channel_for('A'));
     let name = "user-R".to_owned();
     let slow = admin::SetUserRequest { name, rate: Some(2), ..Default::default() };
     admin.set_user(slow).await.expect("an admin");
-    let mut reader = KvServiceClient::new(node.door('R'));
+    let mut reader = KvServiceClient::new(node.channel_for('R'));
     let mut refused = None;
     for _ in 0..3 {
         let status = reader.get(get("a/1")).await.expect_err("there is no such key");
@@ -685,7 +685,7 @@ async fn user_beyond_its_limits_is_told_to_wait() {
     }
     let refused = refused.expect("the third call is one too many");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");
-    KvServiceClient::new(node.door('W')).put(put("a/1")).await.expect("others are not concerned");
+    KvServiceClient::new(node.channel_for('W')).put(put("a/1")).await.expect("other users are unaffected");
 }
 
 #[tokio::test]
@@ -695,10 +695,10 @@ async fn writer_learns_versions_and_no_values() {
         let request = Request::put("/api/v1/json/a/1").header(header::IF_MATCH, tag);
         request.body(tonic::body::Body::new("2".to_owned())).expect("a request")
     };
-    let mut writer = node.door('W');
+    let mut writer = node.channel_for('W');
     let absent = writer.call(put("\"7\", \"8\"")).await.expect("it always answers");
     assert_eq!(absent.status(), StatusCode::PRECONDITION_FAILED, "it may know that");
-    let mut other = node.door('P');
+    let mut other = node.channel_for('P');
     let refused = other.call(put("\"7\", \"8\"")).await.expect("it always answers");
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
 }

@@ -55,7 +55,7 @@ where
 
 /// The channel's connection is closed. The call was not sent.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("the connection has ended")]
+#[error("the connection is closed")]
 pub struct ChannelClosed;
 
 fn address(endpoint: &Endpoint, keep_alive: KeepAlive) -> Result<transport::Endpoint, String> {

@@ -62,23 +62,23 @@ impl FromStr for Endpoint {
         // Lists often contain spaces, and env files may leave quotes in the value.
         let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\''));
         if text.is_empty() {
-            return refuse("an address is empty, there may be a comma too many");
+            return refuse("an address is empty, check for an extra comma");
         }
         if text.contains(|c: char| c.is_whitespace() || c == ';') {
-            return refuse("several addresses are parted by commas");
+            return refuse("multiple addresses must be separated by commas");
         }
         let (is_secure, authority) = match text.split_once("://") {
             None => (false, text),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
-            Some((scheme, _)) => return refuse(&format!("{scheme}:// is not spoken")),
+            Some((scheme, _)) => return refuse(&format!("{scheme}:// is not supported")),
         };
         let authority = authority.strip_suffix('/').unwrap_or(authority);
         if authority.contains(['/', '?', '#']) {
-            return refuse("nothing stands after host and port");
+            return refuse("nothing is allowed after host and port");
         }
         if authority.contains('@') {
-            return refuse("a user does not stand before the host");
+            return refuse("a user name is not allowed before the host");
         }
         let Some((host, port)) = authority.rsplit_once(':').filter(|_| !authority.ends_with(']'))
         else {
@@ -87,7 +87,7 @@ impl FromStr for Endpoint {
         if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
             let is_ipv6 = host.parse::<Ipv6Addr>().is_ok() || authority.parse::<Ipv6Addr>().is_ok();
             return refuse(if is_ipv6 {
-                "an IPv6 address stands in brackets"
+                "an IPv6 address must be in brackets"
             } else {
                 "there is more than one colon"
             });
@@ -161,13 +161,13 @@ mod tests {
             ("::1:9090", "brackets"),
             ("http://a/b:1", "after host and port"),
             ("http://a:1/api", "after host and port"),
-            ("http://a:1 http://b:1", "parted by commas"),
-            ("a:1;b:1", "parted by commas"),
-            (" ", "comma too many"),
+            ("http://a:1 http://b:1", "separated by commas"),
+            ("a:1;b:1", "separated by commas"),
+            (" ", "extra comma"),
             ("a:1:2", "more than one colon"),
             ("[::1]", "port is missing"),
             ("me@a:1", "user"),
-            ("grpc://a:1", "grpc:// is not spoken"),
+            ("grpc://a:1", "grpc:// is not supported"),
         ] {
             let error = text.parse::<Endpoint>().expect_err(text);
             assert!(error.contains(why), "{text}: {error}");

@@ -131,7 +131,7 @@ impl Files {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates(CA, pem)? {
             let added = roots.add(certificate);
-            added.map_err(|error| self.unfit(CA, format!("has an unfit certificate: {error}")))?;
+            added.map_err(|error| self.unfit(CA, format!("has an unusable certificate: {error}")))?;
         }
         Ok(Some(Arc::new(roots)))
     }
@@ -145,7 +145,7 @@ impl Files {
         match read {
             Ok(all) if all.is_empty() => Err(self.unfit(name, "has no certificate in PEM")),
             Ok(all) => Ok(all),
-            Err(error) => Err(self.unfit(name, format!("is damaged: {error}"))),
+            Err(error) => Err(self.unfit(name, format!("is malformed: {error}"))),
         }
     }
 
@@ -162,7 +162,7 @@ impl Files {
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|_| self.unfit(KEY, "has no private key in PEM"))?;
         let signer = provider().key_provider.load_private_key(key.clone_key());
-        signer.map_err(|_| self.unfit(KEY, "has a key of a kind that is not supported"))?;
+        signer.map_err(|_| self.unfit(KEY, "has an unsupported key type"))?;
         let fits = rustls::sign::CertifiedKey::from_der(chain.clone(), key.clone_key(), provider());
         fits.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {

@@ -81,7 +81,7 @@ async fn observe_queries_all_nodes_and_lists_unresponsive_ones() {
     assert_eq!((answer.nodes[1].disk_total_bytes, answer.nodes[1].disk_free_bytes), (1e3, 4e2));
     let silent: Vec<_> =
         answer.silent.iter().map(|it| (it.id.as_str(), it.reason.as_str())).collect();
-    let older = "its program is older, and does not know the question";
+    let older = "it runs an older release that does not support this request";
     let expected =
         [("away", "connection refused"), ("older", older), ("silent", "no answer within 900ms")];
     assert_eq!(silent, expected);

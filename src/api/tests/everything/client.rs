@@ -57,7 +57,7 @@ pub(super) const fn is_unknown(error: &Error) -> bool {
     matches!(error.kind(), Kind::Unknown | Kind::Internal)
 }
 
-/// See the [module](self).
+/// A simulated client that sends requests to random nodes and checks every response.
 pub(super) struct Client<'a> {
     pub(super) world: &'a World,
     pub(super) deployment: &'a Deployment,

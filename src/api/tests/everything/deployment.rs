@@ -33,7 +33,7 @@ pub(super) struct Services {
     stopping: CancellationToken,
 }
 
-/// See the [module](self).
+/// A simulated cluster together with the services of each running node.
 pub(super) struct Deployment {
     pub(super) cluster: Arc<Cluster>,
     history: ChangeLogLimits,

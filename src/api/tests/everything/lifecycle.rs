@@ -47,7 +47,7 @@ impl Phase {
     }
 }
 
-/// See the [module](self).
+/// Drives the cluster through its lifecycle phases while injecting faults.
 pub(super) struct Operator<'a> {
     pub(super) client: &'a Client<'a>,
     pub(super) world: &'a World,

@@ -47,7 +47,7 @@ impl Entry {
 
 pub(super) type Entries = BTreeMap<String, Entry>;
 
-/// The result of a read that claims to be of one point in time after `started`.
+/// The result of a read that claims to be a point-in-time snapshot taken after `started`.
 #[derive(Debug, Clone)]
 pub(super) struct Snapshot {
     pub(super) started: Moment,
@@ -71,7 +71,7 @@ pub(super) struct SplitSpan {
     pub(super) cluster_version: u32,
 }
 
-/// See the [module](self).
+/// The state shared by all clients of a run.
 pub(super) struct World {
     pub(super) record: Arc<Record>,
     pub(super) workloads: Vec<Box<dyn Workload>>,

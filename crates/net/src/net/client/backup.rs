@@ -56,7 +56,7 @@ impl<'a> BackupFile<'a> {
         match timeout(client.timeout.max(Client::TIMEOUT) * 6, stream.message()).await {
             Ok(Ok(Some(part))) if crc32c::crc32c(&part.data) != part.crc32c => {
                 let ReadBackupRequest { node, file, .. } = &self.request;
-                let message = format!("a part of {file} from {node} arrived damaged");
+                let message = format!("checksum mismatch in a chunk of {file} received from {node}");
                 Err(Failure::new(Code::DataLoss, "CORRUPTION", message, false))
             }
             Ok(Ok(part)) => Ok(part),

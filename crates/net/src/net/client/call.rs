@@ -75,17 +75,17 @@ impl CallPolicy {
     }
 
     /// Policy for a mutation without a request id.
-    pub(super) const fn order(timeout: Duration) -> Self {
+    pub(super) const fn mutation(timeout: Duration) -> Self {
         Self { repeat: RetryCondition::Unsent, timeout: Some(timeout), announce: true }
     }
 
     /// Policy for a mutation without a request id that may take hours.
-    pub(super) const fn work(_: Duration) -> Self {
+    pub(super) const fn unbounded(_: Duration) -> Self {
         Self { repeat: RetryCondition::Unsent, timeout: None, announce: false }
     }
 
     /// Policy for an idempotent mutation that may take minutes.
-    pub(super) const fn patient(_: Duration) -> Self {
+    pub(super) const fn slow_write(_: Duration) -> Self {
         Self { repeat: RetryCondition::Write, timeout: Some(PATIENCE), announce: false }
     }
 
@@ -170,7 +170,7 @@ impl Peer {
         let opened = timeout(CONNECT_TIMEOUT, self.connect())
             .await
             .map_err(|_| {
-                Failure::unconnected(&self.endpoint, format!("not within {CONNECT_TIMEOUT:?}"))
+                Failure::unconnected(&self.endpoint, format!("timed out after {CONNECT_TIMEOUT:?}"))
             })
             .flatten()?;
         Ok(open.insert(opened).clone())
@@ -303,7 +303,7 @@ impl Client {
     ) -> Result<(), Failure> {
         let OpenConnection { channel, authorization } = match by(deadline, peer.open()).await {
             Some(open) => open?,
-            None => return Err(Failure::unconnected(&peer.endpoint, "the time is over")),
+            None => return Err(Failure::unconnected(&peer.endpoint, "the deadline expired")),
         };
         let late = || {
             let timeout = policy.timeout.unwrap_or_default();

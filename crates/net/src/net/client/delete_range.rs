@@ -28,7 +28,7 @@ impl Client {
             let Some(wait) = waits.next(&failure).filter(|_| failure.maybe_applied) else {
                 if deleted > 0 {
                     let message = &failure.message;
-                    failure.message = format!("{message}; {deleted} keys were deleted in all");
+                    failure.message = format!("{message}; {deleted} keys were deleted in total");
                 }
                 return Err(failure);
             };

@@ -221,21 +221,21 @@ impl Client {
         /// Returns the cluster-wide settings.
         get_cluster_settings: admin(GetClusterSettingsRequest) -> GetClusterSettingsResponse, read;
         /// Adds a node to the cluster.
-        add_node: admin(AddNodeRequest) -> AddNodeResponse, order;
+        add_node: admin(AddNodeRequest) -> AddNodeResponse, mutation;
         /// Removes a node from the cluster.
-        remove_node: admin(RemoveNodeRequest) -> RemoveNodeResponse, order;
+        remove_node: admin(RemoveNodeRequest) -> RemoveNodeResponse, mutation;
         /// Moves all replicas away from a node.
-        drain_node: admin(DrainNodeRequest) -> DrainNodeResponse, order;
+        drain_node: admin(DrainNodeRequest) -> DrainNodeResponse, mutation;
         /// Replaces a node with another node.
-        replace_node: admin(ReplaceNodeRequest) -> ReplaceNodeResponse, order;
+        replace_node: admin(ReplaceNodeRequest) -> ReplaceNodeResponse, mutation;
         /// Lets a node that lost its data directory rejoin under its old id.
-        renew_node: admin(RenewNodeRequest) -> RenewNodeResponse, order;
+        renew_node: admin(RenewNodeRequest) -> RenewNodeResponse, mutation;
         /// Updates the cluster-wide settings.
-        update_cluster_settings: admin(UpdateClusterSettingsRequest) -> UpdateClusterSettingsResponse, order;
+        update_cluster_settings: admin(UpdateClusterSettingsRequest) -> UpdateClusterSettingsResponse, mutation;
         /// Raises the cluster version to the newest version that all nodes support.
-        finish_upgrade: admin(FinishUpgradeRequest) -> FinishUpgradeResponse, order;
+        finish_upgrade: admin(FinishUpgradeRequest) -> FinishUpgradeResponse, mutation;
         /// Starts a consistency check.
-        start_check: admin(StartCheckRequest) -> StartCheckResponse, order;
+        start_check: admin(StartCheckRequest) -> StartCheckResponse, mutation;
         /// Returns the results of a consistency check so far.
         get_check: admin(GetCheckRequest) -> GetCheckResponse, read;
         /// Returns the client's identity. Not retried.
@@ -245,35 +245,35 @@ impl Client {
         /// Creates or replaces a role. Idempotent, like all `set_` calls.
         set_role: admin(SetRoleRequest) -> SetRoleResponse, write;
         /// Removes a role.
-        delete_role: admin(DeleteRoleRequest) -> DeleteRoleResponse, order;
+        delete_role: admin(DeleteRoleRequest) -> DeleteRoleResponse, mutation;
         /// Creates or updates a user.
         set_user: admin(SetUserRequest) -> SetUserResponse, write;
         /// Removes a user.
-        delete_user: admin(DeleteUserRequest) -> DeleteUserResponse, order;
+        delete_user: admin(DeleteUserRequest) -> DeleteUserResponse, mutation;
         /// Adds a token to a user.
         add_token: admin(AddTokenRequest) -> AddTokenResponse, write;
         /// Revokes a token.
-        delete_token: admin(DeleteTokenRequest) -> DeleteTokenResponse, order;
+        delete_token: admin(DeleteTokenRequest) -> DeleteTokenResponse, mutation;
         /// Transfers the leadership of a shard.
-        move_leader: admin(MoveLeaderRequest) -> MoveLeaderResponse, order;
+        move_leader: admin(MoveLeaderRequest) -> MoveLeaderResponse, mutation;
         /// Frees the space of deleted data. Has no deadline.
-        compact: admin(CompactRequest) -> CompactResponse, work;
+        compact: admin(CompactRequest) -> CompactResponse, unbounded;
         /// Flushes memtables to SSTables. Has no deadline.
-        flush: admin(FlushRequest) -> FlushResponse, work;
+        flush: admin(FlushRequest) -> FlushResponse, unbounded;
         /// Creates a checkpoint of every shard on the cluster's nodes. Has no deadline.
-        begin_backup: admin(BeginBackupRequest) -> BeginBackupResponse, work;
+        begin_backup: admin(BeginBackupRequest) -> BeginBackupResponse, unbounded;
         /// Releases the checkpoints of a backup.
         end_backup: admin(EndBackupRequest) -> EndBackupResponse, once;
         /// Puts an empty cluster into restore mode, which closes it to clients.
-        begin_restore: admin(BeginRestoreRequest) -> BeginRestoreResponse, patient;
+        begin_restore: admin(BeginRestoreRequest) -> BeginRestoreResponse, slow_write;
         /// Loads rows from a backup. Idempotent.
-        load_rows: admin(LoadRowsRequest) -> LoadRowsResponse, patient;
+        load_rows: admin(LoadRowsRequest) -> LoadRowsResponse, slow_write;
         /// Loads request ids from a backup. Idempotent.
-        load_request_ids: admin(LoadRequestIdsRequest) -> LoadRequestIdsResponse, patient;
+        load_request_ids: admin(LoadRequestIdsRequest) -> LoadRequestIdsResponse, slow_write;
         /// Reopens the cluster after a restore. Idempotent.
-        end_restore: admin(EndRestoreRequest) -> EndRestoreResponse, patient;
+        end_restore: admin(EndRestoreRequest) -> EndRestoreResponse, slow_write;
         /// Creates a local backup on the node. Has no deadline.
-        create_backup: admin(CreateBackupRequest) -> CreateBackupResponse, work;
+        create_backup: admin(CreateBackupRequest) -> CreateBackupResponse, unbounded;
     }
 }
 

@@ -80,7 +80,7 @@ impl CallerSecurity {
         };
         let token = files.text(TOKEN, files.token.as_deref())?.trim();
         if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(files.unfit(TOKEN, "has more than one word, or is no token"));
+            return Err(files.unfit(TOKEN, "must contain a single token of printable ASCII characters"));
         }
         let credential = if token.is_empty() {
             files.secrets()?.into_iter().next().map(Credential::Operator)

@@ -48,7 +48,7 @@ pub async fn connect_secured(
     config: &Arc<ClientConfig>,
 ) -> io::Result<Box<Stream>> {
     let name = ServerName::try_from(endpoint.host().to_owned())
-        .map_err(|_| io::Error::other(format!("{} is no name of a host", endpoint.host())))?;
+        .map_err(|_| io::Error::other(format!("{} is not a valid host name", endpoint.host())))?;
     let stream = BufReader::with_capacity(READ_BYTES, connect(endpoint).await?);
     // Boxed because the TLS state is large and most connections are plaintext.
     Box::pin(TlsConnector::from(Arc::clone(config)).connect(name, stream)).await.map(Box::new)

@@ -90,7 +90,7 @@ impl Authority {
                 return Ok(Self { issuer, certificate: certificates.to_owned() });
             }
         }
-        Err("belongs to no certificate in ca.crt".to_owned())
+        Err("does not match any certificate in ca.crt".to_owned())
     }
 
     /// The certificate of the CA, in PEM.

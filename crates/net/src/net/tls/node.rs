@@ -79,7 +79,7 @@ impl NodeFiles {
         let identity = files.identity()?.ok_or_else(|| {
             let node = &expected.node;
             let advice = format!(
-                "is missing; `kvstore cert create {node}={}` makes the directory of this node",
+                "is missing; `kvstore cert create {node}={}` creates this node's security directory",
                 expected.host
             );
             files.unfit(CERTIFICATE, advice)
@@ -190,7 +190,7 @@ pub fn is_of_node(names: &[String], node: &str) -> bool {
 
 fn check_secrets(secrets: &[String]) -> Result<(), String> {
     match secrets.len() {
-        0 => Err("is missing or empty; copy that of another node, or see `kvstore cert create`")?,
+        0 => Err("is missing or empty; copy it from another node, or see `kvstore cert create`")?,
         1..=SECRETS_MAX => {}
         more => Err(format!("has {more} secrets, at most {SECRETS_MAX} are allowed"))?,
     }

@@ -36,7 +36,7 @@ pub(super) struct Profile {
     pub(super) required: &'static [&'static str],
 }
 
-/// See the [module](self).
+/// Generates load for some operations and checks their guarantees.
 pub(super) trait Workload {
     fn profile(&self) -> Profile;
 
