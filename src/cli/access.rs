@@ -1,7 +1,7 @@
-//! Commands about users: who may use the cluster, and what for. Any node answers.
+//! Access control commands: `user`, `role`, `token` and `whoami`. Any node can serve them.
 //!
-//! This program makes tokens. Nodes are told their hashes only, so that no log and no answer of a
-//! node can hold one.
+//! Tokens are generated on the client. Nodes receive only a token's hash, so the token cannot leak
+//! through a node's logs or responses.
 
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
@@ -28,53 +28,53 @@ use crate::proto::admin::{
 pub(super) enum UserCommand {
     /// List the users
     List(InspectArgs),
-    /// Make a user or change it; what is not named stays as it is
+    /// Create or update a user; omitted options are unchanged
     Set {
-        /// Name of the user; anonymous is everybody without a credential
+        /// Name of the user; `anonymous` stands for clients without credentials
         name: String,
-        /// A role; may be repeated, and replaces those that the user has
+        /// Grant a role; may be repeated. Replaces the user's current roles
         #[arg(long = "role", value_name = "ROLE", conflicts_with = "no_role")]
         roles: Vec<String>,
-        /// Take all roles away
+        /// Remove all of the user's roles
         #[arg(long)]
         no_role: bool,
-        /// A whole name in a certificate that stands for the user; may be repeated, and replaces
-        /// those that the user has
+        /// Certificate name that identifies the user (exact match); may be repeated. Replaces the
+        /// user's current certificate names
         #[arg(long = "certificate", value_name = "KIND:NAME")]
         certificates: Vec<String>,
-        /// Refuse all certificates of the user that exist at this moment
+        /// Revoke all certificates issued to the user so far
         #[arg(long)]
         new_certificates: bool,
-        /// Most calls in a second on each node; 0 for no limit
+        /// Maximum requests per second on each node; 0 for no limit
         #[arg(long, value_name = "CALLS")]
         rate: Option<u32>,
-        /// Most calls at a time on each node; 0 for no limit
+        /// Maximum concurrent requests on each node; 0 for no limit
         #[arg(long, value_name = "CALLS")]
         in_flight: Option<u32>,
-        /// Accept the credentials of a disabled user again
+        /// Re-enable a disabled user
         #[arg(long)]
         enable: bool,
-        /// Also when nobody is left who may change rights
+        /// Proceed even if no administrator would remain
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Refuse all credentials of a user, from this moment
+    /// Disable a user, rejecting all of their credentials
     Disable {
         /// Name of the user
         name: String,
-        /// Also when nobody is left who may change rights
+        /// Proceed even if no administrator would remain
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Remove a user with its tokens
+    /// Delete a user and their tokens
     Delete {
         /// Name of the user
         name: String,
-        /// Also when nobody is left who may change rights
+        /// Proceed even if no administrator would remain
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -137,14 +137,14 @@ async fn set_user(
     look.form.done(output, &format!("user {name} {done}"), &json!({ "user": name }))
 }
 
-/// Names the nodes that still have the rights from before a change.
+/// Warns about nodes that have not yet applied a permission change.
 fn warn_of(pending: &[String]) {
     if !pending.is_empty() {
-        say(&format!("{} did not follow the change yet; it will", pending.join(", ")));
+        say(&format!("the change is committed, but not yet applied on {}", pending.join(", ")));
     }
 }
 
-/// Reports a removal.
+/// Prints the result of a deletion.
 fn done(
     look: &InspectArgs,
     output: &mut Output,
@@ -153,7 +153,7 @@ fn done(
     deleted: bool,
 ) -> Result<()> {
     let said = if deleted {
-        format!("{what} {name} is gone")
+        format!("deleted {what} {name}")
     } else {
         format!("there is no {what} {name}")
     };
@@ -191,24 +191,23 @@ async fn list_users(look: &InspectArgs, output: &mut Output) -> Result<()> {
 pub(super) enum RoleCommand {
     /// List the roles
     List(InspectArgs),
-    /// Make a role, or replace all its rights
+    /// Create a role, or replace its permissions
     Set {
         /// Name of the role
         name: String,
-        /// Allow to read keys that begin with this; may be repeated. An empty text: all keys
+        /// Allow reading keys with this prefix; may be repeated. An empty prefix matches all keys
         #[arg(long, value_name = "PREFIX")]
         read: Vec<String>,
-        /// Allow to write keys that begin with this; may be repeated. It does not allow to read
-        /// them
+        /// Allow writing keys with this prefix; may be repeated. Does not imply read permission
         #[arg(long, value_name = "PREFIX")]
         write: Vec<String>,
-        /// Allow to look at nodes and metrics
+        /// Allow viewing node status and metrics
         #[arg(long)]
         observe: bool,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Remove a role that no user has
+    /// Delete a role that is not granted to any user
     Delete {
         /// Name of the role
         name: String,
@@ -225,7 +224,7 @@ impl RoleCommand {
                 for prefix in read.iter().chain(&write) {
                     if prefix.ends_with(|last: char| last.is_alphanumeric()) {
                         say(&format!(
-                            "{prefix:?} also covers {:?}; a prefix is often meant to end in a separator",
+                            "{prefix:?} also covers {:?}; you may want to end the prefix with a separator",
                             format!("{prefix}2")
                         ));
                     }
@@ -276,25 +275,25 @@ async fn list_roles(look: &InspectArgs, output: &mut Output) -> Result<()> {
 /// `kvstore token ...`.
 #[derive(Subcommand)]
 pub(super) enum TokenCommand {
-    /// List the tokens, without what would let anybody use them
+    /// List tokens (secrets are not shown)
     List(InspectArgs),
-    /// Make a token for a user and print it, or write it into a directory
+    /// Create a token for a user
     Create {
         /// Name of the user
         user: String,
-        /// Time after which it ends: 90d, 12h, 15m [default: never]
+        /// Time until the token expires, such as 90d, 12h or 15m [default: never]
         #[arg(long, value_name = "TIME", value_parser = ttl)]
         ttl: Option<u32>,
-        /// Security directory for the user, with `token`, `header` and `ca.crt`; only its owner may
-        /// read it
+        /// Instead of printing the token, write `token`, `header` and `ca.crt` to this security
+        /// directory, readable only by its owner
         #[arg(long, value_name = "DIRECTORY")]
         out: Option<PathBuf>,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Revoke a token, from this moment
+    /// Revoke a token immediately
     Revoke {
-        /// Its id, as `kvstore token list` shows it
+        /// Token id, as shown by `kvstore token list`
         id: String,
         #[command(flatten)]
         look: InspectArgs,
@@ -329,7 +328,7 @@ impl TokenCommand {
                                 Error::Failed(format!("cannot write {}: {error}", path.display()))
                             })?;
                         }
-                        let said = format!("{} has token {id} of {user}", directory.display());
+                        let said = format!("{} now contains token {id} for {user}", directory.display());
                         look.form.done(output, &said, &json!({ "id": id }))
                     }
                 }
@@ -368,11 +367,11 @@ fn check_replaceable(directory: &Path, authorities: Option<&[u8]>) -> Result<()>
     )))
 }
 
-/// Writes a secret into a file that only its owner may read.
+/// Writes a secret to a file that only its owner can read.
 fn keep(directory: &Path, name: &str, secret: &str) -> Result<()> {
     let path = directory.join(name);
     let written = DirBuilder::new().recursive(true).mode(0o700).create(directory).and_then(|()| {
-        // An existing file would keep its rights.
+        // Remove any existing file, because it would keep its permissions.
         let _ = fs::remove_file(&path);
         let mut options = fs::OpenOptions::new();
         let mut file = options.write(true).create_new(true).mode(0o600).open(&path)?;
@@ -415,7 +414,7 @@ pub(super) async fn who_am_i(look: &InspectArgs, output: &mut Output) -> Result<
         }));
     }
     let user =
-        if who.user.is_empty() { "nobody asks: the node is open".to_owned() } else { who.user };
+        if who.user.is_empty() { "none: authentication is disabled".to_owned() } else { who.user };
     let keys = |prefixes: &[String]| match prefixes {
         [] => "no keys".to_owned(),
         [all] if all.is_empty() => "all keys".to_owned(),
@@ -434,7 +433,7 @@ pub(super) async fn who_am_i(look: &InspectArgs, output: &mut Output) -> Result<
     output.table(&rows)
 }
 
-/// A time for people and programs; `None` for 0, which no entry of a cluster in use has.
+/// Formats a Unix time in milliseconds as RFC 3339. Returns `None` for 0, which means unset.
 fn time(millis: u64) -> Option<String> {
     let millis = i64::try_from(millis).ok().filter(|millis| *millis > 0)?;
     let time = jiff::Timestamp::from_millisecond(millis).ok()?;

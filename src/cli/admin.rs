@@ -1,4 +1,4 @@
-//! Commands for operators of single nodes: counts, state, health, and maintenance.
+//! Per-node operator commands: `stats`, `slow`, `status`, `health`, `compact` and `flush`.
 
 use serde_json::{Map, Value, json};
 use tonic::Code;
@@ -15,7 +15,7 @@ use crate::proto::admin::{
 use crate::proto::v1::{StatsRequest, StatsResponse};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
-/// Looks at every node of `--endpoint`, one after the other.
+/// Output and connection options shared by the administrative commands.
 #[derive(clap::Args)]
 pub(super) struct InspectArgs {
     #[command(flatten)]
@@ -25,8 +25,8 @@ pub(super) struct InspectArgs {
 }
 
 impl InspectArgs {
-    /// Calls `look` on each node and shows the answers. Reports a node that does not answer, goes
-    /// on, and fails the command at the end.
+    /// Calls `look` on each endpoint in turn and prints the responses. If a node fails, reports the
+    /// error, continues with the next node, and fails the command at the end.
     async fn each<A>(
         &self,
         output: &mut Output,
@@ -59,12 +59,12 @@ impl InspectArgs {
     /// Succeeds if every node is ready.
     pub(super) async fn health(self, output: &mut Output) -> Result<()> {
         let look = async |client: &Client| match client.status(StatusRequest {}).await {
-            // A probe may have no credential.
+            // A health probe may have no credentials, so fall back to the public readiness check.
             Err(failure)
                 if matches!(failure.code, Code::Unauthenticated | Code::PermissionDenied) =>
             {
                 let ready = client.is_ready().await?;
-                let reason = "those who may look at it are told why";
+                let reason = "observe permission is required to see the reason";
                 Ok(StatusResponse {
                     node: "the node".to_owned(),
                     ready,
@@ -93,7 +93,7 @@ impl InspectArgs {
 /// `kvstore status`.
 #[derive(clap::Args)]
 pub(super) struct Status {
-    /// Show the counters of the storage engine too
+    /// Also show storage engine counters
     #[arg(long)]
     counters: bool,
     #[command(flatten)]
@@ -280,7 +280,7 @@ fn show_status(
 /// `kvstore compact`.
 #[derive(clap::Args)]
 pub(super) struct Compact {
-    /// Only this shard
+    /// Compact only this shard
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u32>,
     #[command(flatten)]
@@ -311,7 +311,7 @@ impl Flush {
 }
 
 impl OutputArgs {
-    /// Reports a finished action.
+    /// Prints the result of a completed action, as `text` or as the JSON `object`.
     pub(super) fn done(&self, output: &mut Output, text: &str, object: &Value) -> Result<()> {
         if self.is_json() { output.json(object) } else { output.line(text) }
     }

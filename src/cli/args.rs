@@ -1,4 +1,4 @@
-//! Options that several commands share, and how their values are read.
+//! Options shared by several commands, and parsers for their values.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,25 +15,26 @@ use crate::proto::v1::Consistency;
 /// The sources of a node's configuration.
 #[derive(clap::Args)]
 pub(super) struct ConfigArgs {
-    /// Configuration file; else application.yml in the working directory, if there is one
+    /// Configuration file; defaults to application.yml in the working directory, if it exists
     #[arg(long, env = "KVSTORE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Profiles whose application-{profile}.yml is laid over the file, separated by commas
+    /// Comma-separated profiles; each application-{profile}.yml overrides the configuration file
     #[arg(long, env = "KVSTORE_PROFILE", value_name = "NAME")]
     profile: Option<String>,
-    /// One value, over files and environment; may be repeated. `kvstore config` lists all keys
+    /// Override a setting from the files or environment; may be repeated. `kvstore config` lists
+    /// all keys
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// HTTP port: REST, gRPC-Web, operations [default: 8080]
+    /// HTTP port for REST, gRPC-Web, health and metrics [default: 8080]
     #[arg(long, value_name = "PORT")]
     port: Option<String>,
     /// gRPC port [default: 9090]
     #[arg(long, value_name = "PORT")]
     grpc_port: Option<String>,
-    /// Address on which both ports listen; 0.0.0.0 for all [default: 127.0.0.1]
+    /// Listen address for both ports; 0.0.0.0 for all interfaces [default: 127.0.0.1]
     #[arg(long, value_name = "IP")]
     address: Option<String>,
-    /// Directory of the node's data [default: ./data]
+    /// Data directory [default: ./data]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
     /// Name of this node, unique within its cluster [default: node1]
@@ -42,13 +43,13 @@ pub(super) struct ConfigArgs {
     /// Initial members of a new cluster, including this node, with their gRPC addresses
     #[arg(long, value_name = "NAME=HOST:PORT,...")]
     members: Option<String>,
-    /// Join the existing cluster that has nodes at these gRPC addresses
+    /// Join an existing cluster through the nodes at these gRPC addresses
     #[arg(long, value_name = "HOST:PORT,...")]
     join: Option<String>,
 }
 
 impl ConfigArgs {
-    /// Reads all layers.
+    /// Loads and merges all configuration sources.
     pub(super) fn load(self) -> Result<LoadedConfig> {
         let options = [
             ("--port", "server.port", self.port),
@@ -73,10 +74,10 @@ impl ConfigArgs {
     }
 }
 
-/// The node to talk to, and how.
+/// Options for connecting to a node.
 #[derive(clap::Args)]
 pub(super) struct Connection {
-    /// Address of a node; may be repeated: the next one is tried when one does not answer
+    /// Node address; may be repeated to fail over to the next address
     #[arg(
         long = "endpoint",
         env = "KVSTORE_ENDPOINTS",
@@ -86,36 +87,37 @@ pub(super) struct Connection {
         default_value_if("security", ArgPredicate::IsPresent, Endpoint::DEFAULT_SECURE)
     )]
     pub(super) endpoints: Vec<Endpoint>,
-    /// Directory with your certificate or token, and with the CAs of the nodes: see `kvstore cert`
+    /// Directory with your certificate or token and the cluster's CA certificate; see
+    /// `kvstore cert`
     #[arg(long, env = "KVSTORE_SECURITY_DIR", value_name = "DIR", value_parser = security)]
     security: Option<CallerSecurity>,
-    /// How long to try: 500ms, 5s, 2m, or a number of seconds; work such as compact is waited for
-    /// in any case [default: 5s, and 1s while no node is there]
+    /// Timeout including retries, such as 500ms, 5s, 2m or a number of seconds. Does not limit long
+    /// operations such as compact [default: 5s; 1s if no node accepts a connection]
     #[arg(long, env = "KVSTORE_TIMEOUT", value_name = "TIME", value_parser = duration)]
     timeout: Option<Duration>,
 }
 
-/// Time for a node to listen when the user gave no timeout. A node that was just started listens
-/// within it.
+/// Connect timeout if the user gave no `--timeout`. Long enough for a node that was just started to
+/// begin listening.
 const LISTEN_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Connection {
-    /// Returns a client of all the endpoints.
+    /// Returns a client that fails over between all endpoints.
     pub(super) fn client(&self) -> Client {
         self.client_of(self.endpoints.iter().cloned())
     }
 
-    /// Returns a client of each endpoint, for commands that look at single nodes.
+    /// Returns one client per endpoint, for commands that inspect individual nodes.
     pub(super) fn clients(&self) -> impl Iterator<Item = Client> {
         self.endpoints.iter().map(|endpoint| self.client_of([endpoint.clone()]))
     }
 
-    /// Returns the CAs of the nodes, as the security directory has them.
+    /// Returns the CA certificates from the security directory.
     pub(super) fn authorities(&self) -> Option<&[u8]> {
         self.security.as_ref()?.authorities()
     }
 
-    /// Returns a client of `endpoints`, with the credential and the times of this connection.
+    /// Returns a client for `endpoints` with this connection's credentials and timeouts.
     pub(super) fn client_of(&self, endpoints: impl IntoIterator<Item = Endpoint>) -> Client {
         let client = match self.timeout {
             Some(timeout) => Client::new(endpoints, timeout),
@@ -128,24 +130,24 @@ impl Connection {
     }
 }
 
-/// Reads a caller's security directory.
+/// Reads a client's security directory.
 pub(super) fn security(directory: &str) -> Result<CallerSecurity, String> {
     CallerSecurity::read(Path::new(directory)).map_err(|unfit| unfit.to_string())
 }
 
-/// The form of what is printed.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum OutputFormat {
-    /// For people
+    /// Human-readable text
     Text,
-    /// One JSON object; one for each line where there are many
+    /// JSON; one object per line if there are several results
     Json,
 }
 
 /// `--output`.
 #[derive(clap::Args)]
 pub(super) struct OutputArgs {
-    /// Form of what is printed [default: text]
+    /// Output format [default: text]
     #[arg(long = "output", short = 'o', env = "KVSTORE_OUTPUT", value_name = "FORM")]
     pub(super) form: Option<OutputFormat>,
 }
@@ -156,23 +158,23 @@ impl OutputArgs {
     }
 }
 
-/// How fresh a read has to be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(super) enum Freshness {
-    /// Sees every write acknowledged before
+    /// See every write acknowledged before the read
     Linearizable,
-    /// The same, and all of it of one moment
+    /// Linearizable, and all keys are read at a single point in time
     Snapshot,
-    /// From the copy at hand, which may lag behind
+    /// Read from a local replica, which may lag behind
     Stale,
-    /// From the leader's lease, where the operator allows it
+    /// Read under the leader's lease, if lease reads are enabled
     Lease,
 }
 
 /// `--consistency`.
 #[derive(clap::Args)]
 pub(super) struct ConsistencyArgs {
-    /// How fresh the answer has to be
+    /// Read consistency level
     #[arg(long, value_name = "KIND", default_value = "linearizable")]
     consistency: Freshness,
 }
@@ -188,7 +190,7 @@ impl ConsistencyArgs {
     }
 }
 
-/// Reads a time to wait: `500ms`, `5s`, `2m`, `1h`, or a bare number of seconds. Refuses zero.
+/// Parses a timeout: `500ms`, `5s`, `2m`, `1h`, or a bare number of seconds. Rejects zero.
 fn duration(text: &str) -> Result<Duration, String> {
     let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
     let millis = with_unit(text, &units, 1_000).filter(|millis| *millis > 0);
@@ -196,7 +198,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     millis.map(Duration::from_millis).ok_or_else(refused)
 }
 
-/// Reads a lifetime in whole seconds: `90`, `90s`, `15m`, `12h`, `7d`. At least one second.
+/// Parses a TTL in whole seconds: `90`, `90s`, `15m`, `12h`, `7d`. Rejects zero.
 pub(super) fn ttl(text: &str) -> Result<u32, String> {
     let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
     let seconds = with_unit(text, &units, 1).and_then(|seconds| u32::try_from(seconds).ok());
@@ -204,12 +206,12 @@ pub(super) fn ttl(text: &str) -> Result<u32, String> {
     seconds.filter(|seconds| *seconds > 0).ok_or_else(refused)
 }
 
-/// Reads a time in whole seconds as [`ttl`] does, or 0.
+/// Parses a duration like [`ttl`], but also accepts 0.
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
     if text == "0" { Ok(0) } else { ttl(text).map_err(|refused| format!("{refused}; or 0")) }
 }
 
-/// Returns a whole number times its unit, or times `bare` without one.
+/// Parses an integer and multiplies it by its unit suffix, or by `bare` if it has no suffix.
 fn with_unit(text: &str, units: &[(&str, u64)], bare: u64) -> Option<u64> {
     let found = units.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)));
     let (digits, unit) = found.unwrap_or((text, bare));

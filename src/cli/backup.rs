@@ -1,5 +1,5 @@
-//! `backup`: makes, lists, checks, restores and removes backups of a cluster. Copies of one node
-//! are checked and restored on the machine that has them.
+//! `backup`: creates, lists, verifies, restores and prunes cluster backups. Single-node copies are
+//! verified and restored offline, on the machine that stores them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,13 +26,13 @@ use crate::util::time::{Clock as _, SystemClock};
 /// `kvstore backup ...`.
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Back up the whole cluster, while it runs, into a directory of this machine or a bucket
+    /// Back up the running cluster to a local directory or a bucket
     #[command(after_help = CREATE_HELP)]
     Create {
-        /// Directory, or address s3://, gs:// or az://, for this backup and all others of the
-        /// cluster; absent: a node copies its own data below its kvstore.backup.dir
+        /// Directory or s3://, gs:// or az:// URL that holds the cluster's backups. If omitted, one
+        /// node copies its own data into its kvstore.backup.dir
         place: Option<String>,
-        /// Name of the backup; absent: the time
+        /// Name of the backup; defaults to the current time
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
         #[command(flatten)]
@@ -44,22 +44,23 @@ pub(super) enum Command {
     },
     /// List the backups in a directory or bucket
     List {
-        /// Directory or address that was given to `backup create`
+        /// Directory or URL that was given to `backup create`
         place: String,
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
         form: OutputArgs,
     },
-    /// Check that all files of the backups are there; exit code 1 when something is missing or
-    /// damaged
+    /// Check backups for missing or corrupt files
+    ///
+    /// Exits with code 1 if a file is missing or corrupt.
     Verify {
-        /// Directory or address that was given to `backup create`, or a copy of one node
+        /// Directory or URL that was given to `backup create`, or a single-node copy
         place: String,
-        /// Only this backup
+        /// Verify only this backup
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
-        /// Read every byte; copies of one node are always read whole
+        /// Read and verify all file contents; always done for single-node copies
         #[arg(long)]
         deep: bool,
         #[command(flatten)]
@@ -67,21 +68,22 @@ pub(super) enum Command {
         #[command(flatten)]
         form: OutputArgs,
     },
-    /// Fill an empty cluster with a backup, or bring some keys back into a running one
+    /// Restore an empty cluster, or selected keys, from a backup
     #[command(after_help = RESTORE_HELP)]
     Restore(Box<Restore>),
-    /// Remove old backups, and files that no other backup needs
+    /// Delete old backups and files that are no longer referenced
     #[command(after_help = PRUNE_HELP)]
     Prune(Prune),
-    /// Have the cluster back itself up, or show when it does
+    /// Show or set the schedule of automatic backups
     #[command(after_help = SCHEDULE_HELP)]
     Schedule(Schedule),
 }
 
-/// The key of encrypted backups.
+/// The encryption key option.
 #[derive(clap::Args)]
 pub(super) struct KeyArgs {
-    /// File with 32 random bytes that encrypt the backups; without it nobody can read them again
+    /// File with a key of 32 random bytes that encrypts the backups. They cannot be restored
+    /// without it
     #[arg(long, env = "KVSTORE_BACKUP_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
 }
@@ -93,19 +95,19 @@ impl KeyArgs {
     }
 }
 
-/// The backups to keep.
+/// Retention policy options.
 #[derive(clap::Args)]
 pub(super) struct KeepArgs {
     /// Keep the newest N backups
     #[arg(long = "keep-last", value_name = "N", default_value_t, hide_default_value = true)]
     last: u32,
-    /// Keep the newest backup of each of the last N hours that have any
+    /// Keep the newest backup from each of the last N hours that have a backup
     #[arg(long = "keep-hourly", value_name = "N", default_value_t, hide_default_value = true)]
     hourly: u32,
-    /// Keep the newest backup of each of the last N days that have any
+    /// Keep the newest backup from each of the last N days that have a backup
     #[arg(long = "keep-daily", value_name = "N", default_value_t, hide_default_value = true)]
     daily: u32,
-    /// Keep the newest backup of each of the last N weeks that have any
+    /// Keep the newest backup from each of the last N weeks that have a backup
     #[arg(long = "keep-weekly", value_name = "N", default_value_t, hide_default_value = true)]
     weekly: u32,
 }
@@ -113,11 +115,11 @@ pub(super) struct KeepArgs {
 /// `kvstore backup prune`.
 #[derive(clap::Args)]
 pub(super) struct Prune {
-    /// Directory or address that was given to `backup create`
+    /// Directory or URL that was given to `backup create`
     place: String,
     #[command(flatten)]
     keep: KeepArgs,
-    /// Tell what would be removed, and remove nothing
+    /// Show what would be deleted without deleting it
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -129,8 +131,8 @@ pub(super) struct Prune {
 /// `kvstore backup schedule`.
 #[derive(clap::Args)]
 pub(super) struct Schedule {
-    /// Time from one backup to the next, counted from midnight UTC: 15m, 1h, 7d; 0: make none any
-    /// more
+    /// Interval between backups, aligned to midnight UTC, such as 15m, 1h or 7d; 0 disables
+    /// scheduled backups
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     every: Option<u32>,
     #[command(flatten)]
@@ -141,47 +143,47 @@ pub(super) struct Schedule {
     connection: Connection,
 }
 
-const SCHEDULE_HELP: &str = "Without --every it shows the schedule. One node makes the backups for all, into the place that its
-kvstore.backup.url names. All backups stay without a --keep option.";
+const SCHEDULE_HELP: &str = "Without --every, shows the current schedule. One node backs up the whole cluster to its
+kvstore.backup.url. Without a --keep option, all backups are kept.";
 
-const PRUNE_HELP: &str = "A backup stays if any rule keeps it. The rules go for each cluster in the place. Hours, days and
-weeks are those of UTC. Files stay while another command makes a backup; the next prune removes them.
-Files that kvstore did not write are never removed.";
+const PRUNE_HELP: &str = "A backup is kept if any rule selects it. The rules apply separately to each cluster in the location.
+Hours, days and weeks are in UTC. While a backup is running, unreferenced files are left for the
+next prune. Files that kvstore did not write are never removed.";
 
 const CREATE_HELP: &str =
-    "Every backup is complete. Only what is not in the place yet is sent and stored.
+    "Backups are incremental: only new files are transferred, but each backup can be restored on its own.
 
-Credentials of a bucket come from the environment: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
+Bucket credentials are read from the environment: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
 GOOGLE_APPLICATION_CREDENTIALS, or AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY.";
 
 const RESTORE_HELP: &str =
-    "Everything is read and checked before the first key is written. An interrupted restore goes on
-where it stopped when the same command is given again; until then the cluster serves nobody.
+    "The whole backup is verified before the first key is written. To resume an interrupted restore, run
+the same command again; the cluster rejects client requests until the restore completes.
 
-A copy of one node, as `kvstore backup create` without a directory makes it, goes into the empty data
-directory of a node that does not run. The settings of that node are for this case only.";
+A single-node copy (from `kvstore backup create` without a location) is restored into the empty data
+directory of a stopped node. The node configuration options apply only to this case.";
 
 /// `kvstore backup restore`.
 #[derive(clap::Args)]
 pub(super) struct Restore {
-    /// Directory or address that was given to `backup create`, or a copy of one node
+    /// Directory or URL that was given to `backup create`, or a single-node copy
     place: String,
-    /// Name of the backup; absent: the newest
+    /// Name of the backup; defaults to the newest
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Only keys that begin with this text, into a cluster that may hold others
+    /// Restore only keys with this prefix; the cluster does not have to be empty
     #[arg(long, value_name = "TEXT", group = "part")]
     prefix: Option<String>,
-    /// Like --prefix, for every key of the backup
+    /// Like --prefix, but restore every key in the backup
     #[arg(long, group = "part")]
     all: bool,
-    /// The beginning that these keys get instead
+    /// Replace the prefix of the restored keys with this one
     #[arg(long, value_name = "TEXT", requires = "part")]
     to: Option<String>,
-    /// How to treat keys that are there already
+    /// How to handle keys that already exist
     #[arg(long, value_name = "HOW", default_value = "refuse", requires = "part")]
     existing: ConflictPolicyArg,
-    /// Open a cluster that waits for the rest of this backup, without any of its keys
+    /// Abort an interrupted restore and leave the cluster empty
     #[arg(long, conflicts_with = "part")]
     give_up: bool,
     #[command(flatten)]
@@ -197,11 +199,11 @@ pub(super) struct Restore {
 /// `--existing`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum ConflictPolicyArg {
-    /// Write nothing if there is any
+    /// Fail without writing anything if any key exists
     Refuse,
-    /// Leave them as they are
+    /// Keep the existing values
     Keep,
-    /// Give them the values of the backup
+    /// Overwrite them with the values from the backup
     Replace,
 }
 
@@ -219,7 +221,7 @@ impl Command {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
         match self {
             Self::Create { place: None, key, .. } if key.key_file.is_some() => Err(Error::Usage(
-                "a copy of one node is not encrypted; name a directory or bucket, or leave the key file out".into(),
+                "a single-node copy is not encrypted; specify a directory or bucket, or omit the key file".into(),
             )),
             Self::Create { place: None, name, form, connection, .. } => {
                 super::block_on(create_copy(name, &form, &connection, output))
@@ -243,7 +245,7 @@ impl Command {
             Self::Restore(restore) if backup::is_copy(Path::new(&restore.place)) => {
                 if restore.prefix.is_some() || restore.give_up || restore.name.is_some() {
                     return Err(Error::Usage(format!(
-                        "{} is a copy of one node, which is restored whole: leave out --prefix, --name and --give-up",
+                        "{} is a single-node copy, which can only be restored in full; omit --prefix, --name and --give-up",
                         restore.place
                     )));
                 }
@@ -260,7 +262,7 @@ impl Command {
     }
 }
 
-/// A bar on standard error, if that is a terminal.
+/// A progress bar on standard error, shown only on a terminal.
 struct Bar(ProgressBar);
 
 impl Bar {
@@ -319,12 +321,12 @@ async fn create(
     form.done(output, &said, &object)?;
     if !contents.consistent {
         output.finish()?;
-        say("the shards are not from one moment: their leaders changed while the backup was made");
+        say("the backup is not a point-in-time snapshot, because shard leaders changed while it was created");
     }
     Ok(())
 }
 
-/// Has a node copy its own data.
+/// Requests a single-node copy, which the node writes to its own disk.
 async fn create_copy(
     name: Option<String>,
     form: &OutputArgs,
@@ -405,7 +407,7 @@ async fn verify(
     drop(bar);
     let VerifyReport { backups, files, bytes, damage } = &checked;
     if form.is_json() {
-        output.json(&serde_json::to_value(&checked).expect("texts and numbers are JSON"))?;
+        output.json(&serde_json::to_value(&checked).expect("strings and numbers serialize to JSON"))?;
     } else {
         let checked = format!(
             "{}, {}, {}",
@@ -423,7 +425,7 @@ async fn verify(
         }
         if !damage.is_empty() {
             say(
-                "remove the damaged files and make a backup: until then, new backups count on them",
+                "remove the damaged files and create a new backup; otherwise new backups will reuse them",
             );
         }
     }
@@ -435,7 +437,7 @@ impl Restore {
         let Self { place, name, prefix, to, existing, give_up, key, form, connection, .. } = self;
         let prefix = prefix.or(self.all.then(String::new));
         let place = key.open(&place).await?;
-        // The tables of all shards are open at a time.
+        // A restore keeps the SSTables of all shards open at once.
         server::raise_open_files();
         let bar = Bar::of_bytes();
         bar.0.set_message("checking");
@@ -449,18 +451,18 @@ impl Restore {
         let name = prepared.name.clone();
         if give_up {
             backup::give_up(&client, &prepared).await?;
-            let said = format!("the cluster serves, without the keys of {name}");
+            let said = format!("aborted the restore of {name}; the cluster is empty and serves requests");
             return form.done(output, &said, &json!({ "name": name, "gaveUp": true }));
         }
         let bar = Bar::of_keys();
         bar.0.set_message("restoring");
-        let hears = Arc::clone(&bar) as Arc<dyn backup::Progress>;
+        let progress = Arc::clone(&bar) as Arc<dyn backup::Progress>;
         let restored = match prefix {
-            None => backup::restore(&client, prepared, hears).await?,
+            None => backup::restore(&client, prepared, progress).await?,
             Some(prefix) => {
                 let to = to.unwrap_or_else(|| prefix.clone());
                 let part = PrefixRestore { prefix, to, existing: existing.into() };
-                backup::restore_part(&client, prepared, part, hears).await?
+                backup::restore_part(&client, prepared, part, progress).await?
             }
         };
         drop(bar);
@@ -485,7 +487,7 @@ impl Prune {
         let PruneSummary { kept, removed, files, bytes, postponed } = &pruned;
         if self.form.is_json() {
             return output
-                .json(&serde_json::to_value(&pruned).expect("texts and numbers are JSON"));
+                .json(&serde_json::to_value(&pruned).expect("strings and numbers serialize to JSON"));
         }
         let remove = if self.dry_run { "would remove" } else { "removed" };
         for name in removed {
@@ -498,7 +500,7 @@ impl Prune {
         if *postponed {
             output.finish()?;
             say(
-                "files stay for the next prune: somebody makes a backup, or was interrupted within 30 minutes",
+                "unreferenced files are kept until the next prune, because a backup is running or was interrupted in the last 30 minutes",
             );
         }
         Ok(())
@@ -532,7 +534,7 @@ impl Schedule {
         let object =
             json!({ "everySeconds": schedule.every_seconds, "keep": BTreeMap::from(kept) });
         if schedule.every_seconds == 0 {
-            return self.form.done(output, "the cluster makes no backups by itself", &object);
+            return self.form.done(output, "no backups are scheduled", &object);
         }
         let rules = kept.iter().filter(|(_, number)| *number > 0);
         let rules: Vec<_> = rules.map(|(rule, number)| format!("{rule} {number}")).collect();

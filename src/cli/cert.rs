@@ -1,14 +1,14 @@
-//! `cert`: makes and shows the certificates and secrets of a cluster's nodes and users.
+//! `cert`: creates and shows the certificates and secrets of a cluster's nodes and users.
 //!
 //! ```text
-//! security/ca.crt ca.key cluster-secret    stays where certificates are made
-//! security/n1/ca.crt tls.crt tls.key cluster-secret    goes to node n1
-//! security/ada/ca.crt tls.crt tls.key                  goes to user ada
+//! security/ca.crt ca.key cluster-secret    stays on the issuing machine
+//! security/n1/ca.crt tls.crt tls.key cluster-secret    copied to node n1
+//! security/ada/ca.crt tls.crt tls.key                  copied to user ada
 //! ```
 //!
-//! `create` writes nothing before it has checked everything. Run again, it adds what is missing and
-//! replaces nothing; only `--renew` replaces certificates, and `exchange` the secret and the CA.
-//! Each file appears whole, by renaming.
+//! `create` validates everything before it writes anything. It is idempotent: a second run adds
+//! missing files and replaces nothing. Only `--renew` replaces certificates, and only `rotate`
+//! replaces the secret and the CA. Each file is written atomically, by renaming.
 
 mod rotate;
 #[cfg(test)]
@@ -36,29 +36,29 @@ use crate::net::tls::{
 };
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
-/// The key of the CA.
+/// File name of the CA's private key.
 const CA_KEY: &str = "ca.key";
 
-/// The first user, who may do everything.
+/// The initial user, who has all permissions.
 const ADMIN: &str = "admin";
 
-/// Mode of files with keys and secrets, and of all others.
+/// File modes for keys and secrets, and for all other files.
 const SECRET_MODE: u32 = 0o600;
 const OPEN_MODE: u32 = 0o644;
 
 const CREATE_HELP: &str = "Example: kvstore cert create n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
-Copy each node its directory, and start it with KVSTORE_SECURITY_DIR. Keep the others here.
-Run again, the command adds what is missing and replaces nothing.";
+Copy each node's directory to that node, and set KVSTORE_SECURITY_DIR to it. Keep the other files here.
+Running the command again adds missing files and replaces nothing.";
 
 /// `kvstore cert ...`.
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Make the security directories of nodes and users, and the CA that signs for them
+    /// Create a CA and security directories for nodes and users
     #[command(after_help = CREATE_HELP)]
     Create(Create),
-    /// Show the names and ends of the certificates in a directory and in those below it
+    /// Show certificate names and expiry dates
     Show {
-        /// The directory
+        /// Directory to inspect, including its immediate subdirectories
         #[arg(env = "KVSTORE_SECURITY_DIR", default_value = "security", value_name = "DIR")]
         directory: PathBuf,
         #[command(flatten)]
@@ -69,26 +69,27 @@ pub(super) enum Command {
 /// `kvstore cert create`.
 #[derive(clap::Args)]
 pub(super) struct Create {
-    /// A node, and the host name or address at which others reach it (kvstore.node.id and
-    /// kvstore.node.host); further ones are parted by commas
+    /// Node id (kvstore.node.id) and the host name or IP address at which it is reached
+    /// (kvstore.node.host); separate several hosts with commas
     #[arg(value_name = "NODE=HOST")]
     nodes: Vec<NodeHosts>,
-    /// A user; may be repeated
+    /// Create a certificate for this user; may be repeated
     #[arg(long = "user", value_name = "NAME", value_parser = name)]
     users: Vec<String>,
-    /// A further host name that all these nodes have, as of a balancer in front; may be repeated
+    /// Additional host name for all listed nodes, such as a load balancer's; may be repeated
     #[arg(long = "name", value_name = "HOST", value_parser = host)]
     names: Vec<String>,
-    /// Replace the certificates of these nodes and users, or all, by new ones of the same CA
+    /// Reissue the certificates of the listed nodes and users (all, if none are listed) from the
+    /// same CA
     #[arg(long)]
     renew: bool,
-    /// Take the next of three steps to a new cluster secret, while the nodes run
+    /// Run the next of three steps that rotate the cluster secret without downtime
     #[arg(long, conflicts_with_all = ["nodes", "users", "names", "renew", "new_ca"])]
     new_secret: bool,
-    /// Take the next of three steps to a new CA with new certificates, while the nodes run
+    /// Run the next of three steps that rotate the CA and all certificates without downtime
     #[arg(long, conflicts_with_all = ["nodes", "users", "names", "renew"])]
     new_ca: bool,
-    /// Directory of the CA, with a directory for each node and user
+    /// Output directory for the CA, with a subdirectory for each node and user
     #[arg(long, value_name = "DIR", default_value = "security")]
     out: PathBuf,
 }
@@ -110,15 +111,15 @@ impl FromStr for NodeHosts {
     }
 }
 
-/// Reads the name of a node or user, which also names its directory.
+/// Parses a node or user name, which is also used as its directory name.
 fn name(text: &str) -> Result<String, String> {
     if !is_name(text) || text.starts_with('.') {
         return Err(
-            "a name has 1 to 64 characters of A-Z a-z 0-9 . _ - and begins with no dot".into()
+            "a name has 1 to 64 characters of A-Z a-z 0-9 . _ - and must not begin with a dot".into()
         );
     }
     if [CA, CA_KEY, SECRET].contains(&text) || rotate::FILES.contains(&text) {
-        return Err(format!("{text} is the name of a file there"));
+        return Err(format!("{text} is reserved as a file name"));
     }
     Ok(text.to_owned())
 }
@@ -128,7 +129,7 @@ fn host(text: &str) -> Result<String, String> {
     if is_host(bare) {
         return Ok(bare.to_owned());
     }
-    Err(format!("{text:?} is no host name or address; it stands without scheme and port"))
+    Err(format!("{text:?} is not a host name or address; omit the scheme and port"))
 }
 
 impl Command {
@@ -146,7 +147,7 @@ impl Command {
 }
 
 impl Create {
-    /// Makes all that is missing, and tells it in lines.
+    /// Creates all missing files. Returns the lines to print.
     fn run(self, now: Timestamp) -> Result<Vec<String>> {
         let out = &self.out;
         if self.new_secret {
@@ -157,12 +158,12 @@ impl Create {
         }
         let existing = subjects(out)?;
         let wanted = self.wanted(&existing)?;
-        let mut told = Vec::new();
+        let mut lines = Vec::new();
         let (authority, is_new) = self.authority(!existing.is_empty(), now)?;
         let secret = match read(&out.join(SECRET))? {
             Some(secret) => secret,
             None if existing.iter().any(|it| matches!(it, Subject::Node(..))) => {
-                let why = "is missing, although there are nodes; copy it from the directory of one";
+                let why = "is missing, but nodes already exist; copy it from a node's directory";
                 return Err(unfit(&out.join(SECRET), why));
             }
             None => new_secret(),
@@ -188,7 +189,7 @@ impl Create {
                 check_unclaimed(&directory, authority.certificate())?;
             }
             files.extend(issue(out, &authority, subject, now)?);
-            told.push(format!("{}  for {kind} {name}", directory.display()));
+            lines.push(format!("{}  for {kind} {name}", directory.display()));
         }
         for (path, text, mode) in files {
             let replaces = self.renew && path.parent() != Some(out.as_path());
@@ -197,15 +198,15 @@ impl Create {
             }
         }
         if is_new {
-            told.push(format!("{}  keep it off the nodes", out.join(CA_KEY).display()));
+            lines.push(format!("{}  keep it off the nodes", out.join(CA_KEY).display()));
         }
-        if told.is_empty() {
-            told.push(format!("nothing was missing in {}", out.display()));
+        if lines.is_empty() {
+            lines.push(format!("nothing was missing in {}", out.display()));
         }
-        Ok(told)
+        Ok(lines)
     }
 
-    /// The nodes and users that need a directory, with the names of their certificates.
+    /// Returns the nodes and users that need a directory, with the names for their certificates.
     fn wanted(&self, existing: &[Subject]) -> Result<Vec<Subject>> {
         let mut wanted: Vec<Subject> = Vec::new();
         for NodeHosts { node, hosts } in &self.nodes {
@@ -242,7 +243,7 @@ impl Create {
         Ok(wanted)
     }
 
-    /// Refuses a node whose certificate has other names than those asked for.
+    /// Rejects a node whose existing certificate lacks one of the requested hosts.
     fn check_hosts(&self, subject: &Subject, existing: &[Subject]) -> Result<()> {
         let Subject::Node(name, hosts) = subject else { return Ok(()) };
         for other in existing {
@@ -252,14 +253,14 @@ impl Create {
                 && let Some(host) = hosts.iter().find(|host| !known.contains(host))
             {
                 let path = self.out.join(name).join(CERTIFICATE);
-                let why = format!("is not for {host}; --renew makes a new certificate");
+                let why = format!("is not for {host}; use --renew to issue a new certificate");
                 return Err(unfit(&path, &why));
             }
         }
         Ok(())
     }
 
-    /// Reads the CA, or makes it. True if it is new.
+    /// Loads or creates the CA. The flag is true if the CA was created.
     fn authority(&self, has_subjects: bool, now: Timestamp) -> Result<(Authority, bool)> {
         let (certificate, key) = (self.out.join(CA), self.out.join(CA_KEY));
         match (read(&certificate)?, read(&key)?) {
@@ -268,10 +269,10 @@ impl Create {
                 Ok((authority.map_err(|why| unfit(&key, &why))?, false))
             }
             (None, None) if !has_subjects => {
-                let failed = |why| Error::Failed(format!("cannot make a CA: {why}"));
+                let failed = |why| Error::Failed(format!("cannot create a CA: {why}"));
                 Ok((Authority::new(now).map_err(failed)?, true))
             }
-            (Some(_), None) => Err(unfit(&key, "is missing; bring it back to make certificates")),
+            (Some(_), None) => Err(unfit(&key, "is missing; restore it to issue certificates")),
             (None, _) => Err(unfit(&certificate, "is missing; every node and user has a copy")),
         }
     }
@@ -290,12 +291,12 @@ fn check_unclaimed(directory: &Path, authorities: &str) -> Result<()> {
     }
 }
 
-/// Makes a secret that nobody can guess, with its line end.
+/// Generates a random secret, followed by a newline.
 fn new_secret() -> String {
     format!("{}\n", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()))
 }
 
-/// Makes a certificate for `subject`. Returns the files to be written, with their modes.
+/// Issues a certificate for `subject`. Returns the files to write, with their modes.
 fn issue(
     out: &Path,
     authority: &Authority,
@@ -303,7 +304,7 @@ fn issue(
     now: Timestamp,
 ) -> Result<[(PathBuf, String, u32); 2]> {
     let (_, name) = kind_and_name(subject);
-    let failed = |why| Error::Failed(format!("cannot make a certificate for {name}: {why}"));
+    let failed = |why| Error::Failed(format!("cannot create a certificate for {name}: {why}"));
     let IssuedCertificate { certificate, key } = authority.issue(subject, now).map_err(failed)?;
     let directory = out.join(name);
     Ok([
@@ -312,7 +313,7 @@ fn issue(
     ])
 }
 
-/// Returns the kind and the name of a certificate's owner.
+/// Returns the kind (`node` or `user`) and name of a certificate's subject.
 fn kind_and_name(subject: &Subject) -> (&'static str, &str) {
     match subject {
         Subject::Node(name, _) => ("node", name),
@@ -320,7 +321,7 @@ fn kind_and_name(subject: &Subject) -> (&'static str, &str) {
     }
 }
 
-/// Reads the owners of the certificates below `out`, in order.
+/// Reads the subjects of the certificates in the subdirectories of `out`, in sorted order.
 fn subjects(out: &Path) -> Result<Vec<Subject>> {
     let mut subjects = Vec::new();
     for directory in directories(out)? {
@@ -340,7 +341,7 @@ fn subjects(out: &Path) -> Result<Vec<Subject>> {
     Ok(subjects)
 }
 
-/// Returns the directories in `directory`, in order; none if it does not exist.
+/// Returns the sorted subdirectories of `directory`, or an empty list if it does not exist.
 fn directories(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -352,7 +353,7 @@ fn directories(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Reads a file; `None` if there is none.
+/// Reads a file. Returns `None` if it does not exist.
 fn read(path: &Path) -> Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
@@ -361,14 +362,14 @@ fn read(path: &Path) -> Result<Option<String>> {
     }
 }
 
-/// Writes a file, which appears whole. Makes its directory, which only this user may enter.
+/// Writes a file atomically. Creates its directory if needed, accessible only to the owner.
 fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     let written = (|| {
         if let Some(directory) = path.parent() {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
         let new = path.with_added_extension("kvstore-tmp");
-        // An interrupted run may have left one, with another mode.
+        // An interrupted run may have left a temporary file with a different mode.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
         file.write_all(text.as_bytes())?;
@@ -386,7 +387,7 @@ fn failed(error: impl std::fmt::Display) -> Error {
     Error::Failed(error.to_string())
 }
 
-/// Prints the certificates in `directory` and in those below it.
+/// Prints the certificates in `directory` and its immediate subdirectories.
 fn show(directory: &Path, form: &OutputArgs, output: &mut Output) -> Result<()> {
     let now = SystemClock.now();
     let mut found: Vec<(PathBuf, CertificateInfo)> = Vec::new();
@@ -396,7 +397,7 @@ fn show(directory: &Path, form: &OutputArgs, output: &mut Output) -> Result<()> 
         found.extend(files.inspect().map_err(failed)?);
     }
     if found.is_empty() {
-        return Err(unfit(directory, "has no certificates; `kvstore cert create` makes them"));
+        return Err(unfit(directory, "has no certificates; run `kvstore cert create` to create them"));
     }
     let ends = |facts: &CertificateInfo| date(facts.ends);
     if form.is_json() {
@@ -422,7 +423,7 @@ fn show(directory: &Path, form: &OutputArgs, output: &mut Output) -> Result<()> 
     output.table(&[heading].into_iter().chain(rows).collect::<Vec<_>>())
 }
 
-/// Writes the day of `time`.
+/// Formats the UTC date of `time`.
 fn date(time: Timestamp) -> String {
     let millis = i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
     let time = jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX);

@@ -1,5 +1,4 @@
-//! Commands for operators of a cluster: its nodes, its shards, and the shared settings. Any node
-//! answers.
+//! Cluster administration commands: `node`, `shard` and `cluster`. Any node can serve them.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -17,7 +16,7 @@ use crate::proto::admin::{
     UpdateClusterSettingsRequest,
 };
 
-/// Longest detail of a node in the table.
+/// Maximum length of a node's detail text within the table.
 const DETAIL_CHARS_MAX: usize = 80;
 
 /// `kvstore node ...`.
@@ -25,46 +24,50 @@ const DETAIL_CHARS_MAX: usize = 80;
 pub(super) enum NodeCommand {
     /// List the nodes of the cluster
     List(InspectArgs),
-    /// Expect a new node and print the command that starts it; or end the drain of a member
+    /// Register a new node, or undo a drain
+    ///
+    /// For a new node, prints the command that starts it.
     Add {
         /// Id of the node
         id: String,
-        /// Its gRPC address
+        /// gRPC address of the node
         #[arg(value_name = "HOST:PORT")]
         address: String,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Take a node out of the cluster for good, once its replicas have moved to others
+    /// Move a node's replicas away and remove it permanently
     Remove {
-        /// Its id
+        /// Id of the node
         id: String,
-        /// Copy nothing from it: for a node that does not run any more. What only it had is lost
+        /// Remove a node that is down without copying from it. Data that only this node had is lost
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Move all replicas away from a node, which stays a member
+    /// Move all replicas off a node, but keep it as a member
     Drain {
-        /// Its id
+        /// Id of the node
         id: String,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Put another node in the place of one, which leaves for good
+    /// Permanently replace a node with another
     Replace {
-        /// Id of the node that leaves
+        /// Id of the node to remove
         id: String,
-        /// Id of the node that takes its place; add it first
+        /// Id of the replacement node, which must be added first
         by: String,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Give a node its name back that lost its data directory, once it was silent for 30 s. It
-    /// waits for that with an empty one, and gets its data from the others
+    /// Let a node that lost its data rejoin under its old id
+    ///
+    /// The old instance must have been unreachable for 30 s. The node waits with an empty data
+    /// directory until it is admitted, and then receives its data from the other nodes.
     Renew {
-        /// Its id
+        /// Id of the node
         id: String,
         #[command(flatten)]
         look: InspectArgs,
@@ -100,7 +103,7 @@ impl NodeCommand {
             }
             Self::Renew { id, look } => {
                 let said =
-                    format!("{id} gets its name back when it asks with an empty data directory");
+                    format!("{id} can now rejoin with an empty data directory");
                 look.connection.client().renew_node(RenewNodeRequest { id: id.clone() }).await?;
                 look.form.done(output, &said, &json!({ "node": id }))
             }
@@ -131,7 +134,7 @@ async fn list_nodes(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let heading =
         ["NODE", "ADDRESS", "STATE", "REPLICAS", "LEADS", "MOVING", "WEIGHT", "META", "ZONE"];
     let mut rows = vec![row(heading)];
-    // Longer details stand below the table.
+    // Long details are printed below the table.
     let is_long = |node: &&Node| node.detail.chars().count() > DETAIL_CHARS_MAX;
     let notes = found.nodes.iter().filter(is_long);
     let notes: Vec<_> = notes.map(|node| format!("{}: {}", node.id, node.detail)).collect();
@@ -162,13 +165,13 @@ async fn list_nodes(look: &InspectArgs, output: &mut Output) -> Result<()> {
 /// `kvstore shard ...`.
 #[derive(Subcommand)]
 pub(super) enum ShardCommand {
-    /// List the shards with their leaders and replicas, and what moves
+    /// List shards with their leaders, replicas and ongoing moves
     List(InspectArgs),
-    /// Hand a shard's leadership to another node
+    /// Transfer a shard's leadership to another node
     MoveLeader {
-        /// Number of the shard
+        /// Shard number
         shard: u32,
-        /// Id of the node that shall lead it
+        /// Id of the new leader
         node: String,
         #[command(flatten)]
         look: InspectArgs,
@@ -257,36 +260,37 @@ fn change_in_words(change: &ShardChange) -> String {
 /// `kvstore cluster ...`.
 #[derive(Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Show what all nodes share, or change what is named
+    /// Show or change cluster-wide settings
     Settings {
-        /// Nodes that hold each shard
+        /// Number of replicas of each shard
         #[arg(long, value_name = "NODES")]
         replication_factor: Option<u32>,
-        /// How long a node may be down until its replicas are made anew elsewhere: 90s, 30m, 12h,
-        /// 7d; 0: never
+        /// How long a node may be down before its replicas are rebuilt on other nodes, such as 90s,
+        /// 30m, 12h or 7d; 0 for never
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         replace_after: Option<u32>,
-        /// Most replicas that move at a time in the whole cluster
+        /// Maximum concurrent replica moves in the cluster
         #[arg(long, value_name = "REPLICAS")]
         moves: Option<u32>,
-        /// Have the cluster's version grow by `kvstore cluster upgrade --now` only: true or false
+        /// If true, only `kvstore cluster upgrade --now` raises the cluster version
         #[arg(long, value_name = "BOOL")]
         upgrade_by_hand: Option<bool>,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Tell how far an upgrade of the nodes' programs is, or finish it
+    /// Show the progress of a rolling upgrade, or finalize it
     Upgrade {
-        /// Use what the new programs can do. Older programs are refused from then on
+        /// Raise the cluster version now to enable new features. Nodes running older releases are
+        /// rejected afterwards
         #[arg(long)]
         now: bool,
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Compare all replicas and verify their checksums; replace those that are faulty
+    /// Check replicas for consistency and replace faulty ones
     ///
-    /// Waits until the check is done, however long that takes. Exits with code 1 if replicas
-    /// differ, are corrupt, or could not be checked.
+    /// Compares all replicas and verifies their checksums. Waits until the check is done, however
+    /// long that takes. Exits with code 1 if replicas differ, are corrupt, or could not be checked.
     Check {
         /// Check only this shard
         #[arg(long, value_name = "NUMBER")]
@@ -294,7 +298,7 @@ pub(super) enum ClusterCommand {
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Make a new cluster of what is left, when a majority of the nodes is lost for good
+    /// Rebuild a cluster that has permanently lost its quorum
     #[command(after_help = recover::HELP)]
     Recover(recover::Recover),
 }
@@ -333,7 +337,7 @@ async fn settings(
     show_settings(look, &settings.unwrap_or_default(), output)
 }
 
-/// Tells which versions the cluster and its nodes have, or gives the cluster the newest.
+/// Prints the versions of the cluster and its nodes or, if `now` is set, finalizes the upgrade.
 async fn upgrade(look: &InspectArgs, now: bool, output: &mut Output) -> Result<()> {
     let client = look.connection.client();
     if now {
@@ -361,12 +365,12 @@ fn upgrade_in_words(version: u32, nodes: &[Node]) -> String {
     let (least, most) = (newest().min().unwrap_or(version), newest().max().unwrap_or(version));
     if least > version {
         format!(
-            "the cluster has version {version}, and gets {least} once all nodes were up for an hour; at once by: kvstore cluster upgrade --now"
+            "the cluster has version {version}, and moves to {least} once all nodes have been up for an hour; to upgrade now, run: kvstore cluster upgrade --now"
         )
     } else if most > version {
-        format!("the cluster has version {version}, until the last node can speak {most}")
+        format!("the cluster has version {version}, until every node supports {most}")
     } else {
-        format!("the cluster has version {version}, the newest that its nodes speak")
+        format!("the cluster has version {version}, the newest that its nodes support")
     }
 }
 
@@ -408,20 +412,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upgrade_is_told_with_its_next_step() {
+    fn upgrade_status_includes_the_next_step() {
         let node = |newest_version| Node { newest_version, ..Node::default() };
         for (nodes, words) in [
-            ([node(1), node(1)], "version 1, the newest that its nodes speak"),
-            ([node(2), node(1)], "version 1, until the last node can speak 2"),
-            ([node(2), node(2)], "at once by: kvstore cluster upgrade --now"),
+            ([node(1), node(1)], "version 1, the newest that its nodes support"),
+            ([node(2), node(1)], "version 1, until every node supports 2"),
+            ([node(2), node(2)], "to upgrade now, run: kvstore cluster upgrade --now"),
         ] {
-            let told = upgrade_in_words(1, &nodes);
-            assert!(told.ends_with(words), "{told}");
+            let text = upgrade_in_words(1, &nodes);
+            assert!(text.ends_with(words), "{text}");
         }
     }
 
     #[test]
-    fn what_moves_is_told_in_words() {
+    fn shard_change_is_formatted_as_text() {
         let change = ShardChange {
             from: "n1".to_owned(),
             to: "n4".to_owned(),

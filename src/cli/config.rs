@@ -13,9 +13,9 @@ use crate::net::{Client, Endpoint};
 use crate::proto::admin::{ConfigValue, GetConfigRequest};
 
 const HELP: &str =
-    "Without --endpoint: what `kvstore serve` with the same options would run with, here and now.
-Later origins win: default, application.yml, application-{profile}.yml, environment, --set, --port and its like.
-Files are found and read as Spring Boot 3 does: .properties, config/, SPRING_CONFIG_LOCATION, SPRING_APPLICATION_JSON.
+    "Without --endpoint, shows the configuration that `kvstore serve` would use with the same options.
+Later sources override earlier ones: default, application.yml, application-{profile}.yml, environment, --set, options such as --port.
+Files are located and parsed as in Spring Boot 3: .properties, config/, SPRING_CONFIG_LOCATION, SPRING_APPLICATION_JSON.
 Secrets are shown as ******.";
 
 /// `kvstore config`.
@@ -24,18 +24,19 @@ Secrets are shown as ******.";
 pub(super) struct Args {
     #[command(flatten)]
     config: ConfigArgs,
-    // Not read from the environment: a script for a cluster must not change this command's output.
-    /// Ask the node that runs there what it runs with
+    // Not read from the environment, because a `KVSTORE_ENDPOINTS` that is set for other commands
+    // must not change this command's output.
+    /// Show the configuration of the running node at this address
     #[arg(long, value_name = "URL", conflicts_with = "set")]
     endpoint: Option<Endpoint>,
-    /// Directory with your certificate or token, to ask that node
+    /// Directory with your certificate or token, for use with --endpoint
     #[arg(long, value_name = "DIR", value_parser = security, requires = "endpoint")]
     security: Option<CallerSecurity>,
     #[command(flatten)]
     form: OutputArgs,
 }
 
-/// One value.
+/// One setting in the output.
 struct ConfigRow {
     key: String,
     value: String,
@@ -57,7 +58,7 @@ impl Args {
         } else {
             let loaded = self.config.load()?;
             for warning in loaded.warnings {
-                // A closed pipe is no failure.
+                // Ignore a closed pipe.
                 let _ = writeln!(std::io::stderr(), "kvstore: {warning}");
             }
             loaded.settings.into_iter().map(ConfigRow::from).collect()

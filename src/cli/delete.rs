@@ -11,7 +11,7 @@ use super::output::{Output, count};
 use crate::net::Client;
 use crate::proto::v1::{DeleteRangeRequest, DeleteRequest, ScanRequest};
 
-/// Most deletes in flight.
+/// Maximum deletes in flight.
 const DELETES_MAX: usize = 64;
 
 const HELP: &str = "Examples:
@@ -20,38 +20,38 @@ const HELP: &str = "Examples:
   kvstore delete --prefix user/ --yes
   kvstore delete --start log/2024 --end log/2025
 
-A range goes in small steps, and other writes go in between. Keys that are written meanwhile stay.
+A range is deleted in small batches, not atomically. Keys written during the deletion are kept.
 An empty --prefix, --start or --end is rejected, because it is usually an unset shell variable.";
 
-/// The options that name a range.
+/// The options that select a range.
 const RANGE: [&str; 4] = ["prefix", "start", "end", "all"];
 
 /// `kvstore delete`.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Delete {
-    /// The keys
+    /// Keys to delete
     #[arg(value_name = "KEY", required_unless_present_any = RANGE, conflicts_with_all = RANGE)]
     keys: Vec<String>,
-    /// Remove all keys that begin with this text
+    /// Delete all keys with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
-    /// First key to remove; absent: from the first one there is
+    /// Start of the range to delete (inclusive); defaults to the first key
     #[arg(long, value_name = "KEY")]
     start: Option<String>,
-    /// First key beyond the range to remove; absent: to the last one there is
+    /// End of the range to delete (exclusive); unbounded by default
     #[arg(long, value_name = "KEY")]
     end: Option<String>,
-    /// Remove every key
+    /// Delete every key
     #[arg(long, conflicts_with_all = ["prefix", "start", "end"])]
     all: bool,
-    /// Do not ask before a range is removed
+    /// Do not ask for confirmation before deleting a range
     #[arg(long, short)]
     yes: bool,
-    /// Remove only if the key has this version
+    /// Delete only if the key has this version
     #[arg(long, value_name = "VERSION", conflicts_with_all = RANGE)]
     if_version: Option<u64>,
-    /// Id of this write; a repeat with the same id within 10 minutes is answered as the first was
+    /// Idempotency key: a retry with the same id within 10 minutes returns the original result
     #[arg(long, value_name = "ID", conflicts_with_all = RANGE)]
     request_id: Option<String>,
     #[command(flatten)]
@@ -60,7 +60,7 @@ pub(super) struct Delete {
     connection: Connection,
 }
 
-/// Counts of many deletes.
+/// How many keys were deleted, and how many did not exist.
 #[derive(Default)]
 struct DeleteCounts {
     there: u64,
@@ -109,7 +109,7 @@ impl Delete {
     }
 }
 
-/// Deletes `keys`, some at a time, and stops at the first failure.
+/// Deletes `keys` concurrently, stopping at the first failure.
 async fn delete_each(client: &Client, keys: &[String]) -> Result<DeleteCounts> {
     let (mut deleted, mut failure) = (DeleteCounts::default(), None);
     let delete = |key: &String| {
@@ -133,10 +133,10 @@ async fn delete_each(client: &Client, keys: &[String]) -> Result<DeleteCounts> {
     Err(failure.into())
 }
 
-/// Asks on the terminal whether the keys of a range may go.
+/// Asks for confirmation on the terminal before deleting a range.
 async fn confirm(client: &Client, range: &DeleteRangeRequest) -> Result<()> {
     if !io::stdin().is_terminal() {
-        let message = "a range is removed after a question, and there is no terminal: add --yes";
+        let message = "deleting a range needs confirmation, but there is no terminal: add --yes";
         return Err(Error::Usage(message.to_owned()));
     }
     let DeleteRangeRequest { start_key, end_key, prefix, .. } = range.clone();

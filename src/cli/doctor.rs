@@ -1,6 +1,6 @@
-//! `doctor`: everything that is wrong with a cluster. The nodes tell their alarms, and this command
-//! adds what only a caller sees: nodes that are not reached from here, names that lead to another
-//! node, clocks that differ, and the files of a node on this machine (`local`).
+//! `doctor`: diagnoses a cluster. Collects the nodes' alarms and adds problems that only a client
+//! can detect: nodes that are unreachable from this machine, host names that resolve to the wrong
+//! node, clock skew, and problems with a local data directory (`local`).
 
 mod local;
 
@@ -22,11 +22,11 @@ use crate::proto::admin::{
 use crate::util::time::{Clock as _, SystemClock};
 
 pub(super) const HELP: &str =
-    "Asks all nodes, and tries each of them from here. On the machine of a node it also looks at the data
-directory that `kvstore serve` would use with the same options.
-Exit codes: 0 nothing is wrong, 1 something is.";
+    "Collects alarms from all nodes and checks that each is reachable from this machine. On a node's
+machine, also checks the data directory that `kvstore serve` would use with the same options.
+Exit codes: 0 no problems, 1 problems found.";
 
-/// Seconds by which two clocks may differ. Tokens and certificates end by them.
+/// Maximum tolerated clock skew in seconds. Token and certificate expiry depend on the clocks.
 const CLOCKS_MAX: f64 = 1.0;
 
 /// `kvstore doctor`.
@@ -38,13 +38,13 @@ pub(super) struct Doctor {
     config: ConfigArgs,
 }
 
-/// The clock of a node, compared with that of this machine.
+/// The offset of a node's clock from this machine's clock.
 #[derive(Debug, Clone, PartialEq)]
 struct Offset {
     node: String,
-    /// Seconds that it is ahead.
+    /// Seconds by which the node's clock is ahead.
     ahead: f64,
-    /// How much that may be wrong, in seconds.
+    /// Measurement uncertainty in seconds: half the round-trip time.
     error: f64,
 }
 
@@ -68,18 +68,19 @@ impl Doctor {
     }
 }
 
-/// Returns what the nodes tell, and what is to be seen from here. Counts the nodes that answer.
+/// Returns the nodes' alarms and the problems detected from this machine, along with the number of
+/// nodes that responded.
 async fn ask(connection: &Connection) -> Result<(Vec<Finding>, usize)> {
     let client = connection.client();
     let observed = match client.observe(ObserveRequest {}).await {
         Ok(observed) => observed,
         Err(failure) if failure.code == Code::Unimplemented => {
-            let text = "the node that was asked has an older program, and tells no alarms";
+            let text = "the contacted node runs an older release that does not report alarms";
             let older = Finding::warn("older", &[], text.to_owned(), "upgrade it");
             return Ok((vec![older], 1));
         }
         Err(failure) if failure.is_unconnected() => {
-            let remedy = "start the nodes, or name one that runs by --endpoint";
+            let remedy = "start the nodes, or pass a running node's address with --endpoint";
             let alone = Finding::warn("unreachable", &[], failure.to_string(), remedy);
             return Ok((vec![alone], 0));
         }
@@ -101,39 +102,39 @@ async fn ask(connection: &Connection) -> Result<(Vec<Finding>, usize)> {
     Ok((findings, answered))
 }
 
-/// Returns the alarms of all nodes, and those that kept silent.
+/// Returns findings for all alarms, followed by findings for unresponsive nodes.
 fn of_nodes(observed: ObserveResponse) -> Vec<Finding> {
     let silent = |SilentNode { id, reason }: SilentNode| {
         let text = format!("does not answer the other nodes: {reason}");
-        Finding::warn("silent", &[&id], text, "start it, or upgrade its program if that is older")
+        Finding::warn("silent", &[&id], text, "start it, or upgrade it if it runs an older release")
     };
     let alarms = observed.alarms.into_iter().map(Finding::from);
     alarms.chain(observed.silent.into_iter().map(silent)).collect()
 }
 
-/// Calls a node at the address that the cluster has for it. Returns its clock, if it tells it.
+/// Contacts a node at its advertised address. Returns its clock offset, if it reports its time.
 async fn visit(connection: &Connection, node: &Node) -> Result<Option<Offset>, Finding> {
     let Node { id, address, .. } = node;
     let trouble = |text: String| {
         let remedy =
-            "callers that go straight to the leaders need each node; see kvstore.node.host";
+            "clients that connect directly to shard leaders must reach every node; see kvstore.node.host";
         Finding::warn("unreachable", &[id], text, remedy)
     };
     let endpoint = address.parse::<Endpoint>();
-    let endpoint = endpoint.map_err(|why| trouble(format!("has no address for callers: {why}")))?;
+    let endpoint = endpoint.map_err(|why| trouble(format!("has an invalid client address: {why}")))?;
     let is_secure = connection.endpoints.iter().any(Endpoint::is_secure);
     let endpoint = if is_secure { endpoint.secured() } else { endpoint };
     let client = connection.client_of([endpoint]);
     let (before, begun) = (SystemClock.now(), SystemClock.steady());
     let status = client.status(StatusRequest {}).await;
-    let status = status.map_err(|why| trouble(format!("is not reached from here: {why}")))?;
+    let status = status.map_err(|why| trouble(format!("is unreachable from this machine: {why}")))?;
     if status.node != *id {
         let text = format!("{address} leads to {} from here", status.node);
-        let remedy = "have the name resolve to the same machine here and on the nodes";
+        let remedy = "make the name resolve to the same machine here and on the nodes";
         return Err(Finding::warn("other_node", &[id], text, remedy));
     }
     let error = SystemClock.steady().saturating_sub(begun).as_secs_f64() / 2.0;
-    // An older program does not tell its clock.
+    // Older releases do not report their time.
     let clock = (status.now_ms > 0).then(|| {
         let ahead = seconds(status.now_ms) - seconds(before.as_millis()) - error;
         Offset { node: id.clone(), ahead, error }
@@ -146,7 +147,8 @@ fn seconds(millis: u64) -> f64 {
     millis as f64 / 1e3
 }
 
-/// Compares the first clock with the last one.
+/// Returns a finding if the fastest and slowest clocks differ by more than `CLOCKS_MAX`, after
+/// allowing for measurement uncertainty.
 fn compare(clocks: &[Offset]) -> Option<Finding> {
     let least = |clock: &Offset| clock.ahead - clock.error;
     let most = |clock: &Offset| clock.ahead + clock.error;
@@ -155,7 +157,7 @@ fn compare(clocks: &[Offset]) -> Option<Finding> {
     let apart = least(first) - most(last);
     (apart > CLOCKS_MAX).then(|| {
         let text = format!("the clock is {apart:.1} s ahead of that of {}", last.node);
-        let remedy = "have all machines follow a time server, for example with chrony";
+        let remedy = "synchronize all machines with a time server, for example with chrony";
         Finding::warn("clocks_apart", &[&first.node], text, remedy)
     })
 }
@@ -165,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_that_certainly_differ_are_told() {
+    fn clock_skew_beyond_the_uncertainty_is_reported() {
         let clock = |node: &str, ahead, error| Offset { node: node.to_owned(), ahead, error };
         let here = clock("this machine", 0.0, 0.0);
         assert_eq!(compare(std::slice::from_ref(&here)), None);
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_nodes_stand_behind_the_alarms() {
+    fn unresponsive_nodes_are_listed_after_alarms() {
         let silent = SilentNode { id: "n3".to_owned(), reason: "it is off".to_owned() };
         let alarm = crate::proto::admin::Alarm { name: "at_risk".to_owned(), ..Default::default() };
         let observed = ObserveResponse {

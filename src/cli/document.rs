@@ -1,9 +1,9 @@
-//! Decides how a document is written in a line of a listing. All functions take text that was
-//! checked to be JSON.
+//! Helpers for printing a JSON document on one line of a listing. All functions require valid JSON.
 
 use std::borrow::Cow;
 
-/// True if `text` can stand in an object on one line and be cut out again byte for byte.
+/// Returns true if `text` can be embedded in a single-line object and extracted again byte for
+/// byte.
 pub(super) fn stands_in_a_line(text: &str) -> bool {
     let bytes = text.as_bytes();
     let begins_or_ends = [bytes.first(), bytes.last()].into_iter().flatten();
@@ -33,8 +33,9 @@ pub(super) fn compact(text: &str) -> Cow<'_, str> {
     Cow::Owned(kept.collect())
 }
 
-/// True if common programs can read `text`. They fail on half a surrogate pair and on numbers
-/// beyond a double. Nodes refuse nesting that is too deep for such programs.
+/// Returns true if common JSON parsers can read `text`. They fail on unpaired surrogates and on
+/// numbers outside the range of a double. Nesting depth is not checked, because nodes reject
+/// documents that are nested too deeply.
 pub(super) fn is_widely_readable(text: &str) -> bool {
     let bytes = text.as_bytes();
     let mut at = 0;
@@ -60,8 +61,8 @@ pub(super) fn is_widely_readable(text: &str) -> bool {
     true
 }
 
-/// Finds the end of the string whose first quote stands before `rest`; `None` if it has half a
-/// surrogate pair.
+/// Returns the length of a JSON string including its closing quote, where `rest` starts after the
+/// opening quote. Returns `None` if the string has an unpaired surrogate.
 fn string_length(rest: &[u8]) -> Option<usize> {
     let unit = |at: usize| {
         let digits = rest.get(at..at + 6)?.strip_prefix(b"\\u")?;
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compact_text_keeps_what_stands_in_strings() {
+    fn compact_preserves_white_space_in_strings() {
         for (text, short) in [
             ("{ \"a b\" :\t[1,\r\n 2] }\n", "{\"a b\":[1,2]}"),
             (r#" "\" x \\" "#, r#""\" x \\""#),
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_programs_fail_on_is_told_apart() {
+    fn json_that_common_parsers_reject_is_detected() {
         for text in [
             r#"{"a\\": "\ud83d\ude00", "b": [-1.5e300, 0.1, "[[[\n\"", true]}"#,
             r#""\u00e9 \\ud800""#,

@@ -1,4 +1,4 @@
-//! `engine`: reads the files of a stopped node. Changes nothing.
+//! `engine`: offline, read-only inspection of a stopped node's files.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -25,49 +25,51 @@ use crate::types;
 use crate::util::fs::RealFileSystem;
 use crate::util::time::Timestamp;
 
-/// The engines' part of a data directory.
+/// The subdirectory of a data directory that holds the storage engines.
 const ENGINES: &str = "lsm";
 
-/// The part with the log of the groups.
+/// The subdirectory that holds the shared Raft log.
 const LOG: &str = "raft";
 
 /// `kvstore engine ...`.
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Read every byte of every file and check it; exit code 1 when something is damaged
+    /// Verify the checksums of all files
+    ///
+    /// Exits with code 1 if a file is corrupt.
     Verify {
-        /// Data directory of a node, or its part `lsm`
+        /// Data directory of a node, or its `lsm` subdirectory
         directory: PathBuf,
         #[command(flatten)]
         form: OutputArgs,
     },
-    /// Tell levels, counts, sizes and key ranges of every shard
+    /// Show the LSM levels, sizes and key ranges of every shard
     Stats {
-        /// Data directory of a node, or its part `lsm`
+        /// Data directory of a node, or its `lsm` subdirectory
         directory: PathBuf,
         #[command(flatten)]
         form: OutputArgs,
     },
-    /// Print what is stored, shard by shard, as lines that `batch` takes back
+    /// Export stored keys as NDJSON; import with `batch`
     #[command(after_help = DUMP_HELP)]
     Dump {
-        /// Data directory of a node, or its part `lsm`
+        /// Data directory of a node, or its `lsm` subdirectory
         directory: PathBuf,
-        /// Only this engine: `shard-0` for example, or `meta`, which has the state of the cluster
+        /// Dump only this engine, such as `shard-0`, or `meta` for the cluster metadata
         #[arg(long, value_name = "NAME")]
         engine: Option<String>,
-        /// All engines as they are stored: versions, tombstones, bookkeeping; keys and values in
-        /// hexadecimal
+        /// Dump the raw entries of all engines, including old versions, tombstones and internal
+        /// keys, in hexadecimal
         #[arg(long)]
         raw: bool,
     },
 }
 
 const DUMP_HELP: &str =
-    "Prints also what was written last and is only in the log. A member of a larger
-cluster may not know whether its newest writes are committed. It leaves these out, and says so on
-standard error. For keys that expire it tells the seconds that were left at the last write to their
-shard. It leaves out what is damaged, says so, and ends with exit code 1.";
+    "Includes recent writes that are only in the log. On a member of a multi-node cluster,
+writes that are not known to be committed are skipped and reported on standard error. TTLs are
+relative to the last write to the key's shard. Corrupt data is skipped and reported, and the command
+then exits with code 1.";
 
 impl Command {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
@@ -81,10 +83,10 @@ impl Command {
     }
 }
 
-/// The files of a stopped node. No node can open them meanwhile.
+/// The files of a stopped node, locked so that no node can open them during the inspection.
 struct Files {
     inspection: Inspection,
-    /// The data directory, unless the engines lie elsewhere.
+    /// The data directory, or `None` if the engines are not inside one.
     data: Option<PathBuf>,
 }
 
@@ -100,14 +102,14 @@ impl Files {
         Ok(Self { inspection, data })
     }
 
-    /// Returns the log of the groups. Nodes from before there were groups have none.
+    /// Opens the shared Raft log. Data directories that predate Raft groups have none.
     fn log(&self) -> storage::Result<Option<ClosedLog>> {
         let directory = self.data.as_ref().map(|data| data.join(LOG));
         let directory = directory.filter(|directory| directory.is_dir());
         directory.map(|found| ClosedLog::open(Arc::new(RealFileSystem), found)).transpose()
     }
 
-    /// Returns the engines, with the writes that only `log` has.
+    /// Opens the engines and replays the writes that are only in `log`.
     fn engines(
         &self,
         log: Option<&ClosedLog>,
@@ -117,7 +119,7 @@ impl Files {
         Ok((engines, found))
     }
 
-    /// Returns the replicas of the node, if it has a table of them.
+    /// Returns the node's replicas, if it has a replica table.
     fn held(&self) -> crate::error::Result<Option<BTreeMap<GroupId, ReplicaId>>> {
         let held = self.data.clone().map(|data| held(Arc::new(RealFileSystem), data));
         let held = held.transpose();
@@ -125,8 +127,8 @@ impl Files {
             .map_err(|error| crate::error::Error::new(Reason::Corruption, error.to_string()))
     }
 
-    /// Does the same as [`Self::engines`] for all that is not damaged. Tells what is, and returns
-    /// true if there is any.
+    /// Like [`Self::engines`], but skips and reports corrupt engines or a corrupt log. The flag is
+    /// true if anything was skipped.
     fn engines_left(&self) -> Result<(Vec<ClosedEngine>, CatchUpReport, bool)> {
         let mut is_damaged = false;
         let mut tell = |what: &str, damage: &dyn fmt::Display| {
@@ -135,7 +137,7 @@ impl Files {
         };
         let log = match self.log() {
             Err(damage @ storage::Error::Corruption { .. }) => {
-                tell("what only the log has", &damage);
+                tell("the writes that are only in the log", &damage);
                 None
             }
             log => log?,
@@ -153,7 +155,7 @@ impl Files {
     }
 }
 
-/// Returns the data directory whose part [`ENGINES`] is `engines`.
+/// Returns the data directory whose [`ENGINES`] subdirectory is `engines`.
 fn data_around(engines: &Path) -> Option<PathBuf> {
     let engines = engines.canonicalize().ok()?;
     engines.ends_with(ENGINES).then(|| engines.parent().map(Path::to_owned))?
@@ -173,7 +175,7 @@ fn verify(files: &Files, form: &OutputArgs, output: &mut Output) -> Result<()> {
     if damage.is_empty()
         && let Err(error) = files.engines(log.as_ref())
     {
-        // Each file is sound, but they contradict each other.
+        // Each file is intact, but the files are inconsistent with each other.
         damage.push(error.message().to_owned());
     }
     let Verification { files, bytes, remarks, .. } = &found;
@@ -294,7 +296,7 @@ fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Re
 enum End {
     /// The engine cannot be read further.
     Unread(storage::Error),
-    /// The output cannot be written, or an entry is no document.
+    /// The output cannot be written, or an entry is not a document.
     Unwritten(Error),
 }
 
@@ -310,7 +312,7 @@ impl From<Error> for End {
     }
 }
 
-/// Reports how much of the log is left out.
+/// Reports how many log entries were skipped because they may be uncommitted.
 fn tell_uncertain(found: &CatchUpReport, is_wanted: impl Fn(&str) -> bool) {
     for (name, &entries) in found.uncertain.iter().filter(|(name, _)| is_wanted(name)) {
         let entries = count(entries, "entry", "entries");
@@ -320,7 +322,7 @@ fn tell_uncertain(found: &CatchUpReport, is_wanted: impl Fn(&str) -> bool) {
     }
 }
 
-/// Writes a key of the engine for people: bytes other than printable ASCII as `\xNN`.
+/// Formats an engine key for display, escaping bytes other than printable ASCII as `\xNN`.
 fn readable(key: &[u8]) -> String {
     key.escape_ascii().to_string()
 }
@@ -331,14 +333,14 @@ fn document(name: &str, clock: Timestamp, entry: EntryRef<'_>, output: &mut Outp
         Some(StoredRow::Bookkeeping) => return Ok(()),
         None => {
             let key = readable(entry.key);
-            let message = format!("{name} holds {key}, which is no document; --raw prints it");
+            let message = format!("{name} holds {key}, which is not a document; --raw prints it");
             return Err(Error::Failed(message));
         }
     };
     let (value, version) = document;
     let content = match value {
         types::Value::Json(text) => {
-            let no_text = |_| Error::Failed(format!("{name}: the value of {key:?} is no text"));
+            let no_text = |_| Error::Failed(format!("{name}: the value of {key:?} is not valid UTF-8"));
             Content::Json(String::from_utf8(text.to_vec()).map_err(no_text)?)
         }
         types::Value::Raw(bytes) => Content::Raw(bytes.to_vec()),

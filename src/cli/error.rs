@@ -1,4 +1,4 @@
-//! The failure of a command: one line, which [`say`](super::output::say) prints, and an exit code.
+//! Command errors. Each has a message, which [`say`](super::output::say) prints, and an exit code.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -14,39 +14,40 @@ pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
 /// The reason why a command failed.
 #[derive(Debug)]
 pub(super) enum Error {
-    /// The node refused, or no node answered.
+    /// The node rejected the request, or no node responded.
     Call(Failure),
-    /// The key is not there.
+    /// The key does not exist.
     KeyNotFound(String),
-    /// The configuration cannot be used. Shows one line for each problem.
+    /// The configuration is invalid. Displays one line per problem.
     Config(ConfigError),
-    /// The command line asks for something impossible.
+    /// The command line is invalid.
     Usage(String),
-    /// Anything else, in a sentence without full stop.
+    /// Any other failure. The message has no final period.
     Failed(String),
-    /// The failure was printed already, on a line for each part that failed.
+    /// The failure has already been printed, so only the exit code remains to be set.
     Told,
-    /// A node does not start or cannot go on. The exit code tells whether a restart helps.
+    /// A node failed to start or had a fatal error. The exit code indicates whether a restart can
+    /// help.
     Node(u8, Box<Self>),
-    /// The reader of the output is gone.
+    /// The reader of standard output closed the pipe.
     ClosedPipe,
 }
 
 impl Error {
-    /// Converts the error that ended a node. The log already has the reason if a part broke while
-    /// the node ran.
+    /// Converts the error that stopped a node. If a component failed at run time, the reason has
+    /// already been logged and is not printed again.
     pub(super) fn of_node(error: server::Error) -> Self {
         let code = error.exit_code();
         let why = if let server::Error::Broken(_) = error { Self::Told } else { error.into() };
         Self::Node(code, Box::new(why))
     }
 
-    /// Creates the error for settings with which no node can ever start.
+    /// Creates the error for an invalid node configuration, which a restart cannot fix.
     pub(super) fn of_settings(error: impl Into<Self>) -> Self {
         Self::Node(server::NO_RESTART_HELPS, Box::new(error.into()))
     }
 
-    /// True if nothing is to be printed.
+    /// Returns true if no message should be printed.
     pub(super) fn is_quiet(&self) -> bool {
         match self {
             Self::Node(_, why) => why.is_quiet(),
@@ -79,7 +80,7 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Call(failure) if failure.is_refused_tls() => {
-                write!(f, "{failure}; KVSTORE_SECURITY_DIR names the directory that fits the node")
+                write!(f, "{failure}; set KVSTORE_SECURITY_DIR to a security directory for this cluster")
             }
             Self::Call(failure) if failure.is_unconnected() => {
                 write!(f, "{failure}; {}", Endpoint::NOBODY_THERE)
@@ -128,7 +129,7 @@ impl From<crate::storage::Error> for Error {
     fn from(error: crate::storage::Error) -> Self {
         use crate::storage::Error as E;
         match error {
-            // The request does not fit this directory, or another process holds it.
+            // The operation is invalid for this directory, or another process has locked it.
             E::Invalid(_) | E::Locked { .. } => {
                 Self::Failed(format!("FAILED_PRECONDITION: {error}"))
             }

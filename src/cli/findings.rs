@@ -1,20 +1,20 @@
-//! Things that are wrong, as `doctor`, `top` and `status` print them.
+//! Problems reported by `doctor`, `top` and `status`, and their formatting.
 
 use serde_json::{Value, json};
 
 use crate::proto::admin::Alarm;
 
-/// Nodes that are named. Others are counted.
+/// Maximum number of nodes listed by name. The rest are shown as a count.
 const NODES_SHOWN: usize = 5;
 
-/// Something that is wrong, and what to do about it.
+/// A problem and its remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
-    /// A word for programs.
+    /// A machine-readable identifier.
     pub(super) name: String,
     /// `page` or `warn`.
     pub(super) severity: String,
-    /// The nodes that it is about; none: this machine.
+    /// The affected nodes. Empty if the finding is about this machine.
     pub(super) nodes: Vec<String>,
     pub(super) text: String,
     pub(super) remedy: String,
@@ -28,7 +28,7 @@ impl From<Alarm> for Finding {
 }
 
 impl Finding {
-    /// Creates something that somebody has to look at within days.
+    /// Creates a warning: a problem that needs attention within days.
     pub(super) fn warn(name: &str, nodes: &[&str], text: String, remedy: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -39,7 +39,7 @@ impl Finding {
         }
     }
 
-    /// Returns the fact and the remedy, each on a line.
+    /// Returns two lines: the problem and the remedy.
     pub(super) fn lines(&self) -> [String; 2] {
         let nodes = match self.nodes.len() {
             0 => "here".to_owned(),
@@ -72,12 +72,12 @@ mod tests {
 
     #[test]
     fn finding_names_some_nodes_and_what_to_do() {
-        let told = |nodes: &[&str]| {
+        let lines_for = |nodes: &[&str]| {
             Finding::warn("x", nodes, "it is slow".to_owned(), "look at it").lines()
         };
-        assert_eq!(told(&["n1", "n2"]), ["warn  n1, n2: it is slow", "      look at it"]);
-        assert_eq!(told(&[])[0], "warn  here: it is slow");
-        let many = told(&["n1", "n2", "n3", "n4", "n5", "n6", "n7"]);
+        assert_eq!(lines_for(&["n1", "n2"]), ["warn  n1, n2: it is slow", "      look at it"]);
+        assert_eq!(lines_for(&[])[0], "warn  here: it is slow");
+        let many = lines_for(&["n1", "n2", "n3", "n4", "n5", "n6", "n7"]);
         assert_eq!(many[0], "warn  n1, n2, n3, n4, n5 and 2 more: it is slow");
     }
 }

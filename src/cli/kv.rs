@@ -14,13 +14,12 @@ use super::output::{Content, Item, Output};
 use crate::proto::v1::{GetRequest, PutRequest, put_request};
 use crate::util::text;
 
-/// Largest value that is read from a file or a pipe. No node can be configured to accept a larger
-/// one.
+/// Maximum size of a value read from a file or pipe. No node can be configured to accept more.
 const VALUE_BYTES_MAX: u64 = 64 << 20;
 
 const PUT_HELP: &str = r#"Examples:
   kvstore put user/1 '{"name": "John"}'
-  kvstore put greeting '"hello"'          (a JSON text needs its own quotes)
+  kvstore put greeting '"hello"'          (a JSON string needs its own quotes)
   kvstore put photo @photo.jpg --raw
   jq -c .config app.json | kvstore put config - --ttl 1h
   kvstore put lock '"me"' --if-version 0  (only if it is absent)"#;
@@ -34,16 +33,16 @@ pub(super) struct Put {
     /// JSON text, stored byte for byte; `-` reads standard input, `@FILE` a file
     #[arg(allow_negative_numbers = true)]
     value: OsString,
-    /// Remove the key after this time: seconds, or 90s, 15m, 12h, 7d
+    /// Expire the key after this time, in seconds or as 90s, 15m, 12h, 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
-    /// Store only if the key has this version; 0: only if it is absent
+    /// Store only if the key has this version; 0 means that it must not exist
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
-    /// Id of this write; a repeat with the same id within 10 minutes writes nothing again
+    /// Idempotency key: a retry with the same id within 10 minutes is not applied again
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
-    /// Store any bytes instead of JSON text
+    /// Store arbitrary bytes instead of JSON text
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
@@ -59,7 +58,7 @@ impl Put {
             put_request::Content::Raw(bytes.into())
         } else {
             let no_text = |(at, wrong)| {
-                let place = format!("INVALID_JSON: the value is no text at byte {at}");
+                let place = format!("INVALID_JSON: the value is not valid text at byte {at}");
                 Error::Failed(format!("{place}: {wrong}; other bytes need --raw"))
             };
             put_request::Content::Value(text::decode(bytes).map_err(no_text)?)
@@ -79,7 +78,7 @@ impl Put {
     }
 }
 
-/// Rewrites the node's refusal, which is meant for programs, for a person who typed the value.
+/// Replaces the API-oriented advice in an `INVALID_JSON` error with advice for the command line.
 fn with_hint(mut failure: crate::net::Failure) -> Error {
     if failure.reason == "INVALID_JSON" {
         let why = failure.message.split("; a value is").next().unwrap_or_default();
@@ -88,7 +87,8 @@ fn with_hint(mut failure: crate::net::Failure) -> Error {
     failure.into()
 }
 
-/// Returns the value that an argument stands for.
+/// Resolves a value argument: `-` is standard input, `@FILE` is a file, and anything else is
+/// literal.
 fn value(argument: OsString) -> Result<Vec<u8>> {
     if argument == "-" {
         return bounded(io::stdin().lock(), "standard input");
@@ -108,7 +108,7 @@ fn bounded(reader: impl Read, name: &str) -> Result<Vec<u8>> {
     let read = reader.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes);
     read.map_err(|error| Error::Failed(format!("cannot read {name}: {error}")))?;
     if bytes.len() as u64 > VALUE_BYTES_MAX {
-        let message = format!("{name} holds more than {VALUE_BYTES_MAX} bytes; no node takes more");
+        let message = format!("{name} holds more than {VALUE_BYTES_MAX} bytes; no node accepts a larger value");
         return Err(Error::Failed(message));
     }
     Ok(bytes)
@@ -142,7 +142,8 @@ impl Get {
             Some(Content::Raw(bytes)) => output.bytes(bytes)?,
             None => {}
         }
-        // The prompt of a terminal needs a line of its own. A pipe gets the value and nothing else.
+        // On a terminal, end the line so that the prompt starts on a new one. A pipe gets only the
+        // value.
         if Output::is_terminal() { output.line("") } else { Ok(()) }
     }
 }

@@ -1,8 +1,8 @@
-//! `man`: a manual page for each command, made from the texts of its `--help`.
+//! `man`: generates a manual page for each command from its `--help` text.
 //!
-//! The text below the options becomes the section EXAMPLES if it begins with "Examples:", else
-//! NOTES. Lines that begin with two spaces are printed as they are. A line that ends a sentence
-//! ends there.
+//! The text after the options becomes the EXAMPLES section if it begins with "Examples:", and NOTES
+//! otherwise. Lines indented by two spaces are printed verbatim. A line break after a period is
+//! preserved.
 
 use std::fs;
 use std::io;
@@ -54,7 +54,7 @@ fn page(command: &Command, parent: Option<&str>) -> io::Result<Vec<u8>> {
     let mut page = Vec::new();
     man.render_title(&mut page)?;
     let mut layout = Roff::new();
-    // Commands and options are not hyphenated, and lines not stretched.
+    // Disable hyphenation and justification, which would break up commands and options.
     layout.control("nh", []).control("ad", ["l"]);
     layout.to_writer(&mut page)?;
     man.render_name_section(&mut page)?;

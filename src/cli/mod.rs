@@ -1,11 +1,11 @@
-//! The command line: one program that serves a node, talks to nodes, and operates them.
+//! The command-line interface. One binary is the server, the client and the administration tool.
 //!
-//! Data goes to standard output, messages to standard error. A failure is one line, `kvstore:
-//! REASON: message`. Exit codes: 0 done, 1 failed, 2 wrong usage, 3 key not found. A closed pipe
-//! (`kvstore scan | head`) ends a command quietly.
+//! Data goes to standard output and messages go to standard error. An error is one line,
+//! `kvstore: REASON: message`. Exit codes: 0 success, 1 failure, 2 usage error, 3 key not found. A
+//! closed pipe (`kvstore scan | head`) ends a command silently.
 //!
-//! Each group of commands has a file, and [`Command`] lists them. Clients run on a small runtime of
-//! one thread. `serve` builds its own (`server::run`).
+//! Each group of commands has its own module, and [`Command`] lists them. Client commands run on a
+//! single-threaded runtime, while `serve` builds its own runtime (`server::run`).
 
 mod access;
 mod admin;
@@ -58,14 +58,14 @@ const VERSION: &str = concat!(
     ")"
 );
 
-const EXIT_CODES: &str = "Other names work too: set, del, rm, ls, import, export.
-Exit codes: 0 done, 1 failed, 2 wrong usage, 3 key not found.
-Without a command a node is served, as by `kvstore serve`.";
+const EXIT_CODES: &str = "Aliases: set, del, rm, ls, import, export.
+Exit codes: 0 success, 1 failure, 2 usage error, 3 key not found.
+Without a command, kvstore runs `kvstore serve`.";
 
 const SERVE_HELP: &str =
-    "All other settings stand in application.yml or the environment: `kvstore config` lists them.
-SIGTERM, SIGINT and SIGQUIT stop the node in order; SIGHUP opens its log file and certificates anew.
-Exit codes: 0 stopped, 1 a restart may help, 4 no restart helps, 5 its disk failed: restart it.";
+    "Other settings are read from application.yml or the environment; `kvstore config` lists them.
+SIGTERM, SIGINT and SIGQUIT shut the node down gracefully; SIGHUP reopens the log file and reloads certificates.
+Exit codes: 0 stopped, 1 a restart may help, 4 a restart will not help, 5 disk failure (restart the node).";
 
 /// A distributed, persistent key/value store for JSON documents.
 #[derive(Parser)]
@@ -85,86 +85,90 @@ enum Command {
     /// Run a local cluster in this terminal until Ctrl-C
     #[command(after_help = dev::HELP)]
     Dev(dev::DevArgs),
-    /// Store a value under a key; prints its new version
+    /// Store a value under a key and print its new version
     #[command(alias = "set")]
     Put(kv::Put),
     /// Print the value of a key, byte for byte
     Get(kv::Get),
-    /// Remove keys
+    /// Delete keys or a range of keys
     #[command(aliases = ["del", "rm"])]
     Delete(delete::Delete),
-    /// Check conditions and change several keys in one step
+    /// Check conditions and update several keys atomically
     Txn(txn::Txn),
-    /// Store many values from a file or a pipe of JSON objects
+    /// Import JSON entries from a file or standard input
     #[command(alias = "import")]
     Batch(batch::Args),
     /// List one page of a range of keys
     Range(range::Range),
-    /// Stream a whole range of keys as lines that `batch` takes back
+    /// Export keys as NDJSON; import with `batch`
     #[command(alias = "export")]
     Scan(range::Scan),
     /// List keys
     #[command(hide = true)]
     Ls(range::Scan),
-    /// Print changes of keys as they happen
+    /// Stream changes to keys
     Watch(watch::Watch),
-    /// Count what a node stores and has done
+    /// Show a node's key counts, sizes and operation counts
     Stats(admin::InspectArgs),
-    /// Tell what a node is doing
+    /// Show a node's status
     Status(admin::Status),
-    /// Show what each node does now, and what is wrong
+    /// Show live load and alarms for all nodes
     #[command(after_help = top::HELP)]
     Top(top::Top),
-    /// List everything that is wrong, and what to do about it
+    /// Diagnose problems and suggest fixes
     #[command(after_help = doctor::HELP)]
     Doctor(Box<doctor::Doctor>),
-    /// List the slowest calls of the last hour with their keys
+    /// List the slowest requests of the last hour
     Slow(admin::InspectArgs),
-    /// Exit with 0 when the node serves requests, else with 1 and the reason
+    /// Check readiness; exit with 0 if the node is ready, else 1
     Health(admin::InspectArgs),
-    /// Show and change the nodes of the cluster
+    /// List, add and remove nodes
     #[command(subcommand)]
     Node(cluster::NodeCommand),
-    /// Show and steer the shards
+    /// List shards and transfer leadership
     #[command(subcommand)]
     Shard(cluster::ShardCommand),
-    /// Show and change what all nodes of the cluster share
+    /// Configure, upgrade, check and recover the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Show and change who may use the cluster
+    /// Manage users
     #[command(subcommand)]
     User(access::UserCommand),
-    /// Show and change roles: rights on keys, under a name
+    /// Manage roles and their permissions
     #[command(subcommand)]
     Role(access::RoleCommand),
-    /// Make and revoke tokens, by which users are known
+    /// Create, list and revoke access tokens
     #[command(subcommand)]
     Token(access::TokenCommand),
-    /// Tell as which user the nodes know you, and what you may do
+    /// Show your user name and permissions
     Whoami(admin::InspectArgs),
-    /// Give the space of deleted and expired keys back; returns when it is done
+    /// Reclaim the disk space of deleted and expired keys
+    ///
+    /// Waits until the compaction has finished.
     Compact(admin::Compact),
-    /// Make everything written so far durable in tables
+    /// Flush memtables to SSTables
     Flush(admin::Flush),
-    /// Make, check and take back backups
+    /// Create, verify and restore backups
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Make and show the certificates of nodes and users
+    /// Create and inspect TLS certificates
     #[command(subcommand)]
     Cert(cert::Command),
-    /// Check and print the files of a node that does not run
+    /// Verify and inspect the files of a stopped node
     #[command(subcommand)]
     Engine(engine::Command),
-    /// Measure a node, or one of its own, under load
+    /// Benchmark a running cluster or a temporary node
     Bench(bench::Args),
-    /// Print the effective configuration with the origin of each value
+    /// Show the effective configuration and each value's origin
     Config(config::Args),
-    /// Print completions for a shell, to be sourced
+    /// Print a shell completion script
     Completions {
-        /// For this shell
+        /// Shell to generate the script for
         shell: Shell,
     },
-    /// Write the manual pages into a directory: man -l DIRECTORY/kvstore.1
+    /// Write the manual pages to a directory
+    ///
+    /// View them with `man -l DIRECTORY/kvstore.1`.
     Man {
         /// Directory for the pages; it is created if absent
         directory: PathBuf,
@@ -179,8 +183,8 @@ pub fn run() -> ExitCode {
     let (line, usage) = match parse() {
         Ok(parsed) => parsed,
         Err(error) => {
-            // clap prints --help and --version to standard output, and errors to standard error. A
-            // closed pipe is no failure.
+            // clap prints --help and --version to standard output, and errors to standard error.
+            // Ignore a closed pipe.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
@@ -211,7 +215,8 @@ fn parse() -> Result<(Cli, Result<()>), clap::Error> {
     Ok((Cli::from_arg_matches_mut(&mut matches)?, usage))
 }
 
-/// Treats empty variables as absent: `NAME: ${NAME}` in a compose file leaves them.
+/// Treats empty environment variables as unset, because `NAME: ${NAME}` in a Compose file sets them
+/// to the empty string.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty =
         |arg: &clap::Arg| arg.get_env().and_then(env::var_os).is_some_and(|value| value.is_empty());
@@ -254,7 +259,7 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Bench(args) => {
             let mut report = Vec::new();
             let measured = bench::run(&args, &mut report);
-            // Print the report also for a run with too many errors.
+            // Print the report even if the run failed with too many errors.
             output.bytes(&report)?;
             Ok(measured?)
         }
@@ -269,7 +274,8 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
     }
 }
 
-/// Runs a client's command. Boxed, all commands share one copy of the runtime's code.
+/// Runs a client command. The future is boxed so that the runtime code is not monomorphized for
+/// every command.
 fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     block_on_boxed(Box::pin(work))
 }

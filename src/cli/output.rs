@@ -1,8 +1,8 @@
-//! Writes to standard output: exact bytes, tables for people, JSON for programs.
+//! Writes to standard output: exact bytes, human-readable tables, or JSON.
 //!
-//! In text, each key and value of a listing stands on one line without control characters. Stored
-//! data then cannot steer a terminal or fake a line. JSON text loses nothing: outside of strings
-//! such characters are white space, and inside they can be escaped.
+//! In text listings, each key and value is printed on one line without control characters, so that
+//! stored data cannot inject terminal escape sequences or forge a line. This is lossless for JSON,
+//! because control characters are white space outside strings and can be escaped inside them.
 
 use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, Stdout, Write};
@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::document::{compact, is_widely_readable, stands_in_a_line};
 use super::error::{Error, Result};
 
-/// Bytes that are collected before they are written.
+/// Size of the output buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Standard output of this process. It is not locked, because the log of `serve` goes there too.
@@ -64,14 +64,14 @@ impl Output {
         Ok(())
     }
 
-    /// Writes out all buffered bytes.
+    /// Flushes the buffer.
     pub(super) fn finish(&mut self) -> Result<()> {
         self.writer.flush().map_err(|error| failed(&error))
     }
 }
 
-/// Prints a message to standard error, each line with the name of the program. Colours it like
-/// clap's errors, and only where clap does: on a terminal, unless `NO_COLOR` is set.
+/// Prints a message to standard error, prefixing each line with the program name. The prefix is
+/// coloured like clap's errors: only on a terminal, and not if `NO_COLOR` is set.
 pub(super) fn say(message: &str) {
     let styles = Styles::default();
     let style = styles.get_error();
@@ -96,7 +96,7 @@ pub(super) enum Content {
     Raw(Vec<u8>),
 }
 
-/// Takes the value out of any message of the API that has one.
+/// Extracts the value from any API message that has a `content` field.
 macro_rules! content {
     ($module:ident, $content:expr) => {
         match $content {
@@ -140,11 +140,11 @@ impl From<crate::proto::v1::ScanResponse> for Item {
 }
 
 impl Item {
-    /// Returns one JSON object without line feeds, from which `batch` stores the same bytes again.
+    /// Formats the item as a single-line JSON object from which `batch` restores the exact bytes.
     ///
-    /// `value` is the document. `text` holds its exact bytes where `value` cannot. `text` stands
-    /// alone where common programs would fail on the document, so that they can read the rest of
-    /// the listing.
+    /// `value` is the document. `text` is added with the exact bytes if `value` cannot preserve
+    /// them. If common JSON parsers would fail on the document, only `text` is written, so that
+    /// they can still read the rest of the listing.
     pub(super) fn to_json(&self) -> String {
         use std::fmt::Write as _;
         let mut line = format!("{{\"key\":{}", quoted(&self.key));
@@ -175,7 +175,7 @@ impl Item {
         line
     }
 
-    /// Returns key and value for people, separated by a tab.
+    /// Formats the key and value for display, separated by a tab.
     pub(super) fn to_text(&self) -> String {
         let key = visible(&self.key, false);
         match &self.content {
@@ -190,7 +190,7 @@ fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-/// Returns `text` without control characters. Escapes them, or replaces the white space of `json`.
+/// Escapes the control characters in `text`. If `json` is set, line breaks and tabs become spaces.
 pub(super) fn visible(text: &str, json: bool) -> Cow<'_, str> {
     use std::fmt::Write as _;
     if !text.chars().any(char::is_control) {
@@ -212,12 +212,12 @@ pub(super) fn visible(text: &str, json: bool) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// Writes a count: `1 entry`, `2 entries`.
+/// Formats a count: `1 entry`, `2 entries`.
 pub(super) fn count(number: u64, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
 }
 
-/// Converts a figure of the API, which is a whole number up to 2^53.
+/// Converts a count that the API sends as a double (an integer up to 2^53).
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -227,7 +227,7 @@ pub(super) fn whole(figure: f64) -> u64 {
     figure as u64
 }
 
-/// Writes bytes for people: `1.5 MiB`.
+/// Formats a size in bytes: `1.5 MiB`.
 #[expect(clippy::cast_precision_loss, reason = "two digits are shown")]
 pub(super) fn size(bytes: u64) -> String {
     let units = [("TiB", 1_u64 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
@@ -237,7 +237,7 @@ pub(super) fn size(bytes: u64) -> String {
     )
 }
 
-/// Writes a time since a start for people: `3d 4h`, `5m 12s`.
+/// Formats an elapsed time: `3d 4h`, `5m 12s`.
 pub(super) fn age(seconds: f64) -> String {
     let seconds = whole(seconds);
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
@@ -249,7 +249,7 @@ pub(super) fn age(seconds: f64) -> String {
     }
 }
 
-/// Writes a short time for people, with three digits: `1.25s`, `12.5ms`, `3us`.
+/// Formats a latency with up to three significant digits: `1.25s`, `12.5ms`, `3us`.
 pub(super) fn time(seconds: f64) -> String {
     let (amount, unit) = match seconds {
         s if s >= 1.0 => (s, "s"),
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_for_people_has_no_control_characters() {
+    fn text_listing_has_no_control_characters() {
         let shown = item(Content::Json("{\n\"x\":\t\"\u{9b}31m\"}".to_owned())).to_text();
         assert_eq!(shown, "a\"\\n\t{ \"x\": \"\\u009b31m\"}");
         assert_eq!(item(Content::Raw(vec![27])).to_text(), "a\"\\n\traw:Gw==");

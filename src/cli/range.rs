@@ -5,32 +5,32 @@ use super::error::Result;
 use super::output::{Item, Output, say};
 use crate::proto::v1::{RangeRequest, ScanRequest};
 
-/// Options that select keys, and the parts of them to print.
+/// Options that select which keys to list, and whether to include values.
 #[derive(clap::Args)]
 struct SelectionArgs {
-    /// Only keys that begin with this text
+    /// List only keys with this prefix
     #[arg(value_name = "PREFIX", conflicts_with = "prefix")]
     start_of_keys: Option<String>,
     /// The same as PREFIX
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
-    /// First key; absent: from the first one there is
+    /// Start of the range (inclusive); defaults to the first key
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     start: String,
-    /// First key beyond the range; absent: to the last one there is
+    /// End of the range (exclusive); unbounded by default
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     end: String,
-    /// From the last key to the first
+    /// List keys in descending order
     #[arg(long)]
     reverse: bool,
-    /// Leave the values out
+    /// Omit values
     #[arg(long)]
     keys_only: bool,
 }
 
-const RANGE_HELP: &str = "One page is at most 1,000 keys unless --limit says otherwise, and at most 4 MiB. When more follow,
-the token of the next page is told: on standard error, or as nextPageToken in JSON.
-`kvstore scan` goes on to the end by itself.";
+const RANGE_HELP: &str = "A page has at most 1,000 keys (or --limit) and at most 4 MiB. If more keys follow, the token for
+the next page is printed on standard error, or as nextPageToken in JSON.
+Use `kvstore scan` to read a whole range without paging.";
 
 /// `kvstore range`.
 #[derive(clap::Args)]
@@ -38,10 +38,10 @@ the token of the next page is told: on standard error, or as nextPageToken in JS
 pub(super) struct Range {
     #[command(flatten)]
     which: SelectionArgs,
-    /// Most keys in this page
+    /// Maximum number of keys in the page
     #[arg(long, value_name = "NUMBER")]
     limit: Option<u32>,
-    /// Continue after the page that told this token; the other options as they were
+    /// Continue from the page that returned this token; keep the other options the same
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     page_token: String,
     #[command(flatten)]
@@ -84,12 +84,12 @@ impl Range {
     }
 }
 
-const SCAN_HELP: &str = "Each line is a JSON object that `kvstore batch` takes back, byte for byte:
+const SCAN_HELP: &str = "Each line is a JSON object that `kvstore batch` can import byte for byte:
   kvstore scan user/ > users.ndjson
   kvstore batch users.ndjson --endpoint http://other:9090
-Keys that are written meanwhile may or may not be among them. With `--consistency snapshot` it is
-the state of one moment.
-Of keys that expire the seconds left are kept; they count from when the key is stored again.
+Keys written during the scan may or may not be included. Use `--consistency snapshot` for a
+point-in-time export.
+Keys that expire are exported with their remaining TTL, which restarts when they are imported.
 With `--output text` each line is a key, a tab and its value.";
 
 /// `kvstore scan`.
@@ -98,7 +98,7 @@ With `--output text` each line is a key, a tab and its value.";
 pub(super) struct Scan {
     #[command(flatten)]
     which: SelectionArgs,
-    /// Most keys in all
+    /// Maximum total number of keys
     #[arg(long, value_name = "NUMBER")]
     limit: Option<u64>,
     #[command(flatten)]
@@ -110,7 +110,7 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    /// Returns the options of `kvstore ls`: keys for people.
+    /// Applies the defaults of `kvstore ls`: keys only, as text.
     pub(super) fn keys(mut self) -> Self {
         self.which.keys_only = true;
         self.form.form.get_or_insert(OutputFormat::Text);

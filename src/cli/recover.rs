@@ -1,4 +1,4 @@
-//! `cluster recover`: the last resort of a cluster that has lost its majority for good.
+//! `cluster recover`: offline disaster recovery for a cluster that has permanently lost its quorum.
 
 use std::path::PathBuf;
 
@@ -11,18 +11,18 @@ use crate::cluster::{NodeName, list};
 use crate::server::{self, SurvivingCluster};
 
 pub(super) const HELP: &str =
-    "Works on files: no node may run. Nothing changes in the directories that are named. The empty data
-directory of this configuration (--data-dir) gets each shard from the node that has most of it. Start
-the first of the named nodes with it; others join it with empty directories.
-Without --accept-loss the command only tells what is left, and what it costs.";
+    "Runs offline: all nodes must be stopped. The listed directories are not modified. Each shard is copied
+from its most up-to-date replica into the empty data directory of this configuration (--data-dir).
+Start the first listed node with that directory, then join the other nodes with empty directories.
+Without --accept-loss, the command only reports what survives and what would be lost.";
 
 /// `kvstore cluster recover`.
 #[derive(clap::Args)]
 pub(super) struct Recover {
-    /// Data directories of all nodes that are left, or copies of them
+    /// Data directories of all surviving nodes, or copies of them
     #[arg(required = true, value_name = "DIR")]
     directories: Vec<PathBuf>,
-    /// Recover, whatever is lost
+    /// Perform the recovery, accepting any data loss
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
@@ -66,7 +66,7 @@ impl Recover {
     }
 }
 
-/// Tells what is left, and what it costs.
+/// Returns the lines that describe the surviving data and what a recovery would lose.
 fn tell(left: &SurvivingCluster) -> Vec<String> {
     let gone: Vec<&NodeName> =
         left.members.iter().filter(|member| !left.nodes.contains(member)).collect();
@@ -90,7 +90,7 @@ fn tell(left: &SurvivingCluster) -> Vec<String> {
             lost.join(", ")
         )
     });
-    lines.extend(left.damaged.iter().map(|damage| format!("a replica is passed over: {damage}")));
+    lines.extend(left.damaged.iter().map(|damage| format!("skipped a corrupt replica: {damage}")));
     lines.push("writes that only lost nodes had acknowledged are gone".to_owned());
     if left.uncertain > 0 {
         lines.push(format!(
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costs_of_a_recovery_are_told() {
+    fn recovery_reports_what_would_be_lost() {
         let names = |names: &[&str]| names.iter().copied().map(NodeName::from).collect::<Vec<_>>();
         let left = SurvivingCluster {
             nodes: names(&["n1"]),
@@ -122,10 +122,10 @@ mod tests {
             damaged: Vec::new(),
             uncertain: 2,
         };
-        let told = tell(&left);
-        assert_eq!(told[0], "n1 is left; n2 and n3 are lost");
-        assert_eq!(told[1], "1 of 1 shard can be recovered");
-        assert!(told[3].starts_with("2 entries at the end of the logs"), "{told:?}");
+        let lines = tell(&left);
+        assert_eq!(lines[0], "n1 is left; n2 and n3 are lost");
+        assert_eq!(lines[1], "1 of 1 shard can be recovered");
+        assert!(lines[3].starts_with("2 entries at the end of the logs"), "{lines:?}");
         let left = SurvivingCluster { shards: 16, lost: vec![3, 7], uncertain: 0, ..left };
         let expected = "14 of 16 shards can be recovered; lost with all their keys: 3, 7";
         assert_eq!((tell(&left)[1].as_str(), tell(&left).len()), (expected, 3));

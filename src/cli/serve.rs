@@ -1,4 +1,4 @@
-//! `serve`: runs a node in this process, and greets a person who types `kvstore` alone.
+//! `serve`: runs a node in this process. Prints a greeting if `kvstore` is run without a command.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path;
@@ -13,11 +13,11 @@ pub(super) fn serve(args: ConfigArgs) -> Result<()> {
     run(&args.load().map_err(Error::of_settings)?)
 }
 
-/// Serves a node, and first explains that to a person at a terminal. Scripts see no difference.
+/// Handles `kvstore` without a command: runs a node, after printing a greeting if on a terminal.
 pub(super) fn alone(args: ConfigArgs) -> Result<()> {
     let loaded = args.load().map_err(Error::of_settings)?;
     if std::io::stdout().is_terminal() {
-        // A closed terminal is no failure.
+        // Ignore a closed terminal.
         let _ = writeln!(std::io::stderr(), "{}", greeting(&loaded.config));
     }
     run(&loaded)
@@ -38,7 +38,7 @@ fn greeting(config: &Config) -> String {
     let grpc = std::net::SocketAddr::new(address, config.grpc.port);
     let grpc = if config.grpc.enabled { format!(", gRPC on {grpc}") } else { String::new() };
     format!(
-        "kvstore serves a node here until Ctrl-C: HTTP on {http}{grpc}.\n\
+        "kvstore is running a node until Ctrl-C: HTTP on {http}{grpc}.\n\
          Its data is in {data}.\n\
          Try in another terminal: kvstore put greeting '\"hello\"'. All commands: kvstore --help\n"
     )

@@ -1,4 +1,4 @@
-//! `top`: what is wrong in the cluster, and what each node does now.
+//! `top`: a live view of each node's load and the cluster's alarms.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use super::findings::Finding;
 use super::output::{Output, count};
 use crate::proto::admin::{NodeFigures, ObserveRequest, ObserveResponse};
 
-/// Time between two looks.
+/// The refresh interval.
 const EVERY: Duration = Duration::from_secs(2);
 
-/// Has a terminal begin at the top of an empty screen.
+/// The escape sequence that clears the terminal and moves the cursor to the top.
 const CLEAR: &[u8] = b"\x1b[H\x1b[2J";
 
-pub(super) const HELP: &str = "On a terminal until Ctrl-C, else once. Any node answers for all.
-P99: 99 of 100 calls were faster; SYNC: the same for syncs of the log to disk.";
+pub(super) const HELP: &str = "Refreshes until Ctrl-C on a terminal; otherwise prints once. Any node reports for the whole cluster.
+P99 is the 99th percentile of request latency, and SYNC is that of log fsync latency.";
 
 /// `kvstore top`.
 #[derive(clap::Args)]
@@ -84,14 +84,14 @@ fn time(seconds: Option<f64>) -> String {
     seconds.map_or_else(|| "-".to_owned(), |seconds| format!("{:.1} ms", 1e3 * seconds))
 }
 
-/// Returns the lines below the table: silent nodes, then what is wrong.
+/// Returns the lines below the table: unresponsive nodes, then alarms.
 fn notes(answer: ObserveResponse) -> Vec<String> {
     let silent = answer.silent.iter();
     let mut lines: Vec<_> =
         silent.map(|node| format!("{} does not answer: {}", node.id, node.reason)).collect();
     if answer.left_out > 0 {
         let left_out = count(answer.left_out.into(), "alarm or node", "alarms and nodes");
-        lines.push(format!("no room for {left_out}"));
+        lines.push(format!("not shown: {left_out}"));
     }
     lines.push(String::new());
     if answer.alarms.is_empty() {
@@ -107,7 +107,7 @@ mod tests {
     use crate::proto::admin::{Alarm, SilentNode};
 
     #[test]
-    fn overview_has_a_row_for_each_node_and_then_what_is_wrong() {
+    fn overview_lists_nodes_and_then_alarms() {
         let busy = NodeFigures {
             id: "n1".to_owned(),
             release: "0.4.0".to_owned(),
@@ -137,7 +137,7 @@ mod tests {
         answer.left_out = 2;
         let expected = [
             "n3 does not answer: it is off",
-            "no room for 2 alarms and nodes",
+            "not shown: 2 alarms and nodes",
             "",
             "page  n1: no room",
             "      make some",

@@ -1,4 +1,4 @@
-//! `txn`: checks conditions and changes several keys in one step.
+//! `txn`: checks conditions and updates several keys atomically.
 
 use std::io::{self, Read as _};
 
@@ -10,16 +10,16 @@ use crate::proto::v1::{
     PutOperation, TxnRequest, TxnResponse, condition, operation, operation_result, put_operation,
 };
 
-/// Longest transaction that is read from standard input. No node takes a longer one.
+/// Maximum size of a transaction read from standard input. No node accepts a larger one.
 const REQUEST_BYTES_MAX: u64 = 1 << 30;
 
 const HELP: &str = r#"Examples:
   kvstore txn --if-absent lock --put 'lock={"by": "me"}' --ttl 30s --else-get lock
   kvstore txn --if-version account/1=7 --put account/1=20 --put account/2=80
   kvstore txn --add visits=1
-  kvstore txn - < transaction.json        (a TxnRequest, as POST /api/v1/txn takes it)
+  kvstore txn - < transaction.json        (a TxnRequest, as for POST /api/v1/txn)
 
-A key ends at the first "=". Write others into a file.
+For keys that contain "=", pass the transaction as JSON on standard input.
 Exits with 1 if a condition does not hold."#;
 
 /// `kvstore txn`.
@@ -31,7 +31,7 @@ pub(super) struct Txn {
     input: Option<String>,
     #[command(flatten)]
     changes: Changes,
-    /// Id of this transaction; a repeat with the same id within 10 minutes changes nothing again
+    /// Idempotency key: a retry with the same id within 10 minutes is not applied again
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
     #[command(flatten)]
@@ -43,44 +43,44 @@ pub(super) struct Txn {
 #[derive(clap::Args)]
 #[group(id = "changes", multiple = true)]
 struct Changes {
-    /// Only if this key is absent
+    /// Require that this key does not exist
     #[arg(long, value_name = "KEY")]
     if_absent: Vec<String>,
-    /// Only if this key exists
+    /// Require that this key exists
     #[arg(long, value_name = "KEY")]
     if_exists: Vec<String>,
-    /// Only if the key has this version; 0: only if it is absent
+    /// Require that the key has this version; 0 means that it must not exist
     #[arg(long, value_name = "KEY=VERSION", value_parser = pair::<u64>)]
     if_version: Vec<(String, u64)>,
-    /// Only if the key has this JSON text, byte for byte
+    /// Require that the key has this JSON text, byte for byte
     #[arg(long, value_name = "KEY=JSON", value_parser = pair::<String>)]
     if_value: Vec<(String, String)>,
     /// Store JSON text
     #[arg(long, value_name = "KEY=JSON", value_parser = pair::<String>)]
     put: Vec<(String, String)>,
-    /// Remove a key
+    /// Delete a key
     #[arg(long, value_name = "KEY")]
     delete: Vec<String>,
     /// Add to a JSON integer; a missing key counts as 0
     #[arg(long, value_name = "KEY=NUMBER", value_parser = pair::<i64>)]
     add: Vec<(String, i64)>,
-    /// Read a key as it was before
+    /// Read a key's value from before the transaction
     #[arg(long, value_name = "KEY")]
     get: Vec<String>,
     /// Expire the keys of --put and --else-put (not of --add) after this time: seconds, or 90s,
     /// 15m, 12h, 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
-    /// As --put, when a condition does not hold
+    /// Like --put, but runs if a condition fails
     #[arg(long, value_name = "KEY=JSON", value_parser = pair::<String>)]
     else_put: Vec<(String, String)>,
-    /// As --delete, when a condition does not hold
+    /// Like --delete, but runs if a condition fails
     #[arg(long, value_name = "KEY")]
     else_delete: Vec<String>,
-    /// As --add, when a condition does not hold
+    /// Like --add, but runs if a condition fails
     #[arg(long, value_name = "KEY=NUMBER", value_parser = pair::<i64>)]
     else_add: Vec<(String, i64)>,
-    /// As --get, when a condition does not hold
+    /// Like --get, but runs if a condition fails
     #[arg(long, value_name = "KEY")]
     else_get: Vec<String>,
 }
@@ -123,7 +123,7 @@ fn read(input: impl io::Read) -> Result<TxnRequest> {
     let text = crate::util::text::decode(bytes)
         .map_err(|(at, wrong)| Error::Failed(format!("standard input, byte {at}: {wrong}")))?;
     serde_json::from_str(&text).map_err(|error| {
-        Error::Failed(format!("standard input is no transaction in JSON: {error}"))
+        Error::Failed(format!("standard input is not a valid JSON transaction: {error}"))
     })
 }
 
@@ -179,7 +179,7 @@ fn operations(
     kinds.map(|kind| Operation { kind: Some(kind) }).collect()
 }
 
-/// Describes a result for people: the key, a tab, and the effect.
+/// Formats a result for display: the key, a tab, and the effect.
 fn to_text(operation: &Operation, result: OperationResult) -> String {
     use operation::Kind;
     let key = match &operation.kind {
@@ -204,7 +204,7 @@ fn to_text(operation: &Operation, result: OperationResult) -> String {
     }
 }
 
-/// Returns one JSON object. Documents in it are as `kvstore get --output json` has them.
+/// Formats the response as one JSON object, with documents as in `kvstore get --output json`.
 fn to_json(response: TxnResponse) -> String {
     let results = response.results.into_iter().map(|result| match result.kind {
         Some(operation_result::Kind::Put(put)) => format!("{{\"version\":{}}}", put.version),

@@ -55,7 +55,7 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
             line.reject(&["name"], "it applies to the nodes that are listed as NODE=HOST")?;
         }
         ["backup", "verify"] if line.is_node_copy() => {
-            let why = "a copy of one node is a single unencrypted backup";
+            let why = "a single-node copy is a single unencrypted backup";
             line.reject(&["name", "key-file"], why)?;
         }
         ["backup", "restore"] => restore(&line)?,
@@ -100,7 +100,7 @@ fn doctor(line: &Invocation<'_>) -> Result<()> {
 
 fn restore(line: &Invocation<'_>) -> Result<()> {
     if line.is_node_copy() {
-        let why = "a copy of one node is unencrypted, and is restored into the data directory of \
+        let why = "a single-node copy is unencrypted, and is restored into the data directory of \
                    a stopped node (--data-dir)";
         return line.reject(&["endpoint", "security", "timeout", "key-file", "all"], why);
     }
@@ -210,7 +210,7 @@ impl<'a> Invocation<'a> {
         self.values(name).any(|value| any_of.contains(value))
     }
 
-    /// True if the backup location is a copy of one node rather than a cluster backup.
+    /// True if the backup location is a single-node copy rather than a cluster backup.
     fn is_node_copy(&self) -> bool {
         self.values::<String>("place").any(|place| backup::is_copy(Path::new(place)))
     }

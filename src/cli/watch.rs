@@ -1,4 +1,4 @@
-//! `watch`: prints changes of keys as they happen.
+//! `watch`: streams changes to keys.
 
 use super::args::{Connection, OutputArgs, OutputFormat};
 use super::error::Result;
@@ -7,37 +7,37 @@ use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
 
 const HELP: &str = r#"Examples:
   kvstore watch --prefix jobs/
-  kvstore watch --prefix jobs/ --state            (first all that is there, then the changes)
-  kvstore watch lock --token TOKEN                (go on behind an earlier watch of the same keys)
+  kvstore watch --prefix jobs/ --state            (existing keys first, then changes)
+  kvstore watch lock --token TOKEN                (resume an earlier watch of the same keys)
 
-Each line is a JSON object: what happened (put, deleted, expired), the key and its value. Lines with
-a "token" are places to go on from. {"kind":"reset"} says to forget all keys: the state follows.
+Each line is a JSON object: the kind (put, deleted, expired), the key and its value. Lines with
+a "token" are resume points. {"kind":"reset"} means: discard all keys, the full state follows.
 With `--output text` each line is the kind, a tab, the key, a tab and its value.
-The command goes on at another node when its own one stops. Ctrl-C ends it."#;
+If the node stops, the watch resumes on another node. Press Ctrl-C to exit."#;
 
 /// `kvstore watch`.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Watch {
-    /// Watch these keys; without any option: all keys
+    /// Keys to watch; all keys if no key, prefix or range is given
     #[arg(value_name = "KEY")]
     keys: Vec<String>,
-    /// Watch keys that begin with this text; may be repeated
+    /// Watch keys with this prefix; may be repeated
     #[arg(long, value_name = "TEXT")]
     prefix: Vec<String>,
-    /// Watch a range from this key on
+    /// Start of the range to watch (inclusive)
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     start: String,
-    /// First key beyond the range; absent: to the last one there is
+    /// End of the range to watch (exclusive); unbounded by default
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     end: String,
-    /// First print all that is there
+    /// Print the existing keys first, then the changes
     #[arg(long, conflicts_with = "token")]
     state: bool,
-    /// Go on behind this token; the keys as they were
+    /// Resume from this token; use the same keys
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     token: String,
-    /// Leave the values out
+    /// Omit values
     #[arg(long)]
     keys_only: bool,
     #[command(flatten)]
@@ -69,7 +69,7 @@ impl Watch {
     }
 }
 
-/// Returns the lines of a message. The last one has the token.
+/// Formats a response as lines. In JSON output, the last line carries the resume token.
 fn lines(message: WatchResponse, text: bool) -> Vec<String> {
     let WatchResponse { reset, events, token } = message;
     let mut lines = Vec::new();

@@ -1,17 +1,17 @@
-//! Finds the keys and values in an object of the input.
+//! Extracts keys and values from one JSON object of the input.
 //!
-//! Nodes print keys in two ways. The command line writes the document itself, and REST writes a
-//! string that holds JSON text. The member `version` tells them apart: REST writes it as a string,
-//! the command line as a number.
+//! Entries are exported in two formats: the CLI writes the document itself, and REST writes a
+//! string that contains JSON text. The `version` field distinguishes them, because it is a string
+//! in REST output and a number in CLI output.
 //!
 //! | object | stores |
 //! |---|---|
 //! | `key` and `value` | the document `value`, byte for byte |
 //! | `key`, a string `value`, a string `version` | the JSON text in `value` |
-//! | `key`, `value` and `text` | the JSON text in `text` if both are the same document, else `value`, which somebody changed |
-//! | `key` and `text`, `key` and `raw` | the JSON text in `text`; the bytes that `raw` holds in base64 |
-//! | no `key`, but an array `items` | each of its objects: a page of a range, the answer to a batch-get |
-//! | no `key`, only strings, and nothing else in the input | the body of `POST /api/v1/kv/batch`: keys with JSON text |
+//! | `key`, `value` and `text` | the JSON text in `text` if both are the same document; otherwise `value`, which the user has edited |
+//! | `key` and `text`, `key` and `raw` | the JSON text in `text`; the base64-decoded bytes of `raw` |
+//! | no `key`, but an array `items` | each of its objects (a range page or a batch-get response) |
+//! | no `key`, only strings, and nothing else in the input | each key with its JSON text (the body of `POST /api/v1/kv/batch`) |
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ pub(super) enum Content {
     Raw(Bytes),
 }
 
-/// The meaning of an object.
+/// The detected format of an input object, with its entries.
 #[derive(Debug, PartialEq)]
 pub(super) enum EntryFormat {
     Entry(Entry),
@@ -49,14 +49,15 @@ pub(super) enum EntryFormat {
         /// More keys follow the page.
         more: bool,
     },
-    /// Counts only if the input has nothing else, because a record may look the same.
+    /// A map from keys to JSON text. Accepted only if it is the sole object in the input, because a
+    /// record without a key can look the same.
     Map(Vec<Entry>),
 }
 
 /// The reason why an object cannot be stored.
 #[derive(Debug, PartialEq)]
 pub(super) struct InvalidEntry {
-    /// Line and column in the object, from 1.
+    /// Line and column within the object, 1-based.
     pub(super) at: Option<(usize, usize)>,
     pub(super) message: String,
 }
@@ -75,7 +76,7 @@ impl From<Error> for InvalidEntry {
     }
 }
 
-/// An object with a key. It borrows the value, so that this keeps its bytes.
+/// An object with a `key` field. The value is borrowed unparsed to preserve its exact bytes.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line<'a> {
@@ -92,7 +93,7 @@ struct Line<'a> {
     version: Option<&'a RawValue>,
 }
 
-/// Reads a present value, `null` too.
+/// Deserializes a field that is present as `Some`, even if it is `null`.
 fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
     Deserialize::deserialize(deserializer).map(Some)
 }
@@ -120,7 +121,7 @@ pub(super) fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidE
     if let (Some(_), Some(message), Some(_)) =
         (member("code"), member("message"), member("details"))
     {
-        return Err(format!("this is the error answer of a node: {message}").into());
+        return Err(format!("this is an error response from a node: {message}").into());
     }
     if in_array || members.is_empty() {
         return Err(hints::no_key(object, in_array).into());
@@ -165,7 +166,7 @@ impl Line<'_> {
                 match value {
                     Some(value) if compact(value) != compact(&text) => {
                         if value == "null" {
-                            return Err("\"value\" is null and \"text\" is not; leave out what does not count".to_owned());
+                            return Err("\"value\" is null and \"text\" is not; leave out one of them".to_owned());
                         }
                         Content::Json(value.to_owned())
                     }
@@ -179,34 +180,34 @@ impl Line<'_> {
                 )
             }
             (None, None, None) => {
-                return Err("there is no value: one of \"value\", \"text\" and \"raw\"".to_owned());
+                return Err("there is no value; expected one of \"value\", \"text\" and \"raw\"".to_owned());
             }
-            _ => return Err("\"raw\" stands alone, without \"value\" or \"text\"".to_owned()),
+            _ => return Err("\"raw\" cannot be combined with \"value\" or \"text\"".to_owned()),
         };
         Ok(Entry { key: self.key, content, ttl })
     }
 }
 
-/// Takes the JSON text out of a string of REST.
+/// Decodes the JSON text contained in a REST `value` string.
 fn held_text(string: &str) -> Result<String, String> {
     let text: String =
         serde_json::from_str(string).map_err(|error| format!("\"value\": {error}"))?;
     serde_json::from_str::<IgnoredAny>(&text).map_err(|error| {
         format!(
-            "\"value\" is no JSON text ({error}); with a string as \"version\" it has to be, as in REST: leave \"version\" out to store the string itself"
+            "\"value\" is not JSON text ({error}), which is required if \"version\" is a string (REST format); leave \"version\" out to store the string itself"
         )
     })?;
     Ok(text)
 }
 
-/// Reads a lifetime. Some programs write whole numbers as 60.0.
+/// Parses a TTL. Accepts `60.0`, because some programs write integers that way.
 fn seconds(ttl: &Number) -> Result<u32, String> {
     let whole = ttl.as_u64().or_else(|| {
         let text = ttl.to_string();
         text.strip_suffix(".0").and_then(|whole| whole.parse().ok())
     });
     whole.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0).ok_or_else(
-        || format!("ttl is {ttl}; it is a whole number of seconds, at least 1, or absent"),
+        || format!("ttl is {ttl}; expected a whole number of seconds, at least 1"),
     )
 }
 
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_tells_a_document_from_its_text() {
+    fn version_type_distinguishes_cli_from_rest_format() {
         for (value, version, text) in [
             (r#""5""#, "7", r#""5""#),
             (r#""5""#, r#""7""#, "5"),
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_stores_nothing_says_why() {
+    fn invalid_objects_report_the_reason() {
         for (object, why) in [
             (r#"{"key":"k","vlaue":1}"#, "unknown field `vlaue`"),
             (r#"{"value":1}"#, "there is no \"key\""),
@@ -283,13 +284,13 @@ mod tests {
             (r#"{"user/1":{"name":"John"}}"#, "to_entries"),
             (
                 r#"{"code":5,"message":"no such path","details":[]}"#,
-                "answer of a node: \"no such path\"",
+                "response from a node: \"no such path\"",
             ),
             (r#"{"items":[{"key":"k"}]}"#, "the item \"k\": there is no value"),
             (r#"{"key":"k"}"#, "there is no value"),
             (r#"{"key":"k","version":"5","value":null}"#, "there is no value"),
             (r#"{"key":"k","version":"5","value":"John"}"#, "leave \"version\" out"),
-            (r#"{"key":"k","value":1,"raw":"AA=="}"#, "stands alone"),
+            (r#"{"key":"k","value":1,"raw":"AA=="}"#, "cannot be combined"),
             (r#"{"key":"k","value":null,"text":"1"}"#, "leave out"),
             (r#"{"key":"k","text":"{"}"#, "\"text\" is not JSON"),
             (r#"{"key":"k","value":12,"text":"1 2"}"#, "\"text\" is not JSON"),

@@ -1,4 +1,4 @@
-//! Tells people what to type if `batch` does not read their input: CSV, lines for people, records
+//! Suggests conversion commands for input that `batch` cannot read: CSV, text listings, and records
 //! without keys.
 
 use serde::de::IgnoredAny;
@@ -6,13 +6,13 @@ use serde_json::Deserializer;
 
 const EXPECTED: &str = r#"expected an object such as {"key": "k", "value": 1}"#;
 
-/// Answers a line that does not begin with an object.
+/// Returns the error message for a line that does not begin with an object.
 pub(super) fn no_object(line: &str) -> String {
     if let Some((_, value)) = line.split_once('\t')
         && (value.starts_with("raw:") || serde_json::from_str::<IgnoredAny>(value).is_ok())
     {
         return format!(
-            "{EXPECTED}; this is a listing for people, `kvstore scan` prints one for `batch`"
+            "{EXPECTED}; this is a text listing, use `kvstore scan` to export keys for `batch`"
         );
     }
     let delimiter =
@@ -25,7 +25,7 @@ pub(super) fn no_object(line: &str) -> String {
     }
 }
 
-/// Gives a command that stores CSV with this `header`.
+/// Returns a shell command that imports CSV with this `header`.
 fn from_csv(header: &str, delimiter: char) -> String {
     let plain = |name: &&str| {
         !name.is_empty()
@@ -46,7 +46,7 @@ fn from_csv(header: &str, delimiter: char) -> String {
     )
 }
 
-/// Answers a record without a key.
+/// Returns the error message for a record without a key.
 pub(super) fn no_key(object: &str, in_array: bool) -> String {
     let first = Deserializer::from_str(object.trim_start_matches('{')).into_iter::<String>().next();
     let is_name = |name: &String| {
@@ -56,11 +56,11 @@ pub(super) fn no_key(object: &str, in_array: bool) -> String {
     let name = first.and_then(Result::ok).filter(is_name).unwrap_or_else(|| "id".to_owned());
     let each = if in_array { ".[] | " } else { "" };
     format!(
-        r#"there is no "key"; to make it of another member: jq -c '{each}{{key: (.{name} | tostring), value: .}}' FILE | kvstore batch"#
+        r#"there is no "key"; to use another field as the key: jq -c '{each}{{key: (.{name} | tostring), value: .}}' FILE | kvstore batch"#
     )
 }
 
-/// Answers an object that holds only objects.
+/// The error message for an object whose fields are all objects.
 pub(super) const KEYS_WITH_DOCUMENTS: &str = r#"there is no "key"; if the members are keys with their documents: jq -c 'to_entries[]' FILE | kvstore batch"#;
 
 #[cfg(test)]
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn csv_is_answered_with_a_command_for_its_header() {
+    fn csv_input_suggests_a_conversion_command() {
         for (header, parts) in [
             ("id,name", [r#"row["id"], "value": row}"#, r#""utf-8-sig"))"#]),
             ("\"Artikel Nr\";Preis", [r#"row["Artikel Nr"]"#, r#"delimiter=";""#]),
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn records_without_keys_are_answered_with_a_command() {
+    fn records_without_keys_suggest_a_jq_command() {
         assert!(no_key(r#"{"sku": 5, "x": 1}"#, true).contains(".[] | {key: (.sku | tostring)"));
         assert!(no_key(r#"{"first name": 5}"#, false).contains("'{key: (.id | tostring)"));
     }

@@ -1,14 +1,15 @@
-//! `batch`: stores many values from a file or a pipe of JSON objects.
+//! `batch`: bulk import of JSON objects from a file or pipe.
 //!
-//! A thread cuts the input into objects ([`objects`]), finds their keys and values ([`entry`]), and
-//! packs these into parcels ([`read`]). The main thread sends several parcels at a time ([`send`]).
-//! A short queue between them keeps memory from growing with the input.
+//! A reader thread splits the input into objects ([`objects`]), extracts their keys and values
+//! ([`entry`]), and groups the entries into requests ([`read`]). The main thread sends several
+//! requests concurrently ([`send`]). A bounded queue between the threads keeps memory use
+//! independent of the input size.
 //!
-//! Promises:
+//! Guarantees:
 //!
-//! * The last value of a repeated key wins.
-//! * An unreadable object ends the command after everything before it is stored.
-//! * A parcel is applied once, however often it has to be sent.
+//! * If a key is repeated, its last value wins.
+//! * An invalid object stops the import after everything before it has been stored.
+//! * Each request is applied once, even if it is retried.
 
 mod entry;
 mod hints;
@@ -29,32 +30,31 @@ use super::args::{Connection, OutputArgs, ttl};
 use super::error::{Error, Result};
 use super::output::{Output, count, say};
 
-/// Most packed parcels that wait to be sent.
+/// Capacity of the queue of requests waiting to be sent.
 const PACKED_MAX: usize = 4;
 
-const HELP: &str = r#"Each key is one object; objects stand on lines, over several lines, or in an array:
-  {"key": "user/1", "value": {"name": "John"}}  any JSON, stored byte for byte as written here
-  {"key": "photo", "raw": "iVBORw0KGgo="}       any bytes, in base64
-  {"key": "session", "value": 1, "ttl": 3600}   removed after so many seconds
+const HELP: &str = r#"The input has one object per key. Objects may be on one line each, span lines, or be in an array:
+  {"key": "user/1", "value": {"name": "John"}}  any JSON, stored byte for byte
+  {"key": "photo", "raw": "iVBORw0KGgo="}       arbitrary bytes, in base64
+  {"key": "session", "value": 1, "ttl": 3600}   expires after this many seconds
 
-What kvstore and its REST paths print is stored as it was: `kvstore scan`, `range` and `get` with
-`--output json`, `engine dump`; the answers to /api/v1/kv/scan, range and batch-get; also the body
-of POST /api/v1/kv/batch. There a string as "version" tells that "value" is JSON text in a string.
-Beside "value" a "text" holds the exact bytes; it counts while both are the same document.
+The output of `kvstore scan`, `engine dump`, and `range` or `get` with `--output json` can be imported
+directly. So can REST responses from /api/v1/kv/scan, range and batch-get, and the body of
+POST /api/v1/kv/batch: REST output is recognized by its string "version" and decoded automatically.
+If an object has both "value" and "text", the exact bytes in "text" are stored unless "value" was edited.
 
-Keys are stored in batches, of which each is applied once, however often it has to be sent; all of
-them together are no transaction. Of a key that comes again the last value wins. An object that
-cannot be read ends the command after all before it are stored."#;
+The import is not atomic. Keys are stored in batches, and each batch is applied once even if it is
+retried. If a key is repeated, its last value wins. An invalid object stops the import after all
+earlier objects have been stored."#;
 
 /// `kvstore batch`.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// File to read; `-` or nothing reads standard input
+    /// Input file; reads standard input if omitted or `-`
     #[arg(default_value = "-", hide_default_value = true)]
     file: PathBuf,
-    /// Remove keys after this time where the object has no ttl of its own: seconds, or 90s, 15m,
-    /// 12h, 7d
+    /// TTL for entries that do not specify one, in seconds or as 90s, 15m, 12h, 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
     #[command(flatten)]
@@ -75,8 +75,8 @@ impl Args {
         let client = self.connection.client();
         let stored = send::all(&client, parcels, &sizes, &name, &bar).await;
         bar.finish_and_clear();
-        // Do not wait for the thread after a failure: it may still read from a pipe, and ends with
-        // the process.
+        // Do not join the reader thread after a failure, because it may be blocked on a pipe. It
+        // ends with the process.
         let stored = stored?;
         let more = reading.join().unwrap_or(false);
         let said = format!("stored {}", count(stored, "entry", "entries"));
@@ -84,7 +84,7 @@ impl Args {
         if more {
             output.finish()?;
             say(
-                "more keys follow the page that was read; `kvstore scan` and /api/v1/kv/scan give all",
+                "more keys follow the page that was read; `kvstore scan` and /api/v1/kv/scan export all keys",
             );
         }
         Ok(())
@@ -104,7 +104,7 @@ impl Args {
     }
 }
 
-/// Shows a bar on standard error, if that is a terminal.
+/// Creates a progress bar on standard error, shown only on a terminal.
 fn progress_bar(bytes: Option<u64>) -> ProgressBar {
     let (bar, form) = match bytes {
         Some(bytes) => (

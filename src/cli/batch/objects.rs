@@ -1,8 +1,9 @@
-//! Cuts the input into JSON objects. They may stand on one line or several, in arrays, or in
-//! server-sent events.
+//! A streaming parser that splits the input into JSON objects. Objects may span one or more lines,
+//! be elements of arrays, or be the data of server-sent events.
 //!
-//! Memory holds one object at a time, however long the input or an array is. The parser stops at
-//! the first wrong byte, so an unclosed object does not swallow the lines after it.
+//! Only one object is in memory at a time, regardless of the size of the input or an array. The
+//! parser stops at the first invalid byte, so an unclosed object does not consume the lines after
+//! it.
 
 use std::io::{self, BufRead as _, Read};
 
@@ -12,21 +13,20 @@ use serde_json::value::RawValue;
 use super::hints;
 use crate::util::text;
 
-/// Largest object. A node accepts values of at most 64 MiB. This is such a value in base64, with
-/// room for its key.
+/// Maximum object size: the largest value that a node accepts (64 MiB) in base64, plus its key.
 const OBJECT_BYTES_MAX: usize = 96 << 20;
 
-/// Most bytes of a line that are read to choose a hint.
+/// Maximum number of bytes read from an invalid line to choose a hint.
 const LOOK_BYTES_MAX: usize = 1 << 10;
 
-/// The place and the reason of an early end.
+/// An input error and its line number.
 #[derive(Debug)]
 pub(super) struct BadLine {
     pub(super) line: u64,
     pub(super) message: String,
 }
 
-/// An object as it is written, with the place of its first byte.
+/// The unparsed text of an object, with the position of its first byte.
 #[derive(Debug)]
 pub(super) struct Object {
     pub(super) text: Box<RawValue>,
@@ -36,7 +36,7 @@ pub(super) struct Object {
 }
 
 impl Object {
-    /// Refuses the object. `at` is a line and column of its text, both from 1.
+    /// Returns an error for this object. `at` is a 1-based line and column within its text.
     pub(super) fn bad(&self, at: Option<(usize, usize)>, message: &str) -> BadLine {
         let Some((line, column)) = at else {
             return BadLine { line: self.line, message: message.to_owned() };
@@ -47,7 +47,7 @@ impl Object {
     }
 }
 
-/// The characters that may come next.
+/// The tokens that the parser expects next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ParserState {
     /// An object or an array.
@@ -60,7 +60,7 @@ enum ParserState {
     Next,
 }
 
-/// Cuts objects out of an input.
+/// Splits an input stream into objects.
 pub(super) struct Objects<R> {
     input: Input<R>,
     place: ParserState,
@@ -72,7 +72,7 @@ impl<R: Read> Objects<R> {
         Self { input: Input { text, line: 1, column: 0, left: 0 }, place: ParserState::Outside }
     }
 
-    /// Gives the next object; `None` at the end.
+    /// Returns the next object, or `None` at the end of the input.
     pub(super) fn next(&mut self) -> Result<Option<Object>, BadLine> {
         loop {
             let Some(byte) = self.next_sign()? else {
@@ -105,8 +105,8 @@ impl<R: Read> Objects<R> {
         }
     }
 
-    /// Returns the next byte after white space without taking it. Skips byte-order marks too:
-    /// joined files have them in the middle.
+    /// Skips white space and peeks at the next byte. Also skips byte-order marks, because
+    /// concatenated files have them in the middle.
     fn next_sign(&mut self) -> Result<Option<u8>, BadLine> {
         loop {
             match self.input.peek()? {
@@ -137,8 +137,8 @@ impl<R: Read> Objects<R> {
         Err(self.no_object(name))
     }
 
-    /// Refuses a line that has something else in place of an object. `begun` holds the bytes
-    /// already taken from it.
+    /// Returns the error for a line that does not contain an object. `begun` holds the bytes
+    /// already consumed from the line.
     fn no_object(&mut self, begun: String) -> BadLine {
         let column = self.input.column + 1 - begun.len() as u64;
         let line = self.input.line;
@@ -150,14 +150,14 @@ impl<R: Read> Objects<R> {
     }
 }
 
-/// Text that tracks the position of its next byte.
+/// A text reader that tracks the position of the next byte.
 struct Input<R> {
     text: text::Reader<R>,
-    /// From 1.
+    /// The current line, 1-based.
     line: u64,
-    /// Bytes of the line taken so far.
+    /// Bytes consumed from the current line.
     column: u64,
-    /// Most bytes that the object may still have.
+    /// Remaining size limit of the current object, in bytes.
     left: usize,
 }
 
@@ -177,7 +177,7 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// Takes the object that begins at the next byte.
+    /// Consumes the object that begins at the next byte.
     fn object(&mut self, in_array: bool) -> Result<Object, BadLine> {
         let (line, column) = (self.line, self.column + 1);
         self.left = OBJECT_BYTES_MAX;
@@ -199,7 +199,7 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// Takes the line to its end.
+    /// Consumes the rest of the line.
     fn skip_line(&mut self) -> Result<(), BadLine> {
         while let Some(byte) = self.peek()?.filter(|byte| *byte != b'\n') {
             self.advance(byte);
@@ -207,7 +207,7 @@ impl<R: Read> Input<R> {
         Ok(())
     }
 
-    /// Takes some more of the line.
+    /// Consumes and returns the rest of the line, up to `LOOK_BYTES_MAX` bytes.
     fn look(&mut self) -> Result<String, BadLine> {
         let mut seen = Vec::new();
         while seen.len() < LOOK_BYTES_MAX
@@ -219,7 +219,7 @@ impl<R: Read> Input<R> {
         Ok(String::from_utf8_lossy(&seen).into_owned())
     }
 
-    /// Refuses the last byte taken.
+    /// Returns an error at the position of the last byte consumed.
     fn bad(&self, message: &str) -> BadLine {
         BadLine { line: self.line, message: format!("column {}: {message}", self.column) }
     }
@@ -231,7 +231,7 @@ impl<R: Read> Input<R> {
     }
 }
 
-/// The parser reads through this, one byte at a time, and no byte beyond the object.
+/// Feeds the JSON parser one byte at a time, so that it never reads past the end of the object.
 impl<R: Read> Read for Input<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let (Some(place), Some(byte)) =
@@ -252,7 +252,7 @@ impl<R: Read> Read for Input<R> {
 mod tests {
     use super::*;
 
-    /// Cuts `text` into objects with their lines, and gives the refusal at its end.
+    /// Splits `text` into objects with their line numbers. Also returns the error, if any.
     fn cut(text: &str) -> (Vec<(u64, String)>, Option<String>) {
         let mut objects = Objects::new(text.as_bytes());
         let mut found = Vec::new();
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_told_with_its_place() {
+    fn invalid_input_reports_line_and_column() {
         for (text, count, wrong) in [
             (
                 "{}\n{\"a\":1\n{}",

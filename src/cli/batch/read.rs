@@ -1,4 +1,4 @@
-//! Packs entries into parcels. It runs on a thread of its own.
+//! Groups input entries into import requests. Runs on its own thread.
 
 use std::collections::HashMap;
 use std::io::Read;
@@ -12,8 +12,8 @@ use super::entry::{self, Content, Entry, EntryFormat};
 use super::hints;
 use super::objects::{BadLine, Objects};
 
-/// Limits of a batch. They are smaller than a node's limits, so that several batches are in flight.
-/// They shrink when a node accepts less.
+/// Batch size limits. They are below a node's limits so that several batches can be in flight, and
+/// are lowered if a node rejects a batch as too large.
 #[derive(Debug)]
 pub(super) struct Sizes {
     pub(super) entries: AtomicUsize,
@@ -26,14 +26,14 @@ impl Default for Sizes {
     }
 }
 
-/// A value with its line.
+/// A JSON value and its input line number.
 #[derive(Debug, Clone)]
 pub(super) struct Text {
     pub(super) line: u64,
     pub(super) text: String,
 }
 
-/// The content of one call.
+/// The payload of one request.
 #[derive(Debug)]
 pub(super) enum ImportRequest {
     Batch(Batch),
@@ -46,21 +46,21 @@ pub(super) enum ImportRequest {
     },
 }
 
-/// JSON values of different keys with the same lifetime.
+/// JSON values with distinct keys and the same TTL.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Batch {
     pub(super) entries: HashMap<String, Text>,
     pub(super) ttl: Option<u32>,
     /// Bytes of keys and values.
     pub(super) bytes: usize,
-    /// Number of lines. Larger than the number of entries if a key came again.
+    /// Number of input entries. Exceeds `entries.len()` if a key was repeated.
     pub(super) lines: u64,
 }
 
-/// Reads objects and packs parcels.
+/// Reads objects and groups their entries into requests.
 pub(super) struct Reader<R> {
     objects: Objects<R>,
-    /// Lifetime of entries without a ttl.
+    /// Default TTL for entries that do not specify one.
     ttl: Option<u32>,
     sizes: Arc<Sizes>,
     /// The line on which the last object began.
@@ -76,8 +76,8 @@ impl<R: Read> Reader<R> {
         Self { objects, ttl, sizes, line: 0, batch: Batch::default(), more: false }
     }
 
-    /// Reads to the end, to the first unreadable object, or until the receiver is gone. Returns
-    /// true if more keys follow the last page of the input.
+    /// Reads until the end of the input, the first invalid object, or the receiver is dropped.
+    /// Returns true if the last page in the input had a next-page token.
     pub(super) fn run(mut self, parcels: &Sender<Result<ImportRequest, BadLine>>) -> bool {
         let send = |parcel: Result<ImportRequest, BadLine>| parcels.blocking_send(parcel).is_ok();
         loop {
@@ -85,9 +85,9 @@ impl<R: Read> Reader<R> {
                 Ok(Some(entries)) => entries,
                 ended => {
                     let rest = self.take();
-                    let told = rest.is_none_or(|rest| send(Ok(rest)));
+                    let sent = rest.is_none_or(|rest| send(Ok(rest)));
                     if let Err(bad) = ended
-                        && told
+                        && sent
                     {
                         send(Err(bad));
                     }
@@ -122,7 +122,7 @@ impl<R: Read> Reader<R> {
         }))
     }
 
-    /// Adds an entry to the batch. Returns the parcels that this completes.
+    /// Adds an entry to the current batch. Returns the requests that are now ready to send.
     fn pack(&mut self, entry: Entry) -> Vec<ImportRequest> {
         let mut finished = Vec::new();
         let ttl = entry.ttl.or(self.ttl);
@@ -142,7 +142,7 @@ impl<R: Read> Reader<R> {
             finished.extend(self.take());
         }
         self.batch.ttl = ttl;
-        // Replaced values stay counted, because the limit is on the bytes read.
+        // Overwritten values still count, because the limit applies to the bytes read.
         self.batch.bytes += bytes;
         self.batch.lines += 1;
         self.batch.entries.insert(entry.key, Text { line: self.line, text });
@@ -159,7 +159,7 @@ impl<R: Read> Reader<R> {
 mod tests {
     use super::*;
 
-    /// Reads everything from `text`. Returns the lines of each parcel, and the bad line.
+    /// Reads all of `text`. Returns the number of entries in each request, and the error, if any.
     fn parcels(text: &str, sizes: Sizes) -> (Vec<u64>, Option<BadLine>) {
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1_000);
         Reader::new(text.as_bytes(), None, Arc::new(sizes)).run(&sender);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_are_cut_by_entries_bytes_and_lifetime() {
+    fn batches_are_split_by_entry_count_size_and_ttl() {
         let line = |key: u32| format!("{{\"key\":\"{key}\",\"value\":{key}}}\n");
         let five: String = (0..5).map(line).collect();
         let sizes = |entries, bytes| Sizes {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_is_taken_only_when_it_is_all_there_is() {
+    fn map_is_accepted_only_as_the_sole_object() {
         let map = r#"{"a":"1","b":"{}"}"#;
         assert_eq!(parcels(map, Sizes::default()).0, [2]);
         for records in [format!("{map}\n{map}"), format!("[{map}]")] {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_before_a_bad_line_is_packed() {
+    fn entries_before_an_invalid_line_are_sent() {
         let (lines, bad) = parcels("{\"key\":\"a\",\"value\":1}\noops\n", Sizes::default());
         let bad = bad.expect("the second line");
         assert_eq!((lines, bad.line), (vec![1], 2));

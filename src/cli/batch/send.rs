@@ -1,4 +1,5 @@
-//! Sends parcels to the node, several at a time. The order keeps the last line of a key the last.
+//! Sends import requests concurrently. Requests that share a key are sent in input order, so the
+//! last value of a key wins.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,13 +17,14 @@ use crate::cli::output::count;
 use crate::net::{Client, Failure};
 use crate::proto::v1::{BatchPutRequest, PutRequest, put_request};
 
-/// Most parcels in flight. Parcels of one entry need many, because they share the node's syncs.
+/// Maximum requests in flight. Single-entry requests need high concurrency to benefit from the
+/// node's group commit.
 const PARCELS_MAX: usize = 64;
 
-/// Most entries in flight. A slow disk stores them well before the deadline of a call.
+/// Maximum entries in flight. Even a slow disk stores this many well within the request deadline.
 const ENTRIES_MAX: usize = 8_000;
 
-/// Most bytes in flight.
+/// Maximum bytes in flight.
 const BYTES_MAX: usize = 16 << 20;
 
 impl ImportRequest {
@@ -41,7 +43,7 @@ impl ImportRequest {
         }
     }
 
-    /// Returns hashes of the keys. Two keys with one hash only make a parcel wait for another.
+    /// Returns hashes of the keys. A hash collision is harmless: it only delays a request.
     fn keys(&self) -> Vec<u64> {
         let hash = |key: &String| xxh64(key.as_bytes(), 0);
         match self {
@@ -51,7 +53,7 @@ impl ImportRequest {
     }
 }
 
-/// The outcome of a parcel.
+/// The outcome of an import request.
 struct ImportResult {
     keys: Vec<u64>,
     bytes: usize,
@@ -61,15 +63,15 @@ struct ImportResult {
     failure: Option<(Option<u64>, Failure)>,
 }
 
-/// The progress of all parcels, and the first failure.
+/// The progress of the import, and its first failure.
 #[derive(Default)]
 struct Tally {
     stored: u64,
     bytes: usize,
     keys: HashSet<u64>,
-    /// Parcels in flight.
+    /// Requests in flight.
     under_way: usize,
-    /// First lines of the parcels that failed.
+    /// The first input line of each failed request.
     failed: BTreeSet<u64>,
     failure: Option<(Option<u64>, Failure)>,
 }
@@ -97,8 +99,8 @@ impl Tally {
     }
 }
 
-/// Sends everything, and returns the number of stored lines. After a failure it sends nothing more,
-/// and waits for the parcels in flight. The reported outcome is then true.
+/// Sends all requests and returns the number of entries stored. After a failure, stops sending and
+/// waits for the requests in flight, so that the reported count is accurate.
 pub(super) async fn all(
     client: &Client,
     mut parcels: Receiver<Result<ImportRequest, BadLine>>,
@@ -127,7 +129,7 @@ pub(super) async fn all(
             None => break,
         };
         let (keys, bytes) = (parcel.keys(), parcel.bytes());
-        // A later line of a key in flight waits until the earlier one has arrived.
+        // If a key is already in flight, wait for the earlier write to complete first.
         let comes_again = keys.iter().any(|key| tally.keys.contains(key));
         while (comes_again && !under_way.is_empty()) || !tally.has_room(keys.len(), bytes) {
             match under_way.next().await {
@@ -157,7 +159,7 @@ pub(super) async fn all(
             let first = tally.failed.first().copied().unwrap_or(0);
             let place = line.map_or_else(|| format!("{name}: "), |line| format!("{name}:{line}: "));
             failure.message = format!(
-                "{place}{}; {} stored, all before line {first} among them",
+                "{place}{}; {} stored, including all before line {first}",
                 failure.message,
                 count(tally.stored, "entry", "entries")
             );
@@ -187,7 +189,7 @@ async fn send(
     ImportResult { keys, bytes, first_line, stored, failure }
 }
 
-/// Sends a batch. Sends it in halves if the node finds it too large.
+/// Sends a batch, splitting it in half recursively if the node rejects it as too large.
 async fn send_batch(
     client: &Client,
     sizes: &Sizes,
@@ -196,7 +198,8 @@ async fn send_batch(
     let (mut stored, mut parts) = (0, vec![batch]);
     while let Some(batch) = parts.pop() {
         let entries = batch.entries.iter().map(|(key, text)| (key.clone(), text.text.clone()));
-        // A line that fails is told by its number. The others stay.
+        // The import need not be atomic: a failed line is reported by number, and the other entries
+        // remain stored.
         let (entries, ttl) = (entries.collect(), batch.ttl);
         let request = BatchPutRequest { entries, ttl, request_id: None, per_shard: true };
         match client.batch_put(request).await {
@@ -210,7 +213,8 @@ async fn send_batch(
     (stored, None)
 }
 
-/// True if the batch as a whole is over a limit. Shrinks the next batches to that limit.
+/// Returns true if the batch, rather than a single entry, exceeded a limit. Lowers the size of
+/// later batches to that limit.
 fn is_too_large(failure: &Failure, sizes: &Sizes) -> bool {
     let fact = |name: &str| failure.metadata.get(name).map(String::as_str);
     if failure.reason != "LIMIT_EXCEEDED" || fact("key").is_some() {
@@ -224,7 +228,7 @@ fn is_too_large(failure: &Failure, sizes: &Sizes) -> bool {
     match fact("limit") {
         Some("kvstore.limits.batch-entries") => keep(&sizes.entries, 1),
         Some("kvstore.limits.batch-size") => keep(&sizes.bytes, 1),
-        // This limit also counts the frame of each entry.
+        // Leave a margin, because this limit also counts each entry's framing.
         Some("kvstore.limits.request-size") => keep(&sizes.bytes, 2),
         _ => false,
     }
@@ -239,13 +243,13 @@ fn halves(batch: Batch) -> [Batch; 2] {
         half.lines += 1;
         half.entries.insert(key, text);
     }
-    // Replaced lines have no entry. Count them with the first half.
+    // Overwritten lines have no entry, so count them in the first half.
     let lines: u64 = halves.iter().map(|half| half.lines).sum();
     halves[0].lines += batch.lines - lines;
     halves
 }
 
-/// Returns the line of the entry that the node refused. The node's answer names the beginning of
+/// Returns the input line of the entry that the node rejected. The error contains only a prefix of
 /// the key.
 fn line_of(batch: &Batch, failure: &Failure) -> Option<u64> {
     let start = failure.metadata.get("key")?;

@@ -1,13 +1,13 @@
-//! Exchanges the cluster's secret and its CA while the nodes run: one step for each run.
+//! Rotates the cluster secret or the CA without downtime. Each run performs one of three steps.
 //!
-//! | step | of a secret | of a CA |
+//! | step | secret | CA |
 //! |---|---|---|
-//! | 1 | nodes take the new one, too | everybody trusts the new one, too |
-//! | 2 | nodes prove the new one | certificates of the new one |
-//! | 3 | nodes forget the old one | everybody forgets the old one |
+//! | 1 | nodes also accept the new secret | nodes and users also trust the new CA |
+//! | 2 | nodes authenticate with the new secret | certificates are reissued by the new CA |
+//! | 3 | the old secret is removed | the old CA is removed |
 //!
-//! Files of the next and the last one, beside the CA, tell which step comes. They change after all
-//! others, so a step that was interrupted is done again as a whole.
+//! The files in the CA's directory, including the `next-*` and `last-*` files, determine the next
+//! step. They are updated after all other files, so an interrupted step is repeated in full.
 
 use std::fs;
 use std::io;
@@ -25,23 +25,23 @@ const NEXT_CA: &str = "next-ca.crt";
 const NEXT_CA_KEY: &str = "next-ca.key";
 const LAST_CA: &str = "last-ca.crt";
 
-/// All files of this module. No node or user has such a name.
+/// The state files of a rotation. These names are reserved: no node or user may have one.
 pub(super) const FILES: [&str; 4] = [NEXT_SECRET, NEXT_CA, NEXT_CA_KEY, LAST_CA];
 
 /// The end of each certificate in PEM.
 const PEM_END: &str = "-----END CERTIFICATE-----";
 
-/// Takes the next step towards a new secret, and tells it in lines.
+/// Performs the next step of a secret rotation. Returns the lines to print.
 pub(super) fn secret(out: &Path) -> Result<Vec<String>> {
     let path = out.join(SECRET);
     let known =
-        read(&path)?.ok_or_else(|| unfit(&path, "is missing; there is none to exchange"))?;
+        read(&path)?.ok_or_else(|| unfit(&path, "is missing; there is no secret to rotate"))?;
     let known: Vec<&str> = known.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let next = out.join(NEXT_SECRET);
     let new = match read(&next)? {
         Some(new) => new.trim().to_owned(),
         None if known.len() >= SECRETS_MAX => {
-            let why = format!("has {SECRETS_MAX} secrets, and nodes take no more; remove old ones");
+            let why = format!("has {SECRETS_MAX} secrets, the maximum that nodes accept; remove old ones");
             return Err(unfit(&path, &why));
         }
         None => {
@@ -57,37 +57,37 @@ pub(super) fn secret(out: &Path) -> Result<Vec<String>> {
         Some(_) => (2, [new.as_str()].into_iter().chain(others()).collect()),
     };
     replace(out, SECRET, &format!("{}\n", secrets.join("\n")), SECRET_MODE)?;
-    let told = match step {
-        1 => "the nodes take a new secret beside the old one",
-        2 => "the nodes prove the new secret, and still take the old one",
-        _ => "the nodes forget the old secret",
+    let summary = match step {
+        1 => "the nodes accept both the old and the new secret",
+        2 => "the nodes authenticate with the new secret, and still accept the old one",
+        _ => "the old secret is removed",
     };
     if step == 3 {
         remove(&next)?;
     }
-    Ok(tell(step, told, "each node its cluster-secret", "--new-secret"))
+    Ok(tell(step, summary, "cluster-secret to each node", "--new-secret"))
 }
 
-/// Takes the next step towards a new CA, and tells it in lines.
+/// Performs the next step of a CA rotation. Returns the lines to print.
 pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     let [ca, key, next_ca, next_key, last] =
         [CA, CA_KEY, NEXT_CA, NEXT_CA_KEY, LAST_CA].map(|name| out.join(name));
     let there = |path: &Path| {
-        read(path)?.ok_or_else(|| unfit(path, "is missing; bring it back to exchange the CA"))
+        read(path)?.ok_or_else(|| unfit(path, "is missing; restore it to rotate the CA"))
     };
     let (known, key_text) = (there(&ca)?, there(&key)?);
     let known = certificates(&known);
     let is_own = |certificate: &String| Authority::read(certificate, &key_text).is_ok();
     if read(&next_key)?.is_none() {
-        // The second step has made `ca.key` the key of another CA than the last one.
+        // Step 2 is complete if `ca.key` no longer belongs to the previous CA.
         if let Some(old) = read(&last)?.filter(|old| !is_own(old)) {
             let old = certificates(&old);
             let kept: Vec<_> = known.into_iter().filter(|it| !old.contains(it)).collect();
             replace(out, CA, &kept.concat(), OPEN_MODE)?;
             remove(&next_ca)?;
             remove(&last)?;
-            let told = "everybody forgets the old CA";
-            return Ok(tell(3, told, "all nodes and users their ca.crt", "--new-ca"));
+            let summary = "the old CA is removed";
+            return Ok(tell(3, summary, "ca.crt to all nodes and users", "--new-ca"));
         }
         let own = known.iter().find(|it| is_own(it));
         let own = own.ok_or_else(|| unfit(&key, "belongs to no certificate in ca.crt"))?;
@@ -100,8 +100,8 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     let new = certificates(&new).concat();
     if !known.contains(&new) {
         replace(out, CA, &(known.concat() + &new), OPEN_MODE)?;
-        let told = "everybody trusts a new CA beside the old one";
-        return Ok(tell(1, told, "all nodes and users their ca.crt", "--new-ca"));
+        let summary = "nodes and users trust both the old and the new CA";
+        return Ok(tell(1, summary, "ca.crt to all nodes and users", "--new-ca"));
     }
     let authority = Authority::read(&new, &new_key).map_err(|why| unfit(&next_key, &why))?;
     for subject in subjects(out)? {
@@ -111,8 +111,8 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     }
     write(&key, &new_key, SECRET_MODE)?;
     remove(&next_key)?;
-    let told = "all have certificates of the new CA";
-    Ok(tell(2, told, "all nodes and users their tls.crt and tls.key", "--new-ca"))
+    let summary = "all certificates are reissued by the new CA";
+    Ok(tell(2, summary, "each tls.crt and tls.key to its node or user", "--new-ca"))
 }
 
 /// Rewrites a file in the directories of this cluster that have it, and last in `out`.
@@ -148,17 +148,17 @@ fn remove(path: &Path) -> Result<()> {
     }
 }
 
-/// The certificates of a text in PEM, each with its line end.
+/// Splits PEM text into certificates, each followed by a newline.
 fn certificates(pem: &str) -> Vec<String> {
     let each = pem.split_inclusive(PEM_END).map(str::trim).filter(|text| text.ends_with(PEM_END));
     each.map(|text| format!("{text}\n")).collect()
 }
 
-fn tell(step: u32, told: &str, copies: &str, option: &str) -> Vec<String> {
+fn tell(step: u32, summary: &str, copies: &str, option: &str) -> Vec<String> {
     let then = if step == 3 {
         "that was the last step".to_owned()
     } else {
         format!("when all of them use it, run `kvstore cert create {option}` again")
     };
-    vec![format!("step {step} of 3: {told}"), format!("copy {copies}; {then}")]
+    vec![format!("step {step} of 3: {summary}"), format!("copy {copies}; {then}")]
 }

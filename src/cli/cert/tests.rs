@@ -1,4 +1,4 @@
-//! Makes directories, and checks that nodes and callers accept them.
+//! Creates security directories and checks that nodes and clients accept them.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -55,10 +55,10 @@ fn check(place: &TempDir, node: &str, host: &str) -> Result<NodeFiles, String> {
 }
 
 #[test]
-fn nodes_and_callers_accept_their_directories() {
+fn nodes_and_clients_accept_their_directories() {
     let place = tempfile::tempdir().expect("a directory");
-    let told = create(&place, "n1=10.0.0.1 n2=kv.example,[fd00::2] --user ada").expect("made");
-    assert_eq!(told.len(), 5, "{told:?}");
+    let lines = create(&place, "n1=10.0.0.1 n2=kv.example,[fd00::2] --user ada").expect("made");
+    assert_eq!(lines.len(), 5, "{lines:?}");
     let made = files(&place);
     let names: Vec<&str> = made.keys().map(String::as_str).collect();
     let user = ["ca.crt", "tls.crt", "tls.key"];
@@ -93,7 +93,7 @@ fn nodes_and_callers_accept_their_directories() {
 }
 
 #[test]
-fn second_run_adds_and_replaces_nothing() {
+fn second_run_adds_missing_files_and_replaces_nothing() {
     let place = tempfile::tempdir().expect("a directory");
     create(&place, "n1=10.0.0.1").expect("made");
     let before = files(&place);
@@ -130,7 +130,8 @@ fn renewal_keeps_ca_secret_and_names() {
     assert_eq!(files(&place)["admin/tls.crt"], after["admin/tls.crt"], "it was not named");
 }
 
-/// Puts the files beside the CA back, as if the last step had been interrupted before them.
+/// Restores the files in the CA's directory, as if the last step had been interrupted before
+/// updating them.
 fn interrupt(place: &TempDir, before: &BTreeMap<String, (u32, Vec<u8>)>) {
     for (name, (_, text)) in before.iter().filter(|(name, _)| !name.contains('/')) {
         fs::write(place.path().join("security").join(name), text).expect("written");
@@ -138,7 +139,7 @@ fn interrupt(place: &TempDir, before: &BTreeMap<String, (u32, Vec<u8>)>) {
 }
 
 #[test]
-fn secret_is_exchanged_in_three_steps() {
+fn secret_is_rotated_in_three_steps() {
     let place = tempfile::tempdir().expect("a directory");
     create(&place, "n1=10.0.0.1 n2=10.0.0.2").expect("made");
     let secrets = |name: &str| {
@@ -152,8 +153,8 @@ fn secret_is_exchanged_in_three_steps() {
         let before = files(&place);
         for _ in 0..2 {
             interrupt(&place, &before);
-            let told = create(&place, "--new-secret").expect("a step");
-            assert!(told[0].starts_with(&format!("step {step} of 3: ")), "{told:?}");
+            let lines = create(&place, "--new-secret").expect("a step");
+            assert!(lines[0].starts_with(&format!("step {step} of 3: ")), "{lines:?}");
             if step == 1 {
                 new = secrets("next-cluster-secret").remove(0);
                 assert_ne!(new, old);
@@ -168,12 +169,12 @@ fn secret_is_exchanged_in_three_steps() {
             }
         }
     }
-    let told = create(&place, "--new-secret").expect("the next exchange");
-    assert!(told[0].starts_with("step 1 of 3: "), "{told:?}");
+    let lines = create(&place, "--new-secret").expect("the next rotation");
+    assert!(lines[0].starts_with("step 1 of 3: "), "{lines:?}");
 }
 
 #[test]
-fn ca_is_exchanged_in_three_steps() {
+fn ca_is_rotated_in_three_steps() {
     let place = tempfile::tempdir().expect("a directory");
     create(&place, "n1=10.0.0.1 --user ada").expect("made");
     let security = place.path().join("security");
@@ -190,8 +191,8 @@ fn ca_is_exchanged_in_three_steps() {
         let before = files(&place);
         for _ in 0..2 {
             interrupt(&place, &before);
-            let told = create(&place, "--new-ca").expect("a step");
-            assert!(told[0].starts_with(&format!("step {step} of 3: ")), "{told:?}");
+            let lines = create(&place, "--new-ca").expect("a step");
+            assert!(lines[0].starts_with(&format!("step {step} of 3: ")), "{lines:?}");
             let all = issuers(&security, CA);
             assert_eq!(
                 (all.len(), all.contains(&old)),
@@ -205,18 +206,18 @@ fn ca_is_exchanged_in_three_steps() {
                 assert!(all.contains(&issuer) && (issuer == old) == (step == 1), "{name}");
             }
         }
-        // Nodes may come in between.
+        // Nodes can be added between steps.
         create(&place, &format!("m{step}=10.0.1.{step}")).expect("made");
         fs::remove_dir_all(security.join(format!("m{step}"))).expect("it was made");
     }
     check(&place, "n1", "10.0.0.1").expect("the names stay");
     assert!(files(&place).keys().all(|name| !name.contains("next") && !name.contains("last")));
-    let told = create(&place, "--new-ca").expect("the next exchange");
-    assert!(told[0].starts_with("step 1 of 3: "), "{told:?}");
+    let lines = create(&place, "--new-ca").expect("the next rotation");
+    assert!(lines[0].starts_with("step 1 of 3: "), "{lines:?}");
 }
 
 #[test]
-fn impossible_orders_change_nothing_and_say_why() {
+fn invalid_commands_change_nothing_and_report_why() {
     let place = tempfile::tempdir().expect("a directory");
     let fails = |arguments: &str, why: &str| {
         let error = create(&place, arguments).expect_err(arguments);
@@ -224,12 +225,12 @@ fn impossible_orders_change_nothing_and_say_why() {
     };
     fails("", "name the nodes: kvstore cert create n1=10.0.0.1");
     fails("n1", "expected NODE=HOST");
-    fails("n1=", "is no host name or address");
-    fails("n1=10.0.0.1:9090", "it stands without scheme and port");
-    fails("n1=https://a", "it stands without scheme and port");
+    fails("n1=", "is not a host name or address");
+    fails("n1=10.0.0.1:9090", "omit the scheme and port");
+    fails("n1=https://a", "omit the scheme and port");
     fails("../n1=a", "a name has 1 to 64 characters");
-    fails("..=a", "begins with no dot");
-    fails("ca.key=a", "ca.key is the name of a file there");
+    fails("..=a", "must not begin with a dot");
+    fails("ca.key=a", "ca.key is reserved as a file name");
     fails("admin=a", "admin is the name of a node; users need other names");
     fails("n1=a --user n1", "n1 is the name of a node; users need other names");
     fails("--new-secret", "cluster-secret: is missing");
@@ -241,7 +242,7 @@ fn impossible_orders_change_nothing_and_say_why() {
     create(&place, "n1=10.0.0.1").expect("made");
     let before = files(&place);
     fails("n2=a --user n1", "n1 is the name of a node; users need other names");
-    fails("n2=a n1=10.0.0.2", "is not for 10.0.0.2; --renew makes a new certificate");
+    fails("n2=a n1=10.0.0.2", "is not for 10.0.0.2; use --renew to issue a new certificate");
     assert_eq!(files(&place), before);
     let security = place.path().join("security");
     let other = tempfile::tempdir().expect("a directory");
@@ -250,7 +251,7 @@ fn impossible_orders_change_nothing_and_say_why() {
     fs::copy(&foreign, security.join(CA_KEY)).expect("copied");
     fails("n2=a", "ca.key: belongs to no certificate in ca.crt");
     fs::remove_file(security.join(CA_KEY)).expect("it was there");
-    fails("n2=a", "ca.key: is missing; bring it back");
+    fails("n2=a", "ca.key: is missing; restore it");
     fs::copy(&foreign, security.join("n1").join(KEY)).expect("copied");
     fails("n2=a", "tls.key: does not belong to the certificate in tls.crt");
     fs::remove_file(security.join("n1").join(KEY)).expect("it was there");

@@ -1,5 +1,5 @@
-//! Looks at the data directory of a node on this machine, and at the limits of a node that is
-//! started here. It changes nothing, and the node may run.
+//! Checks the data directory and resource limits of a node on this machine. The checks are
+//! read-only, so the node may be running.
 
 use std::path::{Path, PathBuf};
 
@@ -13,13 +13,13 @@ use crate::server::{FILES_BESIDE_TABLES, IDENTITY};
 /// The mounts of this process, on Linux.
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// File systems that forget everything with the machine.
+/// File systems whose contents are lost on reboot.
 const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 
-/// File systems of other machines.
+/// Network file systems.
 const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs", "fuse.sshfs"];
 
-/// Returns the findings about this machine; none if no node has its data here.
+/// Returns the findings for this machine. Skips the checks if it has no data directory.
 pub(super) fn look(config: ConfigArgs) -> Vec<Finding> {
     let config = match config.load() {
         Ok(loaded) => loaded.config,
@@ -32,7 +32,7 @@ pub(super) fn look(config: ConfigArgs) -> Vec<Finding> {
     if config.storage.engine == Engine::Memory || !data.join(IDENTITY).exists() {
         return Vec::new();
     }
-    // Outside of Linux nothing is known about mounts.
+    // Mount information is only available on Linux.
     let mounts = std::fs::read_to_string(MOUNTS).unwrap_or_default();
     let full = data.canonicalize().unwrap_or_else(|_| data.clone());
     let place = file_system(&mounts, &full).and_then(|kind| judge(&full, &kind));
@@ -40,22 +40,22 @@ pub(super) fn look(config: ConfigArgs) -> Vec<Finding> {
     place.into_iter().chain(limit.and_then(|limit| few_files(&config, limit))).collect()
 }
 
-/// Returns a finding if data should not lie on a file system of this kind.
+/// Returns a finding if a file system of type `kind` is unsuitable for data.
 fn judge(data: &Path, kind: &str) -> Option<Finding> {
     let (why, remedy) = if IN_MEMORY.contains(&kind) {
         ("it is lost when the machine restarts", "move it to a disk")
     } else if REMOTE.contains(&kind) {
-        ("syncs and locks may do less there than a node relies on", "move it to a disk of its own")
+        ("fsync and file locks may be unreliable there", "move it to a local disk")
     } else if kind == "overlay" {
-        ("it goes with the container", "keep it in a volume")
+        ("it is lost when the container is removed", "keep it in a volume")
     } else {
         return None;
     };
-    let text = format!("data lies in {} on {kind}: {why}", data.display());
+    let text = format!("data is in {} on {kind}: {why}", data.display());
     Some(Finding::warn("data_place", &[], text, remedy))
 }
 
-/// Returns a finding if a node that is started here may open too few files.
+/// Returns a finding if the open file limit is too low for a node.
 fn few_files(config: &Config, limit: u64) -> Option<Finding> {
     let needed = config.storage.open_files_max as u64 + FILES_BESIDE_TABLES;
     let text = || format!("a node that is started here may open {limit} files, and needs {needed}");
@@ -63,8 +63,9 @@ fn few_files(config: &Config, limit: u64) -> Option<Finding> {
     (limit < needed).then(|| Finding::warn("file_limit", &[], text(), remedy))
 }
 
-/// Returns the kind of the file system that has `path`, by the text of [`MOUNTS`]. A line has the
-/// mount point as its fifth word, and the kind behind a hyphen. Later mounts hide earlier ones.
+/// Returns the type of the file system that contains `path`, given the contents of [`MOUNTS`]. In
+/// each line, the mount point is the fifth field and the type follows a hyphen. Later mounts hide
+/// earlier ones.
 fn file_system(mounts: &str, path: &Path) -> Option<String> {
     let mount = |line: &str| {
         let (place, kind) = line.split_once(" - ")?;
@@ -100,16 +101,16 @@ mod tests {
     }
 
     #[test]
-    fn data_in_memory_or_on_another_machine_is_told() {
-        let told = |kind: &str| judge(Path::new("/data"), kind).map(|finding| finding.text);
-        assert_eq!((told("ext4"), told("xfs")), (None, None));
-        let text = "data lies in /data on tmpfs: it is lost when the machine restarts";
-        assert_eq!(told("tmpfs").as_deref(), Some(text));
-        assert!(told("nfs4").is_some() && told("overlay").is_some());
+    fn volatile_and_network_file_systems_are_reported() {
+        let finding_for = |kind: &str| judge(Path::new("/data"), kind).map(|finding| finding.text);
+        assert_eq!((finding_for("ext4"), finding_for("xfs")), (None, None));
+        let text = "data is in /data on tmpfs: it is lost when the machine restarts";
+        assert_eq!(finding_for("tmpfs").as_deref(), Some(text));
+        assert!(finding_for("nfs4").is_some() && finding_for("overlay").is_some());
     }
 
     #[test]
-    fn limit_below_the_tables_and_the_rest_is_told() {
+    fn low_open_file_limit_is_reported() {
         let config = Config::default();
         let needed = config.storage.open_files_max as u64 + FILES_BESIDE_TABLES;
         assert_eq!(few_files(&config, needed), None);
