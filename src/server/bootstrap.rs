@@ -1,16 +1,15 @@
-//! Turns a data directory and the configuration into a member of a cluster.
-//!
-//! Order:
+//! Cluster bootstrap: turns a data directory and the configuration into a cluster member.
 //!
 //! 1. [`DataDirectory`] opens the data directory.
-//! 2. [`local`] derives the facts that peers see of this node. Its service is on the gRPC port.
-//! 3. [`form`] waits until the cluster is formed, or [`join`] until an existing cluster has
-//!    admitted this node. Both make that durable.
+//! 2. [`local`] builds the identity that this node presents to peers on the gRPC port.
+//! 3. [`form`] waits until the initial members have formed the cluster, or [`join`] waits until an
+//!    existing cluster has admitted this node. Both persist the result.
 //!
-//! Only then may Raft groups be opened: a directory that its cluster does not know must not vote.
+//! Raft groups may only be opened afterwards, because a data directory that the cluster does not
+//! know must not vote.
 //!
-//! A founder whose directory was wiped finds that its cluster exists. It then joins, and waits
-//! until it gets its name back.
+//! An initial member whose directory was wiped discovers that its cluster already exists. It then
+//! joins instead, and waits until it is allowed to reuse its node id.
 
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ use crate::peers::{
 };
 use crate::util::fs::FileSystem;
 
-/// Returns the facts that peers see of the node of this directory.
+/// Builds the identity and membership state that this node presents to its peers.
 ///
 /// # Errors
 ///
@@ -48,19 +47,20 @@ pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPee
     Ok(LocalPeer::new(who, secret, standing, addresses, why_closed(config)))
 }
 
-/// Waits until the cluster of `data` is formed, makes that durable, and then lets peers know.
-/// Returns at once if it was formed before.
+/// Waits until the cluster of `data` is formed, persists the result, and only then publishes it to
+/// peers. Returns immediately if the cluster was formed earlier.
 ///
-/// Returns no cluster if that was formed without this data directory, which was wiped since. The
-/// node then has to [`join`]. A node that the cluster has forgotten does the same if it `rejoins`.
+/// Returns no cluster if the cluster was formed with a previous incarnation of this data directory,
+/// which has since been wiped. The node must then [`join`]. If `rejoins` is set, the same applies
+/// to a node that is no longer a member.
 ///
-/// The service for peers has to be served until this returns: when all members have met. A caller
-/// may drop the future and call again.
+/// The peer service must be running until this returns, which requires contact with all initial
+/// members. The caller may drop the future and call again.
 ///
 /// # Errors
 ///
-/// [`Error::Foreign`], with another node's message, when the configuration does not let this node
-/// become a member. The process then has to end with that message. Other errors come from the disk.
+/// [`Error::Foreign`], with a peer's message, when the configuration prevents this node from
+/// becoming a member. The process must then exit with that message. Other errors are disk errors.
 pub(super) async fn form(
     data: DataDirectory,
     fs: &Arc<dyn FileSystem>,
@@ -82,16 +82,16 @@ pub(super) async fn form(
     Ok((data, Some(formed)))
 }
 
-/// Waits until an existing cluster has the node of `data` among its members, makes that durable,
-/// and then lets peers know. `about` describes the node. Asks the members that `local` knows, then
-/// `seeds`.
+/// Waits until an existing cluster has admitted this node, persists the result, and only then
+/// publishes it to peers. `about` describes the node. Contacts the members known to `local` first,
+/// then `seeds`.
 ///
-/// A node that is a member already gets the same answer as when it joined. The others then reach it
-/// at the address in `about`.
+/// Joining is idempotent: an existing member gets the same response as when it first joined, and
+/// its address is updated to the one in `about`.
 ///
 /// # Errors
 ///
-/// Those of [`form`].
+/// The same as for [`form`].
 pub(super) async fn join(
     data: DataDirectory,
     fs: &Arc<dyn FileSystem>,
@@ -117,7 +117,7 @@ pub(super) fn seeds(config: &Config) -> Result<Vec<Endpoint>, Error> {
     join.iter().map(|address| endpoint("kvstore.cluster.join", address)).collect()
 }
 
-/// Returns the facts that this node tells other nodes. Its gRPC port is `port`.
+/// Returns the information that this node advertises to other nodes. `port` is its gRPC port.
 pub(super) fn about(config: &Config, port: u16) -> JoinInfo {
     let node = &config.node;
     JoinInfo {
@@ -134,22 +134,22 @@ fn endpoint(key: &str, address: &str) -> Result<Endpoint, Error> {
     address.parse().map_err(unfit)
 }
 
-/// Returns the reason why this node admits no other node; `None` when it does.
+/// Returns why this node cannot admit other nodes, or `None` if it can.
 fn why_closed(config: &Config) -> Option<String> {
     let cluster = &config.cluster;
     let node = &config.node.id;
     if !config.raft.enabled {
-        return Some(format!("node {node} stays by itself: kvstore.raft.enabled is false there"));
+        return Some(format!("node {node} is standalone, because its kvstore.raft.enabled is false"));
     }
     if config.storage.engine == Engine::Memory {
         return Some(format!(
-            "node {node} keeps its data in memory, and forgets what it has voted for; to have others join it, start it with kvstore.storage.engine: lsm"
+            "node {node} keeps its data in memory and cannot persist Raft votes; to let other nodes join it, start it with kvstore.storage.engine: lsm"
         ));
     }
     let is_open = !config.server.address.is_loopback() && !config.security.keeps_out();
     (is_open && cluster.secret.is_empty() && !cluster.insecure).then(|| {
         format!(
-            "node {node} is reached from other machines and has no secret, so whoever reaches it could pass for a node; start both with the same kvstore.cluster.secret, or, on a network that you trust, with kvstore.cluster.insecure: true"
+            "node {node} is reachable from other machines and has no secret, so anyone could impersonate a node; start both nodes with the same kvstore.cluster.secret, or, on a network that you trust, with kvstore.cluster.insecure: true"
         )
     })
 }
@@ -187,7 +187,7 @@ mod tests {
 
     const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     fn fs() -> Arc<dyn FileSystem> {
         Arc::new(RealFileSystem)
@@ -197,19 +197,19 @@ mod tests {
     struct World {
         directories: Vec<tempfile::TempDir>,
         members: Vec<Member>,
-        /// Number of nodes that found the cluster. The others join it.
+        /// Number of initial members. The other nodes join later.
         founders: usize,
         list: Arc<List>,
     }
 
-    /// The list of members, as if it were replicated.
+    /// A stand-in for the replicated member list.
     struct List {
         members: Mutex<BTreeMap<NodeName, (Incarnation, String)>>,
-        /// Number of requests to be put on the list.
+        /// Number of accepted join requests.
         asked: watch::Sender<usize>,
-        /// Number of requests under a name that another data directory has.
+        /// Number of join requests rejected because another data directory has the node id.
         refused: watch::Sender<usize>,
-        /// True while the list answers those requests.
+        /// While false, responses to accepted join requests are held back.
         answers: watch::Sender<bool>,
     }
 
@@ -237,17 +237,17 @@ mod tests {
         }
     }
 
-    /// The answer to a node: its cluster, and its replica if it joined.
-    type Told = (ClusterIdentity, Option<u64>);
+    /// A node's bootstrap result: its cluster, and its meta replica id if it joined.
+    type BootstrapResult = (ClusterIdentity, Option<u64>);
 
-    /// A running node of the world.
+    /// A running test node.
     struct Running {
         runtime: Option<Runtime>,
-        outcome: JoinHandle<Result<Told, String>>,
+        outcome: JoinHandle<Result<BootstrapResult, String>>,
     }
 
     impl World {
-        /// Creates nodes, of which the first `founders` found the cluster.
+        /// Creates the nodes. The first `founders` of them are the initial members.
         fn new(founders: usize) -> Self {
             let listeners: Vec<_> =
                 NAMES.iter().map(|_| TcpListener::bind("127.0.0.1:0").expect("a port")).collect();
@@ -313,13 +313,13 @@ mod tests {
                     .add_service(service.into_server())
                     .serve_with_incoming(TcpListenerStream::new(listener));
                 tokio::spawn(serving);
-                let (data, told) = settle(data, &local, &config, port).await?;
+                let (data, result) = settle(data, &local, &config, port).await?;
                 // The directory is held for as long as the node runs.
                 tokio::spawn(async move {
                     let _data = data;
                     std::future::pending::<()>().await;
                 });
-                Ok(told)
+                Ok(result)
             });
             Running { runtime: Some(runtime), outcome }
         }
@@ -331,7 +331,8 @@ mod tests {
             }
         }
 
-        /// Starts the founders, which put themselves on the list. Returns them and their cluster.
+        /// Starts the initial members and adds them to the member list. Returns them and their
+        /// cluster.
         async fn found(&self) -> (Vec<Running>, ClusterIdentity) {
             let mut nodes: Vec<_> = (0..self.founders).map(|index| self.start(index)).collect();
             let mut formed = None;
@@ -346,13 +347,13 @@ mod tests {
         }
     }
 
-    /// Founds the cluster or joins it, as the configuration says.
+    /// Forms or joins the cluster, depending on the configuration.
     async fn settle(
         data: DataDirectory,
         local: &LocalPeer,
         config: &Config,
         port: u16,
-    ) -> Result<(DataDirectory, Told), String> {
+    ) -> Result<(DataDirectory, BootstrapResult), String> {
         let shown = |error: Error| error.to_string();
         let mut data = data;
         if config.cluster.join.is_empty() {
@@ -371,7 +372,7 @@ mod tests {
     }
 
     fn retry<T>(mut work: impl FnMut() -> std::io::Result<T>) -> T {
-        let until = std::time::Instant::now() + PATIENCE;
+        let until = std::time::Instant::now() + TIMEOUT;
         loop {
             match work() {
                 Ok(done) => return done,
@@ -382,18 +383,18 @@ mod tests {
     }
 
     impl Running {
-        async fn told(&mut self) -> Result<Told, String> {
-            let outcome = tokio::time::timeout(PATIENCE, &mut self.outcome).await;
+        async fn result(&mut self) -> Result<BootstrapResult, String> {
+            let outcome = tokio::time::timeout(TIMEOUT, &mut self.outcome).await;
             outcome.expect("in time").expect("it runs")
         }
 
         async fn formed(&mut self) -> Result<ClusterIdentity, String> {
-            self.told().await.map(|told| told.0)
+            self.result().await.map(|result| result.0)
         }
 
         fn kill(mut self) {
             let runtime = self.runtime.take().expect("it runs");
-            let ended = std::thread::spawn(move || runtime.shutdown_timeout(PATIENCE));
+            let ended = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
             ended.join().expect("a runtime ends");
         }
     }
@@ -424,9 +425,9 @@ mod tests {
         assert_eq!(alone.formed().await.expect("it is on its disk"), first);
     }
 
-    /// A founder that was wiped asks the others for its name, like a node that joins.
+    /// An initial member whose directory was wiped must request admission like a new node.
     #[tokio::test]
-    async fn wiped_founder_joins_once_it_gets_its_name_back() {
+    async fn wiped_initial_member_rejoins_once_its_id_is_released() {
         let world = World::new(3);
         let (mut nodes, founded) = world.found().await;
         nodes.pop().expect("three nodes").kill();
@@ -437,7 +438,7 @@ mod tests {
         asked.expect("the list lives");
         assert!(!wiped.outcome.is_finished(), "it waits");
         world.list.members.lock().remove(&"n3".into());
-        let (formed, replica) = wiped.told().await.expect("its name is free");
+        let (formed, replica) = wiped.result().await.expect("its name is free");
         assert_eq!((formed.cluster, replica), (founded.cluster, Some(9)));
         assert_ne!(formed.members[&"n3".into()], founded.members[&"n3".into()]);
     }
@@ -447,18 +448,18 @@ mod tests {
         let world = World::new(2);
         let (mut nodes, founded) = world.found().await;
         let mut third = world.start(2);
-        let joined = third.told().await.expect("it is let in");
+        let joined = third.result().await.expect("it is let in");
         let (formed, replica) = &joined;
         assert_eq!((formed.cluster, formed.revision), (founded.cluster, 1));
         assert_eq!((formed.members.len(), *replica), (3, Some(9)));
         assert_eq!(world.list.members.lock()[&"n3".into()].1, world.members[2].address);
         third.kill();
-        // The third node may ask any member again, and gets the same answer.
+        // The third node can repeat its request to any member, and gets the same response.
         nodes.remove(0).kill();
         let mut third = world.start(2);
-        assert_eq!(third.told().await.expect("it is a member"), joined);
+        assert_eq!(third.result().await.expect("it is a member"), joined);
         third.kill();
-        // It finds its cluster on its own disk, and any list of members will do.
+        // The node reads its cluster from disk, so the configured seeds no longer matter.
         nodes.into_iter().for_each(Running::kill);
         let mut config = world.config(2);
         config.cluster.join = vec!["127.0.0.1:9".to_owned()];
@@ -475,26 +476,26 @@ mod tests {
         world.list.answers.send_replace(false);
         let third = world.start(2);
         let mut asked = world.list.asked.subscribe();
-        let asked = tokio::time::timeout(PATIENCE, asked.wait_for(|asked| *asked > 0));
+        let asked = tokio::time::timeout(TIMEOUT, asked.wait_for(|asked| *asked > 0));
         drop(asked.await.expect("in time").expect("the list lives"));
         third.kill();
         let known = world.list.members.lock().clone();
         assert_eq!(known.len(), 3);
         world.list.answers.send_replace(true);
         let mut third = world.start(2);
-        let (formed, _) = third.told().await.expect("it is let in");
+        let (formed, _) = third.result().await.expect("it is let in");
         assert_eq!(*world.list.members.lock(), known);
         assert_eq!(formed.members[&"n3".into()], known[&"n3".into()].0);
     }
 
     #[tokio::test]
-    async fn nobody_is_told_what_is_not_durable() {
+    async fn membership_is_not_published_until_it_is_durable() {
         let world = World::new(2);
         let (_nodes, _) = world.found().await;
         let config = world.config(2);
         let data = DataDirectory::open(&RealFileSystem, &config).expect("its own directory");
         let local = local(&data.identity, &config).expect("addresses");
-        // Remove the directory below the node.
+        // Delete the directory while the node has it open.
         std::fs::remove_dir_all(&config.storage.data_dir).expect("it is there");
         let seeds = seeds(&config).expect("addresses");
         let failed = join(data, &fs(), &local, &seeds, &about(&config, 9)).await;

@@ -1,4 +1,4 @@
-//! Connects the parts of a node with its health and its metrics.
+//! Registers the node's health checks and the metrics that are read from its components.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,8 +19,8 @@ use crate::telemetry::{
 use crate::util::fs::{FileSystem as _, RealFileSystem, visit_usage};
 use crate::wal;
 
-/// Registers the parts that decide over the node's health and readiness. Starts a task that watches
-/// them until `stopping`, so call this on the runtime.
+/// Registers the components that determine the node's health and readiness. Must be called on the
+/// runtime, because it spawns a task that polls them until `stopping` is cancelled.
 pub(super) fn register(
     health: &Arc<Health>,
     storage: &Storage,
@@ -46,7 +46,7 @@ pub(super) fn register(
     health.works_unless(Box::new(move || works.failure()));
     let (watching, stopping) = (Health::watch(Arc::downgrade(health)), stopping.clone());
     tokio::spawn(async move {
-        // The parts are closed soon after.
+        // Stop polling at shutdown, because the components are about to be closed.
         let _ = stopping.run_until_cancelled(watching).await;
     });
     let (directory, free_min) = (config.storage.data_dir.clone(), config.storage.disk_free_min);
@@ -72,7 +72,7 @@ pub(super) fn register(
 }
 
 impl Server {
-    /// Returns the reason when this process cannot go on.
+    /// Returns a future that resolves with the error when the node fails fatally.
     pub(super) fn broken(&self) -> impl Future<Output = Error> + use<> {
         let (broken, cluster) = (self.health.broken(), Arc::downgrade(&self.storage.cluster));
         async move {
@@ -83,11 +83,11 @@ impl Server {
     }
 }
 
-/// Sets the gauges of figures that other parts know, when metrics are read.
+/// Registers scrape callbacks that copy statistics from other components into metrics.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "figures are whole numbers of bytes, and not negative"
+    reason = "the statistics are non-negative byte counts"
 )]
 pub(super) fn watch(
     metrics: &Arc<Metrics>,
@@ -139,19 +139,19 @@ pub(super) fn watch(
         }
         figures
     }));
-    metrics.register(Box::new(figures)).expect("its metrics have names of their own");
+    metrics.register(Box::new(figures)).expect("metric names are valid and unique");
 }
 
-/// Shows the calls of each user. Nodes without security count none.
+/// Exports request counts per user. Nodes without security count none.
 pub(super) fn watch_users(metrics: &Metrics, access: Arc<Access>) {
-    let help = "Calls that were let in, and operations of sessions, by user";
+    let help = "Authorized requests and session operations, by user";
     let calls =
         ExternalCounters::new(("kvstore_calls_total", help), "user", move || access.calls());
-    metrics.register(Box::new(calls)).expect("its metrics have names of their own");
+    metrics.register(Box::new(calls)).expect("metric names are valid and unique");
 }
 
-/// Returns figures of the log that all groups and engines share.
-#[expect(clippy::cast_precision_loss, reason = "figures, for people and graphs")]
+/// Returns statistics of the write-ahead log that all Raft groups and engines share.
+#[expect(clippy::cast_precision_loss, reason = "metrics need not be exact")]
 fn log_figures(log: &wal::Status) -> [(&'static str, f64); 5] {
     [
         ("log_segments", log.segments as f64),
@@ -162,7 +162,7 @@ fn log_figures(log: &wal::Status) -> [(&'static str, f64); 5] {
     ]
 }
 
-/// Returns the bytes on disk of a data directory, by their purpose. Blocks.
+/// Returns the disk usage of a data directory in bytes, by file kind. Blocks.
 fn disk_usage_by_kind(data: &Path) -> BTreeMap<&'static str, u64> {
     let mut usage = BTreeMap::new();
     visit_usage(data, &mut |path, bytes| {
@@ -178,23 +178,23 @@ fn disk_usage_by_kind(data: &Path) -> BTreeMap<&'static str, u64> {
     usage
 }
 
-/// Sets the gauges for who gets in, for readiness and for the state of the shards.
+/// Registers the gauges for unauthenticated access, readiness, shard states and backups.
 fn watch_standing(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Storage, is_open: bool) {
-    let named = "its metrics have names of their own";
-    let help = "1 while requests may come here, otherwise 0";
+    let named = "metric names are valid and unique";
+    let help = "1 if this node is ready to serve requests, otherwise 0";
     let ready = IntGauge::new("kvstore_ready", help).expect(named);
-    let help = "1 if other machines reach this node and need no credential, otherwise 0";
+    let help = "1 if other machines can access this node without credentials, otherwise 0";
     let open = IntGauge::new("kvstore_open", help).expect(named);
     open.set(is_open.into());
     metrics.register(Box::new(open)).expect(named);
     let help =
-        "Shards on this node by state; those at risk, moving or asleep have another state too";
+        "Shards on this node by state; at_risk, moving and asleep (quiesced) overlap with the other states";
     let shards = IntGaugeVec::new(Opts::new("kvstore_shards", help), &["state"]).expect(named);
     metrics.register(Box::new(ready.clone())).expect(named);
     metrics.register(Box::new(shards.clone())).expect(named);
-    let help = "When the newest backup by the cluster's schedule was begun, in seconds since 1970";
+    let help = "Start time of the latest scheduled backup, in seconds since 1970";
     let backup = IntGauge::new("kvstore_backup_timestamp_seconds", help).expect(named);
-    let help = "1 if the last backup by the cluster's schedule failed, otherwise 0";
+    let help = "1 if the last scheduled backup failed, otherwise 0";
     let backup_failed = IntGauge::new("kvstore_backup_failed", help).expect(named);
     metrics.register(Box::new(backup.clone())).expect(named);
     metrics.register(Box::new(backup_failed.clone())).expect(named);

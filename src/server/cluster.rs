@@ -1,12 +1,12 @@
-//! A node's part in its cluster: meets the other members, if there are any, then runs its replica
-//! of every shard.
+//! Runs a node as a cluster member: bootstraps or joins the cluster, then starts its shard
+//! replicas.
 //!
-//! The ports are open before the cluster is formed. Members meet on the gRPC port, and
-//! orchestrators ask the HTTP port whether the process lives. Until the cluster is formed, every
-//! operation answers NOT_SERVING and the node is not ready.
+//! The ports open before the cluster is formed, because members bootstrap over the gRPC port and
+//! orchestrators probe liveness on the HTTP port. Until the cluster is formed, every operation
+//! returns NOT_SERVING and the node is not ready.
 //!
-//! Stop: the node hands over leadership while it still serves. Then connections drain, groups stop,
-//! engines are flushed, and the log is closed.
+//! At shutdown, the node transfers leadership while it is still serving. It then drains
+//! connections, stops the Raft groups, flushes the engines and closes the log.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -48,40 +48,41 @@ use crate::util::fs::{FileSystem, RealFileSystem};
 use crate::util::time::{Clock, SystemClock};
 use crate::wal::{self, Level};
 
-/// Most bytes of a shard's log that a new replica gets as entries, rather than files.
+/// Maximum size of a shard's log that is sent to a new replica as entries rather than as a
+/// snapshot.
 const LOG_SENT_BYTES: u64 = 256 << 10;
 
-/// Most bytes of commands in flight, over all groups of a node with the usual memory.
+/// Maximum bytes of in-flight commands across all groups, at the default memory size.
 const BUDGET_BYTES: usize = 256 << 20;
 
-/// An engine keeps one part in this many of the disk reserve free, so that committed commands still
-/// fit. The leader refuses new commands once free space falls below the whole reserve.
+/// An engine keeps 1/N of the disk reserve free. The leader already rejects new commands when free
+/// space falls below the full reserve, so committed commands can still be applied.
 const ENGINE_RESERVE_PART: u64 = 4;
 
-/// The message of a node that has left its cluster.
-const LEFT: &str = "this node has left its cluster and serves nothing any more; stop it";
+/// The message for a node that has left its cluster.
+const LEFT: &str = "this node has left its cluster and no longer serves requests; stop it";
 
-/// The message of a node that other members have removed.
-const REMOVED: &str = "this node was removed from its cluster while it was away; empty its data directory and start it with kvstore.cluster.join under a new name";
+/// The message for a node that was removed while it was unreachable.
+const REMOVED: &str = "this node was removed from its cluster while it was unreachable; empty its data directory and start it with kvstore.cluster.join under a new name";
 
-/// The message of a node whose name another data directory has got.
-const REPLACED: &str = "another data directory has got this node's name while it was away (kvstore node renew), so what is stored here is out of date; remove it, or start it under another kvstore.node.id with an empty one";
+/// The message for a node whose id has been reassigned to another data directory.
+const REPLACED: &str = "another data directory took over this node's name while it was unreachable (kvstore node renew), so its data is out of date; remove this node, or start it with another kvstore.node.id and an empty data directory";
 
-/// How often a node that runs alone checks whether its shards are ready.
+/// How often a standalone node polls its shards for readiness during startup.
 const READY_POLL: Duration = Duration::from_millis(2);
 
-/// The message of a node that waits for the rows of a backup.
+/// The message for a node that is waiting for a restore to complete.
 const RESTORING: &str = "a backup is being restored into this cluster";
 
-/// Reasons why a node does not serve yet.
-const NOT_MET: &str = "this node has not met all members of its cluster yet";
-const NOT_HEARD: &str = "this node has not heard yet what its cluster has agreed on";
+/// Reasons why a node is not serving yet.
+const NOT_MET: &str = "this node has not reached all members of its cluster yet";
+const NOT_HEARD: &str = "this node has not received the cluster metadata yet";
 
 /// A member of a cluster.
 pub(super) struct Cluster {
     config: Config,
     fs: Arc<dyn FileSystem>,
-    /// Set until the node has met its cluster. Its membership task then holds the directory.
+    /// Set until `join` takes it. The membership task owns the directory afterwards.
     directory: Mutex<Option<DataDirectory>>,
     local: Arc<LocalPeer>,
     transport: Arc<PeerTransport>,
@@ -101,12 +102,12 @@ pub(super) struct Cluster {
     serves: AtomicBool,
 }
 
-/// The directory with copies of shards for backups, beside those of snapshots.
+/// The staging directory for backup checkpoints, next to those for snapshot transfers.
 const COPIES: &str = "backup";
 
 impl Cluster {
-    /// Opens the log of a member whose data directory is `directory`. Blocks. Called on the runtime
-    /// on which its tasks run.
+    /// Opens the Raft log of the member whose data directory is `directory`. Blocks. Must be called
+    /// on the runtime that will run the member's tasks.
     pub(super) fn open(
         config: &Config,
         fs: Arc<dyn FileSystem>,
@@ -115,11 +116,11 @@ impl Cluster {
         stopping: CancellationToken,
     ) -> Result<Self, Error> {
         if config.cluster.is_set() && config.storage.engine == Engine::Memory {
-            let message = "kvstore.storage.engine: memory forgets what it voted for and acknowledged; in a cluster set lsm or sled";
+            let message = "kvstore.storage.engine: memory cannot persist Raft votes or acknowledged writes; in a cluster set lsm or sled";
             return Err(Error::Unsupported(message.to_owned()));
         }
         if !config.raft.enabled {
-            tracing::info!("kvstore.raft.enabled is false: this node stays by itself");
+            tracing::info!("kvstore.raft.enabled is false: this node runs standalone");
         }
         let data = &config.storage.data_dir;
         let node = Arc::<OnceLock<Arc<Node>>>::default();
@@ -144,7 +145,7 @@ impl Cluster {
         let service = PeerService::new(Arc::clone(&local), Arc::clone(&fs), age, stopping.clone());
         let rate = config.cluster.move_rate;
         let transport = Arc::new(PeerTransport::new(Arc::clone(&local), Arc::clone(&fs), rate));
-        // The last one is that to the shard with which a cluster begins.
+        // The extra, last route is for the unsplit shard with which a cluster starts.
         let slices = config.hash_ring.shards;
         let routes: Vec<_> = (0..=slices).map(|id| ShardRoute::new(GroupId(id))).collect();
         let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
@@ -181,12 +182,12 @@ impl Cluster {
         self.router.clone()
     }
 
-    /// Speaks TLS with other nodes. Called before [`Self::join`].
+    /// Enables TLS for peer connections. Must be called before [`Self::join`].
     pub(super) fn secure_with(&self, security: Arc<NodeSecurity>) {
         self.local.secure_with(security);
     }
 
-    /// Returns the node's part in backups of the cluster.
+    /// Returns the node's backup agent.
     pub(super) fn agent(&self) -> Agent {
         self.agent.clone()
     }
@@ -196,7 +197,7 @@ impl Cluster {
         self.observer.clone()
     }
 
-    /// Returns the node once it has met its cluster.
+    /// Returns the node, or `None` until it has joined its cluster.
     pub(super) fn node(&self) -> Option<&Arc<Node>> {
         self.node.get()
     }
@@ -207,7 +208,7 @@ impl Cluster {
         name.0 == self.config.node.id || self.transport.reaches(name) && !is_wiped()
     }
 
-    /// Returns the users of the cluster.
+    /// Returns the cluster's access control state.
     pub(super) fn access(&self) -> Arc<Access> {
         Arc::clone(&self.access)
     }
@@ -225,12 +226,12 @@ impl Cluster {
             NodeName(self.config.node.id.clone()),
             Arc::clone(&self.node),
             move |node: &NodeName| transport.reaches(node),
-            // Somebody may use the name of a member that is there.
+            // Ignore a wiped node that claims the id of a member that is still connected.
             move |node: &NodeName| local.is_wiped(node) && !connected.is_connected(node),
         )
     }
 
-    /// True if all nodes of the cluster are known to understand `feature`.
+    /// True if all nodes of the cluster are known to support `feature`.
     pub(super) fn allows(&self, feature: Feature) -> bool {
         self.node.get().is_some_and(|node| node.allows(feature))
     }
@@ -240,7 +241,7 @@ impl Cluster {
         self.log.status().wal
     }
 
-    /// Returns the counts of all replicas.
+    /// Returns the metrics shared by all local replicas.
     pub(super) fn metrics(&self) -> &ReplicaMetrics {
         &self.metrics
     }
@@ -250,12 +251,12 @@ impl Cluster {
         self.node.get().map(|node| node.status()).unwrap_or_default()
     }
 
-    /// Returns the time that a short message to each node and its reply were on their way lately.
+    /// Returns the recent round-trip time to each peer.
     pub(super) fn round_trips(&self) -> Vec<(NodeName, Duration)> {
         self.transport.round_trips()
     }
 
-    /// The seconds by which the time of day of each other node is ahead.
+    /// Returns each peer's clock offset in seconds, positive if its clock is ahead.
     pub(super) fn clock_offsets(&self) -> Vec<(NodeName, f64)> {
         self.transport.clock_offsets()
     }
@@ -265,12 +266,12 @@ impl Cluster {
         self.transport.sent()
     }
 
-    /// Meets the other members, then starts the groups.
+    /// Forms or joins the cluster, then starts the Raft groups.
     ///
     /// # Errors
     ///
-    /// When the configuration does not let this node be a member, or its data is damaged. The
-    /// process then has to end.
+    /// When the configuration prevents this node from being a member, or its data is corrupt. The
+    /// process must then exit.
     pub(super) async fn join(self: Arc<Self>, grpc_port: u16) -> Result<(), Error> {
         let config = &self.config;
         if has_others(&self.local.standing()) {
@@ -343,7 +344,7 @@ impl Cluster {
         tasks.extend(membership.start_tasks(formed.cluster, directory, node, &self.stopping));
         *self.tasks.lock() = tasks;
         if formed.members.len() == 1 {
-            // No other member is awaited, so this takes moments.
+            // A single node does not wait for peers, so this is quick.
             while self.why_not_ready().is_some_and(|why| why != readiness::DAMAGED)
                 && self.failure().is_none()
             {
@@ -367,8 +368,8 @@ impl Cluster {
         }))
     }
 
-    /// Checks the node's replica of the meta group. Without it the node knows nothing of its
-    /// cluster, so a damaged one is given up before the start, and the others give it another one.
+    /// Checks the local replica of the meta group, which holds the cluster metadata. A corrupt
+    /// replica is discarded before startup, so that the other members can provide a new one.
     async fn check_meta(&self) -> Result<(), Error> {
         let (fs, data) = (Arc::clone(&self.fs), self.config.storage.data_dir.clone());
         let (environment, log) = (Arc::clone(&self.environment), Arc::clone(&self.log));
@@ -377,19 +378,19 @@ impl Cluster {
         let checked = checked.map_err(|error| Error::Storage(error.to_string()))?;
         if let Some(damage) = checked.map_err(|error| Error::Storage(error.to_string()))? {
             tracing::error!(
-                "what the cluster has agreed on is damaged here, and comes from the other nodes: {damage}"
+                "the local copy of the cluster metadata is damaged and will be fetched from the other nodes: {damage}"
             );
         }
         Ok(())
     }
 
-    /// True if the node is the only one of its cluster, as far as its data directory knows.
+    /// True if the data directory lists this node as the only member of its cluster.
     pub(super) fn is_alone(&self) -> bool {
         matches!(self.local.standing(), cluster::MembershipState::Formed(formed) if formed.members.len() == 1)
     }
 
-    /// Syncs the log at intervals. Writes of a node that runs alone may be answered before they are
-    /// synced (`kvstore.storage.sync`).
+    /// Syncs the log periodically. A standalone node may acknowledge writes before they are synced
+    /// (`kvstore.storage.sync`).
     pub(super) async fn sync_at_intervals(&self, every: Duration) {
         let mut ticks = interval(every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -403,8 +404,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the reason why requests should not come here; `None` when they may.
-    /// [`readiness::Standing`] has the rule.
+    /// Returns why the node is not ready, or `None` if it is. [`readiness::LeaderCounts`] defines
+    /// the rule.
     pub(super) fn why_not_ready(&self) -> Option<String> {
         if self.is_removed() {
             return Some(self.removed().to_owned());
@@ -423,17 +424,17 @@ impl Cluster {
         readiness::standing(node, &state).why_not_ready(&self.serves)
     }
 
-    /// Returns the reason why the node has not met its cluster.
+    /// Returns why the node has not joined its cluster yet.
     fn not_met(&self) -> String {
         self.local.waits().unwrap_or_else(|| NOT_MET.to_owned())
     }
 
-    /// Returns the message of a node that other members have removed.
+    /// Returns the message for a node that was removed or replaced.
     fn removed(&self) -> &'static str {
         if self.local.is_replaced() { REPLACED } else { REMOVED }
     }
 
-    /// Returns the cluster's schedule of backups and how the last one went.
+    /// Returns the cluster's backup schedule and the result of the last backup.
     pub(super) fn backups(&self) -> Option<BackupPlan> {
         self.node.get()?.meta().state()?.backups.clone()
     }
@@ -443,14 +444,14 @@ impl Cluster {
         self.node.get().map(|node| readiness::by_state(node)).unwrap_or_default()
     }
 
-    /// Returns the reason why this process cannot go on.
+    /// Returns the fatal error that requires this process to exit, if any.
     pub(super) fn failure(&self) -> Option<String> {
         let removed = || self.is_removed().then(|| self.removed().to_owned());
         self.log.failure().or_else(|| self.node.get()?.failure()).or_else(removed)
     }
 
-    /// True if the node was removed from its cluster while it was away. No restart helps then.
-    /// False for a node that left in order and knows it.
+    /// True if the node was removed from its cluster while it was unreachable, which a restart
+    /// cannot fix. False for a node that left gracefully and has applied its own removal.
     pub(super) fn is_removed(&self) -> bool {
         let has_left =
             |node: &Arc<Node>| node.meta().state().is_some_and(|state| state.has_gone(node.name()));
@@ -477,8 +478,8 @@ impl Cluster {
         readiness::health(node, &state)
     }
 
-    /// Returns once this node has left its cluster, or was removed while it was away, and tells
-    /// what to do. It then has no shards, and soon no other node contacts it.
+    /// Waits until this node has left its cluster or learns that it was removed, and returns advice
+    /// for the operator. The node then has no shards, and its peers soon stop contacting it.
     pub(super) async fn gone(&self) -> &'static str {
         let Some(node) = self.node.get() else { return std::future::pending().await };
         let meta = node.meta();
@@ -497,7 +498,8 @@ impl Cluster {
         }
     }
 
-    /// Tells whether the cluster has other nodes, at once and whenever its state changes.
+    /// Calls `tell` with whether the cluster has other members, immediately and after every change
+    /// of the cluster state.
     pub(super) async fn tell_company(&self, tell: impl Fn(bool)) {
         let Some(node) = self.node.get() else { return };
         loop {
@@ -509,18 +511,19 @@ impl Cluster {
         }
     }
 
-    /// Hands the leadership of all shards to other nodes.
+    /// Transfers the leadership of all shards to other nodes.
     pub(super) async fn hand_over(&self) {
         if let Some(node) = self.node.get() {
             node.hand_over().await;
         }
     }
 
-    /// Stops the groups. Called when no more requests arrive.
+    /// Stops the Raft groups. Called after requests have drained.
     pub(super) async fn stop(&self) {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
-            // The task ends with the token. Its hook has reported a panic.
+            // The task ends when `stopping` is cancelled. The panic hook has already reported any
+            // panic.
             let _ = task.await;
         }
         if let Some(node) = self.node.get() {
@@ -529,18 +532,18 @@ impl Cluster {
     }
 }
 
-/// Returns the part of the disk reserve that an engine in a cluster keeps.
+/// Returns the share of the disk reserve that an engine keeps free.
 pub(super) const fn engine_reserve(free_min: u64) -> u64 {
     free_min / ENGINE_RESERVE_PART
 }
 
-/// True if the node is a member of a cluster with others.
+/// True if the node is a member of a multi-node cluster.
 fn has_others(standing: &cluster::MembershipState) -> bool {
     matches!(standing, cluster::MembershipState::Formed(formed) if formed.members.len() > 1)
 }
 
-/// True if a cluster that this node founds begins with one shard for all keys. Data that already is
-/// in shards stays there.
+/// True if a cluster bootstrapped by this node starts with one unsplit shard for all keys. Data
+/// that is already sharded stays sharded.
 fn begins_whole(config: &Config, environment: &dyn Environment) -> Result<bool, Error> {
     let slices = config.hash_ring.shards;
     let engines = environment.list().map_err(|error| Error::Storage(error.to_string()))?;
@@ -550,8 +553,8 @@ fn begins_whole(config: &Config, environment: &dyn Environment) -> Result<bool, 
     Ok(slices > 1 && !is_split && !(0..slices).any(has_engine))
 }
 
-/// Turns data of a lone node without groups, or restored data, into that of a cluster of one. A
-/// crash on the way changes nothing: the next start does it again.
+/// Converts restored data, or the data of a standalone node that predates Raft groups, into a
+/// single-node cluster. Crash-safe, because the next start repeats an interrupted conversion.
 fn take_over(
     config: &Config,
     fs: &Arc<dyn FileSystem>,
@@ -569,7 +572,7 @@ fn take_over(
     node::take_over(fs, data, environment, &state, &node)
         .map_err(|error| Error::Storage(error.to_string()))?;
     directory.set_formed(&**fs, formed)?;
-    tracing::info!("the data is that of a cluster of one node now; others can join it");
+    tracing::info!("converted the data to a single-node cluster; other nodes can now join it");
     Ok(directory)
 }
 

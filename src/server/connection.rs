@@ -1,15 +1,13 @@
-//! Decides when a connection has to end.
+//! Connection lifecycle: timeouts, maximum age and graceful shutdown. hyper does the I/O.
 //!
-//! * The first bytes, and the rest of each request's head, have to arrive soon ([`SILENCE_MAX`],
-//!   [`HEAD_MAX`]).
-//! * HTTP/1.1 may be idle for `kvstore.http1.idle-timeout`, which each answer tells. HTTP/2 is
-//!   probed with pings.
-//! * At `kvstore.http2.connection-age` the client is told to connect anew. Calls go on, and
-//!   sessions end in order.
-//! * When the node stops, running calls may end. A connection without calls is closed after
+//! * The first bytes, and the rest of each request's headers, must arrive within [`SILENCE_MAX`]
+//!   and [`HEAD_MAX`].
+//! * An HTTP/1.1 connection may be idle for `kvstore.http1.idle-timeout`, which every response
+//!   advertises. HTTP/2 connections are probed with pings.
+//! * At `kvstore.http2.connection-age` the client is asked to reconnect. Running calls continue,
+//!   and sessions end gracefully.
+//! * At shutdown, running calls may finish. A connection without calls is closed after
 //!   [`LEAVING_MAX`].
-//!
-//! hyper reads and writes.
 
 mod resets;
 #[cfg(test)]
@@ -41,39 +39,39 @@ use crate::access::Connection;
 use crate::api::{self, ConnectionDraining};
 use crate::config::Http2;
 
-/// Time for the first bytes of a connection: all of the preface with HTTP/2.
+/// Timeout for the first bytes of a connection. For HTTP/2, this covers the whole preface.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Time between the first byte of an HTTP/1.1 request and the last of its headers.
+/// Maximum time from the first byte of an HTTP/1.1 request to the end of its headers.
 const HEAD_MAX: Duration = Duration::from_secs(10);
 
-/// Time that a stop gives to connections on which no call runs.
+/// Shutdown grace period for connections without running calls.
 pub(super) const LEAVING_MAX: Duration = Duration::from_secs(3);
 
-/// Wait before a connection that leaves is checked again.
+/// How often a draining connection is rechecked during shutdown.
 const LEAVING_LOOK: Duration = Duration::from_secs(1);
 
-/// The client's first bytes with HTTP/2.
+/// Length of the HTTP/2 client preface.
 const PREFACE_BYTES: u64 = 24;
 
-/// Bytes of one request's headers.
+/// Maximum size of one request's headers.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 
-/// Bytes that a client may send on one stream before the node has read them.
+/// HTTP/2 flow-control window of each stream.
 const STREAM_WINDOW: u32 = 256 << 10;
 
-/// Bytes that a client may send on all streams together. It is much larger than a stream's window,
-/// so that a waiting session does not hold back other calls. h2 also grants half of it for the
-/// overhead of small frames: 137,000 unread operations of sessions. Beyond that h2 assumes a flood
-/// and ends the connection.
+/// HTTP/2 flow-control window of the connection. It is much larger than a stream's window, so that
+/// a stalled session does not block other calls. h2 also allows half of it for the overhead of
+/// small frames, which is 137,000 unread session operations. Beyond that, h2 assumes a flood and
+/// closes the connection.
 const CONNECTION_WINDOW: u32 = 64 << 20;
 
-/// Calls that a client may cancel within a second, for each call that it may have open. While the
-/// node stands still, the calls of many callers time out. The node then reads all the cancellations
-/// at once. A flood ([`resets`]) has hundreds of thousands.
+/// Stream resets allowed per second, for each concurrent stream that a client may open. If the node
+/// stalls, many calls time out and the node later reads all their cancellations at once, so the
+/// limit must allow bursts. An attack ([`resets`]) sends hundreds of thousands.
 const RESETS_PER_STREAM: usize = 4;
 
-/// Fewest and most streams for which resets are granted.
+/// Lower and upper bounds on the stream count that is used to compute the reset limit.
 const RESET_STREAMS: (u32, u32) = (256, 4096);
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -83,14 +81,14 @@ const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// How the connections of one port are served.
 #[derive(Debug, Clone)]
 pub(super) struct Protocol {
-    /// True if HTTP/1.1 is accepted beside HTTP/2.
+    /// True if HTTP/1.1 is accepted in addition to HTTP/2.
     pub(super) http1: bool,
     pub(super) idle_timeout: Duration,
     pub(super) http2: Http2,
 }
 
 impl Protocol {
-    /// Calls that the client of one connection may cancel within a second.
+    /// Returns the number of stream resets allowed per second on one connection.
     fn resets(&self) -> usize {
         let (least, most) = RESET_STREAMS;
         self.http2.max_concurrent_streams.clamp(least, most) as usize * RESETS_PER_STREAM
@@ -121,10 +119,10 @@ impl Protocol {
 /// How a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
-    /// Ended by its client, by its age, or because nothing came over it.
+    /// Closed by the client, at its maximum age, or after an idle timeout.
     Closed,
-    /// Cut off: the node stopped, and the client neither finished its requests nor closed the
-    /// connection.
+    /// Closed forcibly at shutdown, because the client neither finished its requests nor
+    /// disconnected.
     GivenUp,
 }
 
@@ -186,15 +184,16 @@ where
                     Stage::Young => {
                         stage = Stage::Old;
                         state.old.cancel();
-                        // An idle HTTP/1.1 connection would close at once, perhaps while a request
-                        // is on its way. Its next answer tells the client to connect anew instead.
+                        // A graceful shutdown would close an idle HTTP/1.1 connection immediately,
+                        // possibly with a request in flight. Send `Connection: close` in the next
+                        // response instead.
                         if !state.is_http1() {
                             connection.as_mut().graceful_shutdown();
                         }
                         protocol.http2.connection_age_grace
                     }
                     Stage::Old => return End::Closed,
-                    // HTTP/1.1 ends by itself: see `Head`.
+                    // HTTP/1.1 connections time out on their own: see `Head`.
                     Stage::Leaving if state.is_http1() || state.calls() > 0 => LEAVING_LOOK,
                     Stage::Leaving => return End::GivenUp,
                 };
@@ -204,32 +203,32 @@ where
     }
 }
 
-/// True if the connection ended because a request did not come.
+/// True if the connection timed out waiting for a request.
 fn timed_out(error: &(dyn std::error::Error + 'static)) -> bool {
     error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_timeout)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Waits for the first bytes.
+    /// Waiting for the first bytes.
     Silent,
     Young,
-    /// Its client was told to connect anew.
+    /// The connection reached its maximum age, and the client was asked to reconnect.
     Old,
-    /// The node stops.
+    /// The node is shutting down.
     Leaving,
 }
 
-/// Facts that the parts of one connection share.
+/// State shared by the components of one connection.
 #[derive(Debug, Default)]
 struct State {
     /// Bytes received.
     bytes: AtomicU64,
-    /// True if the connection speaks HTTP/1.1. False until that is known.
+    /// True once the connection is known to use HTTP/1.1.
     http1: AtomicBool,
-    /// Calls over HTTP/2 whose answers are not out yet.
+    /// HTTP/2 calls whose responses have not been fully sent.
     calls: AtomicUsize,
-    /// Cancelled when the client is to connect anew.
+    /// Cancelled when the connection reaches its maximum age.
     old: CancellationToken,
     leaving: AtomicBool,
 }
@@ -264,7 +263,7 @@ where
     fn execute(&self, call: F) {
         self.0.calls.fetch_add(1, Ordering::Relaxed);
         let running = CallGuard(Arc::clone(&self.0));
-        // Boxed, the call is not copied at each step into its task.
+        // Box the future to avoid copying it at each step on the way into its task.
         let call = Box::pin(call);
         tokio::spawn(async move {
             let _running = running;
@@ -273,7 +272,7 @@ where
     }
 }
 
-/// A call that counts until it is dropped.
+/// Counts a call as running until dropped.
 struct CallGuard(Arc<State>);
 
 impl Drop for CallGuard {
@@ -282,8 +281,8 @@ impl Drop for CallGuard {
     }
 }
 
-/// Bounds the wait for the next request of an HTTP/1.1 connection. hyper asks for a timer when it
-/// begins to wait, and polls it only while it waits.
+/// Limits the wait for the next request on an HTTP/1.1 connection. hyper creates a timer when it
+/// starts to wait for a request, and polls the timer only while waiting.
 #[derive(Debug, Clone)]
 struct HeadTimer {
     state: Arc<State>,
@@ -309,7 +308,7 @@ impl hyper::rt::Timer for HeadTimer {
 }
 
 pin_project! {
-    /// Ends when the next request's headers took too long.
+    /// Completes when the wait for the next request's headers times out.
     struct Head {
         #[pin]
         sleep: Sleep,
@@ -341,8 +340,7 @@ impl Future for Head {
 
 impl hyper::rt::Sleep for Head {}
 
-/// A service whose requests carry their connection, and whose HTTP/1.1 answers tell how long it
-/// stays open.
+/// Attaches connection information to requests, and keep-alive headers to HTTP/1.1 responses.
 #[derive(Clone)]
 struct ConnectionService<S> {
     inner: S,
@@ -376,13 +374,13 @@ where
 }
 
 pin_project! {
-    /// The answer of a [`ConnectionService`].
+    /// The response future of a [`ConnectionService`].
     struct Answer<F> {
         #[pin]
         inner: F,
-        // True if the client may send its body only when it is told to.
+        // True if the request has an `Expect` header, so the client waits before sending its body.
         is_awaited: bool,
-        // Over HTTP/1.1: how long the connection stays open; none if it is old.
+        // For HTTP/1.1: the `Keep-Alive` value, or `Some(None)` if the connection is too old.
         stays: Option<Option<HeaderValue>>,
     }
 }
@@ -397,8 +395,8 @@ where
         let this = self.project();
         let mut answer = ready!(this.inner.poll(context));
         if let (Ok(answer), Some(stays)) = (&mut answer, this.stays.take()) {
-            // After a refusal the client keeps its body, and hyper closes the connection. A refusal
-            // over gRPC-Web has its status in the head.
+            // If an `Expect` request is rejected, the client never sends its body and hyper closes
+            // the connection. gRPC-Web reports such a rejection in the `grpc-status` header.
             let is_success =
                 answer.status().is_success() && !answer.headers().contains_key(GRPC_STATUS);
             let is_refused = *this.is_awaited && !is_success;
@@ -413,7 +411,7 @@ where
     }
 }
 
-/// A stream that counts received bytes. It fails when they cancel too many calls.
+/// A stream that counts received bytes, and fails if the client sends too many stream resets.
 struct CountingStream<T> {
     stream: T,
     state: Arc<State>,

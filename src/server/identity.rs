@@ -1,47 +1,46 @@
 //! Binds a data directory to its node and cluster. The identity is written when the directory is
 //! first used, and checked at every start.
 //!
-//! Configuration cannot change facts that were fixed when the data was written:
+//! The configuration cannot change properties that were fixed when the data was written:
 //!
-//! * the engine that can read it;
-//! * the number of shards that its keys were spread over;
-//! * its owner: a node by itself, or a member of one cluster;
-//! * that nobody gets in without a credential. A start with `kvstore.security.required: false`
-//!   takes it back.
+//! * the storage engine;
+//! * the number of shards that the keys were hashed to;
+//! * the owner: a standalone node, or a member of one specific cluster;
+//! * that authentication is required. Starting with `kvstore.security.required: false` clears this.
 //!
-//! A start that asks for something else is refused and changes nothing. Addresses are not part of
-//! the identity: they may change with every start.
+//! A start with a conflicting configuration is rejected and changes nothing. Addresses are not part
+//! of the identity, so they may change at every start.
 //!
-//! A new directory belongs to a cluster of one, unless the configuration names other nodes: then it
-//! is *forming* or *joining*. While a cluster of one holds nothing, it does not hinder a start that
-//! names other nodes (`unused`).
+//! A new directory belongs to a single-node cluster, unless the configuration lists other nodes. A
+//! single-node directory that has never stored data is reinitialized if a later configuration lists
+//! other nodes (`unused`).
 //!
 //! A member's directory is *forming* until its cluster is formed (`peers/form`), or *joining* until
-//! a cluster has admitted it (`peers/join`). From then on it is *formed* for good. A directory that
-//! was wiped and filled again has another incarnation, by which its cluster knows it.
+//! a cluster has admitted it (`peers/join`). From then on it is permanently *formed*. A directory
+//! that is wiped and reused gets a new incarnation id, which lets the cluster detect the wipe.
 //!
-//! Members come and go. `kvstore.cluster.members` and `kvstore.cluster.join` of a formed directory
-//! only tell where to find some of them. Only a forming directory needs the same list at every
-//! start, because no other node has it.
+//! Membership changes over time, so for a formed directory `kvstore.cluster.members` and
+//! `kvstore.cluster.join` are only hints for finding peers. Only a forming directory needs the same
+//! list at every start, because the list cannot be obtained from another node yet.
 //!
-//! A running node holds the directory's lock, from before anything is written. A second process on
-//! it is refused.
+//! A node locks the directory before writing anything and holds the lock while it runs, so a second
+//! process is rejected.
 //!
 //! # On disk
 //!
-//! `identity.json` in the data directory (`util/fs/sealed`), one JSON object:
+//! `identity.json` in the data directory (`util/fs/sealed`) is one JSON object:
 //!
-//! | key | what |
+//! | key | meaning |
 //! |---|---|
-//! | `magic`, `version` | `kvstore-data`; 3, 4 of a secured node, which older programs would open to everybody, or 5 of a node whose cluster has version 2 or newer; version 1, which knows only nodes by themselves, and version 2, which knows only founders, are read as well |
-//! | `incarnation`, `node`, `engine`, `shards` | of the directory, as when it was made |
-//! | `cluster` | the cluster's, of a formed member; absent while it is forming or joining. Without `members`: the directory holds data that is no cluster's yet |
-//! | `bootstrap` | names of the members that are to form the cluster; only while it is forming |
-//! | `joining` | `true`; only while it is joining |
-//! | `members` | the cluster's members as this node last knew them, name to incarnation; only when it is formed |
-//! | `secured` | `true`; only if nobody gets in without a credential |
-//! | `cluster-version` | the cluster's version (`cluster/state`), as this node last knew it; absent for 1 |
-//! | `revision` | which list of members that is; absent for that of the founders |
+//! | `magic`, `version` | `kvstore-data`. The version is 3; 4 for a secured node, which older releases would serve without authentication; or 5 if the cluster version is 2 or newer. Versions 1 (standalone nodes only) and 2 (initial members only) are also read |
+//! | `incarnation`, `node`, `engine`, `shards` | fixed when the directory was created |
+//! | `cluster` | the cluster id; absent while forming or joining. Without `members`, the data does not belong to a cluster yet |
+//! | `forming` | names of the initial members; only while forming |
+//! | `joining` | `true`; only while joining |
+//! | `members` | the last known members, name to incarnation; only when formed |
+//! | `secured` | `true`; only if authentication is required |
+//! | `cluster-version` | the last known cluster version (`cluster/state`); absent for 1 |
+//! | `revision` | the revision of the member list; absent for the initial list |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -60,34 +59,35 @@ pub(crate) const FILE: &str = "identity.json";
 const FILE_BYTES_MAX: u64 = 256 << 10;
 const MAGIC: &str = "kvstore-data";
 const VERSION: u32 = 3;
-/// Version of a secured node's identity.
+/// Format version used for a secured node.
 const VERSION_SECURED: u32 = 4;
-/// Version with `cluster-version`, the newest that is read.
+/// Format version that adds `cluster-version`. The newest supported version.
 const VERSION_UPGRADED: u32 = 5;
-/// Oldest version that is read.
+/// Oldest supported format version.
 const VERSION_MIN: u32 = 1;
 
 /// The identity of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Identity {
-    /// Random. A directory that was wiped and filled again has another.
+    /// A random id that changes when the directory is wiped and reused.
     pub(super) incarnation: Incarnation,
-    /// The node that wrote it first.
+    /// The id of the node that created the directory.
     pub(super) node: String,
     pub(super) engine: String,
     pub(super) shards: u32,
     pub(super) place: ClusterRole,
-    /// True if nobody gets in without a credential.
+    /// True if authentication is required.
     pub(super) is_secured: bool,
-    /// The cluster's version, as this node last knew it.
+    /// The last known cluster version.
     pub(super) cluster_version: u32,
 }
 
 /// The relation of the node to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ClusterRole {
-    /// The directory holds data without a log of groups: a lone node of an older version left it,
-    /// or a restored backup. The next start turns it into that of a cluster of one.
+    /// The directory holds data but no Raft log, because it was written by a standalone node of an
+    /// older release or restored from a backup. The next start converts it to a single-node
+    /// cluster.
     Alone(Uuid),
     /// The node is a member, or about to become one.
     Member(MembershipState),
@@ -182,7 +182,7 @@ impl Record {
     }
 }
 
-/// A data directory that this process holds.
+/// A data directory that this process has locked.
 pub(super) struct DataDirectory {
     pub(super) identity: Identity,
     path: PathBuf,
@@ -190,16 +190,16 @@ pub(super) struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Opens the data directory of `config`, or makes it.
+    /// Opens or creates the data directory of `config`.
     ///
     /// # Errors
     ///
     /// [`Error::Foreign`], with advice, when it does not belong to the node and cluster of
-    /// `config`. [`Error::InUse`] when another process has it.
+    /// `config`. [`Error::InUse`] when another process has locked it.
     pub(super) fn open(fs: &dyn FileSystem, config: &Config) -> Result<Self, Error> {
         let path = &config.storage.data_dir;
         fs.create_dir_all(path).map_err(|source| Error::file("create", path, source))?;
-        // Check before locking, so that a foreign directory stays as it is.
+        // Check before locking, so that no lock file is created in an unrelated directory.
         let identity = path.join(FILE);
         if !fs.exists(&identity).map_err(|source| Error::file("find", &identity, source))? {
             check_empty(fs, path)?;
@@ -229,9 +229,8 @@ impl DataDirectory {
         Ok(Self { identity, path: path.clone(), _lock: lock })
     }
 
-    /// Makes durable which cluster the directory belongs to, and its members. The cluster is fixed
-    /// once it is set; members may change at any time. Costs nothing without a change, else a small
-    /// file that is replaced.
+    /// Persists the directory's cluster and its members. The cluster is fixed once set, but the
+    /// members may change at any time. Rewrites the identity file only if something changed.
     pub(super) fn set_formed(
         &mut self,
         fs: &dyn FileSystem,
@@ -241,7 +240,7 @@ impl DataDirectory {
         self.change(fs, Identity { place, ..self.identity.clone() })
     }
 
-    /// Makes durable that the cluster has `version`, so that no older program opens the directory.
+    /// Persists the cluster version, so that older releases refuse to open the directory.
     pub(super) fn set_version(&mut self, fs: &dyn FileSystem, version: u32) -> Result<(), Error> {
         let cluster_version = version.max(self.identity.cluster_version);
         self.change(fs, Identity { cluster_version, ..self.identity.clone() })
@@ -267,7 +266,8 @@ impl Identity {
         Self { place, ..Self::fresh(config) }.write(fs, directory)
     }
 
-    /// Gives `directory`, which holds data recovered from that of `self`, an identity of its own.
+    /// Writes a new identity to `directory`, which holds data recovered from the directory of
+    /// `self`.
     pub(super) fn recovered(&self, fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
         let (incarnation, place) =
             (Incarnation(Uuid::new_v4()), ClusterRole::Alone(Uuid::new_v4()));
@@ -303,7 +303,7 @@ impl Identity {
         }
     }
 
-    /// Remembers whether `config` lets anybody in without a credential.
+    /// Persists whether `config` requires authentication.
     fn secured_by(mut self, fs: &dyn FileSystem, config: &Config) -> Result<Self, Error> {
         if self.is_secured != config.security.keeps_out() {
             self.is_secured = !self.is_secured;
@@ -312,13 +312,13 @@ impl Identity {
         Ok(self)
     }
 
-    /// Returns the cluster that this node forms alone.
+    /// Returns the identity of the single-node cluster that consists of this node.
     pub(super) fn by_itself(&self) -> ClusterIdentity {
         let own = [(NodeName(self.node.clone()), self.incarnation)];
         ClusterIdentity::new(own.into(), self.shards)
     }
 
-    /// True if the node has always been alone, and `config` names other nodes for it.
+    /// True if the node has always been standalone, but `config` lists other nodes.
     fn stands_against(&self, config: &Config) -> bool {
         let is_by_itself = match &self.place {
             ClusterRole::Alone(_) => true,
@@ -333,14 +333,14 @@ impl Identity {
     fn refuse_company(&self, directory: &Path, config: &Config) -> Error {
         let key = if config.cluster.join.is_empty() { "members" } else { "join" };
         Error::Foreign(format!(
-            "{} holds data that node {} stored by itself; with kvstore.cluster.{key} it would be left behind. To keep it, start this node without kvstore.cluster.{key}, and the others with kvstore.cluster.join: {}. To begin without it, set another kvstore.storage.data-dir",
+            "{} holds data that node {} stored while standalone; with kvstore.cluster.{key} it would be left behind. To keep it, start this node without kvstore.cluster.{key}, and the others with kvstore.cluster.join: {}. To begin without it, set another kvstore.storage.data-dir",
             directory.display(),
             self.node,
             config.node.address(config.grpc.port),
         ))
     }
 
-    /// Refuses a configuration that contradicts the identity of `directory`.
+    /// Rejects a configuration that contradicts the identity of `directory`.
     fn check(&self, directory: &Path, config: &Config) -> Result<(), Error> {
         let directory = directory.display();
         for (key, found, asked) in [
@@ -360,20 +360,20 @@ impl Identity {
         }
         if self.is_secured && config.security.dir.is_none() {
             return Err(Error::Foreign(format!(
-                "{directory} is that of a secured node; set kvstore.security.dir. To let everybody in again, start it once with kvstore.security.required: false beside it"
+                "{directory} belongs to a secured node; set kvstore.security.dir. To disable authentication, start it once with that setting and kvstore.security.required: false"
             )));
         }
         let program = Release::this(config.cluster.version_max);
         if !program.speaks(self.cluster_version) {
             return Err(Error::Foreign(format!(
-                "{directory} is that of a cluster with version {}, this program speaks {} to {}; start it with the program of the other nodes",
+                "{directory} belongs to a cluster with version {}, but this release supports {} to {}; start it with the same release as the other nodes",
                 self.cluster_version, program.oldest, program.newest
             )));
         }
         self.check_place(&directory, config)
     }
 
-    /// Refuses a configuration that gives the node of this directory another place in a cluster.
+    /// Rejects a configuration that conflicts with an unfinished bootstrap or join.
     fn check_place(&self, directory: &dyn fmt::Display, config: &Config) -> Result<(), Error> {
         let cluster = &config.cluster;
         let refuse =
@@ -389,11 +389,11 @@ impl Identity {
                         list(names),
                         said(&member_names(config))
                     ),
-                    &format!("name the former again, {nothing_yet}"),
+                    &format!("restore the original member list, {nothing_yet}"),
                 )
             }
             ClusterRole::Member(MembershipState::Joining) if cluster.join.is_empty() => refuse(
-                "is that of a node which is about to join a cluster, kvstore.cluster.join says nothing",
+                "belongs to a node that is joining a cluster, but kvstore.cluster.join is not set",
                 &format!("set kvstore.cluster.join to addresses of its members, {nothing_yet}"),
             ),
             _ => Ok(()),
@@ -425,7 +425,7 @@ impl Identity {
             )));
         }
         let identity = record.into_identity();
-        identity.map(Some).ok_or_else(|| damaged("its parts do not fit together"))
+        identity.map(Some).ok_or_else(|| damaged("its fields contradict each other"))
     }
 
     fn write(&self, fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
@@ -435,7 +435,7 @@ impl Identity {
     }
 }
 
-/// Returns the names in `kvstore.cluster.members`; none for a node by itself.
+/// Returns the names in `kvstore.cluster.members`, which is empty for a standalone node.
 fn member_names(config: &Config) -> BTreeSet<NodeName> {
     config.cluster.members.iter().map(|member| NodeName(member.node.clone())).collect()
 }
@@ -444,17 +444,17 @@ fn said(names: &BTreeSet<NodeName>) -> String {
     if names.is_empty() { "nothing".to_owned() } else { list(names) }
 }
 
-/// Refuses a directory that holds files but no identity: those of another program, or of a restore
-/// that was cut off.
+/// Rejects a directory that has files but no identity. Such files belong to another program or to
+/// an interrupted restore.
 fn check_empty(fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
     let names = fs.list(directory).map_err(|source| Error::file("list", directory, source))?;
-    // A first start that was cut off leaves a temporary file, or the copy.
+    // An interrupted first start may leave the identity's temporary file or mirror copy.
     let is_expected =
         |name: &str| name.starts_with(FILE) || [LOCK_FILE, "lost+found"].contains(&name);
     match names.iter().find(|name| !is_expected(name)) {
         None => Ok(()),
         Some(name) => Err(Error::Foreign(format!(
-            "{} holds {name:?} but no {FILE}: it is not a data directory, or a restore or recovery into it was cut off; run that again, empty it, or set another kvstore.storage.data-dir",
+            "{} holds {name:?} but no {FILE}: it is not a data directory, or a restore or recovery into it was interrupted; run that again, empty it, or set another kvstore.storage.data-dir",
             directory.display()
         ))),
     }

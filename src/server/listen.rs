@@ -1,4 +1,5 @@
-//! Accepts connections, up to a limit over both ports, and has them served until the node stops.
+//! Accepts connections, up to a limit shared by both ports, and distributes them to the worker
+//! threads until shutdown.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,19 +26,18 @@ use super::workers::Workers;
 use crate::api::InFlight;
 use crate::telemetry::{Episode, EpisodeSummary, OpenResources};
 
-/// Wait after the operating system refused a connection. It does so when files run out, and trying
-/// at once would only burn time.
+/// Delay after `accept` fails. The usual cause is running out of file descriptors, so an immediate
+/// retry would only spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Connections for which there is room when callers have taken all others. Only nodes keep them,
-/// so that callers cannot keep a cluster apart.
+/// Extra connection slots for peers once the normal limit is reached, so that clients cannot
+/// partition the cluster by using up all connections.
 const PEER_CONNECTIONS: usize = 256;
 
-/// Connections on their way to one worker.
+/// Capacity of each worker's queue of accepted connections.
 const ACCEPTED_MAX: usize = 64;
 
-/// Time without a refused connection after which the log reports that connections are accepted
-/// again.
+/// How long no connection must be rejected before the recovery is logged.
 const CALM: Duration = Duration::from_secs(10);
 
 /// Shared by both ports.
@@ -70,8 +70,8 @@ impl Listener {
         Ok(Self { listener, address })
     }
 
-    /// Serves until stopped, then until every running call has ended. `service` makes the service
-    /// of a connection.
+    /// Serves connections until shutdown, then waits for running calls. `service` creates the
+    /// service for each connection.
     pub(super) fn serve<M, S>(
         self,
         service: M,
@@ -84,7 +84,7 @@ impl Listener {
         S: Clone + Send + 'static,
         S::Future: Send + 'static,
     {
-        // Peers meet on the gRPC port only.
+        // Peers only connect to the gRPC port.
         let spare = if protocol.http1 || shared.tls.is_none() { 0 } else { PEER_CONNECTIONS };
         let spare = Arc::new(Semaphore::new(spare));
         let protocol = Arc::new(protocol);
@@ -102,11 +102,11 @@ impl Listener {
                 () = accept(&self.listener, &shared, &spare, &queues) => {}
                 () = shared.stopping.cancelled() => {}
             }
-            // Close the port at once, and not when the last call has ended: a stopping node takes
-            // no connections.
+            // Close the port now instead of after the last call, so that new connections are
+            // refused during shutdown.
             drop((self, queues));
             for worker in serving {
-                // The worker's hook has reported a panic.
+                // The panic hook has already reported any panic.
                 let _ = worker.await;
             }
             let unfinished = shared.in_flight.take_unfinished();
@@ -120,7 +120,7 @@ impl Listener {
     }
 }
 
-/// Serves the connections that a worker gets, until no more come and all have ended.
+/// Serves a worker's connections until its queue is closed and all connections have ended.
 async fn work<M, S>(
     mut accepted: mpsc::Receiver<AcceptedConnection>,
     service: M,
@@ -150,7 +150,7 @@ async fn work<M, S>(
                 return;
             };
             let _counted = shared.held.connection(matches!(stream, Stream::Right(_)));
-            // Peers meet on the gRPC port only.
+            // Peers only connect to the gRPC port.
             if !protocol.http1 {
                 let looked = timeout(connection::SILENCE_MAX, is_lane(&mut stream, &arrived.kind));
                 match shared.stopping.run_until_cancelled(looked).await {
@@ -160,7 +160,7 @@ async fn work<M, S>(
                 }
             }
             let service = service(&arrived);
-            // Nobody asks who calls an open node.
+            // A node without security does not need the client's identity.
             let caller = shared.tls.is_some().then_some(arrived.connection);
             let end = connection::serve(stream, caller, service, &protocol, &shared.stopping).await;
             if end == End::GivenUp {
@@ -173,7 +173,8 @@ async fn work<M, S>(
     connections.wait().await;
 }
 
-/// Finds out who is at the other end of `stream`. `None` if the connection is not served.
+/// Performs the TLS handshake, if any, and identifies the remote end. Returns `None` if the
+/// connection should be dropped.
 async fn greet(
     stream: TcpStream,
     peer: SocketAddr,
@@ -188,14 +189,14 @@ async fn greet(
     shared.stopping.run_until_cancelled(greeting).await?
 }
 
-/// True for 127.0.0.0/8 and `::1`, and for the former in its IPv6 form.
+/// True for 127.0.0.0/8, including its IPv4-mapped IPv6 form, and for `::1`.
 fn is_loopback(address: &SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
 
-/// Gives the connections of `listener` to the workers in turn. Closes those above the limit at
-/// once, so that their clients need not wait for a timeout. `spare` lets some of them in all the
-/// same, until it is known whether they come from nodes.
+/// Distributes connections to the workers round-robin. Connections over the limit are closed
+/// immediately, so that their clients need not wait for a timeout. `spare` provisionally admits
+/// some of them until the handshake shows whether they come from peers.
 async fn accept(
     listener: &TcpListener,
     shared: &Shared,
@@ -210,7 +211,7 @@ async fn accept(
         if let Some(EpisodeSummary { times, .. }) = full.unmet() {
             tracing::info!(
                 closed = times,
-                "fewer than kvstore.http2.connections-max are open again"
+                "the connection count is below kvstore.http2.connections-max again"
             );
         }
         let accepted = tokio::select! {
@@ -222,7 +223,7 @@ async fn accept(
             Err(error) if is_of_one_connection(&error) => continue,
             Err(error) => {
                 if failing.met() {
-                    tracing::warn!(%error, "connections cannot be accepted; the node goes on trying");
+                    tracing::warn!(%error, "connections cannot be accepted; retrying");
                 }
                 sleep(ACCEPT_RETRY).await;
                 continue;
@@ -233,33 +234,33 @@ async fn accept(
             Err(_) => (Arc::clone(spare).try_acquire_owned(), true),
         };
         if is_spare && full.met() {
-            tracing::warn!(%peer, "kvstore.http2.connections-max are open; further ones are closed at once");
+            tracing::warn!(%peer, "reached kvstore.http2.connections-max; new connections are closed immediately");
         }
         let Ok(permit) = permit else { continue };
         let accepted = stream.set_nodelay(true).and_then(|()| stream.into_std());
         match accepted {
             Ok(stream) => {
-                // A worker that takes no more has ended.
+                // Sending fails only if the worker has exited.
                 let _ = queues[shared.workers.next()]
                     .send(AcceptedConnection { stream, peer, permit, is_spare })
                     .await;
             }
-            Err(error) => tracing::debug!(%peer, %error, "a connection ended while it began"),
+            Err(error) => tracing::debug!(%peer, %error, "connection closed during setup"),
         }
     }
 }
 
-/// True for errors that say nothing about the next connection.
+/// True for errors that affect only one connection, not the listener.
 fn is_of_one_connection(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     matches!(error.kind(), Kind::ConnectionAborted | Kind::ConnectionReset | Kind::Interrupted)
 }
 
-/// A connection on its way to the worker that serves it.
+/// An accepted connection that is queued for a worker.
 struct AcceptedConnection {
     stream: std::net::TcpStream,
     peer: SocketAddr,
     permit: OwnedSemaphorePermit,
-    /// True if only a node may keep the connection.
+    /// True if the connection uses a slot reserved for peers.
     is_spare: bool,
 }

@@ -1,6 +1,4 @@
-//! Opens the log that all replicas of a node share.
-//!
-//! Callers: `server/cluster`.
+//! Opens the Raft log that all replicas of a node share. Used by `server/cluster`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,8 +12,10 @@ use crate::util::fs::{DAMAGED, FileSystem};
 /// Directory of the log within the data directory.
 pub(super) const LOG: &str = "raft";
 
-/// Opens the log of all groups. If it is damaged, each of them may have lost its vote. A node with
-/// others then gives up all its replicas, and begins with an empty log. Blocks.
+/// Opens the shared Raft log. Blocks.
+///
+/// If the log is corrupt, any group may have lost its vote. A node with peers then discards all its
+/// replicas and starts with an empty log.
 pub(super) fn open(
     config: &Config,
     fs: &Arc<dyn FileSystem>,
@@ -38,14 +38,14 @@ pub(super) fn open(
     fs.rename(&path, &aside).map_err(|source| Error::file("rename", &path, source))?;
     fs.sync_dir(data).map_err(|source| Error::file("sync", data, source))?;
     tracing::error!(
-        "the log of this node is damaged and was set aside as {}: all its replicas are made anew from the other nodes: {damage}",
+        "the log of this node is damaged and was set aside as {}: all its replicas are rebuilt from the other nodes: {damage}",
         aside.display()
     );
     open().map_err(storage)
 }
 
-/// Segment size of a log in memory. It is short: nothing of it outlives the process, and new
-/// replicas get files.
+/// Segment size of an in-memory log. It can be small, because the log does not outlive the process
+/// and new replicas receive snapshots.
 const LOG_BYTES_IN_MEMORY: u32 = 1 << 20;
 
 fn options(config: &Config) -> LogOptions {

@@ -1,18 +1,18 @@
-//! Manages a node's membership: how it enters its cluster, who the other members are, the facts it
-//! tells of itself, and the nodes that ask it for admission.
+//! Manages a node's cluster membership: bootstrapping or joining, tracking the other members,
+//! advertising this node's details, and admitting new nodes.
 //!
-//! Once the node runs, the cluster's state (`node/meta`) is the truth about members. Two things
-//! follow it:
+//! Once the node runs, the replicated cluster state (`node/meta`) is the source of truth for
+//! membership. It is propagated to:
 //!
-//! * `peers`, which admits the members and finds their addresses;
-//! * the data directory, so that a restarted node knows the members before it hears of the state.
+//! * `peers`, which accepts connections from members and looks up their addresses;
+//! * the data directory, so that a restarted node knows the members before it receives the state.
 //!
-//! In the other direction, the node tells the cluster when its address, weight or zone differs from
-//! the state.
+//! In the other direction, the node updates the cluster state when its address, weight or zone has
+//! changed.
 //!
-//! Nodes may move while others are away, even all of them at once. So a node looks for another one
-//! at three addresses (`peers/local`): the one in the state, the one that the other node lately
-//! gave itself, and the one in `kvstore.cluster.members`.
+//! Addresses may change while other nodes are down, even all addresses at once. A node therefore
+//! tries three addresses for each peer (`peers/local`): the one in the cluster state, the one that
+//! the peer last advertised, and the one in `kvstore.cluster.members`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -43,26 +43,26 @@ use crate::peers::{
 };
 use crate::util::fs::FileSystem;
 
-/// How long a member waits for the cluster's state before it asks its seeds. Also the pause between
-/// two attempts to announce itself.
+/// How long a member waits for the cluster state before it contacts its seeds. Also the delay
+/// between attempts to announce itself.
 const PAUSE: Duration = Duration::from_secs(3);
 
-/// See the [module](self).
+/// Brings this node into its cluster, and then keeps its membership information up to date.
 pub(super) struct Membership {
     config: Config,
     fs: Arc<dyn FileSystem>,
     about: JoinInfo,
-    /// Further addresses at which others may reach this node, if the one in `about` fails.
+    /// Fallback addresses for this node, in case the one in `about` does not reach it.
     elsewhere: Vec<String>,
     seeds: Vec<Endpoint>,
     local: Arc<LocalPeer>,
-    /// True if a cluster that this node founds begins with one shard.
+    /// True if a cluster bootstrapped by this node starts with one unsplit shard.
     begins_whole: bool,
 }
 
 impl Membership {
-    /// Creates the membership of the node of `config`, whose gRPC port is `grpc_port`. A cluster
-    /// that it founds begins with one shard if `begins_whole`.
+    /// Creates the membership of the node of `config`, whose gRPC port is `grpc_port`. If
+    /// `begins_whole` is set, a cluster that it bootstraps starts with one unsplit shard.
     ///
     /// # Errors
     ///
@@ -88,12 +88,13 @@ impl Membership {
         Ok(Self { config, fs, about, elsewhere, seeds, local, begins_whole })
     }
 
-    /// Meets the other founders, or asks for admission. Either happens only once in the life of a
-    /// data directory, unless that loses its replica of the meta group (`node/corruption`).
+    /// Bootstraps the cluster with the other initial members, or requests admission. This happens
+    /// only once per data directory, unless the directory loses its meta group replica
+    /// (`node/corruption`).
     ///
     /// # Errors
     ///
-    /// When the configuration does not let this node be a member, or the disk fails.
+    /// When the configuration prevents this node from being a member, or the disk fails.
     pub(super) async fn found_or_join(
         &self,
         directory: DataDirectory,
@@ -114,14 +115,15 @@ impl Membership {
                 return Ok((directory, formed, Origin::Member));
             }
         }
-        // An earlier start may have ended in between. The cluster then gives the same answer.
+        // An earlier start may have been interrupted while joining. Joining again is idempotent.
         let about = JoinInfo { lost_meta, ..self.about.clone() };
         let (directory, joined) =
             bootstrap::join(directory, &self.fs, &self.local, &self.seeds, &about).await?;
         Ok((directory, joined.formed, Origin::Newcomer { meta: joined.meta_replica }))
     }
 
-    /// Returns this node's part in founding the cluster; `None` if that is certainly done.
+    /// Returns this node's role in bootstrapping the cluster, or `None` if the bootstrap is known
+    /// to be complete.
     fn founder(&self, formed: &ClusterIdentity) -> Result<Option<Origin>, Error> {
         let (own, founders) = (NodeName(self.config.node.id.clone()), formed.members.keys());
         let Some(meta) = ClusterState::first_meta_replica(founders.clone(), &own) else {
@@ -145,8 +147,9 @@ impl Membership {
         }))
     }
 
-    /// Keeps peers and data directory in step with the cluster's state, and the state in step with
-    /// this node, until `stopping`.
+    /// Starts two tasks that run until `stopping` is cancelled. One applies the cluster state to
+    /// the peer layer and data directory, and the other publishes this node's details to the
+    /// cluster state.
     pub(super) fn start_tasks(
         self,
         cluster: Uuid,
@@ -155,12 +158,12 @@ impl Membership {
         stopping: &CancellationToken,
     ) -> [JoinHandle<()>; 2] {
         let this = Arc::new(self);
-        let (telling, told) = (Arc::clone(&this), Arc::clone(&node));
+        let (announcer, announced) = (Arc::clone(&this), Arc::clone(&node));
         let (stops, ends) = (stopping.clone(), stopping.clone());
         [
             tokio::spawn(async move { this.follow(cluster, directory, &node, &stops).await }),
             tokio::spawn(async move {
-                let _ = ends.run_until_cancelled(telling.announce(&told)).await;
+                let _ = ends.run_until_cancelled(announcer.announce(&announced)).await;
             }),
         ]
     }
@@ -214,7 +217,7 @@ impl Membership {
             let (kept, stored) = stored.await.expect("storing does not panic");
             directory = kept;
             if let Err(error) = stored {
-                tracing::error!(%error, "the members of the cluster are not noted in the data directory");
+                tracing::error!(%error, "cannot save the cluster membership in the data directory");
             }
         }
         if is_newer {
@@ -223,9 +226,9 @@ impl Membership {
         directory
     }
 
-    /// Returns the facts that this node tells of itself, once it knows where others reach it. That
-    /// is the address in `kvstore.cluster.members`, unless no node or another node listens there.
-    /// The node has then moved, and the right address is the one at which it reaches itself.
+    /// Returns the details that this node advertises, after checking its address. It uses the
+    /// address in `kvstore.cluster.members`, unless nothing or a different node listens there. In
+    /// that case the node has moved, and uses a fallback address at which it can reach itself.
     async fn about_now(&self) -> JoinInfo {
         let mut about = self.about.clone();
         let leads_here = async |address: &String| match address.parse() {
@@ -236,11 +239,11 @@ impl Membership {
             return about;
         }
         for address in &self.elsewhere {
-            // Only this machine could reach the node there.
+            // Skip loopback addresses, which peers on other machines cannot reach.
             let is_far = is_loopback(address) && !is_loopback(&about.address);
             if !is_far && leads_here(address).await == Some(true) {
                 tracing::warn!(
-                    "kvstore.cluster.members has this node at {}, where it is not; it tells the others that it is at {address}",
+                    "kvstore.cluster.members has this node at {}, which does not reach it; advertising that it is at {address}",
                     about.address
                 );
                 about.address.clone_from(address);
@@ -250,17 +253,18 @@ impl Membership {
         about
     }
 
-    /// Tells the cluster this node's address and load whenever the state does not have them.
+    /// Announces this node's address, weight, zone and release whenever the cluster state differs.
     ///
-    /// The node asks other members, and not its own replica of the meta group: a node that has
-    /// moved hears nothing of the agreed state. Without any known state it asks the seeds as well.
-    /// A node that leads the meta group is the exception. It reaches all others while they cannot
-    /// reach it, so no other node can change the state.
+    /// The node sends the update to other members rather than to its own meta replica, because a
+    /// node that has moved receives no replication traffic. If it has no cluster state, it also
+    /// contacts the seeds. The exception is the meta group's leader, which proposes the update
+    /// itself: it can reach its followers even though they cannot reach it, so no other node can
+    /// change the state.
     async fn announce(&self, node: &Node) {
         let meta = node.meta();
         let about = self.about_now().await;
         let own = self.newcomer(&about);
-        // Without a majority there may be no state until the others know this node's address.
+        // Time out, because a quorum may be impossible until the peers learn this node's address.
         let _ = timeout(PAUSE, meta.changed(0)).await;
         let mut was_listed = false;
         loop {
@@ -271,7 +275,7 @@ impl Membership {
             let now = (&own.address, own.weight, &own.zone, &own.program);
             if known == Some(now) || known.is_none() && was_listed {
                 was_listed = true;
-                // That may come from an older copy of the state, and a newer one may differ.
+                // This copy of the state may be stale, so check again after the next change.
                 meta.changed(version).await;
                 continue;
             }
@@ -280,7 +284,7 @@ impl Membership {
                     Ok(joined) => {
                         self.local.set_addresses(joined.addresses);
                         was_listed = true;
-                        // The local copy follows. Without it there is nothing to compare with.
+                        // Wait for the local copy of the state to catch up before comparing again.
                         let _ = timeout(PAUSE, meta.changed(version)).await;
                         continue;
                     }
@@ -291,7 +295,7 @@ impl Membership {
                 () = is_led_here(meta) => {}
             }
             if let Err(error) = meta.change(|state| state.admit(own.clone())).await {
-                tracing::debug!(%error, "the cluster is not told of this node yet");
+                tracing::debug!(%error, "cannot announce this node to the cluster yet");
                 sleep(PAUSE).await;
             }
         }
@@ -303,7 +307,7 @@ impl Membership {
         JoiningNode {
             name: who.node.clone(),
             incarnation: who.incarnation,
-            // The form in which the cluster stores addresses.
+            // Normalize the address to the form that the cluster state stores.
             address: address.map_or_else(|_| about.address.clone(), |it| it.to_string()),
             weight: Weight(about.weight),
             zone: about.zone.clone().map(Zone),
@@ -314,8 +318,8 @@ impl Membership {
     }
 }
 
-/// Returns the first state of a cluster of `formed`, with one shard for all keys if `whole`. This
-/// node is reached at `address`, unless `kvstore.cluster.members` says otherwise.
+/// Returns the initial state of the cluster `formed`, with one unsplit shard if `whole` is set.
+/// This node's address is `address`, unless `kvstore.cluster.members` specifies another.
 pub(super) fn first_state(
     config: &Config,
     formed: &ClusterIdentity,
@@ -363,25 +367,25 @@ fn addresses(state: &ClusterState) -> Addresses {
     addresses
 }
 
-/// True if an address with a port can only be on this machine.
+/// True if the host of a `HOST:PORT` address is a loopback host.
 fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// Returns when this node leads the meta group.
+/// Waits until this node leads the meta group.
 async fn is_led_here(meta: &Meta) {
     while !meta.is_led_here() {
         sleep(PAUSE).await;
     }
 }
 
-/// Admits nodes that ask this one.
+/// Handles join requests from other nodes.
 pub(super) struct Admission {
     pub(super) node: Arc<Node>,
     pub(super) local: Arc<LocalPeer>,
-    /// Says if nodes with wiped data directories get their names back unasked.
+    /// Whether a node with a wiped data directory may reuse its id without operator approval.
     pub(super) renew: Renew,
 }
 
@@ -392,8 +396,8 @@ impl AdmissionHandler for Admission {
     ) -> BoxFuture<'static, Result<AdmissionResult, PeerRejection>> {
         let node = Arc::clone(&self.node);
         let name = newcomer.name.clone();
-        // Without a majority the list cannot follow a member that has moved. A majority may need
-        // this address.
+        // Record a member's new address right away. Updating the cluster state needs a quorum, and
+        // the quorum may depend on this address.
         if let MembershipState::Formed(formed) = self.local.standing()
             && formed.members.get(&name) == Some(&newcomer.incarnation)
             && let Ok(endpoint) = newcomer.address.parse()
@@ -424,7 +428,8 @@ impl AdmissionHandler for Admission {
                     _ => peers::Reason::NotReady,
                 };
                 let mut message = error.message().to_owned();
-                // The command does not work on the node that waits for it.
+                // Add `--endpoint` to the suggested command, because the waiting node cannot serve
+                // it.
                 let state = node.meta().state();
                 let here = state.as_ref().and_then(|state| state.members.get(node.name()));
                 if let Some(here) = here

@@ -1,4 +1,4 @@
-//! Shows figures of shards, peers, caches and backups as metrics.
+//! Exports statistics about shards, peers, caches and backups as Prometheus metrics.
 
 use std::sync::Arc;
 
@@ -12,20 +12,20 @@ use crate::raft;
 use crate::telemetry::{ExternalCounters, ExternalGauges, Health, Metrics, Status};
 use crate::util::fs::{FileSystem as _, RealFileSystem};
 
-/// Most shards of a cluster whose nodes have metrics for each of them.
+/// Per-shard metrics are omitted in clusters with more shards than this.
 const SHARDS_MAX: u32 = 256;
 
 /// The metrics of each shard.
 const OF_SHARD: [(&str, &str); 4] = [
-    ("kvstore_raft_term", "The term of a shard"),
-    ("kvstore_raft_applied_index", "The last entry of a shard that this node has applied"),
+    ("kvstore_raft_term", "Current Raft term of a shard"),
+    ("kvstore_raft_applied_index", "Index of the last log entry of a shard that this node has applied"),
     ("kvstore_raft_is_leader", "1 if this node leads a shard, otherwise 0"),
-    ("kvstore_raft_lag_entries", "Entries that the slowest replica lacks; told by the leader"),
+    ("kvstore_raft_lag_entries", "Log entries by which the slowest replica lags; reported by the leader"),
 ];
 
-const NAMED: &str = "its metrics have names of their own";
+const NAMED: &str = "metric names are valid and unique";
 
-/// Registers the metrics of the node's parts.
+/// Registers the metrics of the node's components.
 pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Storage) {
     let build = Opts::new("kvstore_build_info", "Version and commit of the binary; always 1")
         .const_label("version", env!("CARGO_PKG_VERSION"))
@@ -43,7 +43,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     register(metrics, shards);
 
     let cluster = Arc::clone(&storage.cluster);
-    let help = "Shortest time of a message to another node and its reply, of the last seconds";
+    let help = "Minimum round-trip time to a peer over the last few seconds";
     let peers = ExternalGauges::new([("kvstore_peer_rtt_seconds", help)], "peer", move || {
         let trips = cluster.round_trips().into_iter();
         trips.map(|(node, time)| (node.0, [Some(time.as_secs_f64())])).collect()
@@ -60,7 +60,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     register(metrics, clocks);
 
     let environment = Arc::clone(&storage.environment);
-    let help = "Blocks that were looked up in the cache; an estimate";
+    let help = "Estimated block cache lookups";
     let cache = ("kvstore_cache_lookups_total", help);
     register(
         metrics,
@@ -93,9 +93,9 @@ fn watch_checks(metrics: &Metrics, storage: &Storage) {
     }));
 }
 
-/// Sets the gauges for room on the disk and for writes.
+/// Registers the gauges for writability and free disk space.
 fn watch_state(metrics: &Metrics, health: &Arc<Health>, storage: &Storage) {
-    let help = "1 while writes are taken, otherwise 0";
+    let help = "1 if this node accepts writes, otherwise 0";
     let writable = IntGauge::new("kvstore_writable", help).expect(NAMED);
     register(metrics, writable.clone());
     let (environment, health) = (Arc::clone(&storage.environment), Arc::downgrade(health));
@@ -115,7 +115,7 @@ fn watch_state(metrics: &Metrics, health: &Arc<Health>, storage: &Storage) {
     }
 }
 
-/// Tells how the last backup by the cluster's schedule went. All nodes tell the same.
+/// Registers the metrics of scheduled backups. All nodes report the same values.
 #[expect(clippy::cast_precision_loss, reason = "Prometheus counts in f64")]
 fn watch_backups(metrics: &Metrics, storage: &Storage) {
     let gauge = |name, help| {
@@ -123,13 +123,13 @@ fn watch_backups(metrics: &Metrics, storage: &Storage) {
         register(metrics, gauge.clone());
         gauge
     };
-    let help = "End of the newest backup by the cluster's schedule, in seconds since 1970";
+    let help = "Completion time of the latest scheduled backup, in seconds since 1970";
     let ended = gauge("kvstore_backup_last_success_timestamp_seconds", help);
-    let help = "Time that the newest backup by the cluster's schedule took";
+    let help = "Duration of the latest scheduled backup";
     let took = gauge("kvstore_backup_duration_seconds", help);
-    let help = "Bytes that the newest backup by the cluster's schedule added to its place";
+    let help = "Bytes that the latest scheduled backup added to the backup target";
     let added = gauge("kvstore_backup_added_bytes", help);
-    let help = "Backups by the cluster's schedule that failed";
+    let help = "Failed scheduled backups";
     let failures = IntCounter::new("kvstore_backup_failures_total", help).expect(NAMED);
     register(metrics, failures.clone());
     let (cluster, counting) = (Arc::clone(&storage.cluster), Mutex::new(()));
@@ -148,7 +148,7 @@ fn register(metrics: &Metrics, collector: impl Collector + 'static) {
     metrics.register(Box::new(collector)).expect(NAMED);
 }
 
-/// Returns a figure of an engine that counts something.
+/// Converts an engine counter to an integer.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -158,11 +158,11 @@ fn whole(figure: f64) -> u64 {
     figure as u64
 }
 
-/// Returns the figures of a shard, in the order of [`OF_SHARD`].
+/// Returns a shard's label and metric values, in the order of [`OF_SHARD`].
 #[expect(clippy::cast_precision_loss, reason = "Prometheus counts in f64")]
 fn figures_of(status: &raft::Status) -> (String, [Option<f64>; OF_SHARD.len()]) {
     let leads = status.leads && status.leader.is_some();
-    // A replica that the leader has not heard of yet may lack everything.
+    // Assume that a replica that has not responded to the leader yet lacks the whole log.
     let lag = status.lag.values().map(|lag| lag.unwrap_or(status.last_index)).max();
     let figures = [
         Some(status.term as f64),
@@ -182,7 +182,7 @@ mod tests {
     use crate::raft::types::GroupId;
 
     #[test]
-    fn only_the_leader_tells_what_the_slowest_replica_lacks() {
+    fn only_the_leader_reports_replication_lag() {
         let status = |leads, lag: &[Option<u64>]| raft::Status {
             group: GroupId(7),
             leader: Some(NodeName::from("n1")),
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(figures_of(&status(true, &[])).0, "7");
         assert_eq!(figures(true, &[]), [Some(3.0), Some(80.0), Some(1.0), Some(0.0)]);
         assert_eq!(figures(true, &[Some(2), Some(5)])[3], Some(5.0));
-        assert_eq!(figures(true, &[Some(2), None])[3], Some(90.0), "it was never heard");
+        assert_eq!(figures(true, &[Some(2), None])[3], Some(90.0), "no response yet");
         assert_eq!(figures(false, &[]), [Some(3.0), Some(80.0), Some(0.0), None]);
     }
 }

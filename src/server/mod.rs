@@ -1,12 +1,14 @@
-//! One node: builds every part, spawns every long-lived task, and stops them in order.
+//! The server: builds a node's components, spawns its long-lived tasks, and shuts them down in
+//! order.
 //!
-//! Start: storage, then ports, then ready. A failure at any step ends the start with one sentence,
-//! and leaves nothing half started.
+//! Startup opens the storage, then the ports, and then reports readiness. A failure at any step
+//! aborts startup with a single error and leaves nothing running.
 //!
-//! Stop, in this order:
+//! Shutdown proceeds in this order:
 //!
-//! 1. The node's health says that it is not ready.
-//! 2. It takes no more connections and calls. Open connections get GOAWAY, and sessions end.
+//! 1. The health check reports that the node is not ready.
+//! 2. The node stops accepting connections and calls. Open connections get GOAWAY, and sessions
+//!    end.
 //! 3. Running calls may finish, for at most `kvstore.shutdown.timeout`.
 //! 4. Queued writes are written, and engines are flushed.
 
@@ -75,7 +77,7 @@ use crate::proto::admin::ConfigValue;
 use crate::telemetry::{Health, Metrics};
 use crate::types::RequestLimits;
 
-/// The reason why a node does not start, or did not stop cleanly.
+/// An error that prevents a node from starting, running or stopping cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A port cannot be opened.
@@ -98,14 +100,14 @@ pub enum Error {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The data directory or backup belongs to another configuration, or is damaged.
+    /// The data directory or backup belongs to another configuration, or is corrupt.
     #[error("{0}")]
     Foreign(String),
-    /// Another process has the data directory.
+    /// Another process has locked the data directory.
     #[error("{0}")]
     InUse(String),
-    /// The disk or a part of the node has failed while the node ran.
-    #[error("{0}; this node hands over and ends: restarted, it reads what its disk really has")]
+    /// The disk or a component failed while the node was running.
+    #[error("{0}; this node transfers leadership and exits; restart it to recover from the data on disk")]
     Broken(String),
     /// The storage engine cannot be opened, flushed or closed.
     #[error("storage: {0}")]
@@ -116,7 +118,7 @@ pub enum Error {
     /// The log cannot be written.
     #[error("cannot open the log: {0}")]
     Log(io::Error),
-    /// The operating system gives no more threads or signal handlers.
+    /// A thread or signal handler cannot be created.
     #[error("the operating system refused a thread or signal handler: {0}")]
     Thread(io::Error),
 }
@@ -132,7 +134,7 @@ impl Error {
 pub struct Server {
     /// The address that serves HTTP.
     pub http_address: SocketAddr,
-    /// The address that serves gRPC; `None` when it is switched off.
+    /// The address that serves gRPC, or `None` if gRPC is disabled.
     pub grpc_address: Option<SocketAddr>,
     config: Config,
     health: Arc<Health>,
@@ -141,23 +143,23 @@ pub struct Server {
     ports: Vec<JoinHandle<()>>,
     workers: Arc<Workers>,
     tasks: Vec<JoinHandle<()>>,
-    /// Sends traces, where that is configured.
+    /// Exports traces, if a collector is configured.
     exporter: Option<Exporter>,
-    /// Set for a member until it has met its cluster.
+    /// The task that joins the cluster. Set until it has completed.
     joining: Option<JoinHandle<Result<(), Error>>>,
     stopping: CancellationToken,
 }
 
 impl Server {
-    /// Starts a node. A lone node is ready when this returns. Others have to meet their cluster:
-    /// see [`Self::joined`].
+    /// Starts a node. A standalone node is ready when this returns. Other nodes must first join
+    /// their cluster: see [`Self::joined`].
     ///
     /// # Errors
     ///
     /// See [`enum@Error`]. Nothing is left running.
     pub async fn start(loaded: &LoadedConfig, metrics: Arc<Metrics>) -> Result<Self, Error> {
         let config = loaded.config.clone();
-        // Check before anything is written: a failed start leaves no directory behind.
+        // Check before writing anything, so that a failed start leaves no directory behind.
         ports::check(&config)?;
         let tls = Tls::open(&config, &metrics)?;
         let (tracer, exporter) = traces::start(&config, &metrics)?;
@@ -186,7 +188,7 @@ impl Server {
         let in_flight =
             InFlight::new(most.in_flight_requests, most.in_flight_size, stopping.clone());
         checks::watch(&metrics, &health, &storage, &in_flight, &config);
-        let lookout = Monitor::new(&config, &storage, tls.as_ref(), &health, &metrics);
+        let monitor = Monitor::new(&config, &storage, tls.as_ref(), &health, &metrics);
         metrics::watch(&metrics, &health, &storage);
         let held = metrics.held.clone();
         let grpc_port = grpc.as_ref().map_or(http.address.port(), |grpc| grpc.address.port());
@@ -235,7 +237,7 @@ impl Server {
         let routes = grpc_service(&gate, routes, storage.cluster.service(), &shared.in_flight);
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
         let mut tasks = storage.start_tasks(&config, &stopping);
-        tasks.push(tokio::spawn(lookout.run(stopping.clone())));
+        tasks.push(tokio::spawn(monitor.run(stopping.clone())));
         tasks.extend(tls.map(|tls| tokio::spawn(tls.watch(stopping.clone()))));
         let joining = tokio::spawn(Arc::clone(&storage.cluster).join(grpc_port));
         let is_alone = storage.cluster.is_alone();
@@ -261,16 +263,15 @@ impl Server {
         Ok(server)
     }
 
-    /// Waits until the node serves. That is at once when it runs alone; otherwise it has to meet
-    /// its cluster first.
+    /// Waits until the node has joined its cluster. Returns immediately for a standalone node.
     ///
     /// # Errors
     ///
-    /// When the configuration does not let it be a member. Call [`Self::stop`] then.
+    /// When the configuration prevents the node from being a member. Call [`Self::stop`] then.
     pub async fn joined(&mut self) -> Result<(), Error> {
         let Some(joining) = &mut self.joining else { return Ok(()) };
         let joined = joining.await;
-        // Clear this after a failure, too: a stop must not wait again for a task that has ended.
+        // Clear this even on failure, because `stop` must not await a finished task again.
         self.joining = None;
         joined.unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
         self.health.set_accepting(true);
@@ -278,9 +279,9 @@ impl Server {
         let stopping = self.stopping.clone();
         self.tasks.push(tokio::spawn(async move {
             let threads = Threads::new();
-            let share = |has_company: bool| {
-                let in_company = threads.serving_in_company();
-                workers.share(if has_company { in_company } else { threads.serving });
+            let share = |has_peers: bool| {
+                let clustered = threads.serving_in_company();
+                workers.share(if has_peers { clustered } else { threads.serving });
             };
             let _ = stopping.run_until_cancelled(cluster.tell_company(share)).await;
         }));
@@ -295,11 +296,11 @@ impl Server {
         Ok(())
     }
 
-    /// Stops the node in the order above.
+    /// Shuts the node down gracefully, in the order described in the module documentation.
     ///
     /// # Errors
     ///
-    /// When the engines cannot be flushed. Acknowledged writes are safe all the same.
+    /// When the engines cannot be flushed. Acknowledged writes are still safe.
     pub async fn stop(self) -> Result<(), Error> {
         self.health.set_accepting(false);
         if let Some(joining) = self.joining {
@@ -312,7 +313,7 @@ impl Server {
         self.stopping.cancel();
         let drained = timeout(self.config.shutdown.timeout, async {
             for port in self.ports {
-                // The port's hook has reported a panic.
+                // The panic hook has already reported any panic.
                 let _ = port.await;
             }
         });
@@ -321,7 +322,7 @@ impl Server {
         }
         self.api.close();
         let workers = self.workers;
-        // A panic there would be one of `join` itself.
+        // This only fails if joining a thread panics.
         let _ = tokio::task::spawn_blocking(move || workers.stop()).await;
         for task in self.tasks {
             let _ = task.await;
@@ -343,13 +344,14 @@ impl Server {
 fn start_workers(storage: &Storage) -> Result<Arc<Workers>, Error> {
     let workers = Workers::start(Threads::new().serving).map_err(Error::Thread)?;
     if !storage.cluster.is_alone() {
-        // Callers connect before the node has joined, and stay.
+        // Limit the threads now, because clients may open long-lived connections before the node
+        // has joined.
         workers.share(Threads::new().serving_in_company());
     }
     Ok(Arc::new(workers))
 }
 
-/// Has peers and the rights of callers follow the files of the security directory.
+/// Configures peer TLS and client authentication from the security directory, including reloads.
 fn secure(storage: &Storage, tls: &Tls, config: &Config, metrics: &Metrics) {
     storage.cluster.secure_with(Arc::clone(tls.security()));
     let access = storage.cluster.access();
@@ -357,16 +359,16 @@ fn secure(storage: &Storage, tls: &Tls, config: &Config, metrics: &Metrics) {
     let jwt = config.security.jwt.clone();
     tls.security().listen(move |files| {
         access.trust(Secrets::new(files.secrets().iter().map(String::as_str)));
-        // Files are checked before they are used.
+        // Errors cannot occur here, because the files are validated before they are used.
         if let Ok(Some(keys)) = tls::issuer_keys(&jwt, files) {
             access.trust_issuer(keys);
         }
     });
 }
 
-/// Returns the services of the gRPC port by who is connected. Peers meet there only. Over TLS a
-/// node reaches the service of peers, and a caller all others, through the gate. No credential of a
-/// caller opens the former.
+/// Returns a function that selects the gRPC services for a connection. With TLS, a peer reaches
+/// only the peer service, and a client reaches only the other services, through the authentication
+/// gate. No client credential grants access to the peer service, which is only on the gRPC port.
 fn grpc_service<G>(
     gate: &G,
     callers: Routes,
@@ -391,7 +393,7 @@ where
     }
 }
 
-/// The node as the API tells it.
+/// Returns the node information that the API needs.
 fn node(config: &Config, storage: &Storage) -> NodeContext {
     NodeContext {
         id: config.node.id.clone(),

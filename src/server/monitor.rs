@@ -1,7 +1,7 @@
-//! Looks at this node every [`LOOK_INTERVAL`]: gathers the figures for its alarms, and how much it
-//! does. The observer (`api/observe`), health and metrics show the newest look.
+//! Samples this node every [`LOOK_INTERVAL`] to evaluate its alarms and measure its load. The
+//! observer (`api/observe`), the health check and the metrics report the latest sample.
 //!
-//! It looks on a thread that may block, because it asks the file system.
+//! Sampling runs on a blocking thread, because it queries the file system.
 
 mod shards;
 
@@ -29,13 +29,13 @@ use crate::telemetry::{
 use crate::util::fs::{FileSystem as _, RealFileSystem, Space};
 use crate::util::time::{Clock as _, SystemClock};
 
-/// Time between two looks.
+/// The sampling interval.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Looks over which the pace is taken: those of ten seconds, and the newest.
+/// Number of samples over which rates are computed: ten seconds' worth, plus the latest.
 const PACE_LOOKS: usize = 6;
 
-/// See the [module](self).
+/// The background task that samples the node and raises its alarms.
 pub(super) struct Monitor {
     observer: Observer,
     cluster: Arc<Cluster>,
@@ -52,7 +52,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    /// Creates the lookout of a node, and has `health` and `metrics` show its alarms.
+    /// Creates a node's monitor, and registers its alarms with `health` and `metrics`.
     pub(super) fn new(
         config: &Config,
         storage: &Storage,
@@ -79,25 +79,26 @@ impl Monitor {
         }
     }
 
-    /// Looks until `stopping`.
+    /// Samples periodically until `stopping` is cancelled.
     pub(super) async fn run(self, stopping: CancellationToken) {
-        let mut lookout = self;
+        let mut monitor = self;
         let mut ticks = interval(LOOK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut goes_on = true;
-        while goes_on {
-            goes_on = stopping.run_until_cancelled(ticks.tick()).await.is_some();
-            // A failed disk stops the node between two looks. A last one logs its alarm.
-            if !goes_on && !lookout.is_read_only() {
+        let mut running = true;
+        while running {
+            running = stopping.run_until_cancelled(ticks.tick()).await.is_some();
+            // A disk failure stops the node between two samples, so take a final one to log the
+            // alarm.
+            if !running && !monitor.is_read_only() {
                 return;
             }
             let look = move || {
-                lookout.look(Instant::now());
-                lookout
+                monitor.look(Instant::now());
+                monitor
             };
-            lookout = match tokio::task::spawn_blocking(look).await {
-                Ok(lookout) => lookout,
-                // The hook has reported the panic, or the runtime ends.
+            monitor = match tokio::task::spawn_blocking(look).await {
+                Ok(monitor) => monitor,
+                // The panic hook has reported the panic, or the runtime is shutting down.
                 Err(_) => return,
             };
         }
@@ -117,7 +118,7 @@ impl Monitor {
         self.observer.note(Observation { alarms, pace, disk, leads });
     }
 
-    /// Returns the pace of the last looks.
+    /// Records `counts` and returns the rates over the recent samples.
     fn pace(&mut self, counts: Counts, now: Instant) -> RecentRates {
         let first = self.counts.front();
         let pace = first.map(|(then, before)| counts.pace_since(before, now.duration_since(*then)));
@@ -128,7 +129,7 @@ impl Monitor {
         pace.unwrap_or_default()
     }
 
-    /// Returns the figures for alarms, and how many shards the node leads.
+    /// Returns the inputs for alarm evaluation, and the number of shards that the node leads.
     fn figures(
         &mut self,
         pace: RecentRates,
@@ -168,8 +169,9 @@ impl Monitor {
     }
 }
 
-/// Shows the alarms in health and metrics. They change no state of health: a balancer would take
-/// out a node for an alarm that all nodes have. Everybody may see health, so it only names them.
+/// Exposes the alarms in the health check and the metrics. Alarms do not affect the health status,
+/// because a load balancer would then remove every node for a cluster-wide alarm. The health check
+/// needs no authentication, so it shows only alarm names and severities.
 fn tell(observer: &Observer, health: &Health, metrics: &Metrics) {
     let shown = observer.clone();
     health.register(
@@ -183,8 +185,8 @@ fn tell(observer: &Observer, health: &Health, metrics: &Metrics) {
                 .fold(up, |health, alarm| health.detail(alarm.name, alarm.severity.as_str()))
         }),
     );
-    let named = "its metrics have names of their own";
-    let help = "1 while something is wrong, otherwise 0, by name and severity";
+    let named = "metric names are valid and unique";
+    let help = "1 while an alarm is raised, otherwise 0, by name and severity";
     let gauges = Opts::new("kvstore_alarms", help);
     let gauges = IntGaugeVec::new(gauges, &["name", "severity"]).expect(named);
     metrics.register(Box::new(gauges.clone())).expect(named);

@@ -1,7 +1,7 @@
-//! Finds the direct lanes of other nodes among the connections of the gRPC port.
+//! Detects direct (non-gRPC) peer streams among the connections to the gRPC port.
 //!
-//! A lane moves to the main runtime, where the replicas run. Its messages then reach them without
-//! waking another thread.
+//! A peer stream is moved to the main runtime, where the replicas run, so that its messages reach
+//! them without waking another thread.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::tls::{Kind, Stream};
 use crate::peers::{GREETING, PeerService};
 
-/// Serves direct lanes.
+/// Serves direct peer streams.
 #[derive(Clone)]
 pub(super) struct PeerStreamAcceptor {
     pub(super) service: PeerService,
@@ -22,7 +22,7 @@ pub(super) struct PeerStreamAcceptor {
     pub(super) runtime: Handle,
 }
 
-/// Waits for the first byte of `stream`, and leaves it there. True if it begins a direct lane.
+/// Peeks at the first byte of `stream`. Returns true if it begins a direct peer stream.
 pub(super) async fn is_lane(stream: &mut Stream, kind: &Kind) -> io::Result<bool> {
     let first = match (stream, kind) {
         (_, Kind::Caller) => None,
@@ -37,7 +37,7 @@ pub(super) async fn is_lane(stream: &mut Stream, kind: &Kind) -> io::Result<bool
 }
 
 impl PeerStreamAcceptor {
-    /// Serves a lane until it ends.
+    /// Serves a peer stream until it ends.
     pub(super) async fn serve(&self, mut stream: Stream, kind: Kind) {
         let secured = if let Kind::Peer(secured) = kind { Some(secured) } else { None };
         let service = self.service.clone();
@@ -51,12 +51,12 @@ impl PeerStreamAcceptor {
                 Err(error) => tracing::warn!(%error, "a connection could not be served"),
             }
         });
-        // The hook has reported a panic.
+        // The panic hook has already reported any panic.
         let _ = AbortOnDropHandle::new(served).await;
     }
 }
 
-/// Has the runtime of this thread wait for `socket`.
+/// Re-registers `socket` with the current thread's runtime.
 fn adopt(socket: &mut TcpStream) -> io::Result<()> {
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
     Ok(())

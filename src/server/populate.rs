@@ -1,14 +1,14 @@
-//! Fills an empty data directory, for a restore or a recovery. One that was cut off begins anew.
+//! Populates an empty data directory for a restore or a recovery. An interrupted run starts over.
 //!
-//! | step | after a crash then |
+//! | step | state after a crash at this point |
 //! |---|---|
-//! | the directory [`SCRATCH`] marks the work | the next try clears what it finds, and a start refuses the directory |
+//! | the marker directory [`SCRATCH`] is created | the next attempt clears the leftovers, and a node refuses to start |
 //! | shards and users are written | the same |
-//! | the identity is written | the node starts, and [`room`] tells that the work is done |
-//! | the mark is removed | the directory is in use |
+//! | the identity is written | a node can start, and [`room`] reports that the directory is filled |
+//! | the marker is removed | the directory is a normal data directory |
 //!
-//! The name of the mark alone proves nothing, because users have directories called `recovery` too.
-//! A directory is cleared only if all its entries are ones that an interrupted run writes.
+//! The marker's name alone proves nothing, because users have directories called `recovery` too. A
+//! directory is cleared only if all its entries are ones that an interrupted run writes.
 
 use std::io;
 use std::path::Path;
@@ -21,13 +21,13 @@ use crate::config::Config;
 use crate::storage::Environment;
 use crate::util::fs::{FileSystem as _, LOCK_FILE, RealFileSystem};
 
-/// The part of a data directory with unfinished files.
+/// The subdirectory for unfinished files, which also marks a run as in progress.
 const SCRATCH: &str = "recovery";
 
 /// The state of a directory that is to be filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DirectoryState {
-    /// It is absent, empty, or was filled in part.
+    /// It is missing, empty, or partially filled by an interrupted run.
     Free,
     /// It was filled, and only [`finish`] is left to do.
     Filled,
@@ -35,7 +35,7 @@ pub(super) enum DirectoryState {
     Taken,
 }
 
-/// Looks at the data directory `data`.
+/// Classifies the data directory `data`.
 pub(super) fn room(data: &Path) -> Result<DirectoryState, Error> {
     let names = match RealFileSystem.list(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirectoryState::Free),
@@ -87,8 +87,9 @@ fn base_name(name: &str) -> &str {
     name.strip_suffix(".copy").unwrap_or(name)
 }
 
-/// Writes shards and users into the free data directory of `config`. `shards` gets the engines,
-/// and an empty directory. The caller then writes the identity, and calls [`finish`].
+/// Writes shards and users into the free data directory of `config`. `shards` receives the storage
+/// environment and an empty scratch directory. The caller must then write the identity and call
+/// [`finish`].
 pub(super) fn fill(
     config: &Config,
     users: Option<&Document>,
@@ -99,7 +100,7 @@ pub(super) fn fill(
     let failed = |error| Error::file("write", &scratch, error);
     RealFileSystem.create_dir_all(&scratch).map_err(failed)?;
     RealFileSystem.sync_dir(data).map_err(failed)?;
-    // An earlier try may have been cut off.
+    // Remove the leftovers of an interrupted attempt.
     unused::clear(data)?;
     clear(&scratch).map_err(failed)?;
     match std::fs::remove_file(data.join(USERS)) {
@@ -115,7 +116,7 @@ pub(super) fn fill(
     clear(&scratch).map_err(failed)
 }
 
-/// Removes the mark from a directory that has its identity.
+/// Removes the marker, after the identity has been written.
 pub(super) fn finish(data: &Path) -> Result<(), Error> {
     let scratch = data.join(SCRATCH);
     std::fs::remove_dir(&scratch).map_err(|error| Error::file("remove", &scratch, error))

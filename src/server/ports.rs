@@ -8,8 +8,8 @@ use tokio::net::TcpSocket;
 use super::Error;
 use crate::config::Config;
 
-/// Checks that both ports can be opened. They are bound and not listened on, so that no client can
-/// connect meanwhile.
+/// Checks that both ports can be bound. Does not listen on them, so that no client can connect
+/// during the check.
 pub(super) fn check(config: &Config) -> Result<(), Error> {
     let http = ("HTTP", config.server.port, "server.port (NODE_PORT, --port)");
     let grpc = ("gRPC", config.grpc.port, "kvstore.grpc.port (KVSTORE_GRPC_PORT, --grpc-port)");
@@ -27,7 +27,8 @@ pub(super) fn check(config: &Config) -> Result<(), Error> {
 
 fn bind(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // The listener does the same: connections that ended a moment ago do not block the port.
+    // Set SO_REUSEADDR as the listener does, so that connections in TIME_WAIT do not block the
+    // port.
     socket.set_reuseaddr(true)?;
     socket.bind(address)
 }

@@ -1,4 +1,4 @@
-//! Runs a node as a process, with its log, its runtime and its signals.
+//! Runs a node as a process: sets up logging, the runtime and signal handling.
 
 mod signals;
 
@@ -19,21 +19,21 @@ use crate::config::{LoadedConfig, LogFormat, LogLevel, Logging, SyncMode};
 use crate::telemetry::{LogOptions, Metrics, logs};
 use crate::types::ShardId;
 
-/// Files that the node needs beside those of tables: connections, logs, and files that are being
+/// File descriptors needed in addition to those for SSTables: connections, logs, and files being
 /// written.
 pub(crate) const FILES_BESIDE_TABLES: u64 = 500;
 
-/// Exit code of a node that needs another setup first: its directory was wiped, it was removed from
-/// its cluster, or its settings are wrong.
+/// Exit code for failures that need operator action before a restart: the directory was wiped, the
+/// node was removed from its cluster, or its configuration is invalid.
 pub const NO_RESTART_HELPS: u8 = 4;
 
 /// Exit code of a node that cannot trust its disk or memory. A restart helps.
 const RESTART_HELPS: u8 = 5;
 
-/// Time that a failed node may take to hand over.
+/// Time allowed for a failed node to transfer leadership and stop.
 const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 
-/// Runs a node in this process until SIGTERM, SIGINT or SIGQUIT, then stops it in order; see
+/// Runs a node in this process until SIGTERM, SIGINT or SIGQUIT, then shuts it down gracefully; see
 /// `signals`.
 ///
 /// # Errors
@@ -65,20 +65,20 @@ pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
     let sync = loaded.config.storage.sync;
     if sync != SyncMode::Always {
         tracing::warn!(
-            "kvstore.storage.sync is {sync}: a power cut may take writes that were acknowledged"
+            "kvstore.storage.sync is {sync}: a power failure may lose acknowledged writes"
         );
     }
     let cluster = &loaded.config.cluster;
     if cluster.insecure && cluster.secret.is_empty() {
         let address = loaded.config.server.address;
         tracing::warn!(
-            "INSECURE CLUSTER: kvstore.cluster.insecure is true and there is no kvstore.cluster.secret: whoever reaches {address} can pass for a node of this cluster, and read and change everything in it"
+            "INSECURE CLUSTER: kvstore.cluster.insecure is true and there is no kvstore.cluster.secret: anyone who can reach {address} can impersonate a node of this cluster, and read and change all its data"
         );
     }
     let address = loaded.config.server.address;
     if !address.is_loopback() && !loaded.config.security.keeps_out() {
         tracing::warn!(
-            "whoever reaches {address} can read and change everything here, as long as nothing else hinders them; kvstore.security.dir keeps others out"
+            "anyone who can reach {address} can read and change everything on this node; set kvstore.security.dir to require authentication"
         );
     }
     runtime.block_on(serve(loaded, metrics, stop))
@@ -92,7 +92,7 @@ pub(crate) fn raise_open_files() -> u64 {
     allowed.current.unwrap_or(u64::MAX)
 }
 
-/// Raises the limit of open files. Warns when `tables` of them leave few for the rest.
+/// Raises the open file limit. Warns if `tables` open SSTables would leave too few descriptors.
 fn allow_open_files(tables: u64) {
     let allowed = raise_open_files();
     if allowed < tables.saturating_add(FILES_BESIDE_TABLES) {
@@ -108,7 +108,8 @@ async fn serve(
     mut stop: watch::Receiver<bool>,
 ) -> Result<(), Error> {
     let mut server = Server::start(loaded, metrics).await?;
-    // Not later: a founder waits for the others, and systemd would end it.
+    // Notify systemd before joining, because an initial member may wait a long time for the others,
+    // and systemd would kill it.
     tell_systemd(&[NotifyState::Ready]);
     let announce = |server: &Server, message: &str| {
         let config = &loaded.config;
@@ -150,28 +151,28 @@ async fn serve(
     Ok(())
 }
 
-/// Waits until the node has to stop.
+/// Waits for a shutdown signal.
 async fn asked(stop: &mut watch::Receiver<bool>) {
-    // An error would mean that the task which watches signals has ended; it never does.
+    // This cannot fail, because the signal task never exits.
     let _ = stop.wait_for(|stop| *stop).await;
     tell_systemd(&[NotifyState::Stopping]);
 }
 
-/// Tells systemd how far the node is, if the unit is of `Type=notify`.
+/// Reports the node's state to systemd, if the unit has `Type=notify`.
 fn tell_systemd(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "systemd does not hear how far this node is");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
-/// Ends a node that cannot go on. Other nodes take over its shards, and have the writes that it
-/// cannot flush.
+/// Stops a node after a fatal error. Other nodes take over its shards, and have replicas of the
+/// writes that it cannot flush.
 async fn give_up(server: Server, error: Error) -> Result<(), Error> {
     if matches!(error, Error::Broken(_)) {
         tracing::error!("{error}");
     }
     let code = error.exit_code();
-    // A failed disk may hang, and threads with it.
+    // Force an exit after a deadline, because threads may hang on a failed disk.
     std::thread::spawn(move || {
         std::thread::sleep(2 * GIVE_UP_WITHIN);
         std::process::exit(code.into());

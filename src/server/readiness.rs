@@ -1,6 +1,5 @@
-//! Readiness and health of a member, from the standing of its replicas.
-//!
-//! Callers: `server/cluster`.
+//! Derives a member's readiness and health from the state of its replicas. Used by
+//! `server/cluster`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,19 +11,19 @@ use crate::raft::{self, Leadership, Replica};
 use crate::telemetry::{ComponentHealth, Status};
 use crate::types::ShardId;
 
-/// The reason of a node that has nothing but damaged shards.
+/// The not-ready reason of a node whose shards are all corrupt.
 pub(super) const DAMAGED: &str =
     "all shards of this node are damaged; kvstore status names the files";
 
 /// The name of the meta group in the node's health.
 pub(super) const META: &str = "meta group";
 
-/// Entries that a replica may lag behind its own log and still be ready. More than wait under any
-/// load, and few enough to be applied within a second.
+/// Maximum number of unapplied log entries for a replica to count as ready. This is more than the
+/// backlog under any load, and few enough to be applied within a second.
 pub(super) const APPLY_LAG_MAX: u64 = 10_000;
 
-/// Counts the shards on `node` by state. Each is in one of the first four. Some are also at risk:
-/// the loss of one more node would leave no majority. Some also move, or sleep.
+/// Counts the shards on `node` by state. Each shard is in exactly one of the first four states. It
+/// may also be at risk (one more failure would lose its quorum), moving, or quiesced (`asleep`).
 pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
     let [mut led, mut leaderless, mut behind, mut failed] = [0; 4];
     let [mut at_risk, mut moving, mut asleep] = [0; 3];
@@ -70,9 +69,9 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
     ComponentHealth::composite(shards.chain(meta).chain(damaged).collect::<BTreeMap<_, _>>())
 }
 
-/// Summarises the shards that vote on `node`. A node without any counts the meta group, which every
-/// node has. A node that lost its replicas is not ready until the new ones vote: so whoever
-/// restarts one node after the other waits for it.
+/// Summarizes the shards for which `node` is a voter. A node without any uses the meta group, which
+/// every node has. A node that lost its replicas is not ready until their replacements are voters,
+/// so that a rolling restart waits for it.
 pub(super) fn standing(node: &Node, state: &ClusterState) -> LeaderCounts {
     let mut standing = LeaderCounts::default();
     let votes =
@@ -128,7 +127,7 @@ fn shard_health(status: raft::Status) -> ComponentHealth {
         .detail("lastIndex", status.last_index)
         .detail("appliedIndex", status.applied_index);
     if how == Status::OutOfService {
-        health = health.detail("reason", format!("{lag} entries of the log are to be applied yet"));
+        health = health.detail("reason", format!("{lag} log entries are not applied yet"));
     }
     if let Some(leader) = status.leader {
         health = health.detail("leader", leader.0);
@@ -139,27 +138,27 @@ fn shard_health(status: raft::Status) -> ComponentHealth {
     health
 }
 
-/// Counts the groups of a node by their leaders. Requests need a leader.
+/// Counts a node's Raft groups by leadership state, to decide readiness.
 ///
-/// A node gets ready when every group that can have a leader has one. It stays ready while any
-/// group has a leader. So
+/// A node becomes ready when every group that can elect a leader has one. It stays ready while any
+/// group has a leader. As a result:
 ///
-/// * an ordinary election takes no node out of a balancer;
-/// * a shard that no node can serve takes no node out that serves others;
-/// * a node that is cut off is taken out.
+/// * an ordinary election does not remove a node from a load balancer;
+/// * a shard that no node can serve does not remove nodes that serve other shards;
+/// * a partitioned node is removed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaderCounts {
     led: usize,
     /// Groups without a leader that can elect one.
     electing: usize,
-    /// Groups whose replica is not here yet.
+    /// Groups whose local replica does not exist yet.
     coming: usize,
-    /// Groups whose replica here was lost, and gets its data anew.
+    /// Groups whose local replica was lost and is being rebuilt.
     copying: usize,
-    /// The absent nodes that keep groups from electing a leader.
+    /// The unreachable nodes that prevent groups from electing a leader.
     missing: BTreeSet<NodeName>,
     leaderless: usize,
-    /// Groups whose replica here does not run.
+    /// Groups whose local replica is corrupt and not running.
     damaged: usize,
 }
 
@@ -176,7 +175,8 @@ impl LeaderCounts {
         }
     }
 
-    /// Returns the reason why the node is not ready. `serves` holds the result of the last call.
+    /// Returns why the node is not ready, or `None` if it is. `serves` holds the result of the
+    /// previous call.
     pub(super) fn why_not_ready(&self, serves: &AtomicBool) -> Option<String> {
         let Self { led, electing, coming, copying, missing, leaderless, damaged } = self;
         let waiting = electing + coming;
@@ -184,11 +184,11 @@ impl LeaderCounts {
         let why = if *led == 0 && *leaderless > 0 {
             Some(no_majority(missing))
         } else if *copying > 0 && (*led == 0 || !serves.load(Ordering::Acquire)) {
-            Some(format!("{copying} of {all} shards that are here get their data from other nodes"))
+            Some(format!("{copying} of {all} local shards are receiving their data from other nodes"))
         } else if *damaged > 0 && led + waiting == 0 {
             Some(DAMAGED.to_owned())
         } else if *led == 0 || !serves.load(Ordering::Acquire) && waiting > 0 {
-            Some(format!("{waiting} of {all} shards that are here have no leader yet"))
+            Some(format!("{waiting} of {all} local shards have no leader yet"))
         } else {
             None
         };
@@ -217,18 +217,18 @@ mod tests {
         let why = |led, electing, leaderless| {
             standing(led, electing, leaderless).why_not_ready(&serves).unwrap_or_default()
         };
-        assert_eq!(why(1, 3, 0), "3 of 4 shards that are here have no leader yet");
-        assert_eq!(why(3, 0, 1), "", "what nobody can serve keeps nobody from the rest");
-        assert_eq!(why(1, 3, 0), "", "an election is no reason to leave");
+        assert_eq!(why(1, 3, 0), "3 of 4 local shards have no leader yet");
+        assert_eq!(why(3, 0, 1), "", "a shard without a quorum does not affect readiness");
+        assert_eq!(why(1, 3, 0), "", "an election does not affect readiness");
         let alone = "no majority: writes and reads are refused; missing: n2, n3";
         assert_eq!(why(0, 0, 4), alone);
         assert_eq!(why(0, 1, 3), alone);
-        assert_eq!(why(3, 1, 0), "1 of 4 shards that are here have no leader yet", "it comes back");
+        assert_eq!(why(3, 1, 0), "1 of 4 local shards have no leader yet", "it comes back");
         assert_eq!(why(4, 0, 0), "");
         serves.store(false, Ordering::Release);
         let renewed = LeaderCounts { copying: 1, ..standing(3, 0, 0) };
         let why = renewed.why_not_ready(&serves).unwrap_or_default();
-        assert_eq!(why, "1 of 4 shards that are here get their data from other nodes");
+        assert_eq!(why, "1 of 4 local shards are receiving their data from other nodes");
     }
 
     #[test]

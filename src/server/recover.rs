@@ -1,8 +1,8 @@
-//! Recovers a cluster that has lost its majority for good, into one node by itself.
+//! Recovers a cluster that has permanently lost its quorum into a single standalone node.
 //!
-//! The data comes from the directories of the nodes that are left (`node/recovery`), which stay as
-//! they are. It goes into an empty data directory (`populate`). So a recovery that was cut off costs
-//! nothing, and begins anew.
+//! Data is read from the surviving nodes' directories (`node/recovery`), which are not modified,
+//! and written to an empty data directory (`populate`). An interrupted recovery therefore loses
+//! nothing and can be run again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::config::{Config, Engine};
 use crate::node::{self, Recovery};
 use crate::util::fs::{FileSystem, RealFileSystem};
 
-/// The part of a cluster that is left.
+/// What survives of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SurvivingCluster {
     /// The nodes whose directories were given.
@@ -27,22 +27,22 @@ pub struct SurvivingCluster {
     pub members: Vec<NodeName>,
     /// The number of shards.
     pub shards: usize,
-    /// The numbers of shards that are lost with all their keys.
+    /// The ids of the shards that are lost with all their keys.
     pub lost: Vec<u32>,
-    /// The damage of each replica that was passed over.
+    /// A description of each corrupt replica that was skipped.
     pub damaged: Vec<String>,
-    /// Entries of the logs that may hold writes which were never acknowledged.
+    /// The number of log entries that may hold unacknowledged writes.
     pub uncertain: u64,
 }
 
-/// Tells what the nodes in `directories` have of their cluster. Fills the data directory of
-/// `config` with it if `is_confirmed`: as that of the first of these nodes. Blocks.
+/// Reports what survives in `directories`. If `is_confirmed`, also writes it to the data directory
+/// of `config`, which takes the node id of the first directory. Blocks.
 ///
 /// # Errors
 ///
-/// When the directories do not belong to one cluster, are in use or damaged; when the data
-/// directory is not empty, or a write fails. Nothing was changed then, except for a data directory
-/// that was filled in part: the next call clears it.
+/// When the directories belong to different clusters, are in use, or are corrupt; when the data
+/// directory is not empty; or when a write fails. Nothing has changed in that case, except that the
+/// data directory may be partially filled. The next call clears it.
 pub fn recover(
     directories: &[PathBuf],
     config: &Config,
@@ -99,15 +99,15 @@ pub fn recover(
 fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
     let shown = directory.display();
     let Some(identity) = Identity::read(&RealFileSystem, directory)? else {
-        let message = format!("{shown} is no data directory: it has no {}", identity::FILE);
+        let message = format!("{shown} is not a data directory: it has no {}", identity::FILE);
         return Err(Error::Foreign(message));
     };
     let ClusterRole::Member(MembershipState::Formed(formed)) = &identity.place else {
-        return Err(Error::Foreign(format!("{shown} is that of a node without a cluster")));
+        return Err(Error::Foreign(format!("{shown} belongs to a node without a cluster")));
     };
     if formed.members.len() == 1 {
         return Err(Error::Foreign(format!(
-            "{shown} is that of node {}, the only one of its cluster: start it with this directory",
+            "{shown} belongs to node {}, the only one of its cluster: start it with this directory",
             identity.node
         )));
     }

@@ -1,8 +1,8 @@
-//! Wakes many calls of a serving thread with one system call.
+//! Batches cross-thread wakeups, so that many calls on a worker thread cost one system call.
 //!
-//! A commit or a read round answers dozens of calls from another thread. tokio writes to an eventfd
-//! for each of them. Here they gather in a list instead, and a task on their own thread wakes them.
-//! Their answers then share one write to the socket, too.
+//! A commit or a ReadIndex round completes dozens of calls from another thread, and tokio would
+//! write to an eventfd for each of them. Instead, their wakers are collected in a list, and a task
+//! on the worker thread wakes them together. Their responses then also share one socket write.
 
 use std::cell::OnceCell;
 use std::future::poll_fn;
@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The calls that other threads have woken. Each wait of a call adds it once.
+/// Wakers queued by other threads. A call is added once each time it waits.
 #[derive(Default)]
 struct Relay {
     woken: Mutex<Vec<Waker>>,
@@ -24,7 +24,7 @@ thread_local! {
     static RELAY: OnceCell<Arc<Relay>> = const { OnceCell::new() };
 }
 
-/// Wakes the calls of this thread, for as long as it is polled. The runtime has no other thread.
+/// Runs this thread's relay, which wakes the queued calls. Requires a single-threaded runtime.
 pub(super) async fn run() {
     let relay = RELAY.with(|relay| Arc::clone(relay.get_or_init(Arc::default)));
     let mut woken = Vec::new();
@@ -35,7 +35,8 @@ pub(super) async fn run() {
     }
 }
 
-/// Runs `call` as the whole of its task. Other threads wake it by the relay, if there is one.
+/// Runs `call`, which must be the only future of its task. Wakeups from other threads go through
+/// this thread's relay, if it has one.
 pub(super) async fn relayed<F: Future>(mut call: Pin<Box<F>>) -> F::Output {
     let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let waker = match RELAY.with(|relay| relay.get().cloned()) {

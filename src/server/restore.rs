@@ -1,4 +1,4 @@
-//! Restores a backup into an empty data directory.
+//! Restores a single-node copy into an empty data directory.
 
 use std::io;
 use std::path::Path;
@@ -11,11 +11,11 @@ use crate::backup::{self, Manifest, shard_directory};
 use crate::config::{Config, Engine};
 use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
 
-/// The file in a data directory with the users of a restored backup. The first start founds a
-/// cluster with them, and later ones do not need it.
+/// The file in a data directory that holds the users of a restored backup. The first start
+/// bootstraps the cluster with these users, and later starts do not need the file.
 pub(super) const USERS: &str = "access.json";
 
-/// Returns the users with which a restored node begins; `None` if none were restored.
+/// Returns the initial users of a restored node, or `None` if none were restored.
 pub(super) fn users(fs: &dyn FileSystem, directory: &Path) -> Result<Option<Document>, Error> {
     let path = directory.join(USERS);
     match read_file(fs, &path, DOCUMENT_BYTES_MAX as u64) {
@@ -25,25 +25,25 @@ pub(super) fn users(fs: &dyn FileSystem, directory: &Path) -> Result<Option<Docu
     }
 }
 
-/// Notes the users with which the node of `directory` begins.
+/// Writes the initial users for the node of `directory`.
 pub(super) fn write_users(directory: &Path, users: &Document) -> Result<(), Error> {
     replace_file(&RealFileSystem, directory, USERS, users.to_json().as_bytes())
         .map_err(|error| Error::file("write", &directory.join(USERS), error))
 }
 
-/// Checks the backup in `path`, and fills the data directory of `config` with it. The directory
-/// must be empty or absent. Blocks.
+/// Verifies the backup in `path` and restores it into the data directory of `config`, which must be
+/// empty or missing. Blocks.
 ///
 /// # Errors
 ///
-/// When the backup is damaged, or has another engine or number of shards than configured. When the
-/// directory is not empty, or a write fails. A directory that was filled in part is refused at
-/// start, and the next restore clears it.
+/// When the backup is corrupt, its engine or shard count differs from the configuration, the
+/// directory is not empty, or a write fails. A node refuses to start on a partially restored
+/// directory, and the next restore clears it.
 pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
     let manifest = backup::verify(path).map_err(|error| Error::Foreign(error.to_string()))?;
     let directory = &config.storage.data_dir;
     if config.cluster.is_set() {
-        let message = "a backup is restored into a node by itself; unset kvstore.cluster.members and kvstore.cluster.join";
+        let message = "a backup is restored into a standalone node; unset kvstore.cluster.members and kvstore.cluster.join";
         return Err(Error::Unsupported(message.to_owned()));
     }
     if Engine::from_word(&manifest.engine) != Some(config.storage.engine) {
@@ -52,7 +52,7 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
             manifest.engine, manifest.engine
         )));
     }
-    // One shard with all keys can be split into any number.
+    // An unsplit shard can be split into any number of shards.
     let slices = config.hash_ring.shards;
     if manifest.shards != slices && manifest.shards != 1 {
         return Err(Error::Foreign(format!(
@@ -62,7 +62,7 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
     }
     if populate::room(directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(
-            "{} is not empty; a backup goes into an empty data directory",
+            "{} is not empty; a backup must be restored into an empty data directory",
             directory.display()
         )));
     }

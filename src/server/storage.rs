@@ -1,5 +1,5 @@
-//! Opens a node's storage: the environment of the configured engine, the cluster that the node
-//! belongs to, and the tasks that keep its shards going.
+//! Opens a node's storage environment and cluster membership, and starts the background tasks that
+//! maintain its shards.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,19 +22,19 @@ use crate::storage::memory::MemoryEnvironment;
 use crate::storage::sled::{SledEnvironment, SledOptions};
 use crate::util::fs::{FileSystem, MemoryFileSystem, RealFileSystem};
 
-/// A node's storage, open.
+/// A node's open storage.
 pub(super) struct Storage {
     pub(super) environment: Arc<dyn Environment>,
     /// The data directory; `None` for an engine that keeps nothing on disk.
     pub(super) data: Option<PathBuf>,
     pub(super) router: Router,
-    /// The cluster of the node, perhaps a cluster of one.
+    /// The node's cluster, which may have only this node.
     pub(super) cluster: Arc<Cluster>,
 }
 
 impl Storage {
-    /// Opens the data directory, or creates it. Blocks. Called on the runtime that the groups run
-    /// on.
+    /// Opens or creates the data directory. Blocks. Must be called on the runtime that will run the
+    /// Raft groups.
     pub(super) fn open(config: &Config, stopping: &CancellationToken) -> Result<Self, Error> {
         let in_memory = config.storage.engine == Engine::Memory;
         let fs: Arc<dyn FileSystem> =
@@ -47,8 +47,9 @@ impl Storage {
         Ok(Self { environment, data, router: cluster.router(), cluster: Arc::new(cluster) })
     }
 
-    /// Starts the tasks that run beside requests. They move the shards' clocks, end transactions
-    /// that are left over and, where configured so, sync at intervals.
+    /// Starts the background tasks. They advance the shards' clocks, maintain the change logs,
+    /// resolve orphaned transactions, run scheduled backups and, if configured, sync the log
+    /// periodically.
     pub(super) fn start_tasks(
         &self,
         config: &Config,
@@ -84,7 +85,7 @@ impl Storage {
     /// Flushes the engines. Blocks.
     pub(super) fn close(self) -> Result<(), Error> {
         match self.router.flush() {
-            // A member that never met its cluster has nothing to flush.
+            // A member that never joined its cluster has nothing to flush.
             Err(error) if error.reason() != Reason::NotServing => {
                 Err(Error::Storage(error.to_string()))
             }
@@ -127,12 +128,12 @@ fn lsm_options(config: &Config) -> LsmOptions {
         cache_bytes: storage.block_cache_max_size,
         open_files_max: storage.open_files_max,
         table_bytes_max: storage.sstable_max_size as u64,
-        // The groups have a log. The environment moves the rows of an engine's own log, if it finds
-        // one, into tables.
+        // The Raft log serves as the write-ahead log. If the environment finds an old engine-level
+        // log, it flushes that log's rows to SSTables.
         log: false,
         compaction: config.compaction.enabled,
         compaction_interval: config.compaction.interval,
-        // The leader of a group keeps the whole reserve, and the engines a part.
+        // Raft leaders enforce the full reserve, and the engines only a fraction of it.
         disk_reserve_bytes: engine_reserve(storage.disk_free_min),
         ..LsmOptions::new(rand::random())
     }
@@ -155,7 +156,7 @@ mod tests {
             batch
         };
         {
-            // Use the options of lone nodes from before there were groups.
+            // Use the options of standalone nodes that predate Raft groups.
             let options = LsmOptions { log: true, ..lsm_options(&config) };
             let directory = place.path().join("lsm");
             let environment = LsmEnvironment::open(Arc::new(RealFileSystem), directory, options);

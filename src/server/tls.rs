@@ -1,12 +1,14 @@
-//! TLS on both ports, from the node's security directory.
+//! TLS for both ports, configured from the node's security directory.
 //!
-//! * The first byte of a connection tells TLS from plain. Plain connections are taken from this
-//!   machine. Those from elsewhere are taken while `kvstore.security.required` is false.
-//! * Nodes ask for the protocol `kvstore-peer` and reach the service for peers, and nothing else.
-//! * The directory is compared with its last state every few seconds, and at SIGHUP. Its files are
-//!   checked as a whole and then used for new connections. If anything is wrong, the old ones stay.
+//! * The first byte of a connection distinguishes TLS from plaintext. Plaintext is always accepted
+//!   from loopback addresses, and from other addresses only if `kvstore.security.required` is
+//!   false.
+//! * Peers negotiate the ALPN protocol `kvstore-peer`, which gives access only to the peer service.
+//! * The directory is reloaded every few seconds and on SIGHUP. Changed files are validated
+//!   together and then used for new connections. If any file is invalid, the old ones stay in use.
 //!
-//! Readiness does not depend on certificates: it would take all nodes out at once.
+//! Readiness does not depend on certificates, because their expiry would take all nodes out of
+//! service at once.
 
 #[cfg(test)]
 mod node_tests;
@@ -45,19 +47,19 @@ use crate::peers::TlsInfo;
 use crate::telemetry::Metrics;
 use crate::util::time::{Clock, SystemClock, Timestamp};
 
-/// Time for the first byte of a connection and for its handshake.
+/// Timeout for a connection's first byte and TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// Time between two looks at the directory. Mounted files are exchanged by links, so the system
-/// reports no change of theirs.
+/// How often the directory is polled. File notifications are not used, because mounted files are
+/// replaced by swapping symlinks, which produces no event for the files.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time before files that do not fit are looked at again. They are copied one after the other.
+/// Delay before invalid files are read again, because they may have been partway through a copy.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// Days before the end of a certificate from which the log warns, and from which it reports errors.
+/// Days before a certificate expires at which warnings, and then errors, are logged.
 const WARN_DAYS: u64 = 30;
 const ERROR_DAYS: u64 = 7;
 
@@ -67,18 +69,18 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// The first byte of HTTP/2, `PRI`. No method of HTTP/1.1 that is served begins with `PR`.
 const HTTP2_PREFACE: &[u8] = b"PR";
 
-/// Answer to plain HTTP/1.1 from another machine.
+/// The response to plaintext HTTP/1.1 from another machine.
 const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 43\r\nconnection: close\r\n\r\nthis port speaks TLS; begin with https://\r\n";
 
-/// Answer to plain HTTP/2 from another machine: empty SETTINGS, then GOAWAY with
+/// The response to plaintext HTTP/2 from another machine: empty SETTINGS, then GOAWAY with
 /// INADEQUATE_SECURITY.
 const GO_AWAY: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x31\x07\0\0\0\0\0\0\0\0\0\0\0\0\x0cthis port speaks TLS; begin with https://";
 
-/// A connection as the ports serve it. The state of TLS is large, and a plain connection does not
-/// pay for it.
+/// A plaintext or TLS connection. The TLS state is boxed, because it is large and would otherwise
+/// increase the size of plaintext connections.
 pub(super) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// A connection that may be served.
+/// Information about an accepted connection.
 #[derive(Debug, Clone)]
 pub(super) struct AcceptedStream {
     /// True if it came in on a loopback address.
@@ -90,15 +92,15 @@ pub(super) struct AcceptedStream {
 /// The kind of process at the other end.
 #[derive(Debug, Clone)]
 pub(super) enum Kind {
-    /// A caller, over TLS or on this machine.
+    /// A client, over TLS or from this machine.
     Caller,
-    /// A caller or a node, without TLS.
+    /// A client or a peer, without TLS.
     Anybody,
-    /// A node over TLS.
+    /// A peer over TLS.
     Peer(TlsInfo),
 }
 
-/// The ports' TLS.
+/// The TLS state of both ports.
 pub(super) struct Tls {
     security: Arc<NodeSecurity>,
     directory: PathBuf,
@@ -108,7 +110,7 @@ pub(super) struct Tls {
     gauges: Gauges,
 }
 
-/// The configurations of one state of the directory.
+/// The ports' TLS configurations for one version of the directory.
 struct Ports {
     http: Arc<ServerConfig>,
     grpc: Arc<ServerConfig>,
@@ -123,14 +125,14 @@ impl Ports {
     }
 }
 
-/// The last looks at the directory.
+/// The state of directory polling.
 struct DirectoryWatch {
     /// The files in use.
     used: Files,
-    /// The reason why the files of the last look could not be used.
+    /// Why the files of the last poll could not be used.
     unfit: Option<SecurityDirError>,
     is_reported: bool,
-    /// The end of each certificate that was warned of, with the days that were left.
+    /// For each file that was warned about, the days until expiry at the last warning.
     warned: BTreeMap<&'static str, u64>,
 }
 
@@ -141,10 +143,10 @@ struct Gauges {
 
 impl Gauges {
     fn new(metrics: &Metrics) -> Self {
-        let named = "its metrics have names of their own";
-        let help = "1 while the files in kvstore.security.dir cannot be used, and older ones are";
+        let named = "metric names are valid and unique";
+        let help = "1 while the files in kvstore.security.dir are invalid and the previous ones remain in use";
         let reload_failed = IntGauge::new("kvstore_security_reload_failed", help).expect(named);
-        let help = "Time at which the certificates of a file in kvstore.security.dir end";
+        let help = "Expiry time of the certificates in a file in kvstore.security.dir";
         let ends = Opts::new("kvstore_certificate_end_timestamp_seconds", help);
         let ends = IntGaugeVec::new(ends, &["file"]).expect(named);
         metrics.register(Box::new(ends.clone())).expect(named);
@@ -166,14 +168,14 @@ impl AcceptedStream {
         Self { on_loopback, connection: Arc::new(connection), kind: Kind::Anybody }
     }
 
-    /// True if a node is at the other end, and has said so in TLS.
+    /// True if the remote end negotiated the peer protocol.
     pub(super) const fn is_peer(&self) -> bool {
         matches!(self.kind, Kind::Peer(_))
     }
 }
 
 impl Tls {
-    /// Reads the directory of `config`; `None` if there is none. Blocks.
+    /// Loads the security directory of `config`, or returns `None` if none is configured. Blocks.
     pub(super) fn open(config: &Config, metrics: &Metrics) -> Result<Option<Arc<Self>>, Error> {
         let Some(directory) = config.security.dir.clone() else { return Ok(None) };
         let expected = NodeRequirements {
@@ -205,12 +207,13 @@ impl Tls {
         Ok(Some(Arc::new(tls)))
     }
 
-    /// The security that connections to other nodes use.
+    /// Returns the credentials used for connections to peers.
     pub(super) fn security(&self) -> &Arc<NodeSecurity> {
         &self.security
     }
 
-    /// Finds out who is at the other end of `stream`. `None` if the connection is not served.
+    /// Performs the TLS handshake, if any, and identifies the remote end. Returns `None` if the
+    /// connection should be dropped.
     pub(super) async fn greet(
         &self,
         stream: TcpStream,
@@ -222,11 +225,11 @@ impl Tls {
         match greeted {
             Ok(Ok(arrived)) => arrived,
             Ok(Err(error)) => {
-                tracing::debug!(%address, %error, "no TLS connection came about");
+                tracing::debug!(%address, %error, "TLS handshake failed");
                 None
             }
             Err(_) => {
-                tracing::debug!(%address, "nothing was said, or no handshake ended in time");
+                tracing::debug!(%address, "timed out waiting for the first byte or the TLS handshake");
                 None
             }
         }
@@ -270,7 +273,7 @@ impl Tls {
         let shown = session.peer_certificates().and_then(<[_]>::first);
         let shown = shown.map(facts).transpose().map_err(io::Error::other)?;
         let kind = if session.alpn_protocol() == Some(PEER_PROTOCOL) {
-            let key = channel.ok_or_else(|| io::Error::other("nodes speak TLS 1.3"))?;
+            let key = channel.ok_or_else(|| io::Error::other("peer connections require TLS 1.3"))?;
             let names = shown.as_ref().map(|facts| facts.names.clone()).unwrap_or_default();
             Kind::Peer(TlsInfo { key, names })
         } else {
@@ -286,12 +289,12 @@ impl Tls {
         Ok(Some((Either::Right(Box::new(stream)), arrived)))
     }
 
-    /// Looks at the directory again and again, and uses what is new.
+    /// Reloads the directory periodically and on SIGHUP, until `stopping` is cancelled.
     pub(super) async fn watch(self: Arc<Self>, stopping: CancellationToken) {
         let mut hangup = match signal(SignalKind::hangup()) {
             Ok(hangup) => hangup,
             Err(error) => {
-                tracing::error!(%error, "new certificates are not noticed");
+                tracing::error!(%error, "cannot handle SIGHUP; certificates will not be reloaded");
                 return;
             }
         };
@@ -308,7 +311,7 @@ impl Tls {
         }
     }
 
-    /// Looks at the directory once. False if it should be looked at again soon. Blocks.
+    /// Reloads the directory once. Returns false if the reload should be retried soon. Blocks.
     fn look(&self, now: Timestamp) -> bool {
         let read = Files::read(&self.directory);
         let mut watched = self.watched.lock();
@@ -321,7 +324,7 @@ impl Tls {
                             self.directory.display()
                         );
                     } else if watched.is_reported {
-                        tracing::info!("the files in {} are as before", self.directory.display());
+                        tracing::info!("the files in {} match the files in use again", self.directory.display());
                     }
                     (watched.used, watched.unfit, watched.is_reported) = (files, None, false);
                     self.gauges.reload_failed.set(0);
@@ -329,7 +332,7 @@ impl Tls {
                 }
                 Err(unfit) if watched.unfit.as_ref() == Some(&unfit) => {
                     if !watched.is_reported {
-                        tracing::error!("{unfit}; the node goes on with the files that it had");
+                        tracing::error!("{unfit}; the node keeps using the previous files");
                         watched.is_reported = true;
                         self.gauges.reload_failed.set(1);
                     }
@@ -345,7 +348,7 @@ impl Tls {
         is_settled
     }
 
-    /// Checks `files` and uses them, unless they are in use.
+    /// Validates and installs `files`, unless they are already in use.
     fn take(
         &self,
         files: &Files,
@@ -365,10 +368,10 @@ impl Tls {
         };
         if *facts != *self.security.current().facts() {
             if facts.ends <= now {
-                return Err(unfit("has ended"));
+                return Err(unfit("has expired"));
             }
             if facts.begins > now {
-                return Err(unfit("does not hold yet"));
+                return Err(unfit("is not valid yet"));
             }
         }
         let ports = Ports::new(&checked).map_err(|why| unfit(&why))?;
@@ -377,7 +380,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Sets the gauges of the files in use, and warns once a day of certificates that end soon.
+    /// Updates the expiry gauges, and warns once a day about certificates that expire soon.
     fn tell_state(&self, now: Timestamp) {
         let files = self.security.current();
         let mut watched = self.watched.lock();
@@ -391,21 +394,21 @@ impl Tls {
             let path = self.directory.join(file);
             let path = path.display();
             if *end <= now {
-                tracing::error!("{path} has ended: callers refuse this node; see `kvstore cert`");
+                tracing::error!("{path} has expired, so clients reject this node; see `kvstore cert`");
             } else if left < ERROR_DAYS {
-                tracing::error!("{path} ends in {left} days; see `kvstore cert`");
+                tracing::error!("{path} expires in {left} days; see `kvstore cert`");
             } else {
-                tracing::warn!("{path} ends in {left} days; see `kvstore cert`");
+                tracing::warn!("{path} expires in {left} days; see `kvstore cert`");
             }
         }
         if files.is_guessable() && !watched.warned.contains_key(SECRET) {
             watched.warned.insert(SECRET, 0);
             let path = self.directory.join(SECRET);
-            tracing::warn!("{} is short: somebody could guess it", path.display());
+            tracing::warn!("{} is short and could be guessed", path.display());
         }
     }
 
-    /// Warns of secret files that every user of this machine can read.
+    /// Warns about world-readable secret files.
     fn tell_modes(&self) {
         for name in [KEY, SECRET] {
             let path = self.directory.join(name);
@@ -416,11 +419,11 @@ impl Tls {
     }
 }
 
-/// Reads the keys of the issuer whose tokens are taken; `None` if the settings name none.
+/// Reads the public keys of the trusted JWT issuer, or returns `None` if none is configured.
 ///
 /// # Errors
 ///
-/// A sentence about [`ISSUER_KEYS`].
+/// A message that describes the problem with [`ISSUER_KEYS`].
 pub(super) fn issuer_keys(jwt: &Jwt, files: &NodeFiles) -> Result<Option<IssuerKeys>, String> {
     if jwt.issuer.is_empty() {
         return Ok(None);
@@ -436,13 +439,15 @@ fn is_open(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o004 != 0)
 }
 
-/// Tells a plain caller from another machine what to do, and waits a moment for it to read that.
+/// Responds to a remote plaintext client that TLS is required, and waits briefly for it to read the
+/// response.
 async fn refuse_plain(stream: &mut TcpStream) -> io::Result<()> {
     let mut said = [0; 2];
     stream.read_exact(&mut said).await?;
     stream.write_all(if said == HTTP2_PREFACE { GO_AWAY } else { USE_HTTPS }).await?;
     stream.shutdown().await?;
-    // Closed with unread bytes, the connection would be reset, and the answer lost.
+    // Drain the input, because closing with unread bytes would reset the connection and lose the
+    // response.
     let mut rest = [0; 1 << 10];
     let read = async { while stream.read(&mut rest).await.is_ok_and(|bytes| bytes > 0) {} };
     let _ = timeout(Duration::from_secs(1), read).await;

@@ -1,11 +1,12 @@
-//! Sends the spans of traced calls to a collector, by OTLP over gRPC.
+//! Exports trace spans to a collector using OTLP over gRPC.
 //!
-//! A task of its own takes them from the queue of the [`Tracer`], some times a second. While the
-//! collector takes none, the queue fills up, and further spans are dropped and counted. The log
-//! tells when that begins and ends.
+//! A dedicated task drains the queue of the [`Tracer`] several times a second. While the collector
+//! is unavailable, the queue fills up and further spans are dropped and counted. The start and end
+//! of an outage are logged.
 //!
-//! The messages are made from `proto/opentelemetry` and sent with the client that is here anyway.
-//! The crates of OpenTelemetry would bring a second queue, sampler and exporter for one call.
+//! The messages are generated from `proto/opentelemetry` and sent with the existing gRPC client,
+//! because the OpenTelemetry crates would add a second queue, sampler and exporter for a single
+//! RPC.
 
 #[cfg(test)]
 mod tests;
@@ -36,22 +37,22 @@ use crate::proto::otlp::{
 use crate::telemetry::traces::{self, AttributeValue};
 use crate::telemetry::{Episode, EpisodeSummary, Metrics, Tracer};
 
-/// Time between two looks into the queue. It takes the spans of some thousand calls.
+/// How often the queue is drained. It holds the spans of a few thousand calls.
 const EVERY: Duration = Duration::from_millis(200);
 
-/// Most spans in a message.
+/// Maximum spans per export request.
 const BATCH_MAX: usize = 512;
 
-/// Time for a message, and for the connection before it.
+/// Timeout for one export, including connecting.
 const SEND_MAX: Duration = Duration::from_secs(5);
 
 /// Pause after a failure.
 const REST: Duration = Duration::from_secs(1);
 
-/// Time for the last spans when the node stops.
+/// Timeout for exporting the remaining spans at shutdown.
 const LAST_MAX: Duration = Duration::from_secs(1);
 
-/// Probing of the connection.
+/// Keepalive settings for the collector connection.
 const KEEP_ALIVE: KeepAlive = KeepAlive {
     interval: Duration::from_secs(20),
     timeout: Duration::from_secs(20),
@@ -64,11 +65,11 @@ pub(super) struct Exporter {
     stopping: CancellationToken,
 }
 
-/// Starts what `config` asks for. Without a collector the tracer is off.
+/// Starts the tracer and exporter. The tracer is disabled if no collector is configured.
 ///
 /// # Errors
 ///
-/// When the address of the collector or a header cannot be used.
+/// When the collector's address or a header is invalid.
 pub(super) fn start(
     config: &Config,
     metrics: &Metrics,
@@ -79,13 +80,13 @@ pub(super) fn start(
         .map_err(|why| Error::Unsupported(format!("kvstore.traces.endpoint: {why}")))?;
     let headers = config.traces.headers.iter().map(|header| read_header(header));
     let headers = headers.collect::<Option<Vec<_>>>().ok_or_else(|| {
-        let message = "kvstore.traces.headers has a name or a value that no header can have";
+        let message = "kvstore.traces.headers has an invalid header name or value";
         Error::Unsupported(message.to_owned())
     })?;
-    let help = "Spans of traced calls that were lost, as the collector did not take them in time";
+    let help = "Trace spans dropped because the collector did not accept them in time";
     let dropped = IntCounter::new("kvstore_spans_dropped_total", help).expect("the name is valid");
     let registered = metrics.register(Box::new(dropped.clone()));
-    registered.expect("its metric has a name of its own");
+    registered.expect("the metric name is unique");
     let (tracer, queue) = Tracer::new(config.traces.sampled, dropped.clone());
     let stopping = CancellationToken::new();
     let collector = Collector {
@@ -101,7 +102,7 @@ pub(super) fn start(
 }
 
 impl Exporter {
-    /// Sends the spans that are left, if that is possible within a second.
+    /// Exports the remaining spans, waiting at most one second.
     pub(super) async fn finish(mut self) {
         self.stopping.cancel();
         if timeout(LAST_MAX, &mut self.task).await.is_err() {
@@ -121,8 +122,8 @@ struct Collector {
 }
 
 impl Collector {
-    /// Sends what comes out of `queue` until its senders have gone, or the node stops and all is
-    /// sent.
+    /// Exports spans from `queue` until its senders are dropped or the node stops, and then drains
+    /// it.
     async fn feed(mut self, mut queue: mpsc::Receiver<traces::Span>, stopping: CancellationToken) {
         loop {
             let _ = stopping.run_until_cancelled(sleep(EVERY)).await;
@@ -136,7 +137,7 @@ impl Collector {
                             let endpoint = &self.endpoint;
                             tracing::info!(
                                 ?lasted,
-                                "the collector at {endpoint} takes traces again"
+                                "the collector at {endpoint} accepts traces again"
                             );
                         }
                         continue;
@@ -161,7 +162,7 @@ impl Collector {
         self.dropped.inc_by(count);
         if self.away.met() {
             let endpoint = &self.endpoint;
-            tracing::warn!("the collector at {endpoint} takes no traces, they are dropped: {why}");
+            tracing::warn!("the collector at {endpoint} does not accept traces, so they are dropped: {why}");
         }
     }
 
@@ -169,7 +170,8 @@ impl Collector {
     async fn send(&mut self, spans: Vec<traces::Span>) -> Result<u64, String> {
         let request = self.request(spans);
         if let Some(client) = &mut self.client {
-            // The connection may have ended since the last message.
+            // On failure, reconnect below, because the connection may have closed since the last
+            // export.
             let sent = export(client, &self.headers, request.clone()).await;
             if sent.is_ok() {
                 return sent;
@@ -198,7 +200,7 @@ impl Collector {
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Takes the spans of one message; `None` if none waits.
+/// Dequeues the spans for one request. Returns `None` if the queue is empty.
 fn take(queue: &mut mpsc::Receiver<traces::Span>) -> Option<Vec<traces::Span>> {
     let spans: Vec<_> = std::iter::from_fn(|| queue.try_recv().ok()).take(BATCH_MAX).collect();
     (!spans.is_empty()).then_some(spans)

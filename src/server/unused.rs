@@ -1,7 +1,7 @@
-//! Finds and clears data directories that have never stored anything.
+//! Detects and clears data directories that have never stored data.
 //!
-//! People often start a lone node before they read how to have three, or forget a setting in one of
-//! three shells. Nothing is lost when such a directory begins anew.
+//! Users often start a standalone node before setting up a cluster, or forget a setting on one of
+//! the nodes. Such a directory can be reinitialized without losing anything.
 
 use std::fs;
 use std::io;
@@ -16,7 +16,8 @@ use crate::node::{TABLE, is_empty};
 use crate::raft::log::{LogOptions, LogStore};
 use crate::util::fs::RealFileSystem;
 
-/// True if the data directory of `config`, which this process holds, has never had a write. Blocks.
+/// True if the data directory of `config`, which this process has locked, has never had a write.
+/// Blocks.
 pub(super) fn is_unused(config: &Config) -> Result<bool, Error> {
     let failed = |error: &dyn std::fmt::Display| Error::Storage(error.to_string());
     let log = config.storage.data_dir.join(LOG);
@@ -30,8 +31,8 @@ pub(super) fn is_unused(config: &Config) -> Result<bool, Error> {
     is_empty(&*environment).map_err(|error| failed(&error))
 }
 
-/// Removes the engines, the log and the replica table from the data directory at `path`. After a
-/// crash on the way the directory still counts as unused.
+/// Removes the engines, the log and the replica table from the data directory at `path`. If this is
+/// interrupted by a crash, the directory still counts as unused.
 pub(super) fn clear(path: &Path) -> Result<(), Error> {
     for name in ["lsm", "sled", LOG, TABLE] {
         let path = path.join(name);

@@ -1,10 +1,11 @@
-//! The threads that serve connections. Each has a single-threaded runtime, so that a call never
-//! moves to another thread. A connection, its calls and their timers share a thread. They need no
-//! wake-ups across threads, and stay in one core's cache.
+//! Thread-per-core workers that serve connections. Each has a single-threaded runtime, so a
+//! connection, its calls and their timers stay on one thread. This avoids cross-thread wakeups and
+//! keeps their data in one core's cache.
 //!
-//! Connections are given to the threads in turn. Work that outlives a connection runs on the main
-//! runtime. In a cluster that is a lot: the two share the cores ([`Threads`]), and fewer threads
-//! get connections. More threads than cores made writes and reads of three nodes a third slower.
+//! Connections are assigned round-robin. Work that outlives a connection runs on the main runtime.
+//! In a multi-node cluster the main runtime is busy, so the cores are divided between it and the
+//! workers ([`Threads`]), and fewer workers get connections. With more threads than cores, reads
+//! and writes on three nodes were a third slower.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
-/// Threads that serve connections. Dropped, they end without waiting for running calls.
+/// Threads that serve connections. When dropped, they exit without waiting for running calls.
 pub(super) struct Workers {
     handles: Vec<Handle>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -29,7 +30,7 @@ pub(super) struct Workers {
 pub(super) struct Threads {
     /// Threads of the main runtime.
     pub(super) main: usize,
-    /// Threads that serve connections of a lone node.
+    /// Threads that serve connections on a standalone node.
     pub(super) serving: usize,
 }
 
@@ -43,7 +44,8 @@ impl Threads {
         Self { main: (cores / 2).max(1), serving: cores }
     }
 
-    /// Returns how many threads serve connections when the main runtime has much to do as well.
+    /// Returns the number of serving threads in a multi-node cluster, where the main runtime is
+    /// busy.
     pub(super) fn serving_in_company(self) -> usize {
         (self.serving - self.main).max(1)
     }
@@ -90,11 +92,11 @@ impl Workers {
         self.taking.store(count.clamp(1, self.handles.len()), Ordering::Relaxed);
     }
 
-    /// Ends the threads, and cuts off the calls that they still serve. Blocks for a moment.
+    /// Stops the threads, aborting any calls that are still running. Blocks briefly.
     pub(super) fn stop(&self) {
         self.stopping.cancel();
         for thread in self.threads.lock().drain(..) {
-            // The thread's hook has reported a panic.
+            // The panic hook has already reported any panic.
             let _ = thread.join();
         }
     }
@@ -127,34 +129,34 @@ mod tests {
     #[test]
     fn work_stays_on_its_thread_and_ends_with_it() {
         let workers = Workers::start(3).expect("the system has threads");
-        let (told, tells) = sync_channel(2 * workers.handles().len());
+        let (sender, receiver) = sync_channel(2 * workers.handles().len());
         for handle in workers.handles() {
-            let told = told.clone();
+            let sender = sender.clone();
             handle.spawn(async move {
                 let before = thread::current().id();
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                told.send((before, thread::current().id())).expect("somebody listens");
-                // Never ends by itself; holds its end of the channel until then.
+                sender.send((before, thread::current().id())).expect("somebody listens");
+                // Hold the sender until the task is dropped.
                 std::future::pending::<()>().await;
-                drop(told);
+                drop(sender);
             });
         }
-        drop(told);
+        drop(sender);
         let mut threads = Vec::new();
         for _ in workers.handles() {
-            let (before, after) = tells.recv_timeout(Duration::from_secs(20)).expect("it runs");
+            let (before, after) = receiver.recv_timeout(Duration::from_secs(20)).expect("it runs");
             assert_eq!(before, after);
             assert!(!threads.contains(&before), "each has a thread of its own");
             threads.push(before);
         }
         workers.stop();
         // All tasks are gone, and none has sent twice.
-        let cut_off = tells.recv_timeout(Duration::from_secs(20));
+        let cut_off = receiver.recv_timeout(Duration::from_secs(20));
         assert_eq!(cut_off, Err(RecvTimeoutError::Disconnected));
     }
 
     #[test]
-    fn connections_are_given_out_in_turn() {
+    fn connections_are_assigned_round_robin() {
         let workers = Workers::start(3).expect("the system has threads");
         let count = workers.handles().len();
         let turns: Vec<usize> = (0..2 * count).map(|_| workers.next()).collect();

@@ -1,35 +1,35 @@
-//! Finds connections that cancel calls faster than any caller does (CVE-2023-44487).
+//! Detects HTTP/2 rapid reset attacks (CVE-2023-44487).
 //!
-//! hyper starts such calls and drops them as fast as they come. h2 ends the connection only when
-//! many wait at a time. So this module counts the frames as the bytes come in. It reads the nine
-//! bytes of each frame's head and keeps nothing.
+//! hyper starts and drops cancelled calls as fast as they arrive, and h2 only closes the connection
+//! if many are pending at once. This module therefore counts RST_STREAM frames in the incoming
+//! bytes. It parses only the nine-byte frame headers and buffers no payload.
 
 use std::time::{Duration, Instant};
 
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The kind of a frame that cancels a call.
+/// The frame type of RST_STREAM.
 const RESET: u8 = 3;
 
-/// Time for which cancelled calls are counted.
+/// The window over which resets are counted.
 const SPAN: Duration = Duration::from_secs(1);
 
-/// Counts the calls that the client of one connection cancels.
+/// Rate-limits the stream resets of one connection.
 #[derive(Debug)]
 pub(super) struct Resets {
     place: FramePosition,
-    /// Most resets that are allowed within [`SPAN`].
+    /// Maximum resets allowed within [`SPAN`].
     most: usize,
     count: usize,
     since: Instant,
 }
 
-/// The position reached in the stream of bytes.
+/// The parser's position in the byte stream.
 #[derive(Debug)]
 enum FramePosition {
     /// This many bytes of the preface have arrived.
     Preface(usize),
-    /// This many bytes of a frame's head have arrived.
+    /// This many bytes of a frame header have arrived.
     Head(usize, [u8; 9]),
     /// This many bytes of a frame's payload are still to come.
     Payload(usize),
@@ -40,12 +40,12 @@ enum FramePosition {
 const HEAD: FramePosition = FramePosition::Head(0, [0; 9]);
 
 impl Resets {
-    /// Allows `most` a second.
+    /// Creates a limiter that allows `most` resets per second.
     pub(super) fn new(most: usize) -> Self {
         Self { place: FramePosition::Preface(0), most, count: 0, since: Instant::now() }
     }
 
-    /// Reads the next bytes. False if they cancel too many calls.
+    /// Parses the next received bytes. Returns false if the reset limit is exceeded.
     pub(super) fn allow(&mut self, mut bytes: &[u8]) -> bool {
         while !bytes.is_empty() {
             let taken = match &mut self.place {
@@ -109,7 +109,7 @@ mod tests {
     fn frames(resets: usize) -> Vec<u8> {
         let mut bytes = PREFACE.to_vec();
         for _ in 0..resets {
-            // Settings, data that look like a reset, then a reset.
+            // A SETTINGS frame, a DATA frame whose payload looks like a reset, then a real reset.
             bytes.extend_from_slice(&[0, 0, 0, 4, 0, 0, 0, 0, 0]);
             bytes.extend_from_slice(&[
                 0, 0, 13, 0, 0, 0, 0, 0, 1, 0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8,
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_later_as_many_are_allowed_again() {
+    fn reset_limit_restarts_after_one_second() {
         let mut counter = Resets::new(5);
         assert!(counter.allow(&frames(5)));
         counter.since = Instant::now().checked_sub(SPAN * 2).expect("the machine runs for longer");
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn other_protocols_are_not_looked_at() {
+    fn other_protocols_are_ignored() {
         let mut counter = Resets::new(0);
         let mut bytes = b"PRI /api HTTP/1.1\r\n\r\n".to_vec();
         bytes.extend_from_slice(&frames(5));

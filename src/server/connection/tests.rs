@@ -1,4 +1,4 @@
-//! Tests connections on a clock that jumps, so that each test ends at once.
+//! Tests connection timeouts with tokio's paused clock, so that no test waits in real time.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::task::JoinHandle;
@@ -9,7 +9,7 @@ const IDLE: Duration = Duration::from_secs(90);
 const ALMOST_IDLE: Duration = Duration::from_secs(89);
 const AGE: Duration = Duration::from_secs(1000);
 
-/// The client's end of a connection to a service that answers everything after `work`.
+/// The client side of a connection to a service that responds after a delay of `work`.
 struct Client {
     stream: DuplexStream,
     serving: JoinHandle<(End, Duration)>,
@@ -52,7 +52,7 @@ impl Client {
         self.stream.write_all(text.as_bytes()).await.expect("the connection is open");
     }
 
-    /// Sends one request, and returns the head of its answer.
+    /// Sends one request and returns the response headers.
     async fn ask(&mut self) -> String {
         self.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let mut answer = Vec::new();
@@ -81,7 +81,7 @@ async fn silent_connections_are_closed_soon() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_connection_stays_for_the_time_that_is_told() {
+async fn idle_connection_stays_open_for_the_advertised_timeout() {
     let mut client = Client::new(true, Duration::ZERO);
     for _ in 0..3 {
         let answer = client.ask().await;
@@ -110,7 +110,7 @@ async fn a_call_may_take_longer_than_a_connection_may_idle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_connection_ends_with_an_answer() {
+async fn connection_at_max_age_closes_after_a_response() {
     let mut client = Client::new(true, Duration::ZERO);
     while !client.ask().await.contains("\r\nconnection: close\r\n") {
         sleep(Duration::from_secs(30)).await;
@@ -119,9 +119,9 @@ async fn an_old_connection_ends_with_an_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_waits_for_calls_and_not_for_their_clients() {
-    // An idle connection ends at once, one with half a request after some seconds. One with a
-    // running call ends after its answer.
+async fn shutdown_waits_for_running_calls_but_not_for_slow_clients() {
+    // An idle connection closes immediately, a connection with a partial request closes after the
+    // grace period, and a connection with a running call closes after the response.
     let cases = [
         ("", 0, End::Closed, 5),
         ("GET /", 0, End::GivenUp, 8),
@@ -140,7 +140,7 @@ async fn a_stop_waits_for_calls_and_not_for_their_clients() {
     let client = Client::new(false, Duration::ZERO);
     client.stopping.cancel();
     assert_eq!(client.end().await, (End::Closed, 0), "nothing was said");
-    // Send the HTTP/2 preface, and no answer to the last ping.
+    // Send the HTTP/2 preface, but do not acknowledge the shutdown ping.
     let mut client = Client::new(false, Duration::ZERO);
     client.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
     sleep(Duration::from_secs(5)).await;

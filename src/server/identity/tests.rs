@@ -1,4 +1,4 @@
-//! Tests which directories a node takes for its own, and what it says of the others.
+//! Tests which data directories a node accepts, and its error messages for the others.
 
 use super::*;
 use crate::config::{Engine, Member};
@@ -43,7 +43,7 @@ impl World {
         self.but(|_| {})
     }
 
-    /// Returns the message of the refusal, without the directory's name.
+    /// Returns the error message without the leading directory name.
     fn refusal(&self, change: impl FnOnce(&mut Config)) -> String {
         let refusal = self.but(change).expect_err("it asks for something else");
         let directory = self.directory.path().display().to_string();
@@ -51,7 +51,7 @@ impl World {
     }
 }
 
-/// Makes the configuration that of a node that joins.
+/// Changes the configuration to that of a joining node.
 fn join(config: &mut Config) {
     config.cluster.members.clear();
     config.cluster.join = vec!["n2:9090".to_owned()];
@@ -90,7 +90,7 @@ fn directory_keeps_its_identity_and_refuses_other_settings() {
     );
 }
 
-/// Stores a row in the world's engine, as lone nodes did before they had groups.
+/// Writes a row directly to an engine, as standalone nodes did before Raft groups existed.
 fn store(world: &World) {
     let environment = open_environment(&world.config).expect("it opens");
     let engine = environment.open("shard-3").expect("it opens");
@@ -100,12 +100,12 @@ fn store(world: &World) {
 }
 
 #[test]
-fn node_by_itself_without_data_begins_anew_with_others() {
+fn empty_standalone_directory_is_reinitialized_for_a_cluster() {
     let alone = World::new();
     let first = alone.open().expect("a fresh directory");
     let joining = alone.but(join).expect("nothing is stored in it");
     assert_eq!(joining.place, ClusterRole::Member(MembershipState::Joining));
-    assert_ne!(joining.incarnation, first.incarnation, "it has promised nothing");
+    assert_ne!(joining.incarnation, first.incarnation, "it gets a new incarnation");
 
     let alone = World::new();
     alone.open().expect("a fresh directory");
@@ -116,14 +116,14 @@ fn node_by_itself_without_data_begins_anew_with_others() {
 }
 
 #[test]
-fn node_by_itself_with_data_keeps_it_and_says_how() {
+fn standalone_node_with_data_cannot_join_a_cluster() {
     let alone = World::new();
     let first = alone.open().expect("a fresh directory");
     store(&alone);
     let refusal = alone.refusal(join);
     assert_eq!(
         refusal,
-        " holds data that node n1 stored by itself; with kvstore.cluster.join it would be left behind. To keep it, start this node without kvstore.cluster.join, and the others with kvstore.cluster.join: 127.0.0.1:9090. To begin without it, set another kvstore.storage.data-dir"
+        " holds data that node n1 stored while standalone; with kvstore.cluster.join it would be left behind. To keep it, start this node without kvstore.cluster.join, and the others with kvstore.cluster.join: 127.0.0.1:9090. To begin without it, set another kvstore.storage.data-dir"
     );
     assert_eq!(alone.open().expect("it is as it was"), first);
     let alone = alone.members(&["n1"]);
@@ -138,7 +138,7 @@ fn member_needs_no_setting_once_its_cluster_is_formed() {
     member.open().expect("a fresh directory");
     assert_eq!(
         member.refusal(|config| config.cluster.members.clear()),
-        " began to form a cluster of n1, n2 and n3, kvstore.cluster.members says nothing; name the former again, or empty the directory: nothing is stored in it yet"
+        " began to form a cluster of n1, n2 and n3, kvstore.cluster.members says nothing; restore the original member list, or empty the directory: nothing is stored in it yet"
     );
     let mut data = DataDirectory::open(&RealFileSystem, &member.config).expect("the same");
     let cluster = formed(&["n1", "n2", "n3"]);
@@ -157,7 +157,7 @@ fn a_member_keeps_its_incarnation_and_its_cluster_and_may_move() {
     assert_eq!(world.open().expect("the same again"), fresh);
     assert_eq!(
         world.refusal(|config| config.cluster.members.truncate(2)),
-        " began to form a cluster of n1, n2 and n3, kvstore.cluster.members says n1 and n3; name the former again, or empty the directory: nothing is stored in it yet"
+        " began to form a cluster of n1, n2 and n3, kvstore.cluster.members says n1 and n3; restore the original member list, or empty the directory: nothing is stored in it yet"
     );
 
     let mut data = DataDirectory::open(&RealFileSystem, &world.config).expect("the same");
@@ -182,10 +182,10 @@ fn members_come_and_go_after_a_cluster_is_formed() {
     data.set_formed(&RealFileSystem, later.clone()).expect("a writable directory");
     drop(data);
     let expected = ClusterRole::Member(MembershipState::Formed(later.clone()));
-    // The configuration names some of the members, or former ones.
+    // The configuration may list only some members, or former members.
     assert_eq!(world.open().expect("the founders").place, expected);
     let other = world.but(|config| config.cluster.members[1].node = "n9".to_owned());
-    assert_eq!(other.expect("whoever").place, expected);
+    assert_eq!(other.expect("any member list is accepted").place, expected);
     assert_eq!(world.but(join).expect("an address").place, expected);
 
     let mut data = DataDirectory::open(&RealFileSystem, &world.config).expect("the same");
@@ -196,14 +196,14 @@ fn members_come_and_go_after_a_cluster_is_formed() {
 }
 
 #[test]
-fn a_directory_that_joins_does_so_until_it_belongs_to_a_cluster() {
+fn directory_stays_joining_until_it_is_admitted() {
     let world = World::new();
     let fresh = world.but(join).expect("a fresh directory");
     assert_eq!(fresh.place, ClusterRole::Member(MembershipState::Joining));
     assert_eq!(world.but(join).expect("the same again"), fresh);
     let elsewhere = world.but(|config| config.cluster.join = vec!["other:1".to_owned()]);
     assert_eq!(elsewhere.expect("any seed"), fresh);
-    let refusal = " is that of a node which is about to join a cluster, kvstore.cluster.join says nothing; set kvstore.cluster.join to addresses of its members, or empty the directory: nothing is stored in it yet";
+    let refusal = " belongs to a node that is joining a cluster, but kvstore.cluster.join is not set; set kvstore.cluster.join to addresses of its members, or empty the directory: nothing is stored in it yet";
     assert_eq!(world.refusal(|_| {}), refusal);
     let world = world.members(&["n1", "n2"]);
     assert_eq!(world.refusal(|_| {}), refusal);
@@ -232,7 +232,7 @@ fn second_process_on_a_directory_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_directory_of_something_else_is_refused_and_stays_as_it_is() {
+fn unrelated_directory_is_rejected_and_unchanged() {
     let world = World::new();
     let directory = world.directory.path();
     std::fs::write(directory.join("thesis.tex"), "x").expect("a writable directory");
@@ -251,7 +251,7 @@ fn write(world: &World, version: u32, parts: &str) {
 }
 
 #[test]
-fn directories_of_earlier_versions_are_taken_as_they_are() {
+fn older_identity_formats_are_read() {
     let world = World::new();
     let cluster = "6fa3bc4e-4a3f-4a6e-9b57-0f1d2c3b4a59";
     write(&world, 1, &format!(r#""cluster":"{cluster}""#));
@@ -281,7 +281,7 @@ fn directories_of_earlier_versions_are_taken_as_they_are() {
 }
 
 #[test]
-fn secured_node_is_opened_to_everybody_in_two_steps_only() {
+fn disabling_security_takes_two_steps() {
     let world = World::new();
     let version = || {
         let text = std::fs::read_to_string(world.directory.path().join(FILE)).expect("a file");
@@ -295,16 +295,16 @@ fn secured_node_is_opened_to_everybody_in_two_steps_only() {
     };
     assert!(!world.open().expect("new").is_secured);
     assert!(!world.but(secured(false)).expect("it changes over").is_secured);
-    assert_eq!(version(), [true, false], "older programs may have it");
+    assert_eq!(version(), [true, false], "older releases can still open it");
     assert!(world.but(secured(true)).expect("it is secured").is_secured);
     assert_eq!(version(), [false, true]);
     let refusal = world.refusal(|_| {});
     assert!(
-        refusal.starts_with(" is that of a secured node; set kvstore.security.dir"),
+        refusal.starts_with(" belongs to a secured node; set kvstore.security.dir"),
         "{refusal}"
     );
     assert!(!world.but(secured(false)).expect("it goes back").is_secured);
-    world.open().expect("everybody gets in again");
+    world.open().expect("authentication is disabled again");
     assert_eq!(version(), [true, false]);
 }
 
@@ -322,7 +322,7 @@ fn an_identity_whose_parts_contradict_each_other_is_refused() {
     ] {
         write(&world, 3, &parts);
         let refusal = world.refusal(|_| {});
-        assert!(refusal.contains("its parts do not fit together"), "{parts}: {refusal}");
+        assert!(refusal.contains("its fields contradict each other"), "{parts}: {refusal}");
     }
 }
 
@@ -331,20 +331,20 @@ fn a_damaged_identity_is_refused_wherever_it_is_damaged() {
     let world = World::new().members(&["n1", "n2"]);
     let identity = world.open().expect("a fresh directory");
     let path = world.directory.path().join(FILE);
-    let whole = std::fs::read(&path).expect("it was written");
-    std::fs::write(&path, &whole[1..]).expect("a writable file");
+    let intact = std::fs::read(&path).expect("it was written");
+    std::fs::write(&path, &intact[1..]).expect("a writable file");
     assert_eq!(world.open().expect("it has a copy"), identity);
-    assert_eq!(std::fs::read(&path).expect("it was mended"), whole);
+    assert_eq!(std::fs::read(&path).expect("it was mended"), intact);
 
     let copy = world.directory.path().join(format!("{FILE}.copy"));
     std::fs::write(copy, "").expect("a writable file");
-    // A file cut to nothing is still there, so the directory does not pass for a fresh one.
-    for position in 0..whole.len() {
-        let mut damaged = whole.clone();
+    // A file truncated to zero bytes still exists, so the directory is not mistaken for a new one.
+    for position in 0..intact.len() {
+        let mut damaged = intact.clone();
         damaged[position] ^= 1;
         std::fs::write(&path, &damaged).expect("a writable file");
         assert!(world.open().is_err(), "byte {position}");
-        std::fs::write(&path, &whole[..position]).expect("a writable file");
+        std::fs::write(&path, &intact[..position]).expect("a writable file");
         assert!(world.open().is_err(), "cut at {position}");
     }
 }

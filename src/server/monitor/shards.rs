@@ -1,4 +1,4 @@
-//! The figures of alarms that follow from the replicas here and from the cluster's state.
+//! Derives alarm inputs from the local replicas and the cluster state.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ use crate::server::readiness::{APPLY_LAG_MAX, META, lag};
 use crate::telemetry::alarms::AlarmInputs;
 use crate::types::ShardId;
 
-/// Adds what `node` knows of its shards and its cluster to `figures`. Returns how many shards it
-/// leads.
+/// Adds the shard and cluster status known to `node` to `figures`. Returns the number of shards
+/// that the node leads.
 pub(super) fn describe(
     figures: &mut AlarmInputs,
     node: &Node,
@@ -48,7 +48,8 @@ pub(super) fn describe(
     statuses.iter().filter(|status| status.leads && is_led(status)).count()
 }
 
-/// Names a program. Builds between two releases differ only in the versions that they speak.
+/// Formats a release. Includes the cluster version, because development builds between two releases
+/// differ only in that.
 fn release(program: &Release) -> String {
     format!("{} (cluster version {})", program.release, program.newest)
 }
@@ -57,13 +58,13 @@ fn shard(status: &Status) -> ShardId {
     ShardId(status.group.0)
 }
 
-/// True if `up` of `all` voters are a majority that cannot lose another one, and some are down. A
-/// group of two was never safer.
+/// True if some of `all` voters are down and the `up` remaining ones are a bare quorum. A healthy
+/// group of two is not at risk, because it never tolerated a failure.
 const fn is_at_risk(up: usize, all: usize) -> bool {
     up < all && up == all / 2 + 1
 }
 
-/// Returns the shards that have a majority, and none without one more node.
+/// Returns the shards that would lose their quorum if one more node failed.
 fn at_risk(state: &ClusterState, is_up: &dyn Fn(&NodeName) -> bool) -> Vec<String> {
     let shards = state.numbered().filter(|(_, shard)| {
         let up = shard.voters.values().filter(|node| is_up(node) && shard.votes_on(node));
@@ -72,8 +73,8 @@ fn at_risk(state: &ClusterState, is_up: &dyn Fn(&NodeName) -> bool) -> Vec<Strin
     shards.map(|(id, _)| id.to_string()).collect()
 }
 
-/// Returns the replicas that lack much: the one on this node `own`, or those that it leads. New
-/// replicas, which have no vote yet, and nodes that are down are left out.
+/// Returns the lagging replicas of a shard: the local one on `own`, or its followers if it is the
+/// leader. Learners and nodes that are down are excluded.
 fn behind(
     status: &Status,
     own: &NodeName,
@@ -116,8 +117,8 @@ mod tests {
             let is_up = |node: &NodeName| !down.contains(&node.0.as_str());
             at_risk(&founded(nodes, replicas), &is_up).len()
         };
-        assert_eq!(at_risk(1, 3, &[]), 0, "it was never safer");
-        assert_eq!(at_risk(2, 2, &[]), 0, "it was never safer");
+        assert_eq!(at_risk(1, 3, &[]), 0, "it never tolerated a failure");
+        assert_eq!(at_risk(2, 2, &[]), 0, "it never tolerated a failure");
         assert_eq!(at_risk(3, 3, &[]), 0);
         assert_eq!(at_risk(3, 3, &["n2"]), 2);
         assert_eq!(at_risk(3, 3, &["n2", "n3"]), 0, "it has no leader, which is another alarm");
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_that_lack_much_are_behind() {
+    fn lagging_voters_are_reported() {
         let state = founded(3, 3);
         let voters: Vec<_> = state.shards[1].voters.iter().collect();
         let much = Some(APPLY_LAG_MAX + 1);

@@ -1,4 +1,4 @@
-//! A running node raises an alarm, shows it in every place, and ends it.
+//! Tests that a running node raises an alarm, reports it through every interface, and clears it.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::proto::admin::{ObserveRequest, ObserveResponse, StatusRequest};
 use crate::server::Server;
 
 /// Longest wait for an expected event.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 fn load(place: &Path, settings: &[&str]) -> LoadedConfig {
     let set = ["server.port=0", "kvstore.grpc.port=0", "logging.file.name="];
@@ -30,8 +30,8 @@ fn client(server: &Server) -> Client {
     Client::new([address.parse::<Endpoint>().expect("legal")], Client::TIMEOUT)
 }
 
-/// Returns the first answer of a node that is `expected`.
-async fn told(client: &Client, expected: impl Fn(&ObserveResponse) -> bool) -> ObserveResponse {
+/// Polls a node until its response satisfies `expected`, and returns that response.
+async fn observe_until(client: &Client, expected: impl Fn(&ObserveResponse) -> bool) -> ObserveResponse {
     let answer = async {
         loop {
             let answer = client.observe(ObserveRequest {}).await.expect("it answers");
@@ -41,7 +41,7 @@ async fn told(client: &Client, expected: impl Fn(&ObserveResponse) -> bool) -> O
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, answer).await.expect("it notices")
+    timeout(TIMEOUT, answer).await.expect("it notices")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,13 +54,13 @@ async fn alarm_of_a_running_node_is_shown_until_it_is_over() {
     let is_damaged = |it: &ObserveResponse| it.alarms.iter().any(|alarm| alarm.name == "damaged");
     let line = |value| format!("kvstore_alarms{{name=\"damaged\",severity=\"warn\"}} {value}\n");
     let shown = || metrics.text(&|name: &str| name == "kvstore_alarms");
-    told(&client, |it| !is_damaged(it)).await;
+    observe_until(&client, |it| !is_damaged(it)).await;
     assert!(shown().contains(&line(0)), "{}", shown());
 
-    // A node leaves such files where damaged ones were.
+    // A node leaves such a file behind when it quarantines corrupt data.
     let aside = loaded.config.storage.data_dir.join("raft.damaged");
     std::fs::write(&aside, "").expect("writable");
-    let answer = told(&client, is_damaged).await;
+    let answer = observe_until(&client, is_damaged).await;
     let alarm = answer.alarms.iter().find(|alarm| alarm.name == "damaged").expect("it is there");
     assert_eq!(alarm.nodes, std::slice::from_ref(&loaded.config.node.id));
     assert!(alarm.text.contains("raft.damaged was set aside"), "{}", alarm.text);
@@ -75,19 +75,19 @@ async fn alarm_of_a_running_node_is_shown_until_it_is_over() {
     assert_eq!((server.health.liveness(), server.health.readiness()), (Status::Up, Status::Up));
 
     std::fs::remove_file(&aside).expect("it is there");
-    told(&client, |it| !is_damaged(it)).await;
+    observe_until(&client, |it| !is_damaged(it)).await;
     server.stop().await.expect("it stops cleanly");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn any_node_answers_for_all_and_names_the_silent() {
+async fn observe_covers_all_nodes_and_lists_unresponsive_ones() {
     let places = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let start = async |place: &Path, settings: &[&str]| {
         let loaded = load(place, settings);
         let server = Server::start(&loaded, Arc::new(Metrics::new())).await;
         let mut server = server.expect("it starts");
-        server.joined().await.expect("it meets its cluster");
+        server.joined().await.expect("it joins its cluster");
         server
     };
     let first = start(places[0].path(), &[]).await;
@@ -96,12 +96,12 @@ async fn any_node_answers_for_all_and_names_the_silent() {
     let ids =
         |it: &ObserveResponse| it.nodes.iter().map(|node| node.id.clone()).collect::<Vec<_>>();
     for server in [&first, &second] {
-        let answer = told(&client(server), |it| ids(it) == ["n2", "node1"]).await;
+        let answer = observe_until(&client(server), |it| ids(it) == ["n2", "node1"]).await;
         assert!(answer.silent.is_empty(), "{answer:?}");
     }
     second.stop().await.expect("it stops cleanly");
-    let answer = told(&client(&first), |it| !it.silent.is_empty()).await;
+    let answer = observe_until(&client(&first), |it| !it.silent.is_empty()).await;
     assert_eq!((ids(&answer), answer.silent[0].id.as_str()), (vec!["node1".to_owned()], "n2"));
-    // The shards have lost their majority, so not everything may be flushed.
+    // The shards have lost their quorum, so the final flush may fail.
     let _ = first.stop().await;
 }

@@ -1,8 +1,8 @@
-//! Handles signals. SIGTERM, SIGINT and SIGQUIT stop the node in order, SIGHUP reopens its log, and
-//! no other signal ends it.
+//! Signal handling. SIGTERM, SIGINT and SIGQUIT shut the node down gracefully, and SIGHUP reopens
+//! the log file.
 //!
-//! Every other signal whose default would end the process gets a handler that does nothing. Signals
-//! that report a fault in the program itself keep their default.
+//! Every other signal that would terminate the process by default gets a no-op handler, except for
+//! signals that report a fault in the program itself.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use tokio::sync::watch;
 
 use crate::telemetry::logs::LogFile;
 
-/// Signals that ask for a stop.
+/// Signals that request a shutdown.
 const STOPS: [(Known, &str); 3] =
     [(Known::TERM, "SIGTERM"), (Known::INT, "SIGINT"), (Known::QUIT, "SIGQUIT")];
 
-/// Signals without a meaning here. The standard library ignores SIGPIPE already.
+/// Signals to ignore. The standard library already ignores SIGPIPE.
 const IDLE: [Known; 8] = [
     Known::USR1,
     Known::USR2,
@@ -25,23 +25,23 @@ const IDLE: [Known; 8] = [
     Known::VTALARM,
     Known::PROF,
     Known::IO,
-    // The process reached a limit of `ulimit`. A write to a file that cannot grow fails by itself.
+    // Sent when a `ulimit` is reached. A write past the file size limit also returns an error.
     Known::XCPU,
     Known::XFSZ,
 ];
 
-/// Numbers of further signals without a meaning here: SIGSTKFLT, SIGPWR, and real-time signals.
+/// More signals to ignore, by number: SIGSTKFLT, SIGPWR, and the real-time signals.
 #[cfg(target_os = "linux")]
 const IDLE_NUMBERS: [std::ops::RangeInclusive<i32>; 3] = [16..=16, 30..=30, 34..=64];
 #[cfg(not(target_os = "linux"))]
 const IDLE_NUMBERS: [std::ops::RangeInclusive<i32>; 0] = [];
 
-/// Signals within this time count as one request. A terminal and the program that started the node
-/// may both pass on one Ctrl-C.
+/// Signals within this interval count as one request, because both the terminal and a parent
+/// process may forward the same Ctrl-C.
 const SAME_REQUEST: Duration = Duration::from_millis(500);
 
-/// Handles the signals of this process. Called on a runtime. The receiver turns true when the node
-/// has to stop.
+/// Installs the signal handlers. Must be called on a runtime. The receiver becomes true when the
+/// node should shut down.
 pub(super) fn handle(log: Option<LogFile>) -> io::Result<watch::Receiver<bool>> {
     let listen = |known: Known| signal(SignalKind::from_raw(known.as_raw()));
     let mut hangup = listen(Known::HUP)?;
@@ -52,7 +52,7 @@ pub(super) fn handle(log: Option<LogFile>) -> io::Result<watch::Receiver<bool>> 
         drop(listen(known)?);
     }
     for number in IDLE_NUMBERS.into_iter().flatten() {
-        // Some C libraries keep one of them for themselves.
+        // Ignore errors, because some C libraries reserve a real-time signal.
         let _ = signal(SignalKind::from_raw(number));
     }
     tokio::spawn(async move {
@@ -69,7 +69,7 @@ pub(super) fn handle(log: Option<LogFile>) -> io::Result<watch::Receiver<bool>> 
         loop {
             let name = next(&mut stops).await;
             if first.elapsed() > SAME_REQUEST {
-                tracing::warn!(signal = name, "a second signal: ending at once");
+                tracing::warn!(signal = name, "received a second signal; exiting immediately");
                 std::process::exit(1);
             }
         }
@@ -77,28 +77,28 @@ pub(super) fn handle(log: Option<LogFile>) -> io::Result<watch::Receiver<bool>> 
     Ok(stopping)
 }
 
-/// Reopens the log. A closed terminal sends the same signal as logrotate.
+/// Reopens the log file. SIGHUP may come from logrotate or from a closed terminal.
 async fn hung_up(log: Option<LogFile>) {
     let Some(log) = log else {
-        tracing::info!(signal = "SIGHUP", "the node goes on; SIGTERM stops it");
+        tracing::info!(signal = "SIGHUP", "the node keeps running; SIGTERM stops it");
         return;
     };
     let opened = tokio::task::spawn_blocking(move || log.reopen().map(|()| log)).await;
     match opened.map_err(io::Error::other).flatten() {
         Ok(log) => {
             let file = log.path().display();
-            tracing::info!(signal = "SIGHUP", %file, "opened the log anew; the node goes on");
+            tracing::info!(signal = "SIGHUP", %file, "reopened the log file; the node keeps running");
         }
         Err(error) => {
             tracing::error!(
                 signal = "SIGHUP",
-                "{error}; the log goes on to the file that was open"
+                "{error}; still logging to the previously opened file"
             );
         }
     }
 }
 
-/// Waits for the next signal to stop, and returns its name.
+/// Waits for the next shutdown signal and returns its name.
 async fn next([terminate, interrupt, quit]: &mut [Signal; 3]) -> &'static str {
     let index = tokio::select! {
         _ = terminate.recv() => 0,

@@ -1,4 +1,4 @@
-//! Nodes that speak over TLS with each other and with callers.
+//! Tests TLS between nodes, and between clients and nodes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -32,9 +32,9 @@ use crate::server::listen::{Listener, Shared};
 use crate::server::workers::Workers;
 use crate::util::fs::RealFileSystem;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Answers every message with itself.
+/// Echoes every message.
 struct Echo;
 
 impl Receiver for Echo {
@@ -64,7 +64,7 @@ struct Node {
     transport: PeerTransport,
     tls: Option<Arc<Tls>>,
     endpoint: Endpoint,
-    /// Places for connections of callers and nodes.
+    /// Connection slots for clients and peers.
     connections: Arc<Semaphore>,
     directory: TempDir,
     stopping: CancellationToken,
@@ -111,7 +111,7 @@ impl Node {
         let listener = Listener::bind("gRPC", ([127, 0, 0, 1], 0).into()).await.expect("a port");
         let endpoint = listener.address.to_string().parse().expect("an address");
         let http2 = Config::default().http2;
-        let protocol = Protocol { http1: false, idle_timeout: PATIENCE, http2 };
+        let protocol = Protocol { http1: false, idle_timeout: TIMEOUT, http2 };
         listener.serve(
             grpc_service(&Identity::new(), Routes::default(), service, &in_flight),
             protocol,
@@ -125,7 +125,7 @@ impl Node {
     async fn call(&self, endpoint: &Endpoint) -> Result<(), String> {
         self.local.set_addresses([("n2".into(), endpoint.clone())].into());
         let message = Bytes::from_static(b"hello");
-        let call = self.transport.call(&"n2".into(), Lane::Control, message.clone(), PATIENCE);
+        let call = self.transport.call(&"n2".into(), Lane::Control, message.clone(), TIMEOUT);
         match call.await {
             Ok(reply) => {
                 assert_eq!(reply, message);
@@ -135,7 +135,7 @@ impl Node {
         }
     }
 
-    /// Writes the secrets, and has the node use them.
+    /// Writes the cluster secrets and reloads them.
     fn set_secrets(&self, secrets: &str) {
         std::fs::write(self.directory.path().join(SECRET), secrets).expect("written");
         assert!(self.tls.as_ref().expect("it is secured").look(now()));
@@ -149,7 +149,7 @@ impl Drop for Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_speak_over_tls_and_while_they_change_over() {
+async fn peers_connect_over_tls_and_during_migration_to_tls() {
     let authority = Authority::new(now()).expect("a CA");
     for (first, second, is_reached) in [
         (REQUIRED, REQUIRED, true),
@@ -159,7 +159,7 @@ async fn nodes_speak_over_tls_and_while_they_change_over() {
         (CERTIFIED, CERTIFIED, true),
         (CERTIFIED, REQUIRED, true),
         (REQUIRED, None, false),
-        // The first node shows no certificate.
+        // The first node presents no certificate.
         (REQUIRED, CERTIFIED, false),
     ] {
         let n1 = Node::start("n1", &authority, first).await;
@@ -170,14 +170,14 @@ async fn nodes_speak_over_tls_and_while_they_change_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_of_others_are_refused_between_nodes() {
+async fn peers_reject_foreign_certificates() {
     let (authority, foreign) = (Authority::new(now()), Authority::new(now()));
     let (authority, foreign) = (authority.expect("a CA"), foreign.expect("a CA"));
     let n2 = Node::start("n2", &authority, CERTIFIED).await;
     let n1 = Node::start("n1", &foreign, CERTIFIED).await;
     let why = n1.call(&n2.endpoint).await.expect_err("another CA");
     assert!(why.contains("UnknownIssuer"), "{why}");
-    // A node proves one name, and its new certificate has another.
+    // The node's new certificate is for a different node id.
     let n1 = Node::start("n1", &authority, CERTIFIED).await;
     fill(n2.directory.path(), &authority, &node("n3"), now());
     let tls = n2.tls.as_ref().expect("it is secured");
@@ -186,7 +186,7 @@ async fn certificates_of_others_are_refused_between_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn secret_is_exchanged_step_by_step() {
+async fn peers_stay_connected_during_secret_rotation() {
     let authority = Authority::new(now()).expect("a CA");
     let n2 = Node::start("n2", &authority, REQUIRED).await;
     for (ours, theirs, is_reached) in [
@@ -204,7 +204,8 @@ async fn secret_is_exchanged_step_by_step() {
     }
 }
 
-/// Accepts TLS from one node, and passes all on over TLS to another.
+/// Starts a man-in-the-middle proxy that terminates TLS and forwards to `to` over a new TLS
+/// connection.
 async fn relay(authority: &Authority, to: &Endpoint) -> Endpoint {
     let place = tempfile::tempdir().expect("a directory");
     fill(place.path(), authority, &node("n2"), now());
@@ -225,21 +226,21 @@ async fn relay(authority: &Authority, to: &Endpoint) -> Endpoint {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn relay_that_ends_tls_between_nodes_is_refused() {
+async fn peers_reject_a_tls_terminating_proxy() {
     let authority = Authority::new(now()).expect("a CA");
     let n1 = Node::start("n1", &authority, REQUIRED).await;
     let n2 = Node::start("n2", &authority, REQUIRED).await;
     let between = relay(&authority, &n2.endpoint).await;
-    let why = n1.call(&between).await.expect_err("somebody stands in between");
+    let why = n1.call(&between).await.expect_err("a proxy terminates TLS");
     assert!(why.contains("something between the two nodes ends TLS"), "{why}");
     let n1 = Node::start("n1", &authority, REQUIRED).await;
-    n1.call(&n2.endpoint).await.expect("the way itself is open");
+    n1.call(&n2.endpoint).await.expect("a direct connection works");
 }
 
-/// A certificate that a caller shows: its CA, its owner, and the time at which it was made.
+/// A client certificate: its CA, its subject, and its issue time.
 type Shown<'a> = (&'a Authority, &'a Subject, Timestamp);
 
-/// Speaks TLS with a node, and returns the first bytes of HTTP/2 that it answers.
+/// Connects to a node over TLS and returns the first HTTP/2 frame header of its response.
 async fn ask(
     node: &Node,
     authority: &Authority,
@@ -274,7 +275,7 @@ async fn ask(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_choose_versions_and_show_fitting_certificates() {
+async fn handshake_checks_tls_version_protocol_and_client_certificate() {
     let (authority, foreign) = (Authority::new(now()), Authority::new(now()));
     let (authority, foreign) = (authority.expect("a CA"), foreign.expect("a CA"));
     let n1 = Node::start("n1", &authority, REQUIRED).await;
@@ -302,14 +303,14 @@ async fn callers_choose_versions_and_show_fitting_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_get_in_when_callers_have_all_connections() {
+async fn peers_connect_when_clients_exhaust_the_connection_limit() {
     let authority = Authority::new(now()).expect("a CA");
     let n1 = Node::start("n1", &authority, REQUIRED).await;
     let n2 = Node::start("n2", &authority, REQUIRED).await;
     let _taken = n2.connections.acquire_many(100).await.expect("it is open");
     let versions = &[&version::TLS13];
-    ask(&n2, &authority, b"h2", versions, None).await.expect_err("there is no room");
-    n1.call(&n2.endpoint).await.expect("there is room for nodes");
+    ask(&n2, &authority, b"h2", versions, None).await.expect_err("the connection limit is reached");
+    n1.call(&n2.endpoint).await.expect("peers have reserved slots");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -328,7 +329,7 @@ async fn tls_1_1_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_do_not_reach_the_service_of_peers() {
+async fn clients_cannot_reach_the_peer_service() {
     let authority = Authority::new(now()).expect("a CA");
     let n1 = Node::start("n1", &authority, REQUIRED).await;
     let place = tempfile::tempdir().expect("a directory");

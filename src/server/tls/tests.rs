@@ -1,4 +1,4 @@
-//! Nodes and callers over real loopback sockets, with directories that each test makes.
+//! Tests certificate reloading and TLS detection over loopback sockets.
 
 use std::path::Path;
 
@@ -12,12 +12,12 @@ pub(super) fn now() -> Timestamp {
     SystemClock.now()
 }
 
-/// A time at which certificates were made that have ended.
+/// Returns an issue time for certificates that have already expired.
 pub(super) fn long_ago() -> Timestamp {
     Timestamp::from_millis(now().as_millis() - 900 * 24 * 60 * 60 * 1_000)
 }
 
-/// Writes a security directory whose certificate for `subject` was made at `time`.
+/// Writes a security directory whose certificate for `subject` was issued at `time`.
 pub(super) fn fill(directory: &Path, authority: &Authority, subject: &Subject, time: Timestamp) {
     let issued = authority.issue(subject, time).expect("a certificate");
     for (name, text) in [
@@ -48,7 +48,7 @@ pub(super) fn open(directory: &Path) -> Result<Arc<Tls>, String> {
 }
 
 #[test]
-fn new_files_are_used_and_bad_ones_kept_out() {
+fn reload_installs_valid_files_and_rejects_invalid_ones() {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path();
     let authority = Authority::new(now()).expect("a CA");
@@ -57,15 +57,15 @@ fn new_files_are_used_and_bad_ones_kept_out() {
     let served = || tls.security.current().facts().names.clone();
     let failed = || tls.gauges.reload_failed.get();
     let first = served();
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let hears = Arc::clone(&heard);
-    tls.security.listen(move |files| hears.lock().extend(files.secrets().to_vec()));
+    let secrets = Arc::new(Mutex::new(Vec::new()));
+    let collected = Arc::clone(&secrets);
+    tls.security.listen(move |files| collected.lock().extend(files.secrets().to_vec()));
     assert!(tls.look(now()), "nothing has changed");
 
-    // The key of another certificate: files that are being copied are such a pair for a moment.
+    // Write a mismatched key, as happens briefly while files are being copied.
     let other = authority.issue(&node("n2"), now()).expect("a certificate");
     std::fs::write(directory.join(KEY), &other.key).expect("written");
-    assert!(!tls.look(now()), "it looks again soon");
+    assert!(!tls.look(now()), "the reload is retried soon");
     assert_eq!((served(), failed()), (first.clone(), 0));
     assert!(tls.look(now()));
     assert_eq!((served(), failed()), (first, 1), "it was wrong twice");
@@ -77,23 +77,23 @@ fn new_files_are_used_and_bad_ones_kept_out() {
     let second = served();
     fill(directory, &authority, &node("n3"), long_ago());
     assert!(!tls.look(now()) && tls.look(now()));
-    assert_eq!((served(), failed()), (second.clone(), 1), "it has ended");
+    assert_eq!((served(), failed()), (second.clone(), 1), "the certificate has expired");
     std::fs::remove_file(directory.join(SECRET)).expect("it was there");
-    assert!(!tls.look(now()) && tls.look(now()), "another reason is checked anew");
+    assert!(!tls.look(now()) && tls.look(now()), "a different error is retried too");
     assert_eq!((served(), failed()), (second, 1));
     fill(directory, &authority, &node("n4"), now());
     assert!(tls.look(now()));
     assert_eq!(failed(), 0);
-    assert_eq!(heard.lock().len(), 3, "at once, and of each exchange");
+    assert_eq!(secrets.lock().len(), 3, "once at registration and once per reload");
 }
 
 #[test]
-fn node_starts_with_an_ended_certificate_and_not_without() {
+fn node_starts_with_an_expired_certificate_but_not_a_missing_one() {
     let place = tempfile::tempdir().expect("a directory");
     let directory = place.path();
     let authority = Authority::new(long_ago()).expect("a CA");
     fill(directory, &authority, &node("n1"), long_ago());
-    let tls = open(directory).expect("nodes do without, and callers decide");
+    let tls = open(directory).expect("a node starts with an expired certificate");
     let end = tls.gauges.ends.with_label_values(&[CERTIFICATE]).get();
     assert!(end > 0 && u64::try_from(end).expect("positive") < now().as_millis() / 1_000);
 
@@ -117,7 +117,7 @@ async fn pair() -> (TcpStream, TcpStream) {
 }
 
 #[tokio::test]
-async fn plain_caller_from_elsewhere_is_told_to_use_tls() {
+async fn remote_plaintext_client_gets_a_tls_required_error() {
     let place = tempfile::tempdir().expect("a directory");
     fill(place.path(), &Authority::new(now()).expect("a CA"), &node("n1"), now());
     let tls = open(place.path()).expect("it fits");

@@ -1,4 +1,4 @@
-//! Nodes that send their traces to a collector of the test.
+//! Tests trace export against an in-process collector.
 
 use std::net::{Ipv4Addr, TcpListener as StdListener};
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use crate::proto::v1::{GetRequest, GetRingRequest, PutRequest, put_request};
 use crate::server::Server;
 use crate::telemetry::traces::{SpanId, TraceContext, TraceId};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A collector that keeps what it gets.
+/// A collector that records everything it receives.
 #[derive(Default)]
 struct Collected {
     /// Spans, each with the node that has sent it.
@@ -54,7 +54,7 @@ impl TraceService for Collected {
     }
 }
 
-/// Returns a fact that is a text.
+/// Returns the value of a string attribute.
 fn text(facts: &[KeyValue], name: &str) -> String {
     let fact = facts.iter().find(|fact| fact.key == name);
     match fact.and_then(|fact| fact.value.clone()?.value) {
@@ -82,9 +82,9 @@ impl Collected {
         spans.iter().filter(|(_, span)| span.trace_id == trace.as_bytes()[..]).cloned().collect()
     }
 
-    /// Waits until spans of a trace are there.
+    /// Waits until spans of `trace` have arrived.
     async fn wait_for(&self, trace: TraceId) -> Vec<(String, Span)> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let spans = self.of_trace(trace);
             if !spans.is_empty() {
@@ -108,7 +108,7 @@ fn load(directory: &TempDir, settings: &[String]) -> config::LoadedConfig {
     loaded
 }
 
-/// Wraps `message` in a request with the headers of a caller that has begun a trace.
+/// Wraps `message` in a request with the headers of a client that has started a trace.
 fn of_trace<T>(message: T, trace: TraceId, span: SpanId, flags: &str) -> Request<T> {
     let mut request = Request::new(message);
     let parent = format!("00-{trace}-{span}-{flags}").parse().expect("ASCII");
@@ -126,7 +126,7 @@ fn get(key: &str) -> GetRequest {
     GetRequest { key: key.to_owned(), ..GetRequest::default() }
 }
 
-/// Starts three nodes that send traces to `collector`. Followers ask the leader for reads.
+/// Starts three nodes that send traces to `collector`. Followers forward reads to the leader.
 async fn three(collector: &str) -> Vec<(Server, TempDir)> {
     let bound: Vec<_> =
         (0..3).map(|_| StdListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port")).collect();
@@ -148,7 +148,7 @@ async fn three(collector: &str) -> Vec<(Server, TempDir)> {
             let loaded = load(&directory, &settings);
             let server = Server::start(&loaded, Arc::new(Metrics::new())).await;
             let mut server = server.expect("the node starts");
-            server.joined().await.expect("it meets the others");
+            server.joined().await.expect("it joins the cluster");
             (server, directory)
         }
     });
@@ -157,7 +157,7 @@ async fn three(collector: &str) -> Vec<(Server, TempDir)> {
 
 /// Returns the positions of the node that leads the only shard, and of another one.
 async fn leader_and_follower(nodes: &[(Server, TempDir)]) -> (usize, usize) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let mut client = client(&nodes[0].0).await;
         let ring = client.get_ring(GetRingRequest {}).await.expect("an answer").into_inner();
@@ -167,7 +167,7 @@ async fn leader_and_follower(nodes: &[(Server, TempDir)]) -> (usize, usize) {
             let leader = position.expect("a member");
             return (leader, (leader + 1) % nodes.len());
         }
-        assert!(Instant::now() < until, "nobody leads");
+        assert!(Instant::now() < until, "no leader was elected");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -180,7 +180,7 @@ async fn client(server: &Server) -> KvServiceClient<Channel> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn one_trace_goes_over_follower_and_leader() {
+async fn trace_spans_follower_and_leader() {
     let (collected, address) = Collected::start().await;
     let nodes = three(&address).await;
     let (leader, follower) = leader_and_follower(&nodes).await;
@@ -223,7 +223,7 @@ async fn one_trace_goes_over_follower_and_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn traces_go_on_after_the_collector_was_away() {
+async fn export_resumes_after_a_collector_outage() {
     let (collected, address) = Collected::start().await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let settings =
@@ -244,7 +244,7 @@ async fn traces_go_on_after_the_collector_was_away() {
     };
     collected.wait_for(work()).await;
     collected.is_away.store(true, Ordering::SeqCst);
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     let lost = work();
     while dropped() < 1.0 {
         assert!(Instant::now() < until, "the loss is not counted");
@@ -260,7 +260,7 @@ async fn traces_go_on_after_the_collector_was_away() {
 }
 
 #[tokio::test]
-async fn settings_that_no_request_can_carry_are_refused() {
+async fn invalid_trace_headers_are_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     for header in ["x y=1", "x=%00"] {
         let settings = [
