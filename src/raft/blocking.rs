@@ -1,15 +1,15 @@
-//! Runs work that may wait for the disk inside async code.
+//! Runs blocking disk I/O from async code.
 //!
-//! openraft calls storage from async tasks, and storage is synchronous. A read from disk takes the
-//! thread for as long as the disk takes. The other tasks of that worker must not wait, above all
-//! those that send heartbeats. tokio moves them to another thread ([`block_in_place`]), which costs
-//! some microseconds. So this is for work on the disk, not for work in memory.
+//! openraft calls storage from async tasks, but storage is synchronous, so a disk read blocks the
+//! worker thread. The worker's other tasks must keep running, especially those that send
+//! heartbeats. tokio moves them to another thread ([`block_in_place`]), which costs a few
+//! microseconds, so use this for disk I/O only and not for in-memory work.
 //!
-//! Simulations have a runtime with one thread. There the work is simply done, at the same point of
-//! every run with the same seed.
+//! Simulations use a single-threaded runtime. There the work runs inline, which keeps runs with the
+//! same seed deterministic.
 //!
-//! Callers: the log and the state machine. Syncs are not waited for in this way, but by callback
-//! (`log/`).
+//! Used by the log and the state machine. Syncs do not block this way: they complete through
+//! callbacks (`log/`).
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{JoinError, block_in_place, spawn_blocking};
 
-/// Time between two looks at a condition.
+/// Interval at which `wait_while` polls its condition.
 const POLL: Duration = Duration::from_millis(1);
 
-/// Does `work`, which may wait for the disk, without keeping other tasks from running.
+/// Runs `work`, which may block on the disk, without stalling other tasks.
 pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     if has_threads() { block_in_place(work) } else { work() }
 }
@@ -37,8 +37,9 @@ pub(crate) async fn offload<T: Send + 'static>(
     spawn_blocking(work).await
 }
 
-/// Waits while `condition` is true, at most for `limit`. Called by work that runs in [`blocking`].
-/// With a single thread it does not wait: nobody else could change anything.
+/// Blocks while `condition` is true, for at most `limit`. Called from work that runs in
+/// [`blocking`]. Returns immediately on a single-threaded runtime, because no other thread could
+/// change the condition.
 pub(crate) fn wait_while(condition: impl Fn() -> bool, limit: Duration) {
     let begun = Instant::now();
     while has_threads() && condition() && begun.elapsed() < limit {
@@ -68,8 +69,8 @@ mod tests {
         let runtime = runtime.worker_threads(1).build().expect("a runtime");
         let (send, receive) = std::sync::mpsc::sync_channel(1);
         let waits = runtime.spawn(async move {
-            // This runs on the one worker, once that is free again.
-            tokio::spawn(async move { send.send(3).expect("somebody waits") });
+            // This task can run only if `blocking` frees the single worker.
+            tokio::spawn(async move { send.send(3).expect("the receiver is waiting") });
             blocking(|| receive.recv().expect("it was sent"))
         });
         assert_eq!(runtime.block_on(waits).expect("no panic"), 3);

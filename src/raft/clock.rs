@@ -1,21 +1,21 @@
-//! The clock of a group, from which a leader stamps its entries.
+//! The replicated clock of a Raft group, which the leader uses to timestamp its entries.
 //!
-//! A node's wall clock may be wrong by any amount. A stamp far ahead would expire every key with a
-//! ttl, and forget every request id. A clock that was ahead would then stand still until real time
-//! has caught up. So the wall clock does not decide the time of a group:
+//! A node's wall clock may be wrong by any amount. A timestamp far in the future would expire every
+//! key with a TTL and every request id, and the group's clock would then stall until real time
+//! caught up. The group's time is therefore not taken directly from the wall clock:
 //!
-//! * The group's clock is the largest stamp that was applied. Each replica carries it on with its
-//!   monotonic clock from that moment. A leader stamps the result.
-//! * A leader whose wall clock is ahead goes faster by a [`PULL`]th until it has caught up. So the
-//!   lifetime of a key is wrong by no more than this part. Time in which no replica ran does not
-//!   count, as for etcd's leases.
-//! * A leader's own additions end with its term, unless they were applied. A leader that was cut
-//!   off changes nothing.
-//! * The clock never goes back. A wall clock that is behind changes nothing.
-//! * The first stamp of a group is that of the wall clock.
+//! * The group's clock is the largest applied timestamp. Each replica extrapolates it with its
+//!   monotonic clock, and the leader stamps entries with the result.
+//! * If the leader's wall clock is ahead, the leader slews the group's clock by 1/[`PULL`] until it
+//!   catches up, which bounds the relative error of a key's lifetime. Time during which no replica
+//!   was running does not count, as with etcd's leases.
+//! * A leader's adjustments are discarded at the end of its term unless they were applied, so a
+//!   partitioned leader has no effect.
+//! * The clock never goes backwards. A wall clock that is behind is ignored.
+//! * A group's first timestamp comes from the wall clock.
 //!
-//! Callers: the replica, as leader for each entry, and as follower now and then, so that it knows
-//! the clock.
+//! The leader reads the clock for each entry. Followers read it periodically so that they keep
+//! track of the applied timestamp.
 
 use std::time::Duration;
 
@@ -24,49 +24,50 @@ use parking_lot::Mutex;
 use crate::storage::StorageEngine;
 use crate::util::time::Timestamp;
 
-/// Age at which a shard's stored clock is written again while keys wait to expire. A restart
-/// forgets no more than this.
+/// How often a shard's clock is persisted while it has keys with a TTL. A restart loses at most
+/// this much time.
 const STORED_EVERY: Duration = Duration::from_mins(1);
 
-/// A wall clock that is ahead makes time go faster by one part in this many. That is enough for
-/// monotonic clocks that run at different rates.
+/// Slew rate: if the wall clock is ahead, the group's clock runs faster by 1/`PULL`. That is enough
+/// to compensate for drift between monotonic clocks.
 const PULL: u32 = 1_000;
 
-/// True if the clock of `engine` has to move to `now`. A key may have expired, or one will expire
-/// and the stored clock is old.
+/// Returns true if the clock of `engine` should be advanced to `now`, either because a key may have
+/// expired, or because a key has a TTL and the stored clock is stale.
 pub fn clock_is_due(engine: &dyn StorageEngine, now: Timestamp) -> bool {
     let age = now.saturating_since(engine.clock());
     engine.next_expiry().is_some_and(|at| at <= now || age >= STORED_EVERY)
 }
 
-/// See the [module](self).
+/// A replica's estimate of its group's time: the last applied timestamp, extrapolated with the
+/// monotonic clock.
 #[derive(Debug, Default)]
 pub(super) struct GroupClock(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The group's clock, and the moment since which it is known here.
+    /// The applied timestamp, and when this replica first observed it.
     group: Option<ObservedStamp>,
     own: Option<LastProposedStamp>,
 }
 
-/// The last stamp of this replica as leader.
+/// The last timestamp that this replica issued as leader.
 #[derive(Debug, Clone, Copy)]
 struct LastProposedStamp {
     term: u64,
     seen: ObservedStamp,
-    /// The amount by which the wall clock may still pull the time.
+    /// Accumulated slew toward the wall clock that has not been added to the time yet.
     pull: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct ObservedStamp {
     time: Timestamp,
-    /// The moment, by the steady clock.
+    /// When `time` was observed, on the monotonic clock.
     at: Duration,
 }
 
-/// The values on which a leader's time depends.
+/// The inputs that only a leader's clock uses.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderClockState {
     pub(super) term: u64,
@@ -74,7 +75,8 @@ pub(super) struct LeaderClockState {
 }
 
 impl GroupClock {
-    /// The time of the group whose clock is `applied`, when the machine's steady clock is at `at`.
+    /// Returns the group's time, given the last `applied` timestamp and the monotonic clock reading
+    /// `at`. `leads` is `Some` if this replica is the leader.
     pub(super) fn now(
         &self,
         at: Duration,
@@ -101,7 +103,7 @@ impl GroupClock {
         };
         let LastProposedStamp { seen, pull, .. } =
             state.own.filter(|own| own.term == term).unwrap_or(begun);
-        // The rest of a millisecond counts the next time.
+        // Fractions of a millisecond carry over to the next call.
         let passed = whole_millis(at.saturating_sub(seen.at));
         let time = seen.time.saturating_add(passed);
         let pull = (pull + passed / PULL).min(wall.saturating_since(time));
@@ -124,7 +126,7 @@ mod tests {
     const NOON: u64 = 1_000_000_000;
     const HOUR: u64 = 3_600_000;
 
-    /// A replica's clock, and the steady clock of its machine.
+    /// A replica's group clock and its machine's monotonic clock.
     #[derive(Default)]
     struct World {
         clock: GroupClock,
@@ -140,8 +142,8 @@ mod tests {
             self.clock.now(self.at, Timestamp::from_millis(applied), leads).as_millis()
         }
 
-        /// Asks every few microseconds for `millis`, with a wall clock that goes on from `wall`;
-        /// the last answer.
+        /// Reads the clock repeatedly for `millis`, with a wall clock that starts at `wall`.
+        /// Returns the last reading.
         fn ask(&mut self, applied: u64, wall: Option<u64>, millis: u64) -> u64 {
             let begun = self.at;
             let mut last = 0;
@@ -150,7 +152,7 @@ mod tests {
                 let passed =
                     u64::try_from(self.at.saturating_sub(begun).as_millis()).expect("a short time");
                 let now = self.now(applied, wall.map(|wall| leads(1, wall + passed)));
-                assert!(now >= last, "it goes back from {last} to {now}");
+                assert!(now >= last, "the clock went backwards from {last} to {now}");
                 last = now;
             }
             last
@@ -158,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn first_time_of_a_group_is_the_leaders() {
+    fn first_timestamp_comes_from_the_leaders_wall_clock() {
         let world = World::default();
         let beginning = Timestamp::BEGINNING.as_millis();
         assert_eq!(world.now(beginning, Some(leads(1, NOON))), NOON);
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_on_whatever_the_wall_clock_says() {
+    fn time_advances_regardless_of_the_wall_clock() {
         for wall in [None, Some(NOON), Some(NOON - HOUR)] {
             let mut world = World::default();
             world.now(NOON, None);
@@ -176,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_clock_that_is_ahead_pulls_but_does_not_jump() {
+    fn wall_clock_that_is_ahead_slews_time_without_a_jump() {
         let mut world = World::default();
         world.now(NOON, None);
         let now = world.ask(NOON, Some(NOON + HOUR), 10_000);
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn applied_time_is_never_in_the_future() {
+    fn time_is_never_behind_the_applied_timestamp() {
         let mut world = World::default();
         world.now(NOON, None);
         let now = world.ask(NOON + HOUR, Some(NOON), 10);
@@ -194,13 +196,13 @@ mod tests {
     }
 
     #[test]
-    fn leader_that_was_cut_off_brings_nothing_of_its_time_back() {
+    fn partitioned_leader_discards_its_clock_adjustments() {
         let mut world = World::default();
         let later = NOON + 20_000;
         world.now(NOON, Some(leads(1, NOON)));
         let ahead = world.ask(NOON, Some(NOON + HOUR), 20_000);
         assert!(ahead > NOON + 20_010);
-        // Meanwhile another replica led, with a correct clock.
+        // Meanwhile another replica with a correct clock was leader.
         assert_eq!(world.now(later, Some(leads(3, NOON + HOUR))), later);
         let ahead = world.ask(later, Some(NOON + HOUR), 20_000);
         assert!(ahead > NOON + 40_010);

@@ -1,16 +1,17 @@
-//! Holds back messages that only say what is committed, so that entries can carry that.
+//! Delays commit-only AppendEntries requests, so that the commit index can piggyback on new
+//! entries.
 //!
-//! openraft tells a follower at once what is committed. If there are no entries to carry it, it
-//! sends a request of its own. Under load entries soon follow, and half of all requests would say
-//! nothing else. Only reads on that follower wait for such requests, so they may wait for
-//! [`HOLD_MAX`].
+//! openraft notifies a follower of a new commit index immediately, with an empty request if it has
+//! no entries to send. Under load, entries follow soon afterwards, and half of all requests would
+//! carry only the commit index. Only follower reads depend on these requests, so they can be
+//! delayed by up to [`HOLD_MAX`].
 //!
-//! # Promise
+//! # Guarantees
 //!
-//! Every request with entries is sent at once and in order, and so is the first one of a stream. A
-//! request that only says what is committed is sent after [`HOLD_MAX`] at the latest, or when a
-//! read asks. It is dropped if a later one says more. openraft counts acknowledgements by log id
-//! and not by request, so a dropped request does no harm.
+//! Requests with entries, and the first request of a stream, are sent immediately and in order. A
+//! commit-only request is sent after at most [`HOLD_MAX`], or as soon as a read needs it, and is
+//! dropped if a later request supersedes it. Dropping is safe because openraft tracks
+//! acknowledgements by log id and not by request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,19 +22,19 @@ use tokio::time::{Instant, sleep_until};
 
 use super::types::{AppendRequest, LogId};
 
-/// Longest delay until a follower knows what is committed.
+/// Maximum delay of a commit-only request.
 pub(super) const HOLD_MAX: Duration = Duration::from_millis(5);
 
 struct DelayedCommits<S> {
-    /// Fused, because the stream is asked again after its end while something is held back.
+    /// Fused, because the stream is polled again after it ends while a request is being delayed.
     requests: stream::Fuse<S>,
-    /// The end of the log that was sent over this stream.
+    /// The last log id sent on this stream.
     sent: Option<LogId>,
     wanted: Arc<Notify>,
 }
 
-/// Returns `requests` to one replica without those that need not be sent. `wanted` wakes when a
-/// read waits for committed entries.
+/// Wraps the stream of `requests` to one follower, delaying and coalescing commit-only requests.
+/// `wanted` is notified when a read is waiting for the commit index.
 pub(super) fn hold_back<S>(
     requests: S,
     wanted: Arc<Notify>,
@@ -61,7 +62,7 @@ where
 }
 
 impl<S: Stream> DelayedCommits<S> {
-    /// True if `request` tells the receiver nothing but what is committed.
+    /// Returns true if the only new information in `request` is the commit index.
     fn says_only_commit(&self, request: &AppendRequest) -> bool {
         request.entries.is_empty() && self.sent.is_some() && request.prev_log_id == self.sent
     }
@@ -75,7 +76,7 @@ mod tests {
     use crate::raft::log::tests::entry;
     use crate::raft::types::Vote;
 
-    /// A channel for requests of the test, and the requests that are sent.
+    /// Returns the sender for input requests, the read notifier, and the stream of output requests.
     fn held() -> (mpsc::Sender<AppendRequest>, Arc<Notify>, impl Stream<Item = AppendRequest>) {
         let (sender, mut receiver) = mpsc::channel(16);
         let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
@@ -83,7 +84,8 @@ mod tests {
         (sender, Arc::clone(&wanted), hold_back(requests, wanted).boxed())
     }
 
-    /// A request with entry `index`, or one that only says what is committed.
+    /// Builds a request that carries entry `index` if `with` is true, and a commit-only request
+    /// otherwise.
     fn request(index: u64, with: bool, commit: u64) -> AppendRequest {
         let log_id = |index| entry(1, index, 0).log_id;
         AppendRequest {
@@ -102,9 +104,9 @@ mod tests {
     async fn entries_carry_the_last_commit() {
         let (sender, _, mut sent) = held();
         for request in [request(5, true, 3), request(5, false, 4), request(5, false, 5)] {
-            sender.send(request).await.expect("it is open");
+            sender.send(request).await.expect("the channel is open");
         }
-        sender.send(request(6, true, 5)).await.expect("it is open");
+        sender.send(request(6, true, 5)).await.expect("the channel is open");
         let first = sent.next().await.expect("the first");
         assert_eq!((first.entries.len(), commit(&first)), (1, 3));
         let second = sent.next().await.expect("the one with the entry");
@@ -114,45 +116,45 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn commit_without_entries_is_sent_in_time_or_on_request() {
         let (sender, wanted, mut sent) = held();
-        sender.send(request(5, true, 3)).await.expect("it is open");
+        sender.send(request(5, true, 3)).await.expect("the channel is open");
         sent.next().await.expect("the first");
         let begun = Instant::now();
-        sender.send(request(5, false, 5)).await.expect("it is open");
-        assert_eq!(commit(&sent.next().await.expect("it is told")), 5);
+        sender.send(request(5, false, 5)).await.expect("the channel is open");
+        assert_eq!(commit(&sent.next().await.expect("the commit index is sent")), 5);
         assert_eq!(begun.elapsed(), HOLD_MAX);
-        // A read asks for it, so it is sent at once.
-        sender.send(request(5, false, 6)).await.expect("it is open");
+        // A read is waiting for the commit index, so the request is sent immediately.
+        sender.send(request(5, false, 6)).await.expect("the channel is open");
         let asks = async {
             tokio::task::yield_now().await;
             wanted.notify_waiters();
         };
         let (told, ()) = tokio::join!(sent.next(), asks);
-        assert_eq!((commit(&told.expect("it is told")), begun.elapsed()), (6, HOLD_MAX));
+        assert_eq!((commit(&told.expect("the commit index is sent")), begun.elapsed()), (6, HOLD_MAX));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn steady_commits_do_not_delay_each_other() {
+    async fn frequent_commits_do_not_extend_the_delay() {
         let (sender, _, mut sent) = held();
-        sender.send(request(5, true, 3)).await.expect("it is open");
+        sender.send(request(5, true, 3)).await.expect("the channel is open");
         sent.next().await.expect("the first");
         let begun = Instant::now();
         let commits = async {
             for commit in 4..40 {
-                sender.send(request(5, false, commit)).await.expect("it is open");
+                sender.send(request(5, false, commit)).await.expect("the channel is open");
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
         let told = async {
-            sent.next().await.expect("it is told");
+            sent.next().await.expect("the commit index is sent");
             begun.elapsed()
         };
         tokio::select! {
             elapsed = told => assert_eq!(elapsed, HOLD_MAX),
-            () = commits => panic!("nothing was told"),
+            () = commits => panic!("the commit index was never sent"),
         }
     }
 
-    /// openraft's streams must not be asked again after their end.
+    /// openraft's streams must not be polled after they end.
     #[tokio::test(start_paused = true)]
     async fn ending_stream_sends_the_held_request() {
         let requests = [request(5, true, 3), request(5, false, 4)];
@@ -167,8 +169,8 @@ mod tests {
     async fn first_request_and_probe_are_sent_at_once() {
         let (sender, _, mut sent) = held();
         let begun = Instant::now();
-        sender.send(request(5, false, 3)).await.expect("it is open");
-        sender.send(request(2, false, 3)).await.expect("it is open");
+        sender.send(request(5, false, 3)).await.expect("the channel is open");
+        sender.send(request(2, false, 3)).await.expect("the channel is open");
         sent.next().await.expect("the first");
         let probe = sent.next().await.expect("the probe");
         assert_eq!(

@@ -1,28 +1,29 @@
-//! Commits the commands of replicas that are alone in their group.
+//! Group commit for standalone replicas, which are the only member of their Raft group.
 //!
-//! Such a replica needs no votes: what its log has durably is agreed on. So a round takes all
-//! commands that wait, appends one entry for each group, syncs the log once, applies the entries,
-//! and answers. While a round syncs, the next one gathers: the slower the disk, the larger the
-//! rounds.
+//! A standalone replica needs no quorum: an entry is committed once it is durable in the local log.
+//! Each round takes all queued commands, appends one entry per group, syncs the log once, applies
+//! the entries and responds. Commands for the next round accumulate during the sync, so a slower
+//! disk produces larger rounds.
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! * Commands of a group are applied in the order in which they were queued: a group belongs to one
+//! * A group's commands are applied in queue order, because each group is assigned to one
 //!   committer.
-//! * A read sees only what the log has durably, because entries are applied after the sync.
-//! * A command whose caller has left is not applied (`ticket`).
+//! * Reads see only durable data, because entries are applied after the sync.
+//! * A command whose client cancelled while it was queued is not applied (`ticket`).
 //! * Nothing is appended for a replica after the round that contains its [`Item::Stop`].
 //!
 //! # Failures
 //!
-//! | what fails | what happens |
+//! | failure | result |
 //! |---|---|
-//! | the disk has no room for commands that grow | they are refused with DISK_FULL; deletes go on |
-//! | the log cannot be written or synced | the outcome of the round is unknown; later commands are refused |
-//! | an engine has no room for what is committed | the round waits for room, as in every group |
-//! | the thread panics | the process ends: its groups would take commands that nobody applies |
+//! | the disk is nearly full | commands that add data are rejected with DISK_FULL; deletes are still accepted |
+//! | the log cannot be written or synced | the outcome of the round is unknown; later commands are rejected |
+//! | an engine has no space for committed entries | the round waits for free space, as in a replicated group |
+//! | the thread panics | the process aborts, because the thread's groups would accept commands that are never applied |
 //!
-//! Callers: `node/route/queue.rs` queues; `raft/replica/standalone.rs` appends and applies.
+//! `node/route/queue.rs` enqueues the commands, and `raft/replica/standalone.rs` appends and
+//! applies them.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -37,41 +38,42 @@ use tokio::time::Instant;
 use crate::raft::queued::QueuedCommands;
 use crate::raft::replica::{PendingEntry, StandaloneState, StandaloneWriter};
 
-/// Most committers of a node. More would sync more often for fewer commands each.
+/// Maximum number of committers per node. More committers would mean more syncs with fewer commands
+/// each.
 const COMMITTERS_MAX: usize = 4;
 
-/// Most bytes of commands in a round, so that the first caller does not wait long for the last. One
-/// command may be larger and goes alone.
+/// Maximum size of the commands in a round, which bounds the latency of the first command. A larger
+/// command gets a round of its own.
 const ROUND_BYTES_MAX: usize = 4 << 20;
 
-/// How often an engine without room is tried again.
+/// Retry interval while an engine is out of disk space.
 const ROOM_POLL: Duration = Duration::from_millis(500);
 
-/// The committers of a node. They start with the first group that needs one.
+/// A node's committers. They are started lazily, when the first group needs one.
 pub struct Committers {
     runs_on: CommitterRuntime,
     queues: OnceLock<Vec<Arc<Queue>>>,
-    /// Each round holds it for reading.
+    /// Each round holds a read lock, so taking the write lock pauses all committers.
     gate: Arc<RwLock<()>>,
 }
 
 /// Where committers run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitterRuntime {
-    /// On threads of their own, which may block.
+    /// On dedicated threads, which may block.
     Threads,
-    /// On the runtime of the caller, in simulations.
+    /// As tasks on the current runtime, for simulations.
     Tasks,
 }
 
 impl Committers {
-    /// Committers that will run there.
+    /// Creates committers that will run on `runs_on`.
     pub fn new(runs_on: CommitterRuntime) -> Self {
         Self { runs_on, queues: OnceLock::new(), gate: Arc::default() }
     }
 
-    /// The queue that takes the commands of `group`. A group always has the same one, so its order
-    /// is kept.
+    /// Returns the command queue for `group`. A group always maps to the same queue, which
+    /// preserves its command order.
     pub(super) fn queue(&self, group: u32) -> Arc<Queue> {
         let queues = self.queues.get_or_init(|| {
             let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
@@ -82,7 +84,7 @@ impl Committers {
         Arc::clone(&queues[group as usize % queues.len()])
     }
 
-    /// Waits until no round is under way. None begins until the result is dropped.
+    /// Waits for running rounds to finish, and blocks new rounds until the guard is dropped.
     pub(crate) async fn hold(&self) -> OwnedRwLockWriteGuard<()> {
         Arc::clone(&self.gate).write_owned().await
     }
@@ -103,7 +105,7 @@ impl Committers {
                     }
                 };
                 let named = thread::Builder::new().name(format!("commit-{number}"));
-                named.spawn(work).expect("the system has a thread for each committer");
+                named.spawn(work).expect("failed to spawn a committer thread");
             }
             CommitterRuntime::Tasks => {
                 tokio::spawn(async move {
@@ -121,8 +123,8 @@ impl Committers {
     }
 }
 
-/// The threads commit all queued commands and end. Nobody waits for them: the last owner may be a
-/// committer itself.
+/// Closes the queues. The threads commit all queued commands and then exit. They are not joined,
+/// because the last owner may itself be a committer thread.
 impl Drop for Committers {
     fn drop(&mut self) {
         for queue in self.queues.get().into_iter().flatten() {
@@ -131,15 +133,15 @@ impl Drop for Committers {
     }
 }
 
-/// Ends the process when its thread panics. A process that ends is restarted, and a crash loses
-/// nothing that was acknowledged.
+/// Aborts the process if its thread panics. This is safe because the process is restarted, and a
+/// crash loses no acknowledged write.
 struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
-            // The panic's own message went to standard error already.
-            eprintln!("kvstore: a thread that commits writes panicked; ending the process");
+            // The panic message has already been printed to standard error.
+            eprintln!("kvstore: a committer thread panicked; aborting the process");
             std::process::abort();
         }
     }
@@ -149,13 +151,14 @@ impl Drop for AbortOnPanic {
 pub(super) enum Item {
     /// Commands of a group.
     Commands(Arc<StandaloneWriter>, QueuedCommands),
-    /// Commands of a group that wait for a lock may go on.
+    /// Retries the group's commands that are waiting for a lock.
     Held(Arc<StandaloneWriter>),
     /// Stops a replica at the end of the round, and then notifies the sender.
     Stop(Arc<StandaloneState>, oneshot::Sender<()>),
 }
 
-/// Items that wait. Their bytes are bounded by the node's budget (`node/route/queue.rs`).
+/// A committer's work queue. Its size in bytes is bounded by the node's budget
+/// (`node/route/queue.rs`).
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: Mutex<QueueState>,
@@ -187,7 +190,8 @@ impl Queue {
         self.told.notify_one();
     }
 
-    /// Waits for items and takes a round of them; `None` when the queue is closed and empty.
+    /// Blocks until there are items, and returns one round of them. Returns `None` once the queue
+    /// is closed and empty.
     fn take(&self) -> Option<Vec<Item>> {
         let mut waiting = self.waiting.lock();
         while waiting.items.is_empty() {
@@ -199,7 +203,7 @@ impl Queue {
         Some(waiting.round())
     }
 
-    /// As [`Self::take`], without a thread that waits.
+    /// Async version of [`Self::take`].
     async fn taken(&self) -> Option<Vec<Item>> {
         loop {
             let told = self.told.notified();
@@ -233,7 +237,7 @@ impl QueueState {
     }
 }
 
-/// The commands of one group, in the log, until they are applied.
+/// One group's entry in a round, which has been appended but not yet applied.
 struct GroupEntry {
     replica: Arc<StandaloneWriter>,
     entry: PendingEntry,
@@ -243,7 +247,7 @@ struct GroupEntry {
 struct Round {
     parts: VecDeque<GroupEntry>,
     stops: Vec<(Arc<StandaloneState>, oneshot::Sender<()>)>,
-    /// The moment at which the log had all parts.
+    /// When all entries of the round became durable.
     durable: Instant,
 }
 
@@ -258,7 +262,7 @@ impl Round {
                     StandaloneState::reject_stopped(queued);
                 }
                 Item::Held(replica) if replica.is_stopped() => {}
-                // A caller that has left is dropped before its command is logged.
+                // Commands whose client has cancelled are dropped before they are logged.
                 Item::Commands(replica, queued) if queued.take() => {
                     commands.push((replica, Some(queued)));
                 }
@@ -267,7 +271,7 @@ impl Round {
                 Item::Stop(replica, done) => stops.push((replica, done)),
             }
         }
-        // Stable: within a group the order of the queue stays.
+        // The sort is stable, which preserves the queue order within each group.
         commands.sort_by_key(|(replica, _)| replica.group());
         let mut parts = VecDeque::new();
         let mut rest = commands.into_iter().peekable();
@@ -285,7 +289,7 @@ impl Round {
         round
     }
 
-    /// Syncs the log, which is the same for all groups: the last entry's position covers the rest.
+    /// Syncs the log. All groups share it, so syncing up to the last entry covers the whole round.
     fn sync(&mut self) {
         let Some(last) = self.parts.back() else { return };
         if let Err(error) = last.replica.sync(&last.entry) {
@@ -296,7 +300,8 @@ impl Round {
         self.durable = Instant::now();
     }
 
-    /// Applies what is durable and answers. Returns false if an engine has no room yet.
+    /// Applies the durable entries and responds to the clients. Returns false if an engine is out
+    /// of disk space, in which case the call must be retried.
     fn apply(&mut self) -> bool {
         while let Some(GroupEntry { replica, entry }) = self.parts.front_mut() {
             if !replica.apply(entry) {
@@ -309,7 +314,7 @@ impl Round {
             replica.stop();
             // Release the engine first, because the waiting task may reopen it.
             drop(replica);
-            // The group may have been dropped, and needs no answer then.
+            // The group may have been dropped, in which case there is no receiver.
             let _ = done.send(());
         }
         true

@@ -1,5 +1,5 @@
-//! Checks if the disk has room for a command before it is proposed. A committed command cannot be
-//! refused.
+//! Checks for free disk space before a command is proposed, because a command can no longer be
+//! rejected once it is committed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use crate::error::{Error, Reason, Result};
 use crate::telemetry::Episode;
 use crate::util::fs::FileSystem;
 
-/// Time with room after which the log says that writes are taken again.
+/// How long the disk must have had enough free space before the recovery is logged.
 const CALM: Duration = Duration::from_secs(10);
 
-/// Time for which an answer of the file system holds.
+/// How long the free space reported by the file system is cached.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-/// The free space on the disk of a node's data.
+/// Tracks the free space on the disk that holds a node's data.
 pub struct DiskSpace {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
@@ -28,16 +28,18 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Keeps `free_min` bytes free in `directory`, for the log, compaction and deletes.
+    /// Creates a check that reserves `free_min` bytes in `directory` for the log, compaction and
+    /// deletes.
     pub fn new(fs: Arc<dyn FileSystem>, directory: PathBuf, free_min: u64) -> Self {
         Self { fs, directory, free_min, looked: Mutex::new(None), full: Episode::new(CALM) }
     }
 
-    /// Fails if commands that grow may not be proposed.
+    /// Checks whether commands that add data may be proposed.
     ///
     /// # Errors
     ///
-    /// DISK_FULL. If the file system does not answer, the write will tell.
+    /// DISK_FULL if free space is below the minimum. If the free space cannot be determined, the
+    /// check passes and the write itself reports any error.
     pub(super) fn check(&self) -> Result<()> {
         let mut looked = self.looked.lock();
         let free = match *looked {
@@ -51,16 +53,16 @@ impl DiskSpace {
         if free >= self.free_min {
             if let Some(ended) = self.full.unmet() {
                 let seconds = ended.lasted.as_secs();
-                tracing::info!(refused = ended.times, seconds, "writes are taken again");
+                tracing::info!(refused = ended.times, seconds, "accepting writes again");
             }
             return Ok(());
         }
         let message = format!(
-            "{free} bytes are free on the disk of the shard's leader, {} have to stay free (kvstore.storage.disk-free-min); deletes are still taken",
+            "the shard leader's disk has {free} bytes free, below the minimum of {} (kvstore.storage.disk-free-min); deletes are still accepted",
             self.free_min
         );
         if self.full.met() {
-            tracing::error!("writes are refused: {message}");
+            tracing::error!("rejecting writes: {message}");
         }
         Err(Error::new(Reason::DiskFull, message))
     }

@@ -1,22 +1,23 @@
-//! How openraft's values look in the log and between nodes. Pure: values in, bytes out.
+//! Binary encoding of openraft's types, for the log and for messages between nodes. Performs no
+//! I/O.
 //!
-//! | value | bytes |
+//! | value | encoding |
 //! |---|---|
-//! | log id | term, replica of the leader, index (varints) |
-//! | maybe a log id | `0`, or `1` and the log id |
-//! | vote | term, replica (varints), committed (1) |
+//! | log id | term, leader's replica id, index (varints) |
+//! | optional log id | `0`, or `1` and the log id |
+//! | vote | term, replica id (varints), committed (1 byte) |
 //! | membership | number of configurations (varint), each: number of voters, then their replica ids (varints); number of nodes (varint), each: replica id (varint), name (slice) |
-//! | stored membership | maybe a log id, membership |
-//! | entry | log id, tag (1): `0` blank; `1` a proposal (slice); `2` membership |
-//! | append request | vote, previous log id (maybe), committed log id (maybe), number of entries (varint), the entries |
-//! | append reply | tag (1): `0` success; `1` success up to a log id (maybe); `2` conflict; `3` a higher vote (vote) |
-//! | vote request | vote, last log id (maybe), whether the leader asked for it (1) |
-//! | vote reply | vote, last log id (maybe), granted (1) |
-//! | transfer request | vote, replica id (varint), last log id (maybe) |
+//! | stored membership | optional log id, membership |
+//! | entry | log id, tag (1 byte): `0` blank; `1` proposal (slice); `2` membership |
+//! | append request | vote, optional previous log id, optional committed log id, number of entries (varint), the entries |
+//! | append reply | tag (1 byte): `0` success; `1` partial success (optional log id); `2` conflict; `3` higher vote (vote) |
+//! | vote request | vote, optional last log id, leadership transfer flag (1 byte) |
+//! | vote reply | vote, optional last log id, granted (1 byte) |
+//! | transfer request | vote, replica id (varint), optional last log id |
 //!
-//! A slice is its length as a varint, then the bytes. Tags are never used again for something else;
-//! what carries these values (a record, a message) carries the version. Every `read` returns `None`
-//! for bytes that are none, never panics and reserves no more than there is.
+//! A slice is a varint length followed by the bytes. Tags are never reused. The format version is
+//! stored in the enclosing record or message. Every `read` function returns `None` for malformed
+//! input, never panics, and never preallocates more than the input holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +60,7 @@ pub(super) fn put_maybe_log_id(buffer: &mut Vec<u8>, log_id: Option<&LogId>) {
     }
 }
 
-#[expect(clippy::option_option, reason = "malformed, none, and one are three things")]
+#[expect(clippy::option_option, reason = "malformed and absent are different results")]
 pub(super) fn read_maybe_log_id(cursor: &mut Cursor<'_>) -> Option<Option<LogId>> {
     Some(if read_bool(cursor)? { Some(read_log_id(cursor)?) } else { None })
 }
@@ -136,7 +137,7 @@ pub(super) fn put_entry(buffer: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-/// The bytes that [`put_entry`] adds, or a few more.
+/// Returns an upper bound on the number of bytes that [`put_entry`] writes.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     const HEADER_BYTES_MAX: usize = 41;
     HEADER_BYTES_MAX
@@ -149,7 +150,8 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
         }
 }
 
-/// Reads an entry from `cursor`, which reads from `whole`: a proposal shares its memory.
+/// Decodes an entry from `cursor`, which must point into `whole`. The proposal shares the memory of
+/// `whole` instead of copying it.
 pub(super) fn read_entry(whole: &Bytes, cursor: &mut Cursor<'_>) -> Option<Entry> {
     let log_id = read_log_id(cursor)?;
     let payload = match cursor.u8()? {
@@ -340,7 +342,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             let bytes = Bytes::from(bytes);
             let cursor = || Cursor::new(&bytes);
             let _ = read_append_request(&bytes, &mut cursor());

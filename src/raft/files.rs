@@ -1,11 +1,11 @@
-//! Removes directories of snapshots. They are flat, and worth nothing after a restart.
+//! Removes snapshot directories, which have no subdirectories and are useless after a restart.
 
 use std::io;
 use std::path::Path;
 
 use crate::util::fs::FileSystem;
 
-/// Removes `directory` with its files. It is no error if there is none.
+/// Removes `directory` and its files. Succeeds if the directory does not exist.
 pub(crate) fn remove_files(fs: &dyn FileSystem, directory: &Path) -> io::Result<()> {
     let names = match fs.list(directory) {
         Ok(names) => names,

@@ -1,19 +1,19 @@
-//! Commands that wait because a transaction over several shards has locked their keys.
+//! Wait queue for commands whose keys are locked by a cross-shard transaction, using wait-die.
 //!
-//! The state machine refuses commands that meet a lock, whoever proposed them. So what is right
-//! does not depend on this module. It keeps such commands out of the log until they can work, and
-//! keeps the writes of a key in the order of the calls. Without locks it costs two atomic loads.
+//! Correctness does not depend on this module, because the state machine rejects any command that
+//! hits a lock. The queue keeps such commands out of the log until they can succeed, and keeps the
+//! writes to a key in arrival order. When there are no locks, it costs two atomic loads.
 //!
 //! | command | waits |
 //! |---|---|
-//! | a write of this node's callers | until the lock has gone |
-//! | writes that another node has forwarded | as well, for a limited time. Then they go on, and that node sends again what meets the lock still |
-//! | a step of a transaction | if all that have a key, or wait for it, are younger, for a limited time. Otherwise its coordinator begins anew |
+//! | a write from a client of this node | until the lock is released |
+//! | writes forwarded by another node | until the lock is released or a timeout expires. They are then proposed, and the forwarding node resends those that still hit the lock |
+//! | a transaction step | up to a timeout, and only if every transaction that holds or waits for one of its keys is younger. Otherwise its coordinator retries the transaction |
 //!
-//! Transactions wait for younger ones only. So they never wait for each other in a circle, and the
-//! oldest one always goes on.
+//! Wait-die prevents deadlocks: a transaction waits only for younger ones, so there are no cycles
+//! and the oldest transaction always makes progress.
 //!
-//! Callers: the route to the leader (`node/route/writes`), and replicas that are alone.
+//! Used by the route to the leader (`node/route/writes`) and by standalone replicas.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,44 +28,45 @@ use crate::state_machine::locks::lock_of;
 use crate::storage::Reader;
 use crate::types::Key;
 
-/// See the [module](self).
+/// The commands of one shard that are waiting for transaction locks, in arrival order.
 pub(crate) struct LockWaitQueue {
     waiting: Mutex<Vec<QueuedCommands>>,
     count: AtomicUsize,
-    /// Longest wait of a command on which another node or a transaction depends.
+    /// Maximum wait for forwarded writes and transaction steps.
     wait_max: Duration,
 }
 
-/// The fate of a command that is to be proposed.
+/// What to do with a command that is about to be proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LockVerdict {
     Go,
     Wait,
-    /// Its coordinator hears that a key is locked.
+    /// Respond to the transaction's coordinator that a key is locked.
     Refuse,
 }
 
-/// The keys that commands in front are waiting for.
+/// The keys that commands earlier in the queue are waiting for.
 struct AwaitedKeys<'a> {
     wait_max: Duration,
-    /// Keys of writes.
+    /// Keys of waiting writes.
     written: HashSet<&'a Key>,
-    /// The age of the oldest transaction that waits for a key.
+    /// For each key, the age (start timestamp) of the oldest transaction that is waiting for it.
     ages: HashMap<&'a Key, u64>,
 }
 
 impl LockWaitQueue {
-    /// Nothing waits yet. Some commands will wait for `wait_max` at most.
+    /// Creates an empty queue. Forwarded writes and transaction steps wait for at most `wait_max`.
     pub(crate) const fn new(wait_max: Duration) -> Self {
         Self { waiting: Mutex::new(Vec::new()), count: AtomicUsize::new(0), wait_max }
     }
 
-    /// True if nothing waits.
+    /// Returns true if no command is waiting.
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// Returns the commands that can be proposed now, those that have waited included.
+    /// Returns the commands that can be proposed now, including previously queued ones. The
+    /// remaining commands are queued or rejected.
     pub(crate) fn pass(
         &self,
         state: &ReplicaState,
@@ -77,7 +78,8 @@ impl LockWaitQueue {
         let mut waiting = self.waiting.lock();
         let mut all: Vec<_> = waiting.drain(..).map(|queued| (true, queued)).collect();
         all.extend(commands.into_iter().map(|queued| (false, queued)));
-        // Some commands were in the log before, and were refused there.
+        // Restore arrival order, because some commands were proposed earlier and rejected by the
+        // state machine.
         all.sort_by_key(|(_, queued)| queued.since);
         let verdicts = state.with_engine(|engine| {
             let (wait_max, written, ages) = (self.wait_max, HashSet::new(), HashMap::new());
@@ -94,7 +96,7 @@ impl LockWaitQueue {
                     }
                     waiting.push(queued);
                 }
-                // Its caller may have left.
+                // The client may have cancelled while the command was waiting.
                 _ if has_waited && !queued.take() => {}
                 LockVerdict::Go => passed.push(queued),
                 LockVerdict::Refuse => queued.answer(&mut std::iter::once(Outcome::Locked), None),
@@ -104,7 +106,7 @@ impl LockWaitQueue {
         passed
     }
 
-    /// Returns all commands that wait. Their callers may leave.
+    /// Removes and returns all waiting commands. Their clients can still cancel them.
     pub(crate) fn give_up(&self) -> Vec<QueuedCommands> {
         let mut waiting = self.waiting.lock();
         self.count.store(0, Ordering::Release);
@@ -116,7 +118,8 @@ impl<'a> AwaitedKeys<'a> {
     fn judge(&mut self, engine: &dyn Reader, queued: &'a QueuedCommands) -> LockVerdict {
         let keys: Vec<&Key> =
             queued.commands().iter().flat_map(|command| command.change.keys()).collect();
-        // The state machine meets damage as well, and tells.
+        // Errors are ignored here, because the state machine will hit the same corruption and
+        // report it.
         let lock = |key: &&Key| lock_of(engine, key.as_bytes()).ok().flatten();
         let is_late = queued.since.elapsed() >= self.wait_max;
         let Some(age) = queued.age() else {

@@ -1,27 +1,54 @@
-//! Messages between replicas: requests and replies as bytes. Pure: values in, bytes out.
-//! `peers/transport.rs` carries them.
+//! Wire format of the requests and replies between replicas. `peers/transport.rs` sends them.
 //!
-//! # A request
+//! # Request
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1..17 | cluster |
+//! | 1..17 | cluster id |
 //! | varint | group; 0 for ask |
-//! | varint | replica that sends; 0: a node that forwards a caller's request (propose, move leader, ask) |
-//! | varint | replica that is meant; 0: whichever is on the node (the same) |
-//! | 1 | kind: `1` append, `2` vote, `3` pre-vote, `4` transfer of leadership, `5` propose, `6` read index, `7` snapshot: the header before its files, `8` move leader, `9` ask, `10` confirm, `11` read index with a vote, `12` together, `13` pulse |
-//! | rest | append, votes, transfer and the vote of a snapshot, of confirm and of read index: see `encoding.rs`; propose: a proposal whose stamp is no time (`command/encoding.rs`): `1` asks for the stages, which older programs do not tell; read index: nothing; move leader: the node (slice); ask: bytes of the layers above; together: their number (varint), each request (slice); pulse: their number (varint), for each sleeper group and replica (varints), a log id |
+//! | varint | sending replica; 0 if a node is forwarding a client request (propose, move leader, ask) |
+//! | varint | target replica; 0 for any replica of the group on that node (the same requests) |
+//! | 1 | kind |
+//! | rest | body |
 //!
-//! # A reply
+//! | kind | request | body |
+//! |---|---|---|
+//! | 1 to 4 | append, vote, pre-vote, leadership transfer | see `encoding.rs` |
+//! | 5 | propose | a proposal (`command/encoding.rs`) whose timestamp is used as a flag: `1` requests stage timings, which older releases do not return |
+//! | 6 | read index | empty |
+//! | 7 | snapshot (the header before its files) | vote |
+//! | 8 | move leader | node name (slice) |
+//! | 9 | ask | opaque payload of a higher layer |
+//! | 10 | confirm | vote |
+//! | 11 | read index with a vote | vote |
+//! | 12 | together (a batch) | count (varint), each request (slice) |
+//! | 13 | pulse (a coalesced heartbeat) | count (varint), for each quiesced follower: group and replica (varints), log id |
 //!
-//! | bytes | what |
+//! # Reply
+//!
+//! | bytes | field |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1 | kind: `0` refused, `1` append, `2` vote, `3` transferred, `4` applied, `5` read index, `6` installed, `7` told, `8` confirmed, `9` together, `10` applied with stages, `11` awake |
-//! | rest | refused: a [`Rejection`], its tag (1: `1` to `8`), and for `2` the leader's node (slice, empty: not known), for the others a text (slice). append and vote: see `encoding.rs`; transferred: done (1); applied: outcomes; applied with stages: the microseconds in each stage (4 varints), outcomes; read index: a log id, maybe; installed: a vote; told: bytes of the layers above; confirmed: yes (1); together: their number (varint), each reply (slice); awake: their number, each group (varints) |
+//! | 1 | kind |
+//! | rest | body |
 //!
-//! A message that does not name this cluster, group and replica is refused before openraft sees it.
+//! | kind | reply | body |
+//! |---|---|---|
+//! | 0 | refused | a [`Rejection`]: tag (1 byte, `1` to `8`), then for `2` the leader's node (slice, empty if unknown), otherwise a message (slice) |
+//! | 1, 2 | append, vote | see `encoding.rs` |
+//! | 3 | transferred | done (1 byte) |
+//! | 4 | applied | outcomes |
+//! | 5 | read index | optional log id |
+//! | 6 | installed | vote |
+//! | 7 | told (the reply to ask) | opaque payload of a higher layer |
+//! | 8 | confirmed | yes (1 byte) |
+//! | 9 | together | count (varint), each reply (slice) |
+//! | 10 | applied with stage timings | microseconds per stage (4 varints), outcomes |
+//! | 11 | awake | count, each group (varints) |
+//!
+//! A message that is addressed to a different cluster, group or replica is rejected before it
+//! reaches openraft.
 
 use std::time::Duration;
 
@@ -66,13 +93,13 @@ const TRANSFERRED: u8 = 3;
 const APPLIED: u8 = 4;
 const INDEX: u8 = 5;
 const INSTALLED: u8 = 6;
-const TOLD: u8 = 7;
+const ASK_REPLY: u8 = 7;
 const CONFIRMED: u8 = 8;
-const ALL_TOLD: u8 = 9;
+const BATCH_REPLY: u8 = 9;
 const APPLIED_WITH_STAGES: u8 = 10;
 const AWAKE: u8 = 11;
 
-/// The stamp of a forwarded proposal whose sender understands the stages of a write.
+/// The timestamp that a forwarded proposal carries to request the write's stage timings.
 pub(crate) const ASKS_FOR_STAGES: Timestamp = Timestamp::from_millis(1);
 
 /// The sender and the receiver of a message.
@@ -82,15 +109,15 @@ pub struct Envelope {
     pub cluster: Uuid,
     /// The group that both belong to.
     pub group: GroupId,
-    /// The replica that sends; 0 for a node that forwards a caller's request.
+    /// The sending replica, or 0 if a node is forwarding a client request.
     pub from: ReplicaId,
-    /// The replica that is meant; 0 for any replica of the group on that node.
+    /// The target replica, or 0 for any replica of the group on that node.
     pub to: ReplicaId,
 }
 
 impl Envelope {
-    /// The envelope of a caller's request that a node forwards. The node needs no replica of the
-    /// group, and need not know that of the other node.
+    /// Returns the envelope for a forwarded client request. The sender needs neither a replica of
+    /// the group nor the id of the target's replica.
     pub const fn of_caller(cluster: Uuid, group: GroupId) -> Self {
         Self { cluster, group, from: 0, to: 0 }
     }
@@ -99,98 +126,101 @@ impl Envelope {
 /// A request to a replica.
 #[derive(Debug, Clone)]
 pub enum Request {
-    /// Appends entries, or is a heartbeat.
+    /// AppendEntries, which also serves as the heartbeat.
     Append(AppendRequest),
-    /// Asks for a vote.
+    /// RequestVote.
     Vote(VoteRequest),
-    /// Asks if the replica would vote.
+    /// Asks whether the replica would grant its vote, without changing its term.
     PreVote(VoteRequest),
     /// Asks the replica to become leader.
     Transfer(TransferRequest),
-    /// As leader, commits and applies the commands of another node's callers. The leader sets the
-    /// stamp.
+    /// Asks the leader to commit and apply commands forwarded by another node. The leader assigns
+    /// the timestamp.
     Propose(Proposal),
-    /// As leader, confirms with a quorum that it leads, and tells which entry earlier reads have to
-    /// see. The sender may add the last vote of its log, which counts towards the quorum.
+    /// Asks the leader to confirm its leadership with a quorum and return the read index. The
+    /// sender may include its own current vote, which counts towards the quorum.
     ReadIndex(Option<Vote>),
-    /// Confirms that the replica has voted for no leader later than this one.
+    /// Asks the replica to confirm that it has not voted for a leader later than this one.
     Confirm(Vote),
-    /// Takes over the state in the files that follow, from the leader with this vote.
+    /// Installs the snapshot in the files that follow, sent by the leader with this vote.
     Snapshot(Vote),
-    /// As leader, hands leadership to the replica on that node, because an operator of another node
-    /// asks for it.
+    /// Asks the leader to transfer leadership to the replica on the named node. Forwarded on behalf
+    /// of an operator.
     MoveLeader(NodeName),
-    /// Asks several replicas of the node at a time: [`Self::Confirm`] or [`Self::ReadIndex`] for
-    /// each.
+    /// A batch of encoded [`Self::Confirm`] or [`Self::ReadIndex`] requests for several replicas on
+    /// the node.
     Together(Vec<Bytes>),
-    /// Asks the node and not a replica: a question of the layers above, about whatever it has.
+    /// An opaque request from a higher layer, addressed to the node and not to a replica.
     Ask(Bytes),
-    /// Lets these replicas of the node sleep, because their leaders are idle.
+    /// A coalesced heartbeat, which lets these followers quiesce because their leaders are idle.
     Pulse(Vec<QuiescedFollower>),
 }
 
-/// A follower that may sleep.
+/// A follower that may quiesce.
 #[derive(Debug, Clone, Copy)]
 pub struct QuiescedFollower {
-    /// Its group.
+    /// The follower's group.
     pub group: GroupId,
-    /// Its number.
+    /// The follower's replica id.
     pub replica: ReplicaId,
     /// The last entry of the leader's log.
     pub last: LogId,
 }
 
-/// The answer of a replica.
+/// A replica's reply to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// The request was not done, or the outcome is unknown: see the refusal.
+    /// The request was not executed, or its outcome is unknown, depending on the rejection.
     Refused(Rejection),
-    /// To [`Request::Append`].
+    /// Reply to [`Request::Append`].
     Append(AppendReply),
-    /// To [`Request::Vote`] and [`Request::PreVote`].
+    /// Reply to [`Request::Vote`] and [`Request::PreVote`].
     Vote(VoteReply),
-    /// To [`Request::Transfer`]: true if it will campaign; to [`Request::MoveLeader`]: done.
+    /// Reply to [`Request::Transfer`] (true if the replica will campaign) and to
+    /// [`Request::MoveLeader`] (true if leadership moved).
     Transferred(bool),
-    /// To [`Request::Propose`]: committed and applied. The stages come if the request asks for
-    /// them.
+    /// Reply to [`Request::Propose`]: the commands were committed and applied. Includes stage
+    /// timings if they were requested.
     Applied(Vec<Outcome>, Option<Stages>),
-    /// To [`Request::ReadIndex`]: reads may begin once this is applied.
+    /// Reply to [`Request::ReadIndex`]: reads may proceed once this entry is applied.
     ReadIndex(Option<LogId>),
-    /// To [`Request::Confirm`].
+    /// Reply to [`Request::Confirm`].
     Confirmed(bool),
-    /// To [`Request::Snapshot`]: the replica took it over or did not need it; the replica's vote.
+    /// Reply to [`Request::Snapshot`], with the replica's vote: the snapshot was installed or was
+    /// not needed.
     Installed(Vote),
-    /// To [`Request::Together`]: the reply to each, in order.
+    /// Reply to [`Request::Together`]: one encoded reply per request, in order.
     Together(Vec<Bytes>),
-    /// To [`Request::Ask`]: the answer.
+    /// Reply to [`Request::Ask`]: the opaque response.
     Told(Bytes),
-    /// To [`Request::Pulse`]: the groups whose replicas do not sleep.
+    /// Reply to [`Request::Pulse`]: the groups whose followers did not quiesce.
     Awake(Vec<GroupId>),
 }
 
-/// The reason why a request was not done.
+/// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rejection {
-    /// The request names another cluster or group, or a replica that is not on this node: certainly
-    /// not done.
+    /// The request is addressed to another cluster or group, or to a replica that is not on this
+    /// node. It was not executed.
     NotHere(String),
-    /// The replica does not lead: certainly not done. Names the leader's node if it is known.
+    /// The replica is not the leader, and the request was not executed. Includes the leader's node
+    /// if known.
     NotLeader(Option<NodeName>),
-    /// The leader has no quorum behind it now: certainly not done.
+    /// The leader currently has no quorum. The request was not executed.
     NoQuorum(String),
-    /// A limit of the node is reached: certainly not done.
+    /// The node has reached a limit. The request was not executed.
     Overloaded(String),
-    /// The disk of the leader is full: certainly not done.
+    /// The leader's disk is full. The request was not executed.
     DiskFull(String),
-    /// The request may have been done, or may be done later.
+    /// The request may have been executed, or may still be executed later.
     Unknown(String),
     /// The replica's group has failed on that node.
     Failed(String),
-    /// The state of the group does not allow it: certainly not done.
+    /// The group's state does not allow the request. It was not executed.
     Precondition(String),
 }
 
-/// The refusal that tells another node of an error which means "not applied".
+/// Converts an error that means "not applied" into the rejection to send to another node.
 pub(crate) fn refusal(error: &Error) -> Rejection {
     let why = error.message().to_owned();
     match error.reason() {
@@ -204,12 +234,13 @@ pub(crate) fn refusal(error: &Error) -> Rejection {
 }
 
 impl Request {
-    /// True if a node may send it to any replica of the group on another node.
+    /// Returns true for a forwarded client request, which any node may send without addressing a
+    /// specific replica.
     pub const fn is_of_caller(&self) -> bool {
         matches!(self, Self::Propose(_) | Self::MoveLeader(_) | Self::Ask(_))
     }
 
-    /// The bytes that travel.
+    /// Encodes the request for the wire.
     pub fn encode(&self, envelope: &Envelope) -> Bytes {
         let mut buffer = Vec::with_capacity(64);
         buffer.push(VERSION);
@@ -259,10 +290,10 @@ impl Request {
                 buffer.push(TOGETHER);
                 put_slices(&mut buffer, requests);
             }
-            Self::Pulse(sleepers) => {
+            Self::Pulse(followers) => {
                 buffer.push(PULSE);
-                put_varint(&mut buffer, sleepers.len() as u64);
-                for QuiescedFollower { group, replica, last } in sleepers {
+                put_varint(&mut buffer, followers.len() as u64);
+                for QuiescedFollower { group, replica, last } in followers {
                     put_varint(&mut buffer, group.0.into());
                     put_varint(&mut buffer, *replica);
                     put_log_id(&mut buffer, last);
@@ -276,7 +307,7 @@ impl Request {
         buffer.into()
     }
 
-    /// Reads a request; `None` for other bytes, or another version.
+    /// Decodes a request. Returns `None` if it is malformed or has an unsupported version.
     pub fn decode(bytes: &Bytes) -> Option<(Envelope, Self)> {
         let mut cursor = Cursor::new(bytes);
         if cursor.u8()? != VERSION {
@@ -301,7 +332,7 @@ impl Request {
             SNAPSHOT => Self::Snapshot(read_vote(&mut cursor)?),
             MOVE_LEADER => Self::MoveLeader(NodeName(read_text(&mut cursor)?.to_owned())),
             TOGETHER => Self::Together(read_slices(bytes, &mut cursor)?),
-            PULSE => Self::Pulse(read_list(&mut cursor, read_sleeper)?),
+            PULSE => Self::Pulse(read_list(&mut cursor, read_quiesced_follower)?),
             ASK => Self::Ask(bytes.slice_ref(cursor.bytes(cursor.rest().len())?)),
             _ => return None,
         };
@@ -310,7 +341,7 @@ impl Request {
 }
 
 impl Reply {
-    /// The bytes that travel.
+    /// Encodes the reply for the wire.
     pub fn encode(&self) -> Bytes {
         let mut buffer = Vec::with_capacity(32);
         buffer.push(VERSION);
@@ -348,7 +379,7 @@ impl Reply {
                 put_vote(&mut buffer, vote);
             }
             Self::Together(replies) => {
-                buffer.push(ALL_TOLD);
+                buffer.push(BATCH_REPLY);
                 put_slices(&mut buffer, replies);
             }
             Self::Awake(groups) => {
@@ -360,14 +391,14 @@ impl Reply {
             }
             Self::Told(answer) => {
                 buffer.reserve_exact(1 + answer.len());
-                buffer.push(TOLD);
+                buffer.push(ASK_REPLY);
                 buffer.extend_from_slice(answer);
             }
         }
         buffer.into()
     }
 
-    /// Reads a reply; `None` for other bytes, or another version.
+    /// Decodes a reply. Returns `None` if it is malformed or has an unsupported version.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let mut cursor = Cursor::new(bytes);
         if cursor.u8()? != VERSION {
@@ -386,9 +417,9 @@ impl Reply {
             INDEX => Self::ReadIndex(read_maybe_log_id(&mut cursor)?),
             CONFIRMED => Self::Confirmed(read_bool(&mut cursor)?),
             INSTALLED => Self::Installed(read_vote(&mut cursor)?),
-            ALL_TOLD => Self::Together(read_slices(bytes, &mut cursor)?),
+            BATCH_REPLY => Self::Together(read_slices(bytes, &mut cursor)?),
             AWAKE => Self::Awake(read_list(&mut cursor, read_group)?),
-            TOLD => Self::Told(bytes.slice_ref(cursor.bytes(cursor.rest().len())?)),
+            ASK_REPLY => Self::Told(bytes.slice_ref(cursor.bytes(cursor.rest().len())?)),
             _ => return None,
         };
         cursor.is_empty().then_some(reply)
@@ -424,7 +455,7 @@ fn read_list<T>(
     read: impl Fn(&mut Cursor<'_>) -> Option<T>,
 ) -> Option<Vec<T>> {
     let count = cursor.varint()?;
-    // Nothing is reserved: the count may be wrong.
+    // Do not preallocate, because the count is untrusted.
     (0..count).map(|_| read(cursor)).collect()
 }
 
@@ -432,7 +463,7 @@ fn read_group(cursor: &mut Cursor<'_>) -> Option<GroupId> {
     u32::try_from(cursor.varint()?).ok().map(GroupId)
 }
 
-fn read_sleeper(cursor: &mut Cursor<'_>) -> Option<QuiescedFollower> {
+fn read_quiesced_follower(cursor: &mut Cursor<'_>) -> Option<QuiescedFollower> {
     Some(QuiescedFollower {
         group: read_group(cursor)?,
         replica: cursor.varint()?,
@@ -490,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn request_reads_back_whole_but_never_in_part() {
+    fn requests_round_trip_and_truncated_ones_are_rejected() {
         let requests = [
             Request::Append(AppendRequest {
                 vote: vote(),
@@ -524,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn reply_reads_back_whole_but_never_in_part() {
+    fn replies_round_trip_and_truncation_is_detected() {
         let text = || "why".to_owned();
         let stages = Stages { log: Duration::from_micros(300), ..Stages::default() };
         let replies = [
@@ -558,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_and_answers_are_carried_unchanged() {
+    fn opaque_payloads_round_trip() {
         for said in ["", "anything"].map(Bytes::from) {
             let request = Request::Ask(said.clone()).encode(&ENVELOPE);
             let Some((_, Request::Ask(read))) = Request::decode(&request) else {
@@ -572,7 +603,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_decoded_or_refused(mut bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(mut bytes: Vec<u8>) {
             if let Some(first) = bytes.first_mut() {
                 *first = VERSION;
             }

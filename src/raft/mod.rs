@@ -1,12 +1,13 @@
-//! One replica of a group: log, replicate, commit, apply.
+//! One replica of a Raft group, which logs, replicates, commits and applies commands.
 //!
-//! openraft decides what is committed. This module gives it a log (`log/`, kept in `wal/`), a state
-//! machine (`state/`: the crate's `state_machine` on a storage engine) and a network (`network.rs`,
-//! over `peers/`). A replica that is alone in its group needs no openraft: its log decides
+//! openraft implements the consensus protocol. This module provides its log (`log/`, stored in the
+//! shared WAL), its state machine (`state/`, which runs the crate's `state_machine` on a storage
+//! engine) and its network (`network.rs`, on top of `peers/`). A standalone replica, which is the
+//! only member of its group, bypasses openraft and commits by syncing its own log
 //! (`replica/standalone.rs`).
 //!
-//! This module is the only seam between async code and blocking storage. The replicas of a node,
-//! and the way of a command to the one that leads, are in `node/`.
+//! This module is the only boundary between async code and blocking storage. `node/` manages a
+//! node's replicas and routes commands to the leader.
 
 pub(crate) mod blocking;
 mod clock;

@@ -1,10 +1,10 @@
-//! The network as openraft sees it: turns openraft's calls into messages to one replica, and
-//! replies back. Knows no sockets; the [`Transport`] does.
+//! Implements openraft's network traits by encoding its RPCs as messages for a [`Transport`], which
+//! owns the sockets.
 //!
-//! Appends are pipelined: up to [`WINDOW`] requests wait for their replies, which come back in
-//! order. If the first request of a stream is large, the replica is first asked if it has the
-//! entries before it. openraft may still search for the point where the logs differ, and most large
-//! requests would be sent in vain.
+//! AppendEntries is pipelined: up to [`WINDOW`] requests are in flight, and replies arrive in
+//! order. If the first request of a stream is large, an empty probe first checks that the follower
+//! has the preceding entry. openraft may still be searching for the point where the logs diverge,
+//! so most large requests would otherwise be wasted.
 
 use std::collections::BTreeMap;
 use std::future::{Future, ready};
@@ -46,36 +46,38 @@ use crate::peers::transport::{Failure, Lane, Transport};
 use crate::peers::{Progress, TransferStatus};
 use crate::util::fs::FileSystem;
 
-/// Most append requests to one replica that wait for their reply. The transport bounds their bytes.
+/// Maximum number of in-flight AppendEntries requests per follower. The transport bounds their
+/// total size.
 const WINDOW: usize = 16;
 
-/// Size of a first request from which on the replica is asked first.
+/// A stream's first request is preceded by a probe if it is at least this large.
 const ASK_FIRST_BYTES: usize = 64 << 10;
 
 type CallError = RPCError<TypeConfig>;
 type AppendResult = Result<StreamAppendResult<TypeConfig>, CallError>;
 
-/// Makes the clients for one replica.
+/// Creates the clients that one replica uses to reach its peers.
 #[derive(Clone)]
 pub(super) struct Network {
     pub(super) cluster: Uuid,
     pub(super) group: GroupId,
     pub(super) replica: ReplicaId,
     pub(super) transport: Arc<dyn Transport>,
-    /// Time for the answer to entries. openraft's own limit, that of a heartbeat, would stop
-    /// replication over slow networks.
+    /// Timeout for requests with entries. openraft's own timeout is that of a heartbeat, which
+    /// would stall replication on slow networks.
     pub(super) append_timeout: Duration,
-    /// True while this replica leads and no quorum answers: see `replica/heartbeat.rs`.
+    /// True while this replica is a leader without a quorum and suppresses AppendEntries: see
+    /// `replica/heartbeat.rs`.
     pub(super) silent: Arc<AtomicBool>,
-    /// Wakes when a read on another node waits for committed entries.
+    /// Notified when a read on another node is waiting for the commit index.
     pub(super) commit_wanted: Arc<Notify>,
-    /// The commits that other replicas were told of.
+    /// The highest commit index sent to any follower.
     pub(super) announced: Arc<AnnouncedCommit>,
     /// The requests that followers have acknowledged, for lease reads.
     pub(super) acknowledgements: Arc<Acknowledgements>,
-    /// Snapshots on their way.
+    /// In-flight snapshot transfers.
     pub(super) copies: Arc<SnapshotTransfers>,
-    /// The directory for checkpoints that are sent, and its file system.
+    /// The directory for outgoing checkpoints, on the file system `fs`.
     pub(super) outbox: PathBuf,
     pub(super) fs: Arc<dyn FileSystem>,
 }
@@ -112,7 +114,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// A replica on another node.
+/// A client for a replica on another node.
 pub(super) struct Peer {
     envelope: Envelope,
     node: NodeName,
@@ -129,7 +131,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Sends now; the future waits for the reply.
+    /// Sends the request immediately. The returned future waits for the reply.
     fn call(
         &self,
         lane: Lane,
@@ -149,7 +151,7 @@ impl Peer {
         drop_later_commit(&mut request);
         let (follower, leader, sent) = (self.envelope.to, request.vote.leader_id, Instant::now());
         let reply = if self.silent.load(Ordering::Acquire) {
-            let why = "this leader is silent until a quorum answers it".to_owned();
+            let why = "this leader has lost its quorum and has paused replication".to_owned();
             Box::pin(ready(Err(Failure::Unreachable(why))))
         } else {
             self.announced.note(request.leader_commit);
@@ -177,7 +179,7 @@ impl Peer {
         async move { reply.await.map(|reply| stream_result(reply, previous, last)) }
     }
 
-    /// The answers to `requests`, in their order.
+    /// Pipelines `requests` and returns their results in order.
     fn answers<'s>(
         &'s self,
         mut requests: BoxStream<'static, AppendRequest>,
@@ -187,7 +189,8 @@ impl Peer {
             let Some(first) = requests.next().await else { return stream::empty().boxed() };
             let bytes: usize = first.entries.iter().map(entry_bytes).sum();
             if bytes >= ASK_FIRST_BYTES {
-                // This commits nothing: the replica may have other entries behind.
+                // The probe has no commit index, because the follower may have conflicting entries
+                // after `prev_log_id`.
                 let (vote, prev_log_id) = (first.vote, first.prev_log_id);
                 let question =
                     AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
@@ -235,7 +238,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     {
         let timeout = match self.lane {
             Lane::Entries => self.append_timeout,
-            // openraft gives up a heartbeat by itself then.
+            // openraft abandons the heartbeat after this timeout anyway.
             Lane::Control | Lane::Callers => option.hard_ttl(),
         };
         let requests: BoxStream<'static, _> = match self.lane {
@@ -244,7 +247,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         };
         let replies = self
             .answers(requests, timeout)
-            // The first failure ends the stream. Later answers say nothing.
+            // The first failure ends the stream, because later replies are meaningless.
             .scan(false, |failed, reply| {
                 let next = (!*failed).then_some(reply);
                 *failed = !matches!(next, Some(Ok(Ok(_))));
@@ -304,7 +307,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 Err(error) => Err(failed(&error).into()),
             },
         };
-        // Files that stay are removed before the next checkpoint.
+        // If this fails, the files are removed before the next checkpoint.
         let _ = blocking(|| remove_files(&*self.fs, &directory));
         sent
     }
@@ -325,11 +328,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 }
 
-/// The last commit that other replicas were told of.
+/// The highest commit index that this leader has sent to any follower.
 ///
-/// A replica that has proposed an entry answers its caller once the entry is applied there. By then
-/// it may lead no more, and its leader may not have applied the entry. So reads of that leader wait
-/// for all that it has announced (`replica/quorum.rs`).
+/// A replica responds to its client once it has applied the entry that it proposed. By then it may
+/// have lost leadership, and the new leader may not have applied the entry yet. For
+/// linearizability, the new leader's reads therefore wait for every commit index that it has
+/// announced (`replica/quorum.rs`).
 #[derive(Debug, Default)]
 pub(super) struct AnnouncedCommit(Mutex<Option<LogId>>);
 
@@ -339,34 +343,34 @@ impl AnnouncedCommit {
         *last = committed.max(*last);
     }
 
-    /// The last commit that a message named.
+    /// Returns the highest commit index sent so far.
     pub(super) fn last(&self) -> Option<LogId> {
         *self.0.lock()
     }
 }
 
-/// Snapshots on their way to replicas.
+/// The in-flight snapshot transfers to followers.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotTransfers {
     running: Mutex<BTreeMap<ReplicaId, Arc<Progress>>>,
-    /// Counts those that arrived.
+    /// Counts completed transfers.
     arrived: Option<IntCounter>,
 }
 
 impl SnapshotTransfers {
-    /// None yet. `arrived` counts those that arrive.
+    /// Creates an empty set that counts completed transfers in `arrived`.
     pub(super) fn counted(arrived: IntCounter) -> Self {
         Self { arrived: Some(arrived), ..Self::default() }
     }
 
-    /// The progress of each.
+    /// Returns the progress of each transfer.
     pub(super) fn copied(&self) -> BTreeMap<ReplicaId, TransferStatus> {
         let copies = self.running.lock();
         copies.iter().filter_map(|(id, copy)| Some((*id, copy.copied()?))).collect()
     }
 }
 
-/// A snapshot on its way. Dropping it takes it out of the list.
+/// A guard for one in-flight snapshot transfer, which unregisters the transfer when dropped.
 struct SnapshotTransfer<'a> {
     copies: &'a SnapshotTransfers,
     to: ReplicaId,
@@ -391,12 +395,12 @@ impl Drop for SnapshotTransfer<'_> {
     }
 }
 
-/// Translates a reply for openraft. Every failure is "unreachable", after which openraft waits a
-/// little before it tries again.
+/// Decodes a reply for openraft. Failures are reported as "unreachable", which makes openraft back
+/// off before it retries.
 fn reply(reply: Result<Bytes, Failure>) -> Result<Reply, CallError> {
     let bytes = reply.map_err(|failure| unreachable(&failure))?;
     let reply = Reply::decode(&bytes).ok_or_else(|| {
-        NetworkError::from_string("a reply of no version that this program reads")
+        NetworkError::from_string("malformed reply or unsupported message version")
     })?;
     match reply {
         Reply::Refused(Rejection::NotHere(why) | Rejection::Failed(why)) => Err(unreachable(&why)),
@@ -422,7 +426,7 @@ fn unexpected(reply: &Reply) -> CallError {
     unreachable(&format!("unexpected reply {reply:?}"))
 }
 
-/// Translates a reply for a stream of appends.
+/// Converts an AppendEntries reply to the result type of a replication stream.
 fn stream_result(
     reply: AppendReply,
     previous: Option<LogId>,
@@ -433,7 +437,7 @@ fn stream_result(
         AppendReply::PartialSuccess(upto) => Ok(upto),
         AppendReply::Conflict => match previous {
             Some(previous) => Err(StreamAppendError::Conflict(previous)),
-            // Nothing conflicts with the beginning of the log. Send again from there.
+            // Nothing can conflict with the start of the log, so resend from there.
             None => Ok(None),
         },
         AppendReply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
@@ -446,7 +450,7 @@ mod tests {
     use crate::raft::log::tests::entry;
     use crate::util::fs::RealFileSystem;
 
-    /// Gives the same reply to all requests, and keeps them.
+    /// A mock transport that records all requests and gives each the same reply.
     struct Replies {
         with: AppendReply,
         sent: Mutex<Vec<AppendRequest>>,
@@ -477,7 +481,7 @@ mod tests {
         }
     }
 
-    /// The request with entry `index`, with this many bytes.
+    /// Builds a request that carries entry `index` with a payload of `bytes`.
     fn request(index: u64, bytes: usize) -> AppendRequest {
         AppendRequest {
             vote: Vote::new_committed(1, entry(1, index, 0).log_id.leader_id.node_id),
@@ -512,8 +516,8 @@ mod tests {
         (sent, answers)
     }
 
-    /// Sends `requests`. Returns the entry before and the number of entries of each request that
-    /// was sent, and the number of answers.
+    /// Streams `requests` to a peer. Returns the previous log index and entry count of each request
+    /// on the wire, and the number of responses.
     async fn sent(with: AppendReply, requests: Vec<AppendRequest>) -> (Vec<(u64, usize)>, usize) {
         let (sent, answers) = send(with, requests).await;
         let before = |request: &AppendRequest| request.prev_log_id.expect("there is one").index;

@@ -1,11 +1,11 @@
-//! Commands on their way into a log, with the callers that wait for them.
+//! Commands that are waiting to be appended to a log, together with the clients that wait for their
+//! outcomes.
 //!
-//! They come from callers of this node, one command each, or from another node, which forwards the
-//! commands of its callers. A node's commands take their bytes from one [`Budget`], which bounds
-//! their number.
+//! A queue item is either one command from a local client, or a batch of commands forwarded by
+//! another node. All queued commands on a node are charged to one [`Budget`], which bounds their
+//! total size and number.
 //!
-//! Callers: the queue of each shard (`node/route/queue.rs`) makes them; the replica that leads
-//! answers them.
+//! Each shard's queue (`node/route/queue.rs`) creates the items, and the leader responds to them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,19 +22,20 @@ use crate::telemetry::traces::{TraceContext, current};
 use crate::telemetry::{EntryTimings, StageTimings};
 use crate::ticket::Caller;
 
-/// Bytes that a command costs beside its keys and values. So at most 4096 gather in one entry.
+/// Fixed overhead charged per command in addition to its keys and values. It limits an entry to
+/// 4096 commands.
 pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 256;
 
-/// Pause before a caller comes back after the budget was spent.
+/// Retry delay suggested to clients when the budget is exhausted.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Tells why a shard takes no writes for a moment.
+/// Explains why a shard is temporarily rejecting writes.
 const CLOSED: &str = "the shard is being split or restored";
 
 /// Explains [`Outcome::RetryTooLarge`].
 const RETRY_TOO_LARGE: &str = "an earlier attempt with this request id applied the transaction, but its result cannot be returned because the documents of its gets have grown too large; do not send it with another id";
 
-/// The budget for the bytes of commands that all groups of a node hold.
+/// Limits the total size of in-flight commands across all groups of a node.
 #[derive(Debug, Clone)]
 pub struct Budget {
     bytes_max: usize,
@@ -47,14 +48,15 @@ impl Budget {
         Self { bytes_max, kibibytes: Arc::new(Semaphore::new(bytes_max / 1024)) }
     }
 
-    /// Takes `bytes`, rounded up to KiB. A command larger than the budget takes all of it.
+    /// Reserves `bytes`, rounded up to KiB. A command larger than the budget reserves the whole
+    /// budget.
     pub(crate) fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit> {
         let wanted = bytes.div_ceil(1024).min(self.bytes_max / 1024);
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
         Arc::clone(&self.kibibytes).try_acquire_many_owned(wanted).map_err(|_| {
             let got = self.bytes_max - self.kibibytes.available_permits() * 1024;
             let message = format!(
-                "{got} bytes of writes are on their way already; at most {} may be",
+                "{got} bytes of writes are already in flight; the limit is {}",
                 self.bytes_max
             );
             Error::overloaded(message, RETRY_AFTER)
@@ -66,34 +68,34 @@ impl Budget {
     }
 }
 
-/// Commands with their caller.
+/// One or more queued commands, with the client or node that is waiting for their outcomes.
 #[derive(Debug)]
 pub(crate) struct QueuedCommands {
     pub(crate) origin: Origin,
     pub(crate) since: Instant,
-    /// The call of this node's caller, if it is traced.
+    /// The trace context of the local client's request, if it is traced.
     pub(crate) traced: Option<Arc<TraceContext>>,
-    /// True if the command met a lock at the leader before. Nodes forward it apart from the others,
-    /// which it would hold up.
+    /// True if the command has already hit a lock at the leader. Such a command is forwarded
+    /// separately, so that it does not delay others.
     pub(crate) has_met_lock: bool,
     _bytes: OwnedSemaphorePermit,
 }
 
 #[derive(Debug)]
 pub(crate) enum Origin {
-    /// A caller of this node.
+    /// A client of this node.
     Caller {
         command: Command,
         caller: Caller,
         /// True if the command was sent before and may have been applied.
         maybe_applied: bool,
     },
-    /// Another node.
+    /// Another node, which forwarded its clients' commands.
     Node { commands: Vec<Command>, reply: oneshot::Sender<Reply> },
 }
 
 impl QueuedCommands {
-    /// Queues commands at this moment, with their part of the budget.
+    /// Creates a queue item that holds the budget reservation `bytes`. Its queue time starts now.
     pub(crate) fn new(origin: Origin, bytes: OwnedSemaphorePermit) -> Self {
         Self {
             origin,
@@ -112,12 +114,12 @@ impl QueuedCommands {
         }
     }
 
-    /// True if they only free space.
+    /// Returns true if all commands are deletes, which only free space.
     pub(crate) fn is_delete(&self) -> bool {
         self.commands().iter().all(Command::is_delete)
     }
 
-    /// Bytes that they take in a queue.
+    /// Returns the size of the commands, as charged to the budget.
     pub(crate) fn size_bytes(&self) -> usize {
         self.commands().iter().map(size_bytes).sum()
     }
@@ -127,8 +129,8 @@ impl QueuedCommands {
         matches!(self.origin, Origin::Node { .. })
     }
 
-    /// True if the command is a step of a transaction over several shards. Nodes forward it alone:
-    /// no other command waits for its answer.
+    /// Returns true if the command is a step of a cross-shard transaction. Steps are forwarded
+    /// individually, so that no other command waits for a step's response.
     pub(crate) fn is_step(&self) -> bool {
         matches!(self.commands(), [Command { change: Change::TxnStep(_), .. }])
     }
@@ -144,7 +146,8 @@ impl QueuedCommands {
             }
     }
 
-    /// The age of the transaction that wants to lock keys; `None` for all other commands.
+    /// Returns the wait-die age of the transaction if the command is a step that needs locks, and
+    /// `None` otherwise.
     pub(crate) fn age(&self) -> Option<u64> {
         let [Command { change: Change::TxnStep(step), .. }] = self.commands() else { return None };
         match &**step {
@@ -155,7 +158,7 @@ impl QueuedCommands {
         }
     }
 
-    /// True if nobody waits for an answer.
+    /// Returns true if the client or forwarding node has stopped waiting for the response.
     pub(crate) fn has_left(&self) -> bool {
         match &self.origin {
             Origin::Caller { caller, .. } => caller.has_left(),
@@ -163,15 +166,16 @@ impl QueuedCommands {
         }
     }
 
-    /// Lets the caller leave again, after the commands were taken and certainly not applied.
+    /// Undoes `take`, so that the client can cancel again. Only valid if the commands were
+    /// definitely not applied.
     pub(crate) fn put_back(&self) {
         if let Origin::Caller { caller, maybe_applied: false, .. } = &self.origin {
             caller.put_back();
         }
     }
 
-    /// Claims the commands, to propose them. Returns false if their caller has left: then they must
-    /// not be applied.
+    /// Claims the commands in order to propose them. Returns false if the client has cancelled, in
+    /// which case they must not be applied.
     pub(crate) fn take(&self) -> bool {
         match &self.origin {
             Origin::Caller { caller, maybe_applied, .. } => *maybe_applied || caller.take(),
@@ -179,18 +183,18 @@ impl QueuedCommands {
         }
     }
 
-    /// Answers with the outcome of each command, the next of `outcomes`. `passage` is that of the
-    /// commands' entry, if it is known.
+    /// Responds to the client or forwarding node, consuming one of `outcomes` per command.
+    /// `entry_timings` belongs to the commands' log entry, if known.
     pub(crate) fn answer(
         self,
         outcomes: &mut impl Iterator<Item = Outcome>,
-        passage: Option<&EntryTimings>,
+        entry_timings: Option<&EntryTimings>,
     ) {
-        let stages = passage.map(|passage| passage.stages_since(self.since));
+        let stages = entry_timings.map(|entry_timings| entry_timings.stages_since(self.since));
         match self.origin {
             Origin::Caller { caller, maybe_applied, .. } => {
                 let answer = match outcomes.next() {
-                    None => Err(unknown("the outcomes do not fit")),
+                    None => Err(unknown("fewer outcomes than commands were returned")),
                     Some(Outcome::Closed) if maybe_applied => Err(unknown(CLOSED)),
                     Some(Outcome::Closed) => Err(Error::new(Reason::NoLeader, CLOSED)),
                     Some(Outcome::TooLarge) if maybe_applied => {
@@ -206,14 +210,14 @@ impl QueuedCommands {
             }
             Origin::Node { commands, reply } => {
                 let outcomes = outcomes.take(commands.len()).collect();
-                // The other node may have gone.
+                // The forwarding node may have stopped waiting.
                 let _ = reply.send(Reply::Applied(outcomes, stages));
             }
         }
     }
 
-    /// Answers with an error that means "not applied", unless an earlier attempt may have applied
-    /// the command.
+    /// Rejects the commands with an error that means "not applied". If an earlier attempt may have
+    /// applied the command, the outcome is reported as unknown instead.
     pub(crate) fn refuse(self, error: Error) {
         match self.origin {
             Origin::Caller { caller, maybe_applied, .. } => {
@@ -225,7 +229,7 @@ impl QueuedCommands {
         }
     }
 
-    /// Answers that the outcome is unknown.
+    /// Responds that the outcome is unknown.
     pub(crate) fn lose(self, why: &str) {
         match self.origin {
             Origin::Caller { caller, .. } => caller.answer(Err(unknown(why))),
@@ -236,18 +240,18 @@ impl QueuedCommands {
     }
 }
 
-/// Counts the time that the commands of an entry have spent in each stage.
+/// Records the time that an entry's commands spent in each stage of the write path.
 pub(crate) fn count_stages(
     timings: &StageTimings,
     commands: &[QueuedCommands],
-    passage: &EntryTimings,
+    entry_timings: &EntryTimings,
 ) {
     let queued = commands.iter().map(|queued| (queued.since, queued.commands().len() as u64));
-    timings.count(passage, queued);
+    timings.count(entry_timings, queued);
 }
 
-/// Returns the commands that the disk has room for, and refuses the others. Deletes always go on,
-/// because they free space.
+/// Returns the commands that may be proposed, and rejects the others if the disk is full. Deletes
+/// are always accepted, because they free space.
 pub(crate) fn with_room(room: &DiskSpace, commands: Vec<QueuedCommands>) -> Vec<QueuedCommands> {
     let Err(full) = room.check() else { return commands };
     let (deletes, rest): (Vec<_>, Vec<_>) =

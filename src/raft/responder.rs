@@ -1,6 +1,8 @@
-//! Tells the leader what became of an entry that it gave to openraft, and when.
+//! A custom openraft responder that returns a proposed entry's result together with its commit and
+//! apply times.
 //!
-//! openraft's own responder would need a second channel, and a task that wakes for it.
+//! openraft's own responder would need a second channel for the commit notification, and a task
+//! that wakes for it.
 
 use openraft::OptionalSend;
 use openraft::raft::responder;
@@ -9,26 +11,26 @@ use tokio::time::Instant;
 
 use super::types::{LogId, TypeConfig};
 
-/// The end of an entry.
+/// The result of a proposed entry, with its timings.
 pub(crate) struct EntryResult<T> {
     pub(crate) result: T,
-    /// The entry's index with the moment of its commit; `None` if there was none.
+    /// The entry's index and commit time, or `None` if it was not committed.
     pub(crate) committed: Option<(u64, Instant)>,
-    /// The moment at which the state machine had applied it.
+    /// When the state machine finished applying the entry.
     pub(crate) ended: Instant,
 }
 
-/// See the [module](self).
+/// Records an entry's commit time, and sends it to the proposer along with the result.
 pub struct Responder<T> {
-    told: oneshot::Sender<EntryResult<T>>,
+    sender: oneshot::Sender<EntryResult<T>>,
     committed: Option<(u64, Instant)>,
 }
 
 impl<T> Responder<T> {
-    /// Creates a responder, and the end that waits for it.
+    /// Creates a responder and the receiver for its result.
     pub(crate) fn new() -> (Self, oneshot::Receiver<EntryResult<T>>) {
-        let (told, tells) = oneshot::channel();
-        (Self { told, committed: None }, tells)
+        let (sender, receiver) = oneshot::channel();
+        (Self { sender, committed: None }, receiver)
     }
 }
 
@@ -38,8 +40,8 @@ impl<T: OptionalSend + 'static> responder::Responder<TypeConfig, T> for Responde
     }
 
     fn on_complete(self, result: T) {
-        let Self { told, committed } = self;
+        let Self { sender, committed } = self;
         // The leader may have stopped waiting.
-        let _ = told.send(EntryResult { result, committed, ended: Instant::now() });
+        let _ = sender.send(EntryResult { result, committed, ended: Instant::now() });
     }
 }

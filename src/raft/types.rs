@@ -1,8 +1,8 @@
-//! openraft's types as this project uses them: one configuration, and short names for generic
-//! types.
+//! The openraft type configuration, short aliases for its generic types, and the async runtime
+//! adapter.
 //!
-//! Values only. `encoding.rs` has their bytes; openraft's own serde forms are not stable and not
-//! used.
+//! `encoding.rs` defines how these types are serialized. openraft's serde formats are not used,
+//! because they are not stable.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -32,12 +32,12 @@ use super::responder::Responder;
 use crate::command::{Outcome, Proposal};
 use crate::types::ShardId;
 
-/// A Raft group. Groups of shards have the shard's number.
+/// The id of a Raft group. A shard's group has the shard's number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u32);
 
 impl GroupId {
-    /// The group that holds what the cluster has agreed on (`cluster/state.rs`).
+    /// The meta group, which stores the cluster state (`cluster/state`).
     pub const META: Self = Self(u32::MAX);
 }
 
@@ -50,11 +50,12 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// The number of a replica in its group: openraft's node id. A group never uses a number twice, not
-/// even after the replica is gone.
+/// A replica's id within its group, which openraft calls the node id. A group never reuses an id,
+/// even after the replica is removed.
 pub type ReplicaId = u64;
 
-/// The node of a replica. The log has no addresses, because they could not be corrected there.
+/// The name of a replica's node. The log stores names and not addresses, because an address in the
+/// log could not be corrected.
 pub use crate::cluster::NodeName;
 
 /// The outcomes of a proposal's commands, in their order.
@@ -65,7 +66,7 @@ pub struct Outcomes(pub Vec<Outcome>);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
-/// openraft's macro for this cannot name a responder.
+/// Implemented by hand, because openraft's macro cannot set a custom responder.
 impl RaftTypeConfig for TypeConfig {
     type D = Proposal;
     type R = Outcomes;
@@ -104,41 +105,41 @@ pub type Membership = openraft::Membership<ReplicaId, NodeName>;
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 /// The entries that a snapshot covers.
 pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
-/// A snapshot: its description, and a handle on it.
+/// A snapshot's metadata and a handle to its data.
 pub type Snapshot<D> = alias::SnapshotOf<TypeConfig, D>;
 /// Entries from a leader, or a heartbeat.
 pub type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
-/// The answer to an [`AppendRequest`].
+/// The response to an [`AppendRequest`].
 pub type AppendReply = openraft::raft::AppendEntriesResponse<TypeConfig>;
 /// A candidate's request for a vote.
 pub type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
-/// The answer to a [`VoteRequest`].
+/// The response to a [`VoteRequest`].
 pub type VoteReply = openraft::raft::VoteResponse<TypeConfig>;
-/// A leader's request to another replica to take over.
+/// A request to transfer leadership to another replica.
 pub type TransferRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 
 /// The tokio runtime, with three differences.
 ///
-/// * **Panics end the process**: a group whose task has panicked would take calls for ever and
-///   answer none, and openraft's metrics would still show it as healthy. A process that ends is
-///   restarted, and a crash loses nothing that was acknowledged.
-/// * **Randomness**: [`seeded`] makes its work draw random numbers from a seed. With a paused clock
-///   on one thread, a whole cluster runs the same way every time. Tests also have another watch
-///   channel, because tokio's wakes its receivers in a random order.
-/// * **Deadlines are joined**: a sleep until an instant ends up to [`JOIN_MAX`] later, together
-///   with others. The only long sleep of openraft is the tick of a group, 67 ms by default, which
-///   begins at a random moment. A node with many groups would wake for each of them, and that is
-///   most of the work of an idle node.
+/// * **Panics abort the process.** A group whose task has panicked would accept requests and never
+///   respond, while openraft's metrics still showed it as healthy. Aborting is safe because the
+///   process is restarted, and a crash loses no acknowledged write.
+/// * **Randomness can be seeded** with [`seeded`]. With a paused clock on a single thread, a whole
+///   cluster then runs deterministically. Tests also use a different watch channel, because tokio's
+///   wakes its receivers in random order.
+/// * **Timers are coalesced.** A `sleep_until` may be delayed by up to [`JOIN_MAX`] so that it
+///   fires together with others. openraft's only long sleep is each group's tick, 67 ms by default,
+///   which has a random phase. Without coalescing, waking for each group's tick would be most of an
+///   idle node's work.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
-/// Longest delay of a deadline. An election begins later by this much. A longer delay would cost
-/// heartbeats, a shorter one would join few deadlines.
+/// Maximum delay added by timer coalescing, which also delays elections by this much. A longer
+/// delay would cause missed heartbeats, and a shorter one would coalesce few timers.
 const JOIN_MAX: Duration = Duration::from_millis(16);
 
-/// The first instant not before `deadline` at which other sleeps end, too. It is a multiple of
-/// [`JOIN_MAX`] after `origin`, or of a half, a quarter and so on of it. So no sleep takes twice as
-/// long as it should.
+/// Rounds `deadline` up to an instant that other timers share: a multiple of [`JOIN_MAX`] after
+/// `origin`. Short sleeps use a half, a quarter and so on of that step, so that no sleep doubles in
+/// length.
 fn joined(deadline: TokioInstant, now: TokioInstant, origin: TokioInstant) -> TokioInstant {
     let ahead = JOIN_MAX.min(deadline - now).as_millis();
     let Some(step) = ahead.checked_ilog2().map(|log| 1_000_000_u128 << log) else {
@@ -148,8 +149,8 @@ fn joined(deadline: TokioInstant, now: TokioInstant, origin: TokioInstant) -> To
     deadline + Duration::from_nanos_u128(since.next_multiple_of(step) - since)
 }
 
-/// Sleeps until the next whole multiple of `interval` since [`origin`]. All who do so wake
-/// together, and their messages to one node travel together.
+/// Sleeps until the next multiple of `interval` since [`origin`]. All callers wake together, so
+/// their messages to the same node are batched.
 pub async fn next_heartbeat(interval: Duration) {
     let origin = origin();
     let (since, step) = ((TokioInstant::now() - origin).as_nanos(), interval.as_nanos().max(1));
@@ -157,7 +158,7 @@ pub async fn next_heartbeat(interval: Duration) {
     TokioRuntime::sleep_until(origin + Duration::from_nanos_u128(next)).await;
 }
 
-/// The instant from which deadlines are counted, the same for all groups of a process.
+/// Returns the reference instant for timer coalescing, which all groups of a process share.
 fn origin() -> TokioInstant {
     static ORIGIN: LazyLock<TokioInstant> = LazyLock::new(TokioInstant::now);
     SEEDED.with_borrow_mut(|seeded| match seeded {
@@ -168,7 +169,7 @@ fn origin() -> TokioInstant {
 
 struct Seeded {
     random: StdRng,
-    /// The first instant that was asked for; see [`origin`].
+    /// The simulation's [`origin`], set on first use.
     origin: Option<TokioInstant>,
 }
 
@@ -176,7 +177,7 @@ thread_local! {
     static SEEDED: RefCell<Option<Seeded>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`. The random numbers that openraft draws on this thread follow from `seed`.
+/// Runs `work` with openraft's random numbers on this thread derived from `seed`.
 pub fn seeded<T>(seed: u64, work: impl FnOnce() -> T) -> T {
     struct Unseed;
     impl Drop for Unseed {
@@ -195,7 +196,8 @@ pub(super) fn is_seeded() -> bool {
     SEEDED.with_borrow(Option::is_some)
 }
 
-/// Random numbers of the running thread: from the seed, or from the operating system.
+/// The current thread's random number generator: seeded in simulations, and from the operating
+/// system otherwise.
 #[derive(Debug)]
 pub struct Random(());
 
@@ -216,7 +218,7 @@ impl TryRng for Random {
     }
 }
 
-/// A unique name: 128 random bits.
+/// Returns a unique id of 128 random bits, in hexadecimal.
 pub fn random_id() -> String {
     with_random(|random| format!("{:016x}{:016x}", random.next_u64(), random.next_u64()))
 }
@@ -228,27 +230,28 @@ fn with_random<T>(draw: impl FnOnce(&mut dyn RngCore) -> T) -> T {
     })
 }
 
-/// Runs `task` and ends the process if it panics. A simulation only loses the task, and reports the
-/// panic with its seed.
+/// Runs `task` and aborts the process if it panics. In a simulation the panic is propagated
+/// instead, so that it is reported with its seed.
 async fn ending_on_panic<T>(task: BoxFuture<'static, T>) -> T {
     match AssertUnwindSafe(task).catch_unwind().await {
         Ok(output) => output,
         Err(panic) if SEEDED.with_borrow(Option::is_some) => resume_unwind(panic),
         Err(_) => {
-            // The panic's own message went to standard error already.
-            eprintln!("kvstore: a task of Raft panicked; ending the process");
+            // The panic message has already been printed to standard error.
+            eprintln!("kvstore: a Raft task panicked; aborting the process");
             std::process::abort();
         }
     }
 }
 
-/// Spawns a task whose panic ends the process, as one of openraft's does.
+/// Spawns a task whose panic aborts the process, like openraft's tasks.
 pub(crate) fn spawn<T>(task: T) -> tokio::task::JoinHandle<T::Output>
 where
     T: Future + Send + 'static,
     T::Output: Send + 'static,
 {
-    // Boxed, all tasks share one copy of tokio's code, and none takes its memory twice.
+    // Boxing lets all tasks share one instantiation of tokio's code, and avoids storing the future
+    // twice.
     let task = task.boxed();
     #[cfg(test)]
     let task = super::process::inherit(task);
@@ -318,7 +321,7 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// Checks that openraft's generic names and ours mean the same; never called.
+/// Compile-time check that openraft's associated types match the aliases here. Never called.
 const _: fn() = || {
     fn is<C: RaftTypeConfig<NodeId = ReplicaId, Node = NodeName>>() {}
     is::<TypeConfig>();
@@ -331,13 +334,14 @@ mod tests {
 
     use super::*;
 
-    /// Makes this program the child of [`panic_in_a_task_ends_the_process`].
+    /// Environment variable that makes the test binary act as the child of
+    /// [`panic_in_a_task_ends_the_process`].
     const PANICS: &str = "KVSTORE_TEST_PANICS";
 
     const MILLISECOND: Duration = Duration::from_millis(1);
 
     #[test]
-    fn deadline_is_joined_a_little_later_and_never_earlier() {
+    fn coalesced_deadline_is_slightly_later_and_never_earlier() {
         let origin = TokioInstant::now();
         for begun in 0..200 {
             for ahead in 0..200 {
@@ -355,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_of_many_groups_share_few_moments() {
+    fn ticks_of_many_groups_are_coalesced() {
         let (origin, period) = (TokioInstant::now(), MILLISECOND * 67);
         let mut moments = BTreeSet::new();
         for begun in (0..64).map(|group| Duration::from_micros(group * 1_047)) {
@@ -369,7 +373,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn heartbeats_of_all_groups_share_their_moments() {
+    async fn heartbeats_of_all_groups_are_aligned() {
         let interval = MILLISECOND * 150;
         let beats = (0..64).map(|group| async move {
             tokio::time::sleep(MILLISECOND * group).await;
@@ -388,7 +392,7 @@ mod tests {
         if std::env::var_os(PANICS).is_some() {
             let task = async { Runtime::spawn(async { panic!("on purpose") }).await };
             let ended: Result<(), _> = Runtime::new(1).block_on(task);
-            println!("the process goes on: {ended:?}");
+            println!("the process survived: {ended:?}");
             return;
         }
         let program = std::env::current_exe().expect("this program");
@@ -398,6 +402,6 @@ mod tests {
         let ended = child.output().expect("it runs");
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.code().is_none(), "it is not aborted: {ended:?}");
-        assert!(said.contains("on purpose") && said.contains("a task of Raft panicked"), "{said}");
+        assert!(said.contains("on purpose") && said.contains("a Raft task panicked"), "{said}");
     }
 }

@@ -1,11 +1,11 @@
-//! The log of a stopped node, for operators. It is only read, from beginning to end.
+//! Read-only, sequential access to the Raft log of a stopped node, for offline tools.
 //!
-//! It is read twice. The first pass checks every record and finds the entries of the log, because a
-//! later record may have cut off an earlier one. The second pass hands out the entries that are
-//! asked for. Memory holds one record, and the position of each record with entries, as in a node
-//! that runs.
+//! The log is read in two passes. The first pass verifies every record and indexes the entries,
+//! because a later record may truncate earlier entries. The second pass returns the requested
+//! entries. Memory holds one record at a time, plus the position of each entries record, as in a
+//! running node.
 //!
-//! Callers: `raft/state/closed.rs`, and the command line.
+//! Used by `raft/state/closed.rs` and the command line.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,7 +25,7 @@ use crate::storage::{self, Error};
 use crate::util::fs::{DirLock, FileSystem, Operation};
 use crate::wal::{self, Owner, RecordRef, TornTail, Wal};
 
-/// See the [module](self).
+/// The verified and indexed Raft log of a stopped node, opened read-only.
 pub struct ClosedLog {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
@@ -34,11 +34,11 @@ pub struct ClosedLog {
     _lock: Option<DirLock>,
 }
 
-/// One group, according to the log.
+/// One group's state, as replayed from the log.
 pub(in crate::raft) struct ClosedGroup {
     /// The generation of the group's engine.
     pub(in crate::raft) generation: u64,
-    /// The end of the entries that the replica knew to be committed.
+    /// One past the last index that the replica knew to be committed.
     committed_end: u64,
     index: Index,
     memberships: Memberships,
@@ -48,11 +48,11 @@ pub(in crate::raft) struct ClosedGroup {
 type Memberships = Vec<(u64, Membership)>;
 
 impl ClosedLog {
-    /// Locks the log in `directory` against a node that would open it, and checks every record.
+    /// Locks the log in `directory` so that no node can open it, and verifies every record.
     ///
     /// # Errors
     ///
-    /// [`Error::Locked`] while a process has the log open; [`Error::Corruption`] with file and
+    /// [`Error::Locked`] if a process has the log open; [`Error::Corruption`] with the file and
     /// offset.
     pub fn open(fs: Arc<dyn FileSystem>, directory: PathBuf) -> storage::Result<Self> {
         let lock = fs.lock_to_read(&directory).map_err(|error| match error.kind() {
@@ -86,7 +86,7 @@ impl ClosedLog {
         &self.directory
     }
 
-    /// The rest that a crash has left behind the last record.
+    /// Returns the torn write that a crash left after the last record, if any.
     pub const fn torn(&self) -> Option<&TornTail> {
         self.torn.as_ref()
     }
@@ -95,12 +95,11 @@ impl ClosedLog {
         &self.groups
     }
 
-    /// Passes the entries `wanted` of each group to `visit`, record by record, in the order of the
-    /// log.
+    /// Passes the `wanted` entries of each group to `visit`, one record at a time, in log order.
     ///
     /// # Errors
     ///
-    /// Those of `visit`, which end the reading; damage, as in [`Self::open`].
+    /// The first error from `visit`, which stops the scan; corruption, as in [`Self::open`].
     pub(in crate::raft) fn read(
         &self,
         wanted: &BTreeMap<GroupId, Range<u64>>,
@@ -122,7 +121,7 @@ impl ClosedLog {
             let Some((_, range)) = here else { return Ok(()) };
             let entries = decode_entries(&Bytes::copy_from_slice(record.body));
             let mut entries = entries.map_err(|what| {
-                let detail = format!("the record is no {what}");
+                let detail = format!("malformed {what} record");
                 damage(&self.directory, record.position, *id, &detail)
             })?;
             entries.retain(|entry| range.contains(&entry.log_id.index));
@@ -148,21 +147,21 @@ fn note_memberships(memberships: &mut Memberships, record: &Record) {
 }
 
 impl ClosedGroup {
-    /// The indexes of the entries that the log has.
+    /// Returns the index range of the entries in the log.
     pub(in crate::raft) const fn entries(&self) -> Range<u64> {
         self.index.range()
     }
 
-    /// The id of the last entry that the log has.
+    /// Returns the id of the last entry in the log.
     pub(in crate::raft) fn last_log_id(&self) -> Option<LogId> {
         self.index.last_log_id()
     }
 
-    /// The end of the entries that the group is certain to have committed. The replica has applied
-    /// those before `applied_end`, and the group had `members` then.
+    /// Returns one past the last index that is known to be committed. The replica has applied the
+    /// entries before `applied_end`, and `members` is the membership at that point.
     ///
-    /// A replica that is the only voter commits its whole log. Any other replica knows only what
-    /// the leader told it, which may be less than the group has committed.
+    /// A sole voter has committed its entire log. Any other replica knows only the commit index
+    /// that it received from the leader, which may lag behind the group's.
     pub(in crate::raft) fn certain_end(
         &self,
         replica: Option<ReplicaId>,
@@ -205,7 +204,7 @@ mod tests {
         Membership::new(voters, nodes).expect("every voter has a node")
     }
 
-    /// A log of ten entries, of which the replica 1 knows `committed` to be committed.
+    /// Builds a log of ten entries, in which replica 1 has the commit index `committed`.
     fn group(committed: Option<u64>, changes: &[(u64, Membership)]) -> ClosedGroup {
         let entries = (0..10).map(|index| match changes.iter().find(|(at, _)| *at == index) {
             None => entry(1, index, 5),
@@ -219,36 +218,36 @@ mod tests {
             note_memberships(&mut memberships, &record);
             replay.take(position, record, 1).expect("follows");
         }
-        let index = replay.finish().expect("whole");
+        let index = replay.finish().expect("complete");
         let committed_end = committed.map_or(0, |last| last + 1);
         ClosedGroup { generation: 0, committed_end, index, memberships }
     }
 
     #[test]
-    fn only_voter_has_committed_all_that_it_has() {
+    fn sole_voter_has_committed_its_entire_log() {
         let alone = members(&[&[1]]);
         assert_eq!(group(None, &[]).certain_end(Some(1), 4, &alone), 10);
         assert_eq!(group(None, &[]).certain_end(None, 4, &alone), 10);
-        // The engine also lacks the entry that founds the group.
+        // The engine has not even applied the group's bootstrap entry.
         let founded = group(None, &[(0, alone.clone())]);
         assert_eq!(founded.certain_end(Some(1), 0, &Membership::default()), 10);
-        assert_eq!(group(Some(6), &[]).certain_end(Some(2), 4, &alone), 7, "another one decides");
+        assert_eq!(group(Some(6), &[]).certain_end(Some(2), 4, &alone), 7, "not the sole voter");
     }
 
     #[test]
-    fn member_of_a_larger_group_has_committed_what_it_was_told() {
+    fn member_of_a_larger_group_uses_the_stored_commit_index() {
         let three = members(&[&[1, 2, 3]]);
         assert_eq!(group(Some(6), &[]).certain_end(Some(1), 4, &three), 7);
         assert_eq!(group(None, &[]).certain_end(Some(1), 4, &three), 0);
-        assert_eq!(group(Some(60), &[]).certain_end(Some(1), 4, &three), 10, "no more than it has");
+        assert_eq!(group(Some(60), &[]).certain_end(Some(1), 4, &three), 10, "capped at the log end");
     }
 
     #[test]
-    fn entries_from_before_others_came_are_committed() {
+    fn entries_written_as_sole_voter_are_committed() {
         let (alone, both) = (members(&[&[1]]), members(&[&[1], &[1, 2]]));
         let grown = group(Some(2), &[(7, both.clone())]);
         assert_eq!(grown.certain_end(Some(1), 4, &alone), 7);
-        // The change is applied already, so the engine's members count.
+        // The membership change is already applied, so the engine's membership is used.
         assert_eq!(grown.certain_end(Some(1), 8, &both), 2 + 1);
         let shrunk = group(Some(2), &[(5, both.clone()), (7, alone)]);
         assert_eq!(shrunk.certain_end(Some(1), 4, &both), 10);

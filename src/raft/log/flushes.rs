@@ -1,22 +1,22 @@
-//! Remembers when the newest entries of a group were on disk, for the stages of writes.
+//! Records when a group's most recent entries became durable, for the write latency breakdown.
 
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Appends that are remembered. A leader asks for one of the last few.
+/// Number of appends to remember. The leader only looks up recent ones.
 const KEPT_MAX: usize = 16;
 
-/// Appends that are on disk, in their order: the index of the last entry, and the moment.
+/// Recent durable appends in log order, each as its last index and the time it became durable.
 #[derive(Debug, Default)]
 pub(super) struct Flushes(Mutex<VecDeque<(u64, Instant)>>);
 
 impl Flushes {
-    /// Notes that the entries up to `last` are on disk now.
+    /// Records that the entries up to `last` are now durable.
     pub(super) fn note(&self, last: u64) {
         let mut flushes = self.0.lock();
-        // Another leader has replaced the entries from here on.
+        // Drop appends whose entries a new leader has overwritten.
         while flushes.back().is_some_and(|(known, _)| *known >= last) {
             flushes.pop_back();
         }
@@ -26,7 +26,7 @@ impl Flushes {
         flushes.push_back((last, Instant::now()));
     }
 
-    /// The moment from which entry `index` was on disk, or a later one if that is forgotten.
+    /// Returns when entry `index` became durable, or a later time if its append has been evicted.
     pub(super) fn moment_of(&self, index: u64) -> Option<Instant> {
         self.0.lock().iter().find(|(last, _)| *last >= index).map(|(_, at)| *at)
     }
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_entry_is_on_disk_since_the_first_append_beyond_it() {
+    async fn entry_is_durable_from_the_first_flush_that_covers_it() {
         let (flushes, start) = (Flushes::default(), Instant::now());
         let after = |index| flushes.moment_of(index).map(|at| (at - start).as_secs());
         assert_eq!(after(0), None);
@@ -50,7 +50,7 @@ mod tests {
         assert_eq!([0, 3, 4, 9, 10].map(after), [Some(1), Some(1), Some(2), Some(3), None]);
         tokio::time::advance(Duration::from_secs(1)).await;
         flushes.note(4);
-        assert_eq!([3, 4, 5].map(after), [Some(1), Some(4), None], "the others were cut off");
+        assert_eq!([3, 4, 5].map(after), [Some(1), Some(4), None], "the rest is truncated");
         (10..40).for_each(|last| flushes.note(last));
         assert_eq!(flushes.0.lock().len(), KEPT_MAX);
     }

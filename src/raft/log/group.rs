@@ -1,9 +1,9 @@
-//! The log of one group: its writes, and the facts that are known without reading it.
+//! One group's Raft log: the write path, and the metadata that is kept in memory.
 //!
-//! Every write is a record, appended to the wal under the group's lock. So the records and the
-//! state in memory have one order. Under the lock only [`Wal::append`](crate::wal::Wal::append) may
-//! wait for the disk (head of the [module](super)). A caller that needs a record on stable storage
-//! waits for it after the lock, by callback.
+//! Every write is a record that is appended to the WAL under the group's lock, so the records and
+//! the in-memory state change in the same order. Only [`Wal::append`](crate::wal::Wal::append) may
+//! block on the disk while the lock is held (the [parent module](super) explains when). A caller
+//! that needs a record to be durable waits for a callback after releasing the lock.
 
 use std::io;
 use std::ops::Range;
@@ -24,7 +24,7 @@ use super::{Shared, durable_level, io_error};
 use crate::raft::types::{Entry, GroupId, LogId, Vote};
 use crate::wal::{self, Kind, Level, Owner, Position};
 
-/// The log of one group. Clones are handles to the same one.
+/// A handle to one group's Raft log. Clones share the same log.
 #[derive(Debug, Clone)]
 pub struct GroupLog {
     pub(super) shared: Arc<Shared>,
@@ -35,27 +35,27 @@ pub struct GroupLog {
 pub(super) struct Group {
     pub(super) id: GroupId,
     pub(super) state: Mutex<GroupState>,
-    /// Bytes of the tail, to be read without the lock.
+    /// Size of the tail cache in bytes, readable without the lock.
     pub(super) cached_bytes: AtomicUsize,
     pub(super) flushes: Flushes,
 }
 
-/// The known state of a group. Guarded by [`Group::state`].
+/// A group's in-memory log state. Guarded by [`Group::state`].
 #[derive(Debug, Default)]
 pub(super) struct GroupState {
     pub(super) hard: HardState,
     pub(super) index: Index,
     pub(super) tail: Tail,
-    /// The newest state record. Set as soon as `hard` is not the default.
+    /// Position of the latest state record. Always set if `hard` differs from the default.
     pub(super) state_at: Option<Position>,
-    /// The newest record.
+    /// Position of the latest record.
     pub(super) last: Option<Position>,
-    /// True if the group was removed from the log. Nothing more is written.
+    /// True if the group was removed from the log. Further writes are rejected.
     pub(super) forgotten: bool,
 }
 
 impl GroupState {
-    /// The first position that is needed.
+    /// Returns the position of the oldest record that the group still needs.
     pub(super) fn needed(&self) -> Option<Position> {
         self.index.oldest().into_iter().chain(self.state_at).min()
     }
@@ -82,7 +82,7 @@ impl Group {
 }
 
 impl Shared {
-    /// Appends a record of `group`, whose lock is held.
+    /// Appends a record for `group`. The caller holds the group's lock.
     fn append(
         &self,
         group: &Group,
@@ -98,7 +98,8 @@ impl Shared {
         Ok(position)
     }
 
-    /// Appends a state record of a log with the entries `indexes`. It replaces the one before.
+    /// Appends a state record with the entry range `indexes`. It supersedes the previous state
+    /// record.
     fn append_state(
         &self,
         group: &Group,
@@ -113,8 +114,9 @@ impl Shared {
         Ok(position)
     }
 
-    /// Releases the records that the group does not need, once the state record at `position` is on
-    /// stable storage. An earlier release could lose both in a crash.
+    /// Releases the group's records before `needed`, once the state record at `position` is
+    /// durable. If they were released earlier, a crash could lose both the old records and the new
+    /// state record.
     fn release_after(
         self: &Arc<Self>,
         group: &Group,
@@ -144,8 +146,8 @@ impl Shared {
         }
     }
 
-    /// Writes the state of groups without entries again, so that they hold only the newest segment.
-    /// After a failure the next purge tries again.
+    /// Rewrites the state record of each group without entries, so that idle groups do not pin old
+    /// segments. After a failure, the next purge retries.
     fn renew_idle(self: &Arc<Self>) {
         let groups: Vec<_> = self.groups.read().values().cloned().collect();
         for group in groups {
@@ -175,35 +177,34 @@ impl GroupLog {
         self.group.state.lock()
     }
 
-    /// True if the group has never voted, has no entry and has purged none.
+    /// Returns true if the group has never voted, has no entries and has never purged any.
     pub fn is_pristine(&self) -> bool {
         self.state().is_pristine()
     }
 
-    /// Returns once every entry up to `index` is on stable storage here. The state machine waits
-    /// for it before it applies, so that a flush of an engine is never ahead of the log.
+    /// Waits until all entries up to `index` are durable on this node. The state machine calls this
+    /// before applying, so that an engine's flushed state is never ahead of the log.
     ///
     /// # Errors
     ///
-    /// When the entries will never be durable, or entry `index` does not exist yet.
+    /// If the entries cannot be made durable, or entry `index` does not exist yet.
     pub async fn durable(&self, index: u64) -> io::Result<()> {
         let position = {
             let state = self.state();
             if index < state.index.first() {
-                // The entry was purged, so an engine or a snapshot had it before.
+                // The entry was purged, so it is already covered by the engine or a snapshot.
                 return Ok(());
             }
             state.index.position(index).ok_or_else(|| {
                 let (group, end) = (self.group.id, state.index.end());
-                let detail = format!("entry {index} of {group}: the log ends before {end}");
+                let detail = format!("entry {index} of {group} does not exist: the next index is {end}");
                 io::Error::new(io::ErrorKind::InvalidInput, detail)
             })?
         };
         self.shared.synced(position).await
     }
 
-    /// Returns the moment from which entry `index` was on stable storage here, if it is one of the
-    /// newest.
+    /// Returns when entry `index` became durable on this node. Accurate only for recent entries.
     pub(crate) fn durable_since(&self, index: u64) -> Option<Instant> {
         self.group.flushes.moment_of(index)
     }
@@ -213,7 +214,7 @@ impl GroupLog {
         self.state().hard.purged
     }
 
-    /// Returns the bytes of the records that hold its entries. `None` once any entry was purged.
+    /// Returns the total size of the group's entries records, or `None` if any entry was purged.
     pub fn bytes_from_the_beginning(&self) -> Option<u64> {
         let state = self.state();
         state.hard.purged.is_none().then(|| state.index.bytes())
@@ -233,12 +234,12 @@ impl GroupLog {
         self.change(|hard| hard.vote = Some(vote)).await
     }
 
-    /// Returns the present vote, durable or not.
+    /// Returns the current vote, which may not be durable yet.
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.state().hard.vote
     }
 
-    /// Sets the vote. It is durable as soon as any later record is.
+    /// Sets the vote without syncing. It becomes durable together with any later record.
     pub(crate) fn note_vote(&self, vote: Vote) -> io::Result<()> {
         self.note(|hard| hard.vote = Some(vote)).map(|_| ())
     }
@@ -253,26 +254,26 @@ impl GroupLog {
         self.state().index.end()
     }
 
-    /// Appends the next entry, which will not be read soon. It is durable after [`Self::commit`] of
-    /// the position.
+    /// Appends the next entry without caching it. The entry is durable once [`Self::commit`] has
+    /// been called with the returned position.
     pub(crate) fn append_entry(&self, entry: Entry) -> io::Result<Position> {
         let position = self.append_all(vec![entry], false)?;
         Ok(position.expect("a log with an entry has a record"))
     }
 
-    /// Makes the records up to `position`, of all groups, as safe as `level`. Blocks.
+    /// Blocks until the records of all groups up to `position` reach the durability `level`.
     pub(crate) fn commit(&self, position: Position, level: Level) -> io::Result<()> {
         let level = level.min(durable_level());
         self.shared.wal.commit(position, level).map_err(io_error)
     }
 
-    /// Changes the hard state, durably.
+    /// Updates the hard state and waits until the update is durable.
     async fn change(&self, change: impl FnOnce(&mut HardState)) -> io::Result<()> {
         let position = self.note(change)?;
         self.shared.synced(position).await
     }
 
-    /// Changes the hard state. A crash may undo the change.
+    /// Updates the hard state without syncing, so a crash may lose the update.
     pub(super) fn note(&self, change: impl FnOnce(&mut HardState)) -> io::Result<Position> {
         let mut state = self.state();
         let mut hard = state.hard.clone();
@@ -288,15 +289,15 @@ impl GroupLog {
         Some(if committed.index > last.index { last } else { committed })
     }
 
-    /// Appends `entries`, which can be read when this returns. Returns the last record of the
-    /// group, if it has any: the entries are durable when that record is. If the disk fills up, the
-    /// entries that were written before stay.
+    /// Appends `entries`, which are readable when this returns. Returns the position of the group's
+    /// last record, if any: the entries are durable once that record is. If the disk fills up
+    /// partway, the entries that were already written remain.
     pub(super) fn append_entries(&self, entries: Vec<Entry>) -> io::Result<Option<Position>> {
         self.append_all(entries, true)
     }
 
-    /// Does the same as [`Self::append_entries`]. With `cached` the entries stay in memory for
-    /// their readers.
+    /// Implements [`Self::append_entries`]. If `cached` is true, the entries are also added to the
+    /// tail cache.
     fn append_all(&self, entries: Vec<Entry>, cached: bool) -> io::Result<Option<Position>> {
         check_row(&entries)?;
         let records = encode_entries(&entries);
@@ -325,7 +326,7 @@ impl GroupLog {
         if cached {
             entries.into_iter().take(taken).for_each(|entry| state.tail.push(entry));
         } else {
-            // A tail has no gaps, and its old entries would not be the newest.
+            // Clear the cache, because it must be a contiguous suffix of the log.
             state.tail = Tail::default();
         }
         let last = state.last;
@@ -335,8 +336,8 @@ impl GroupLog {
         outcome.map(|()| last)
     }
 
-    /// Prepares the log for `first` as the next entry. Only a log without any purge may begin
-    /// anywhere.
+    /// Checks that `first` can be the next entry. Only an empty log that was never purged may start
+    /// at an arbitrary index, which is then recorded.
     fn make_room_at(&self, state: &mut GroupState, first: u64) -> io::Result<()> {
         let end = state.index.end();
         if first == end {
@@ -345,7 +346,7 @@ impl GroupLog {
         if first < end || !state.index.is_empty() || state.hard.purged.is_some() {
             let group = self.group.id;
             let detail =
-                format!("entry {first} of {group} cannot follow a log that ends before {end}");
+                format!("cannot append entry {first} to {group}: expected index {end}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, detail));
         }
         let hard = state.hard.clone();
@@ -354,7 +355,7 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Cuts off the entries from `from` on, durably.
+    /// Durably removes the entries at and after index `from`.
     pub(super) async fn truncate(&self, from: u64) -> io::Result<()> {
         let position = {
             let mut state = self.state();
@@ -372,8 +373,8 @@ impl GroupLog {
         self.shared.synced(position).await
     }
 
-    /// Removes the entries up to `purged`. It may lie beyond the last entry, and then the log
-    /// continues after it. Does not wait for the disk.
+    /// Removes the entries up to and including `purged`. If `purged` is beyond the last entry, the
+    /// log continues after `purged`. Does not wait for a sync.
     pub(crate) fn purge_upto(&self, purged: LogId) -> io::Result<()> {
         let (needed, position) = {
             let mut state = self.state();
@@ -394,7 +395,7 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Removes the group, durably. The next opening of the log does not find it.
+    /// Durably removes the group, so that it is absent when the log is reopened.
     pub(super) async fn forget(&self) -> io::Result<()> {
         let position = {
             let mut state = self.state();
@@ -413,26 +414,27 @@ impl GroupLog {
     }
 }
 
-/// Checks that the entries of one append follow each other.
+/// Checks that the entries have consecutive indexes.
 fn check_row(entries: &[Entry]) -> io::Result<()> {
     let follow = |pair: &[Entry]| pair[0].log_id.index.checked_add(1) == Some(pair[1].log_id.index);
     if entries.windows(2).all(follow) {
         return Ok(());
     }
-    Err(io::Error::new(io::ErrorKind::InvalidInput, "entries with a gap between their indexes"))
+    Err(io::Error::new(io::ErrorKind::InvalidInput, "entry indexes are not consecutive"))
 }
 
 impl Shared {
-    /// Updates the count of cached bytes after a change of the tail of `group`.
+    /// Updates the cache size counters after the tail of `group` has changed.
     pub(super) fn count_tail(&self, group: &Group, state: &GroupState) {
         let bytes = state.tail.bytes();
         let before = group.cached_bytes.swap(bytes, Ordering::Relaxed);
-        // Both sides wrap, so the sum is right once all groups have counted.
+        // Wrapping arithmetic lets this also subtract. The total is exact once all groups have
+        // updated it.
         self.cached_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// Drops the oldest entries of the group with the largest tail, until all tails fit into
-    /// memory.
+    /// Evicts the oldest entries of the group with the largest tail until the cache is within its
+    /// limit.
     pub(super) fn evict(&self) {
         loop {
             let cached = self.cached_bytes.load(Ordering::Relaxed);

@@ -1,13 +1,15 @@
-//! Knows which record has which entries of a group, and which leader proposed them. Pure, in
-//! memory, and rebuilt by replay. It takes some 30 bytes for a record, and nothing for an entry.
+//! In-memory index of one group's log, which maps each entry to its WAL record and to the leader
+//! that proposed it.
+//!
+//! The index is rebuilt by replay. It uses about 30 bytes per record and nothing per entry.
 //!
 //! Invariants:
 //!
 //! * `first <= end`.
-//! * The spans have rising indexes and positions, and the last begins before `end`.
-//! * If there are entries, `leaders` has a row for each change of the leader. The first row is at
-//!   or before `first`.
-//! * The spans reach down to `first`, except in a replay that has not seen the end yet
+//! * Spans have increasing indexes and positions, and the last span starts before `end`.
+//! * If the log has entries, `leaders` has one element per leader change, and its first element
+//!   starts at or before `first`.
+//! * The spans cover all entries down to `first`, except during an unfinished replay
 //!   ([`Index::lacks`]).
 
 use std::collections::VecDeque;
@@ -16,32 +18,32 @@ use std::ops::Range;
 use crate::raft::types::{LeaderId, LogId};
 use crate::wal::Position;
 
-/// A record with entries.
+/// The location of one entries record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
-    /// Index of its first entry, even if that was purged or cut off. The log has only the entries
-    /// of a span between the log's `first` and the next span.
+    /// Index of the record's first entry, even if that entry was purged or truncated. Only the
+    /// entries from the log's `first` up to the start of the next span are live.
     pub(super) first: u64,
     pub(super) position: Position,
-    /// Bytes of the record's body.
+    /// Size of the record's body in bytes.
     pub(super) bytes: u64,
 }
 
-/// The leader of the entries from `first` on.
+/// A run of entries from one leader, starting at `first`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct LeaderSpan {
     first: u64,
     leader: LeaderId,
 }
 
-/// See the [module](self).
+/// Maps the log indexes `first..end` to WAL records and leader ids.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Index {
     first: u64,
     end: u64,
     spans: VecDeque<Span>,
     leaders: VecDeque<LeaderSpan>,
-    /// Bytes of all spans.
+    /// Total size of all spans in bytes.
     bytes: u64,
 }
 
@@ -51,7 +53,7 @@ impl Index {
         Self { first, end: first, ..Self::default() }
     }
 
-    /// Returns an index of entries whose records were not seen yet.
+    /// Returns an index for `range` whose records have not been replayed.
     pub(super) fn unseen(range: Range<u64>) -> Self {
         Self { first: range.start, end: range.end, ..Self::default() }
     }
@@ -79,18 +81,18 @@ impl Index {
         self.bytes
     }
 
-    /// Returns the oldest needed record.
+    /// Returns the position of the oldest record with live entries.
     pub(super) fn oldest(&self) -> Option<Position> {
         Some(self.spans.front()?.position)
     }
 
-    /// Returns the first index whose record was not seen, if there is one.
+    /// Returns the first index that no known record covers, if any.
     pub(super) fn lacks(&self) -> Option<u64> {
         let seen = self.spans.front().map_or(self.end, |span| span.first);
         (self.first < seen).then_some(self.first)
     }
 
-    /// Adds a record of entries, which begin at `end`.
+    /// Adds an entries record. Its first entry must have index `end`.
     pub(super) fn append(
         &mut self,
         position: Position,
@@ -100,15 +102,15 @@ impl Index {
         self.spans.push_back(Span { first: self.end, position, bytes });
         self.bytes += bytes;
         for LogId { leader_id, index } in entries {
-            assert_eq!(index, self.end, "entries follow each other");
-            if self.leaders.back().is_none_or(|reign| reign.leader != leader_id) {
+            assert_eq!(index, self.end, "log indexes must be consecutive");
+            if self.leaders.back().is_none_or(|run| run.leader != leader_id) {
                 self.leaders.push_back(LeaderSpan { first: index, leader: leader_id });
             }
             self.end = index + 1;
         }
     }
 
-    /// Forgets the entries from `from` on.
+    /// Removes the entries at and after `from`.
     pub(super) fn truncate(&mut self, from: u64) {
         if from <= self.first {
             *self = Self::beginning_at(from);
@@ -118,10 +120,10 @@ impl Index {
         while let Some(span) = self.spans.pop_back_if(|span| span.first >= from) {
             self.bytes -= span.bytes;
         }
-        while self.leaders.pop_back_if(|reign| reign.first >= from).is_some() {}
+        while self.leaders.pop_back_if(|run| run.first >= from).is_some() {}
     }
 
-    /// Forgets the entries before `first`, which may be beyond the end.
+    /// Removes the entries before `first`, which may be beyond the end of the log.
     pub(super) fn purge(&mut self, first: u64) {
         if first >= self.end {
             *self = Self::beginning_at(first);
@@ -133,7 +135,7 @@ impl Index {
         if self.spans.capacity() > 4 * self.spans.len() + 64 {
             self.spans.shrink_to(2 * self.spans.len());
         }
-        let gone = self.leaders.partition_point(|reign| reign.first <= first).saturating_sub(1);
+        let gone = self.leaders.partition_point(|run| run.first <= first).saturating_sub(1);
         self.leaders.drain(..gone);
     }
 
@@ -142,8 +144,8 @@ impl Index {
         if !self.range().contains(&index) {
             return None;
         }
-        let reign = self.leaders.partition_point(|reign| reign.first <= index).checked_sub(1)?;
-        Some(LogId { leader_id: self.leaders[reign].leader, index })
+        let run = self.leaders.partition_point(|run| run.first <= index).checked_sub(1)?;
+        Some(LogId { leader_id: self.leaders[run].leader, index })
     }
 
     /// Returns the id of the last entry.
@@ -154,18 +156,19 @@ impl Index {
     /// Returns the id of the last entry of each leader in `range`. The last of these is the last
     /// entry of the range.
     pub(super) fn key_log_ids(&self, range: Range<u64>) -> Vec<LogId> {
-        let ends = self.leaders.iter().skip(1).map(|reign| reign.first);
+        let ends = self.leaders.iter().skip(1).map(|run| run.first);
         let ends = ends.filter(|end| (range.start + 1..range.end).contains(end));
         ends.chain([range.end]).filter_map(|end| self.log_id(end.checked_sub(1)?)).collect()
     }
 
-    /// Returns the record that has the entry `index` of the log.
+    /// Returns the position of the record that contains entry `index`.
     pub(super) fn position(&self, index: u64) -> Option<Position> {
         let (span, _) = self.spans(index..index.checked_add(1)?).next()?;
         Some(span.position)
     }
 
-    /// Returns the records that have the entries `range` of the log, each with its part of them.
+    /// Returns the records that contain the entries in `range`, each with the subrange that it
+    /// covers.
     pub(super) fn spans(&self, range: Range<u64>) -> impl Iterator<Item = (Span, Range<u64>)> + '_ {
         let Range { start, end } = range;
         let (start, end) = (start.max(self.first), end.min(self.end));
@@ -193,7 +196,7 @@ mod tests {
         Position::from_u64(number)
     }
 
-    /// Records of three entries from index 3 to 11, of terms 1, 1 and 2, and 2 and 4.
+    /// Builds entries 3 to 11 in three records, which have the terms 1; 1 and 2; and 2 and 4.
     fn index() -> Index {
         let mut index = Index::beginning_at(3);
         index.append(at(10), 1, (3..6).map(|index| id(1, index)));
@@ -231,11 +234,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_is_written_again_elsewhere() {
+    fn truncated_entries_are_replaced_by_new_records() {
         let mut index = index();
         index.truncate(7);
         assert_eq!((index.range(), index.last_log_id()), (3..7, Some(id(1, 6))));
-        assert_eq!(index.bytes(), 11, "a record of which something is left is needed");
+        assert_eq!(index.bytes(), 11, "a partly truncated record is still needed");
         index.append(at(40), 1000, [id(5, 7)].into_iter());
         assert_eq!(spans(&index, 5..9), [(at(10), 5..6), (at(20), 6..7), (at(40), 7..8)]);
         assert_eq!(index.key_log_ids(3..8), [id(1, 6), id(5, 7)]);
@@ -245,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_purged_is_needed_no_more() {
+    fn purge_releases_old_records() {
         let mut index = index();
         index.purge(5);
         assert_eq!((index.range(), index.oldest()), (5..12, Some(at(10))));

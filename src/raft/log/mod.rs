@@ -1,86 +1,88 @@
-//! The Raft log: all groups of a node in one wal, with one fdatasync for all waiting writes.
+//! The Raft log: all groups of a node share one WAL, so a single fdatasync commits all pending
+//! writes.
 //!
-//! The Raft log is the write-ahead log of the engines. A restart replays writes from here that an
-//! engine has not flushed. So the promises of this file are those of the database.
+//! The Raft log is also the write-ahead log of the storage engines: after a restart, writes that an
+//! engine had not flushed are replayed from it. The database's durability therefore rests on the
+//! guarantees below.
 //!
-//! Callers: openraft, through the traits in `storage.rs`; the state machine ([`GroupLog::durable`],
-//! [`GroupLog::set_generation`]); the node, which opens, watches and closes.
+//! Used by openraft, through the traits in `storage.rs`; by the state machine
+//! ([`GroupLog::durable`], [`GroupLog::set_generation`]); and by the node, which opens, monitors
+//! and closes the log.
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! * **Appended entries can be read at once.** Their callback is called once they are on stable
-//!   storage, or with the error if they never will be. Callbacks of a group are called in the order
-//!   of its writes. After a successful one, every earlier entry, vote and truncation of the group
-//!   is durable.
-//! * **Votes, truncations, the generation of the engine and the removal of a group are durable when
-//!   the call returns.** A truncation that a crash could undo would contradict an engine that has
-//!   flushed the new entries.
-//! * **The committed index** is written without a sync, in the same order. It never claims more
-//!   than the log has.
-//! * **Purge** removes earlier entries, and may go beyond the last one. It frees the segments once
-//!   a record of the purge is on stable storage.
-//! * **No hole.** An append that would leave a hole is refused. Opening also refuses a log with a
-//!   missing, contradicting or unreadable record, and names file and offset.
-//! * **Bounded memory**: some 30 bytes for each record, and the entries of the last ten seconds, up
-//!   to [`LogOptions::cache_bytes`]. Reads of openraft return at most [`READ_BYTES_MAX`] at once,
-//!   except for a single larger entry.
+//! * **Appended entries are readable immediately.** Their callback runs once they are durable, or
+//!   with an error if they never will be. A group's callbacks run in write order. After a
+//!   successful callback, all earlier entries, votes and truncations of the group are durable.
+//! * **Votes, truncations, engine generations and group removals are durable when the call
+//!   returns.** If a crash could undo a truncation, the log could contradict an engine that had
+//!   flushed the replacement entries.
+//! * **The commit index** is written in the same order, but without a sync. It never exceeds the
+//!   end of the log.
+//! * **Purge** removes a prefix of the log, and may extend beyond the last entry. Segments are
+//!   freed only after the record of the purge is durable.
+//! * **No gaps.** An append that would leave a gap is rejected. Opening a log with a missing,
+//!   inconsistent or unreadable record fails with the file and offset.
+//! * **Bounded memory**: about 30 bytes per record, plus the entries of the last ten seconds, up to
+//!   [`LogOptions::cache_bytes`]. A read by openraft returns at most [`READ_BYTES_MAX`], unless a
+//!   single entry is larger.
 //!
 //! # Life of an entry
 //!
-//! 1. `append` encodes the entries into records, and appends these to the wal under the group's
-//!    lock. It notes in the `index` which record has which entry, keeps the entries in the `tail`,
-//!    and registers the callback. Nothing is on disk yet.
-//! 2. The wal's thread syncs for all groups at once and calls back.
-//! 3. Followers and the state machine read from the tail. Readers that lag read from the wal,
-//!    record by record.
-//! 4. openraft purges the entry when a snapshot covers it. A state record notes the purge. Once
-//!    that is durable, the group releases the records before it.
-//! 5. A segment is removed when no group needs it.
+//! 1. `append` encodes the entries into records and appends them to the WAL under the group's lock.
+//!    It adds the records to the `index`, caches the entries in the `tail`, and registers the
+//!    callback. Nothing is on disk yet.
+//! 2. The WAL's thread syncs once for all groups and runs the callbacks.
+//! 3. Replication and the state machine read from the tail cache. Lagging readers read from the
+//!    WAL, one record at a time.
+//! 4. openraft purges the entry once a snapshot covers it, which writes a state record. When that
+//!    record is durable, the group releases the records that it no longer needs.
+//! 5. A segment is deleted when no group needs it.
 //!
-//! An idle group keeps its oldest segment, and with it all later ones. If it has no entries, its
-//! state is written again into a newer segment (`renew_idle`). If it has entries,
-//! [`LogStore::laggard`] names it, and the node makes it take a snapshot and purge.
+//! An idle group pins its oldest segment, and therefore all later ones. If the group has no
+//! entries, its state record is rewritten into a newer segment (`renew_idle`). If it has entries,
+//! [`LogStore::laggard`] returns the group, and the node makes it take a snapshot and purge.
 //!
-//! # Why an async task may call this
+//! # Why async tasks may call this module
 //!
-//! No thread of the runtime waits here for an fdatasync: callbacks tell when writes are durable.
-//! Some short waits remain:
+//! No runtime thread waits for an fdatasync here, because durability is reported through callbacks.
+//! A few short waits remain:
 //!
-//! * `Wal::append` copies into a buffer in memory. When that buffer is full
+//! * `Wal::append` copies into an in-memory buffer. When the buffer is full
 //!   ([`LogOptions::buffer_bytes_max`], 16 MiB), it writes to the page cache, which takes
-//!   milliseconds. It also makes a segment if the thread that makes them ahead has fallen behind.
-//!   That takes 64 MiB of writes within one fdatasync. Both mean that the disk is too slow, and
-//!   then the groups should wait.
-//! * `Wal::on_level` waits while 65,536 callbacks wait. A group has one for each unsynced append,
-//!   and openraft joins queued appends. It would take that many appends within one sync, and the
-//!   end of that sync ends the wait.
-//! * A read that misses the tail reads the disk, under [`blocking`](super::blocking).
+//!   milliseconds. It also creates a segment if the preallocation thread has fallen behind, which
+//!   takes 64 MiB of writes within one fdatasync. In both cases the disk is too slow, so
+//!   backpressure on the groups is appropriate.
+//! * `Wal::on_level` blocks while 65,536 callbacks are pending. A group has one callback per
+//!   unsynced append, and openraft merges queued appends, so this would take that many appends
+//!   within one sync. The wait ends when that sync completes.
+//! * A read that misses the tail cache reads from disk, under [`blocking`](super::blocking).
 //!
 //! # Failures
 //!
-//! | what fails | what happens |
+//! | failure | result |
 //! |---|---|
-//! | write or sync | every callback that waits gets the error, every later write fails; reads go on. The node is to stop |
-//! | no room for a segment | the append, vote, truncation or purge fails with `StorageFull`; an append of several records may have left some of its entries, without a callback, as a crash could |
-//! | a read | that read fails |
-//! | a record is damaged, missing or does not follow | opening, or the read, is refused with file and offset |
+//! | write or sync error | every pending callback gets the error and every later write fails, but reads still work. The node must stop |
+//! | no space for a new segment | the append, vote, truncation or purge fails with `StorageFull`; a multi-record append may leave some of its entries in the log without a callback, as a crash could |
+//! | read error | only that read fails |
+//! | a record is corrupt, missing or out of sequence | opening the log, or the read, fails with the file and offset |
 //!
 //! # Files
 //!
-//! | what | where |
+//! | topic | module |
 //! |---|---|
-//! | bytes of the records | `record` |
-//! | which record has which entry | `index` |
-//! | a group rebuilt from its records | `replay` |
-//! | the newest entries in memory | `tail` |
-//! | when the newest entries were on disk | `flushes` |
-//! | writing | `group` |
-//! | reading | `read` |
-//! | the log of a node that does not run | `closed` |
-//! | openraft's traits | `storage` |
+//! | record format | `record` |
+//! | mapping from entries to records | `index` |
+//! | recovery of a group from its records | `replay` |
+//! | cache of recent entries | `tail` |
+//! | when recent entries became durable | `flushes` |
+//! | write path | `group` |
+//! | read path | `read` |
+//! | offline access to a stopped node's log | `closed` |
+//! | openraft's storage traits | `storage` |
 //!
-//! Lock order: `groups`, then the state of one group, then the wal's. No two groups are locked at
-//! once.
+//! Lock order: `groups`, then one group's state, then the WAL's locks. Two groups are never locked
+//! at the same time.
 
 mod closed;
 mod flushes;
@@ -121,22 +123,22 @@ use crate::wal::{self, Background, Level, Owner, Position, RecordRef, Wal};
 /// Settings of a log.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
-    /// Size of a segment of the wal, in bytes.
+    /// Size of a WAL segment in bytes.
     pub segment_bytes: u32,
-    /// Most bytes that wait to be written.
+    /// Maximum size of the write buffer in bytes.
     pub buffer_bytes_max: usize,
-    /// Most bytes of entries in memory, of all groups together.
+    /// Maximum size of the entry cache in bytes, across all groups.
     pub cache_bytes: usize,
-    /// The threads that sync: those of the wal, or the caller of [`LogStore::drive`] and
-    /// [`LogStore::maintain`].
+    /// Selects whether background work runs on the WAL's threads, or in calls to
+    /// [`LogStore::drive`] and [`LogStore::maintain`].
     pub background: Background,
-    /// Random, and different at each opening: see [`wal::Options::salt_seed`].
+    /// A random seed that must differ each time the log is opened: see [`wal::Options::salt_seed`].
     pub salt_seed: u64,
 }
 
 impl LogOptions {
-    /// Returns the defaults: segments of 64 MiB, a buffer of 16 MiB, 64 MiB of entries, own
-    /// threads.
+    /// Returns the defaults: 64 MiB segments, a 16 MiB write buffer, a 64 MiB entry cache, and
+    /// background threads.
     pub const fn new(salt_seed: u64) -> Self {
         let wal::Options { segment_bytes, buffer_bytes_max, background, .. } =
             wal::Options::new(salt_seed);
@@ -153,7 +155,7 @@ impl LogOptions {
     }
 }
 
-/// The log of all groups of a node. See the [module](self).
+/// The Raft logs of all groups on a node, stored in one shared WAL.
 #[derive(Debug)]
 pub struct LogStore {
     shared: Arc<Shared>,
@@ -163,7 +165,7 @@ struct Shared {
     wal: Wal,
     options: LogOptions,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
-    /// Bytes of the tails of all groups.
+    /// Total size of all groups' tail caches in bytes.
     cached_bytes: AtomicUsize,
 }
 
@@ -176,11 +178,11 @@ impl fmt::Debug for Shared {
 /// The state of the log, for operators.
 #[derive(Debug, Clone)]
 pub struct LogStatus {
-    /// Bytes of entries in memory.
+    /// Size of the cached entries in bytes.
     pub cached_bytes: usize,
     /// Groups with records in the log.
     pub groups: Vec<GroupLogStatus>,
-    /// The state of the wal: bytes on disk, counters, and the reason if it refuses writes.
+    /// The state of the WAL: size on disk, counters, and the error if it is rejecting writes.
     pub wal: wal::Status,
 }
 
@@ -195,17 +197,18 @@ pub struct GroupLogStatus {
     pub end: u64,
     /// Bytes of the records with entries that were not purged.
     pub bytes: u64,
-    /// Number of segments begun since the oldest record that the group needs.
+    /// Number of segments created since the oldest record that the group still needs.
     pub segments_held: u32,
 }
 
 impl LogStore {
-    /// Opens the log in `dir`, or makes an empty one. Reads all of it once. Blocks.
+    /// Opens the log in `dir`, or creates an empty one. Blocks while it replays the entire log.
     ///
     /// # Errors
     ///
-    /// Errors of files, with the system's kind; `WouldBlock` when another process has the log;
-    /// `InvalidData` for damage, with file and offset; `InvalidInput` for a log of a later version.
+    /// I/O errors keep the operating system's error kind. `WouldBlock` if another process has the
+    /// log open; `InvalidData` for corruption, with the file and offset; `InvalidInput` if a newer
+    /// release wrote the log.
     pub fn open(fs: Arc<dyn FileSystem>, dir: PathBuf, options: LogOptions) -> io::Result<Self> {
         let mut replays = BTreeMap::<GroupId, Replay>::new();
         let visit = |record: RecordRef<'_>| replay(&dir, &mut replays, record, |_, _| ());
@@ -234,7 +237,7 @@ impl LogStore {
         found.map(|group| group.id).collect()
     }
 
-    /// Returns the log of `group`, which is pristine if there was none.
+    /// Returns the log of `group`, creating an empty one if necessary.
     pub fn group(&self, group: GroupId) -> GroupLog {
         let mut groups = self.shared.groups.write();
         let fresh = || Group::new(group, GroupState::default());
@@ -261,17 +264,17 @@ impl LogStore {
         })
     }
 
-    /// Makes all writes durable. Blocks.
+    /// Blocks until all writes are durable.
     ///
     /// # Errors
     ///
-    /// Those of the disk. They are final.
+    /// Disk errors, which are permanent.
     pub fn sync(&self) -> io::Result<()> {
         self.shared.wal.barrier(Level::Sync).map_err(io_error)
     }
 
-    /// Removes a group from the log, durably, because its replica was removed from this node.
-    /// Existing handles refuse to write. The group may begin anew with another replica.
+    /// Durably removes a group from the log, after its replica was removed from this node. Existing
+    /// handles reject further writes. A new replica of the group may later start with an empty log.
     pub async fn forget(&self, group: GroupId) -> io::Result<()> {
         let log = self.group(group);
         log.forget().await?;
@@ -279,8 +282,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Returns the group that holds back the removal of most segments, if the log is larger than
-    /// `bytes_max` and a removal would help. That group should take a snapshot and purge.
+    /// Returns the group that pins the oldest segment, if the log is larger than `bytes_max` and a
+    /// purge could free a segment. That group should take a snapshot and purge.
     pub fn laggard(&self, bytes_max: u64) -> Option<GroupId> {
         let wal = self.shared.wal.status();
         if wal.disk_bytes <= bytes_max {
@@ -294,7 +297,7 @@ impl LogStore {
         Some(oldest.min()?.1)
     }
 
-    /// Drops entries in memory that came some calls ago. Called about once a second.
+    /// Evicts old entries from the tail caches. Called about once a second.
     pub fn trim(&self) {
         for group in self.shared.groups.read().values() {
             let mut state = group.state.lock();
@@ -303,7 +306,7 @@ impl LogStore {
         }
     }
 
-    /// Returns the present figures of the log.
+    /// Returns the log's current statistics.
     pub fn status(&self) -> LogStatus {
         let wal = self.shared.wal.status();
         let status = |group: &Arc<Group>| {
@@ -321,25 +324,25 @@ impl LogStore {
         LogStatus { cached_bytes, groups, wal }
     }
 
-    /// Returns the reason why the log refuses writes.
+    /// Returns the error that is making the log reject writes, if any.
     pub fn failure(&self) -> Option<String> {
         self.shared.wal.status().poison.map(|poison| poison.to_string())
     }
 
-    /// Syncs if a caller waits for it, and calls the callbacks. True if there were any. With
-    /// [`Background::Caller`] the owner must call this.
+    /// Performs any pending sync and runs its callbacks. Returns true if there were callbacks. With
+    /// [`Background::Caller`], the owner must call this.
     pub fn drive(&self) -> bool {
         self.shared.wal.drive()
     }
 
-    /// Makes segments ahead and removes those without use. With [`Background::Caller`] the owner
-    /// must call this.
+    /// Preallocates segments and deletes unused ones. With [`Background::Caller`], the owner must
+    /// call this.
     pub fn maintain(&self) -> io::Result<()> {
         self.shared.wal.maintain().map_err(io_error)
     }
 
-    /// Makes everything durable. The last handle also marks the end of the log, so that the next
-    /// opening finds damage to it. It then frees the directory.
+    /// Syncs all writes. If this is the last handle, it also marks the end of the log, so that the
+    /// next open can detect a corrupt tail, and unlocks the directory.
     pub fn close(self) -> io::Result<()> {
         match Arc::try_unwrap(self.shared) {
             Ok(shared) => shared.wal.close(),
@@ -349,29 +352,29 @@ impl LogStore {
     }
 }
 
-/// The level that this log calls durable.
+/// Returns the WAL durability level that counts as durable.
 fn durable_level() -> Level {
     if injected_bugs::is(Bug::SkippedSync) { Level::Buffered } else { Level::Sync }
 }
 
-/// Replays a record of the log in `dir`, after `look` has seen it.
+/// Decodes a record of the log in `dir`, passes it to `inspect`, and replays it.
 fn replay(
     dir: &Path,
     groups: &mut BTreeMap<GroupId, Replay>,
     record: RecordRef<'_>,
-    look: impl FnOnce(GroupId, &Record),
+    inspect: impl FnOnce(GroupId, &Record),
 ) -> wal::Result<()> {
     let RecordRef { position, owner, kind, body } = record;
     if !is_known(kind) {
         let (file, offset) = (position.file_in(dir), position.offset());
         return Err(wal::Error::Invalid(format!(
-            "{} has a record of kind {} at offset {offset}, which this program does not know: a later version wrote it",
+            "{} has a record of kind {} at offset {offset}, which this release does not support: a newer release wrote it",
             file.display(),
             kind.0
         )));
     }
     let Ok(id) = u32::try_from(owner.0).map(GroupId) else {
-        let detail = format!("a record of owner {}, which is no group", owner.0);
+        let detail = format!("record owner {} is not a valid group id", owner.0);
         return Err(wal::Error::Corruption {
             file: position.file_in(dir),
             offset: position.offset(),
@@ -379,12 +382,12 @@ fn replay(
         });
     };
     let taken = decode(kind, &Bytes::copy_from_slice(body))
-        .inspect(|record| look(id, record))
+        .inspect(|record| inspect(id, record))
         .and_then(|record| groups.entry(id).or_default().take(position, record, body.len() as u64));
     taken.map_err(|detail| damage(dir, position, id, &detail))
 }
 
-/// The error for a damaged record of `group` at `position`.
+/// Builds the error for a corrupt record of `group` at `position`.
 fn damage(dir: &Path, position: Position, group: GroupId, detail: &str) -> wal::Error {
     wal::Error::Corruption {
         file: position.file_in(dir),
@@ -393,12 +396,12 @@ fn damage(dir: &Path, position: Position, group: GroupId, detail: &str) -> wal::
     }
 }
 
-/// Converts an error for openraft, and keeps its source.
+/// Converts a WAL error to the `io::Error` that openraft expects, keeping it as the source.
 fn io_error(error: wal::Error) -> io::Error {
     let kind = match &error {
         wal::Error::Corruption { .. } => io::ErrorKind::InvalidData,
         wal::Error::Io { source, .. } => source.kind(),
-        // After the first error, even a full disk, nothing more is written.
+        // The WAL rejects all writes after its first error, even if that was a full disk.
         wal::Error::Poisoned { .. } => io::ErrorKind::Other,
         wal::Error::DiskFull { .. } => io::ErrorKind::StorageFull,
         wal::Error::Invalid(_) => io::ErrorKind::InvalidInput,

@@ -1,8 +1,9 @@
-//! Reads entries from the tail in memory, or else record by record from the wal.
+//! The log's read path: entries come from the tail cache if possible, and otherwise from the WAL.
 //!
-//! A read is planned under the group's lock (a [`Plan`]), and sees the log as it was at that
-//! moment. It reads the disk without the lock. If a purge has removed a record meanwhile, the read
-//! is planned again without it. A record whose entries were cut off meanwhile is still there.
+//! A read is planned under the group's lock (a [`Plan`]), so it sees a consistent view of the log,
+//! and then reads the disk without the lock. If a concurrent purge removes a planned record, the
+//! read is planned again. A concurrent truncation is harmless, because the truncated records stay
+//! in the WAL.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,11 +19,11 @@ use crate::raft::encoding::entry_bytes;
 use crate::raft::types::Entry;
 use crate::wal::{self, Position};
 
-/// Most bytes of entries that are read at once for a follower or the state machine, except for a
-/// single larger entry.
+/// Maximum bytes of entries per read for a follower or the state machine. A single entry may exceed
+/// this.
 pub const READ_BYTES_MAX: usize = 1 << 20;
 
-/// The limits of one read. It always returns the first entry, and further ones within both limits.
+/// Limits for one read. The first entry is always returned, even if it exceeds them.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limit {
     entries: usize,
@@ -32,19 +33,19 @@ pub(super) struct Limit {
 impl Limit {
     /// No limit.
     pub(super) const NONE: Self = Self { entries: usize::MAX, bytes: usize::MAX };
-    /// A message to a follower. The caller limits the number of entries.
+    /// The limit for one AppendEntries request. The caller limits the number of entries.
     pub(super) const MESSAGE: Self = Self { entries: usize::MAX, bytes: READ_BYTES_MAX };
-    /// A step of a stream.
+    /// The limit for one batch of a streaming read.
     pub(super) const STEP: Self = Self { entries: RECORD_ENTRIES_MAX, bytes: READ_BYTES_MAX };
 }
 
-/// The entries to read, chosen at one moment.
+/// The records and cached entries that a read will return, chosen under the group's lock.
 struct Plan {
     /// Index of the first planned entry.
     first: u64,
     /// Records, each with the index of its first entry and the range of wanted entries.
     records: Vec<(Position, u64, Range<u64>)>,
-    /// The entries after these records, from memory.
+    /// The cached entries that follow these records.
     cached: Vec<Entry>,
 }
 
@@ -60,7 +61,7 @@ impl ReadBatch {
         Self { entries: Vec::new(), bytes: 0, limit }
     }
 
-    /// True if `entry` was taken.
+    /// Adds `entry` if it fits within the limit. Returns true if it was added.
     fn push(&mut self, entry: Entry) -> bool {
         let bytes = self.bytes.saturating_add(entry_bytes(&entry));
         let full = self.entries.len() >= self.limit.entries || bytes > self.limit.bytes;
@@ -74,8 +75,8 @@ impl ReadBatch {
 }
 
 impl GroupLog {
-    /// Returns the entries `range` of the log, or the first of them within `limit`. Leaves out
-    /// those that are not in the log.
+    /// Returns the entries in `range`, or the prefix of them that fits within `limit`. Indexes that
+    /// are not in the log are skipped.
     pub(super) fn read(&self, range: Range<u64>, limit: Limit) -> io::Result<Vec<Entry>> {
         loop {
             let plan = self.plan(&range, limit);
@@ -105,7 +106,7 @@ impl GroupLog {
             if bytes >= limit.bytes as u64 || entries >= limit.entries as u64 {
                 return plan;
             }
-            // A record of which only a part is wanted may add few bytes.
+            // Do not count a partly read record, because it may contribute only a few bytes.
             bytes += if of.start == span.first { span.bytes } else { 0 };
             entries += of.end - of.start;
             plan.records.push((span.position, span.first, of));
@@ -139,7 +140,8 @@ impl GroupLog {
         Ok(taken.entries)
     }
 
-    /// Returns the entries `of` from a record that begins with `first`.
+    /// Reads the record at `position`, and checks that it starts at index `first` and covers the
+    /// range `of`.
     fn read_record(
         &self,
         position: Position,
@@ -149,36 +151,37 @@ impl GroupLog {
         let record = self.shared.wal.read(position)?;
         let refuse = |detail: &str| damage(self.shared.wal.dir(), position, self.group.id, detail);
         if record.owner != self.group.owner() || record.kind != ENTRIES {
-            return Err(refuse("the record is not one with entries of the group"));
+            return Err(refuse("expected an entries record of this group"));
         }
         let entries = decode_entries(&Bytes::from(record.body));
-        let entries = entries.map_err(|what| refuse(&format!("the record is no {what}")))?;
+        let entries = entries.map_err(|what| refuse(&format!("malformed {what} record")))?;
         let has = entries.first().is_some_and(|entry| entry.log_id.index == first)
             && entries.last().is_some_and(|entry| entry.log_id.index + 1 >= of.end);
         if !has {
             let Range { start, end } = of;
-            return Err(refuse(&format!("the record does not have the entries {start} to {end}")));
+            return Err(refuse(&format!("the record does not contain entries {start}..{end}")));
         }
         Ok(entries)
     }
 
-    /// Returns the entries from `first` to the present end of the log.
+    /// Returns the entries from `first` to the current end of the log.
     pub(crate) fn entries(&self, first: u64) -> impl Iterator<Item = io::Result<Entry>> {
         self.steps(first..self.end())
     }
 
-    /// Returns entries one by one, read in steps. Ends after an error.
+    /// Returns an iterator over the entries in `range`, which reads them in batches and ends after
+    /// an error.
     pub(super) fn steps(&self, range: Range<u64>) -> Steps {
         Steps { log: self.clone(), rest: range, step: VecDeque::new(), begun: false }
     }
 }
 
-/// Returns a position in a record, which has no more than `usize::MAX` entries.
+/// Converts an entry's offset within a record to `usize`, which always fits.
 fn index_in(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// See [`GroupLog::steps`].
+/// The batching iterator returned by [`GroupLog::steps`].
 #[derive(Debug)]
 pub(super) struct Steps {
     log: GroupLog,
@@ -233,8 +236,8 @@ mod tests {
 
     const GROUP: GroupId = GroupId(1);
 
-    /// Returns logs with entries of these lengths. The first has none of them in memory, the others
-    /// some or all.
+    /// Returns three logs with entries of the given lengths, which cache none, some and all of the
+    /// entries.
     fn logs(lengths: &[usize]) -> impl Iterator<Item = (LogStore, GroupLog)> {
         [0, 1 << 20, 1 << 30].into_iter().map(move |cache_bytes| {
             let store = opened(&Arc::new(SimFileSystem::new(1)), cache_bytes);
@@ -250,13 +253,13 @@ mod tests {
     }
 
     #[test]
-    fn one_read_brings_a_mebibyte_and_at_least_one_entry() {
+    fn read_returns_at_most_a_mebibyte_but_at_least_one_entry() {
         let lengths: Vec<_> = [200_000; 20].into_iter().chain([3 << 20, 10]).collect();
         for (_store, log) in logs(&lengths) {
             let read = |from| indexes(&log.read(from..u64::MAX, Limit::MESSAGE).expect("read"));
             assert_eq!(read(0), [0, 1, 2, 3, 4], "1 MiB and no more");
             assert_eq!(read(17), [17, 18, 19]);
-            assert_eq!(read(20), [20], "a larger one comes alone");
+            assert_eq!(read(20), [20], "an oversized entry is returned by itself");
             assert_eq!(read(21), [21]);
             assert_eq!(read(22), [0; 0]);
             let all = log.read(3..21, Limit::NONE).expect("read");
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_holds_one_step_and_no_more() {
+    fn stream_buffers_at_most_one_batch() {
         for lengths in [vec![10; 2000], vec![50_000; 100]] {
             for (_store, log) in logs(&lengths) {
                 let mut steps = log.steps(0..u64::MAX);
@@ -290,14 +293,14 @@ mod tests {
             let error = steps.find_map(Result::err).expect("a hole");
             assert_eq!(error.kind(), io::ErrorKind::NotFound, "{error}");
             assert!(steps.next().is_none());
-            // Entries that were purged before the first step are left out without an error.
+            // Entries that were purged before the first batch are skipped without an error.
             let rest: io::Result<Vec<_>> = log.steps(5..403).collect();
             assert_eq!(indexes(&rest.expect("read")), [401, 402]);
         }
     }
 
     #[test]
-    fn a_follower_is_sent_nothing_that_does_not_follow() {
+    fn limited_read_is_empty_if_its_first_entry_is_missing() {
         use openraft::storage::RaftLogReader as _;
         for (_store, mut log) in logs(&[10; 20]) {
             log.purge_upto(entry(1, 4, 0).log_id).expect("purged");

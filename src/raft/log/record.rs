@@ -1,21 +1,21 @@
-//! The records of a group in the wal. Pure: values in, bytes out.
+//! Encoding of a group's WAL records. Performs no I/O.
 //!
-//! The owner of a record is its group. The kind gives its content and form. A new form is a new
-//! kind, and numbers are never reused. Numbers are varints. `raft/encoding.rs` has the forms of log
-//! id, vote and entry.
+//! A record's owner is its group, and its kind determines the format of the body. A format change
+//! needs a new kind, and kind numbers are never reused. Integers are varints. `raft/encoding.rs`
+//! defines the encodings of log ids, votes and entries.
 //!
 //! | kind | record | body |
 //! |---|---|---|
-//! | 16 | entries | one entry after the other, at least one, their indexes without a gap |
-//! | 17 | state | vote (`0`, or `1` and the vote), committed (maybe a log id), purged (maybe a log id), first index of the log, index after its last, generation of the engine |
-//! | 18 | truncate | first index that is cut off |
-//! | 19 | forget | nothing: the log has no further data of the group |
+//! | 16 | entries | one or more entries with consecutive indexes |
+//! | 17 | state | vote (`0`, or `1` and the vote), committed (optional log id), purged (optional log id), first index of the log, index after the last entry, engine generation |
+//! | 18 | truncate | first index to remove |
+//! | 19 | forget | empty: the group was removed from the log |
 //!
-//! A state record holds everything of a group except its entries. So only the newest one has to be
+//! A state record holds all of a group's state except its entries, so only the latest one must be
 //! kept.
 //!
-//! Worked example, state: a vote for replica 3 in term 2, committed, nothing committed, purged up
-//! to 2-3 at index 4, entries 5 to 8, generation 1:
+//! For example, this state record has a committed vote for replica 3 in term 2, no committed log
+//! id, a purge up to index 4 (term 2, replica 3), entries 5 to 8, and generation 1:
 //! `01 02 03 01 | 00 | 01 02 03 04 | 05 | 09 | 01`.
 
 use std::ops::Range;
@@ -35,14 +35,14 @@ pub(super) const STATE: Kind = Kind(17);
 pub(super) const TRUNCATE: Kind = Kind(18);
 pub(super) const FORGET: Kind = Kind(19);
 
-/// Size from which a record takes no further entry. A read of a single entry then stays small. A
-/// larger entry has a record of its own.
+/// Maximum size of an entries record, which limits read amplification for a single entry. A larger
+/// entry gets its own record.
 const RECORD_BYTES_MAX: usize = 256 << 10;
 
-/// Most entries of a record. The state machine reads as many at once.
+/// Maximum number of entries per record. This is also the state machine's read batch size.
 pub(super) const RECORD_ENTRIES_MAX: usize = 256;
 
-/// The stored values of a group besides its entries.
+/// A group's persistent state, apart from its entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct HardState {
     pub(super) vote: Option<Vote>,
@@ -54,17 +54,17 @@ pub(super) struct HardState {
     pub(super) generation: u64,
 }
 
-/// A record, decoded.
+/// A decoded record.
 #[derive(Debug, PartialEq)]
 pub(super) enum Record {
     Entries(Vec<Entry>),
-    /// The hard state, with the indexes of the present entries.
+    /// The hard state, and the index range of the log at that time.
     State(HardState, Range<u64>),
     Truncate(u64),
     Forget,
 }
 
-/// Encodes entries into records: each part with its bytes.
+/// Splits `entries` into records. Returns each record's entries and encoded body.
 pub(super) fn encode_entries(entries: &[Entry]) -> Vec<(&[Entry], Vec<u8>)> {
     let mut records = Vec::new();
     let mut rest = entries;
@@ -111,37 +111,37 @@ pub(super) fn encode_truncate(from: u64) -> Vec<u8> {
     body
 }
 
-/// True if this program knows records of this kind.
+/// Returns true if this release supports records of `kind`.
 pub(super) const fn is_known(kind: Kind) -> bool {
     matches!(kind, ENTRIES | STATE | TRUNCATE | FORGET)
 }
 
-/// Decodes the record of this kind with this body. An error describes the fault.
+/// Decodes a record body. The error describes what is malformed.
 pub(super) fn decode(kind: Kind, body: &Bytes) -> Result<Record, String> {
     match kind {
         ENTRIES => decode_entries(body).map(Record::Entries),
         STATE => decode_state(body).ok_or("state"),
         TRUNCATE => decode_truncate(body).map(Record::Truncate).ok_or("truncation"),
-        FORGET => body.is_empty().then_some(Record::Forget).ok_or("removal of a group"),
+        FORGET => body.is_empty().then_some(Record::Forget).ok_or("group removal"),
         Kind(kind) => {
-            return Err(format!("a record of kind {kind}, which this program does not know"));
+            return Err(format!("unknown record kind {kind}"));
         }
     }
-    .map_err(|what| format!("{} bytes that are no record of a {what}", body.len()))
+    .map_err(|what| format!("malformed {what} record of {} bytes", body.len()))
 }
 
 pub(super) fn decode_entries(body: &Bytes) -> Result<Vec<Entry>, &'static str> {
     let mut cursor = Cursor::new(body);
     let mut entries: Vec<Entry> = Vec::new();
     while !cursor.is_empty() {
-        let entry = read_entry(body, &mut cursor).ok_or("row of entries")?;
+        let entry = read_entry(body, &mut cursor).ok_or("entries")?;
         let follows = |last: &Entry| last.log_id.index.checked_add(1) == Some(entry.log_id.index);
         if !entries.last().is_none_or(follows) || entry.log_id.index == u64::MAX {
-            return Err("row of entries that follow each other");
+            return Err("non-consecutive entries");
         }
         entries.push(entry);
     }
-    if entries.is_empty() { Err("row of entries") } else { Ok(entries) }
+    if entries.is_empty() { Err("entries") } else { Ok(entries) }
 }
 
 fn decode_state(body: &[u8]) -> Option<Record> {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worked_example_of_the_format_is_what_is_written() {
+    fn state_record_matches_the_documented_example() {
         let vote = Vote { leader_id: LeaderId::new(2, 3), committed: true };
         let (vote, purged) = (Some(vote), Some(id(2, 4)));
         let state = HardState { vote, committed: None, purged, generation: 1 };
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_with_a_gap_are_refused() {
+    fn entries_with_a_gap_are_rejected() {
         let mut entries = row(4, &[1, 2, 3]);
         entries.remove(1);
         let mut body = Vec::new();
@@ -215,13 +215,13 @@ mod tests {
     }
 
     #[test]
-    fn states_that_contradict_themselves_are_refused() {
+    fn inconsistent_state_records_are_rejected() {
         let state = HardState { purged: Some(id(1, 4)), ..HardState::default() };
         let sound =
             |state: &HardState, indexes| decode(STATE, &encode_state(state, &indexes).into());
         assert!(sound(&state, 5..5).is_ok());
-        assert!(sound(&state, 4..5).is_err(), "the log begins behind what was purged");
-        #[expect(clippy::reversed_empty_ranges, reason = "that is what is refused")]
+        assert!(sound(&state, 4..5).is_err(), "the log must start after the purged entry");
+        #[expect(clippy::reversed_empty_ranges, reason = "tests that a reversed range is rejected")]
         let backwards = 6..5;
         assert!(sound(&HardState::default(), backwards).is_err());
     }
@@ -247,13 +247,13 @@ mod tests {
             for (kind, body, record) in records {
                 let cut = Bytes::copy_from_slice(&body[..if body.is_empty() { 0 } else { cut.index(body.len()) }]);
                 prop_assert_eq!(decode(kind, &body.into()), Ok(record));
-                // A cut after a whole entry leaves a shorter valid record.
+                // Truncating at an entry boundary leaves a shorter but valid record.
                 prop_assert!(kind == ENTRIES || kind == FORGET || decode(kind, &cut).is_err());
             }
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(kind: u8, body: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(kind: u8, body: Vec<u8>) {
             let body = Bytes::from(body);
             for kind in [kind, 16, 17, 18, 19] {
                 if let Ok(Record::State(state, indexes)) = decode(Kind(kind), &body) {

@@ -1,9 +1,9 @@
-//! Rebuilds a group from its records.
+//! Recovers a group's state by replaying its WAL records.
 //!
-//! Only the newest records are left: older ones are gone with their segments. The records that are
-//! left may speak of entries that were purged since. So an index begins with the first record that
-//! is left, and each further record must fit the index. At the end, all entries that the log claims
-//! must have been seen.
+//! Only a suffix of the records survives, because old segments are deleted, and the surviving
+//! records may refer to entries that were purged later. The index is therefore initialized from the
+//! first surviving record, and each later record must be consistent with it. At the end of the
+//! replay, every entry in the log's index range must have a record.
 
 use std::ops::Range;
 
@@ -12,21 +12,21 @@ use super::record::{HardState, Record};
 use crate::raft::types::Entry;
 use crate::wal::Position;
 
-/// The state of a group according to its records so far.
+/// A group's state according to the records replayed so far.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     pub(super) hard: HardState,
-    /// `None` until a record tells about entries.
+    /// `None` until a record establishes the log's index range.
     index: Option<Index>,
-    /// The newest state record.
+    /// Position of the latest state record.
     pub(super) state_at: Option<Position>,
-    /// The newest record.
+    /// Position of the latest record.
     pub(super) last: Option<Position>,
 }
 
 impl Replay {
-    /// Takes the next record of the group, with a body of `bytes`. An error tells why the record
-    /// does not fit.
+    /// Replays the group's next record, whose body is `bytes` long. The error describes how the
+    /// record is inconsistent with earlier ones.
     pub(super) fn take(
         &mut self,
         position: Position,
@@ -39,7 +39,7 @@ impl Replay {
             Record::State(hard, indexes) => self.take_state(position, hard, indexes),
             Record::Truncate(from) => self.take_truncation(from),
             Record::Forget => {
-                // The next records belong to a group that begins anew.
+                // Any later records belong to a new replica of the group.
                 *self = Self { index: Some(Index::default()), last: self.last, ..Self::default() };
                 Ok(())
             }
@@ -58,12 +58,12 @@ impl Replay {
             self.index = Some(Index::unseen(indexes));
             return Ok(());
         };
-        // A purge may go beyond the end, and then no entry is left. Otherwise it does not change
-        // the end.
+        // A purge either leaves the end of the log unchanged, or goes beyond it and empties the
+        // log.
         let fits = indexes.end == index.end() || (indexes.is_empty() && indexes.end > index.end());
         if !fits || (begun && indexes.start < index.first()) {
             return Err(format!(
-                "a state of a log of the entries {} to {} after one of {} to {}",
+                "state record has entries {}..{}, but the log has {}..{}",
                 indexes.start,
                 indexes.end,
                 index.first(),
@@ -80,7 +80,7 @@ impl Replay {
         if from >= index.end() || (begun && from < index.first()) {
             let Range { start, end } = index.range();
             return Err(format!(
-                "entries are cut off from {from} on, of a log from {start} to {end}"
+                "truncation at index {from} is outside the log's range {start}..{end}"
             ));
         }
         index.truncate(from);
@@ -97,23 +97,24 @@ impl Replay {
         let index = self.index.get_or_insert_with(|| Index::beginning_at(first));
         if first != index.end() {
             let end = index.end();
-            return Err(format!("entries from index {first} on, where those from {end} on belong"));
+            return Err(format!("unexpected log index: expected {end}, found {first}"));
         }
         index.append(position, bytes, entries.iter().map(|entry| entry.log_id));
         Ok(())
     }
 
-    /// Returns the index. Fails with the first missing entry.
+    /// Finishes the replay and returns the index. The error names the first entry that has no
+    /// record.
     pub(super) fn finish(&mut self) -> Result<Index, String> {
         let mut index = self.index.take().unwrap_or_default();
         if self.state_at.is_none() {
-            // No record says that the log begins elsewhere.
+            // Without a state record nothing was purged, so the log must start at index 0.
             index.purge(0);
         }
         match index.lacks() {
             None => Ok(index),
             Some(first) => {
-                Err(format!("the log begins with entry {first}, of which there is no record"))
+                Err(format!("the log begins with entry {first}, but its record is missing"))
             }
         }
     }
@@ -142,18 +143,18 @@ mod tests {
     }
 
     #[test]
-    fn records_that_follow_each_other_make_a_log() {
+    fn consecutive_records_replay_to_the_expected_range() {
         assert_eq!(replayed([]), Ok(0..0));
         assert_eq!(replayed([entries(0..3), entries(3..5)]), Ok(0..5));
         assert_eq!(replayed([entries(0..3), Record::Truncate(1), entries(1..4)]), Ok(0..4));
         assert_eq!(replayed([entries(0..9), state(4..9), entries(9..10)]), Ok(4..10));
-        // A snapshot of another node may lie beyond the end.
+        // A snapshot from another node may be beyond the end of the log.
         assert_eq!(replayed([entries(0..3), state(8..8), entries(8..9)]), Ok(8..9));
         assert_eq!(replayed([entries(0..3), Record::Forget, entries(0..1)]), Ok(0..1));
     }
 
     #[test]
-    fn what_is_gone_in_front_of_the_first_record_was_purged_later() {
+    fn missing_prefix_is_accepted_if_it_was_purged_later() {
         assert_eq!(replayed([entries(5..7), state(6..7)]), Ok(6..7));
         assert_eq!(replayed([state(2..7), entries(7..9), state(7..9)]), Ok(7..9));
         let cut = [entries(5..7), Record::Truncate(3), entries(3..8), state(4..8)];
@@ -164,23 +165,23 @@ mod tests {
     }
 
     #[test]
-    fn records_that_are_missing_are_noticed() {
+    fn missing_records_are_detected() {
         let refused = |records: Vec<Record>| replayed(records).expect_err("refused");
         for (records, complaint) in [
             (vec![entries(1..3)], "begins with entry 0"),
-            (vec![entries(0..3), entries(4..5)], "from index 4 on, where those from 3 on"),
-            (vec![entries(0..3), entries(2..5)], "from index 2 on, where those from 3 on"),
+            (vec![entries(0..3), entries(4..5)], "expected 3, found 4"),
+            (vec![entries(0..3), entries(2..5)], "expected 3, found 2"),
             (vec![entries(5..7), state(4..7)], "begins with entry 4"),
             (vec![state(2..7), entries(7..9)], "begins with entry 2"),
-            (vec![entries(0..5), state(2..7)], "of the entries 2 to 7 after one of 0 to 5"),
-            (vec![entries(0..5), state(2..4)], "2 to 4 after one of 0 to 5"),
-            (vec![entries(0..5), state(3..3)], "3 to 3 after one of 0 to 5"),
-            (vec![entries(0..5), Record::Truncate(5)], "from 5 on, of a log from 0 to 5"),
+            (vec![entries(0..5), state(2..7)], "entries 2..7, but the log has 0..5"),
+            (vec![entries(0..5), state(2..4)], "2..4, but the log has 0..5"),
+            (vec![entries(0..5), state(3..3)], "3..3, but the log has 0..5"),
+            (vec![entries(0..5), Record::Truncate(5)], "5 is outside the log's range 0..5"),
             (vec![Record::Truncate(5)], "begins with entry 0"),
             (vec![Record::Truncate(5), entries(5..6), state(4..6)], "begins with entry 4"),
-            (vec![entries(0..5), state(3..5), state(1..5)], "1 to 5 after one of 3 to 5"),
-            (vec![entries(0..5), state(3..5), Record::Truncate(2)], "from 2 on, of a log from 3"),
-            (vec![Record::Forget, entries(1..2)], "from index 1 on, where those from 0 on"),
+            (vec![entries(0..5), state(3..5), state(1..5)], "1..5, but the log has 3..5"),
+            (vec![entries(0..5), state(3..5), Record::Truncate(2)], "2 is outside the log's range 3.."),
+            (vec![Record::Forget, entries(1..2)], "expected 0, found 1"),
         ] {
             let detail = refused(records);
             assert!(detail.contains(complaint), "{detail}");

@@ -1,5 +1,5 @@
-//! Implements openraft's storage traits. The head of the [module](super) has the promises of each
-//! call.
+//! Implements openraft's log storage traits. The [parent module](super) documents their durability
+//! guarantees.
 
 use std::fmt::Debug;
 use std::io;
@@ -21,7 +21,7 @@ use super::{durable_level, io_error};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
-/// Returns the indexes of a range.
+/// Converts any range bounds to a half-open range.
 fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(&start) => start,
@@ -48,9 +48,9 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         Ok(self.state().hard.vote)
     }
 
-    /// Returns nothing when `start` is not in the log. A replication whose leader was replaced may
-    /// ask for purged or truncated entries. An entry that does not follow its question would be
-    /// worse than none.
+    /// Returns no entries if `start` is not in the log. The replication task of a deposed leader
+    /// may request purged or truncated entries, and returning entries that start at a different
+    /// index would be worse than returning none.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let read = self.read(start..end, Limit::MESSAGE)?;
         let follows = read.first().is_some_and(|entry| entry.log_id.index == start);
@@ -77,8 +77,8 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     {
         let log = self.clone();
         let steps = self.steps(indexes(&range));
-        // Nothing is cut off as long as the leader stays the same. An entry that was read before is
-        // then still in the log.
+        // The log is not truncated while the leader stays the same, so entries that were read
+        // earlier are still valid.
         let leads = move || match log.state().hard.vote {
             Some(vote) if vote.committed && vote.leader_id == leader => Ok(()),
             vote => Err(LeaderChanged::new(leader, vote)),
@@ -86,15 +86,16 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         stream::iter(bounded(steps, leads))
     }
 
-    /// Returns the last entry of each leader. The trait's text says something else, but openraft's
-    /// use and its own implementation expect this.
+    /// Returns the last entry of each leader. The trait's documentation differs, but this is what
+    /// openraft's callers and its default implementation expect.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
         let (first, last) = (range.start().index, range.end().index);
         Ok(self.state().index.key_log_ids(first..last.saturating_add(1)))
     }
 }
 
-/// Returns the entries of `steps` while `leads` succeeds, and ends after its error.
+/// Yields the entries of `steps` as long as `leads` succeeds. Yields the first error of `leads` and
+/// then ends.
 fn bounded(
     mut steps: impl Iterator<Item = io::Result<Entry>>,
     leads: impl Fn() -> Result<(), LeaderChanged<TypeConfig>>,
@@ -106,7 +107,7 @@ fn bounded(
         }
         let next = leads().and_then(|()| {
             let next = steps.next();
-            // Check again: a new leader may have cut the entry off before it was read.
+            // Check again, because a new leader may have truncated the entry before it was read.
             leads().map(|()| next)
         });
         match next {

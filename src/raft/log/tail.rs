@@ -1,9 +1,9 @@
-//! The newest entries of a group, kept in memory for some seconds. Followers that keep up and the
-//! state machine then read nothing from disk.
+//! Caches a group's most recent entries for a few seconds, so that the state machine and up-to-date
+//! followers never cause disk reads.
 //!
-//! Invariant: these are the last entries of the log, without a gap. Each entry has its own memory.
-//! The message that brought it may be ten thousand times as large, with entries of other groups
-//! that were dropped long ago.
+//! Invariant: the cache is a contiguous suffix of the log. Each entry is copied into its own
+//! allocation. Otherwise it would keep alive the message that it arrived in, which also holds other
+//! groups' entries and may be ten thousand times larger.
 
 use std::collections::VecDeque;
 
@@ -18,14 +18,14 @@ use crate::raft::types::Entry;
 pub(super) struct Tail {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// The end of the log at each of the last calls of [`Tail::look`].
+    /// The end of the log at each recent call of `look`.
     looks: VecDeque<u64>,
 }
 
-/// Number of looks that an entry outlives at most.
+/// Maximum number of calls of `look` that an entry stays cached for.
 pub(super) const LOOKS_MAX: usize = 10;
 
-/// Returns the bytes of an entry in memory.
+/// Returns the memory size of an entry in bytes.
 fn size(entry: &Entry) -> usize {
     size_of::<Entry>() + entry_bytes(entry)
 }
@@ -49,8 +49,8 @@ impl Tail {
         self.entries.push_back(entry);
     }
 
-    /// Drops each entry at the call number [`LOOKS_MAX`] since it came. A reader that lacks it by
-    /// then was away, and may read the disk.
+    /// Ages the cache, evicting each entry on the [`LOOKS_MAX`]th call after it was added. A
+    /// follower that still needs the entry by then was down, and can be served from disk.
     pub(super) fn look(&mut self) {
         let end = self.entries.back().map_or(0, |last| last.log_id.index + 1);
         self.looks.push_back(end);
@@ -61,7 +61,7 @@ impl Tail {
         }
     }
 
-    /// Returns the entries from `index` on.
+    /// Returns the cached entries starting at `index`.
     pub(super) fn from(&self, index: u64) -> impl Iterator<Item = &Entry> + '_ {
         let before = self.first().map_or(0, |first| index.saturating_sub(first));
         let before = usize::try_from(before).unwrap_or(usize::MAX).min(self.entries.len());
@@ -82,7 +82,7 @@ impl Tail {
         self.trim();
     }
 
-    /// Drops the oldest entries until `bytes` are free or none is left.
+    /// Evicts the oldest entries until `bytes` have been freed or the cache is empty.
     pub(super) fn evict(&mut self, bytes: usize) {
         let target = self.bytes.saturating_sub(bytes);
         while self.bytes > target
@@ -93,7 +93,7 @@ impl Tail {
         self.trim();
     }
 
-    /// Frees the memory of dropped entries.
+    /// Shrinks the deque if most of its capacity is unused.
     fn trim(&mut self) {
         if self.entries.capacity() > 4 * self.entries.len() + 64 {
             self.entries.shrink_to(2 * self.entries.len());
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_go_at_both_ends_and_their_bytes_with_them() {
+    fn removal_at_either_end_updates_the_size() {
         let mut tail = tail(5..15);
         let each = tail.bytes() / 10;
         assert_eq!(indexes(&tail, 13), [13, 14]);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_keeps_nothing_of_the_message_it_came_in() {
+    fn cached_entry_does_not_keep_its_message_alive() {
         let message = Bytes::from(vec![7; 1 << 20]);
         let (part, payload) = (message.slice(1000..1100), EntryPayload::Normal);
         let mut entry = entry(1, 5, 0);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_go_some_looks_after_they_came() {
+    fn entries_are_evicted_after_a_fixed_number_of_ticks() {
         let mut tail = tail(5..15);
         (1..LOOKS_MAX).for_each(|_| tail.look());
         tail.push(entry(1, 15, 100));

@@ -1,12 +1,12 @@
-//! Confirms reads of several groups at a time, with one message to each node.
+//! Batched ReadIndex: confirms reads for several groups with one message per node.
 //!
-//! A range concerns all shards. If each group asked by itself, a range of one key would cost a
-//! message for each shard. The questions are those of a single read (`quorum.rs`, `reads.rs`). A
-//! group whose question is not answered at once is left to [`Replica::confirm`], which waits for
-//! leaders and tells errors.
+//! A range read touches every shard, so without batching even a range of one key would cost one
+//! message per shard. The batched requests are the same as those of a single read (`quorum.rs`,
+//! `reads.rs`). A group that is not confirmed promptly falls back to [`Replica::confirm`], which
+//! waits for a leader and reports errors.
 //!
-//! With five voters or more, a leader that is asked needs further votes. Its node collects these
-//! with one message to each node as well.
+//! With five or more voters, the leader needs confirmations from further voters. Its node also
+//! batches those into one message per node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,36 +23,36 @@ use crate::peers::transport::Lane;
 use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::types::{GroupId, LogId, NodeName, ReplicaId, Vote};
 
-/// Time for an answer. After it, each group asks by itself.
+/// Timeout for a batch. After it, each group falls back to its own request.
 const ANSWER_WITHIN: Duration = Duration::from_millis(50);
 
-/// The confirmation of one group, on its way.
+/// One group's in-progress read confirmation.
 struct Confirmation<'a> {
     replica: &'a Replica,
     proof: Proof,
-    /// The replicas to ask, with their nodes.
+    /// The replicas to send a request to, with their nodes.
     asked: Vec<(ReplicaId, NodeName)>,
 }
 
 enum Proof {
-    /// The replica leads. Its claim holds once the voters that agree are a majority.
+    /// This replica is the leader. Its claim is confirmed once the voters in `agree` form a quorum.
     Votes { claim: LeadershipClaim, agree: Vec<ReplicaId> },
-    /// Another replica leads, and tells the last entry that reads have to see.
+    /// Another replica is the leader, and returns the read index.
     Index(Option<LogId>),
 }
 
-/// A follower's question to the leader on this node.
+/// A follower's ReadIndex request to a leader on this node.
 pub(crate) struct FollowerRead {
-    /// The replica that is asked.
+    /// The replica that received the request.
     pub(crate) leader: Arc<Replica>,
-    /// The replica that reads.
+    /// The follower that is serving the read.
     pub(crate) follower: ReplicaId,
-    /// The follower's last vote.
+    /// The follower's current vote.
     pub(crate) vote: Vote,
 }
 
-/// Returns for each of `replicas` if reads may begin: they see every write that was acknowledged
-/// before the call. Where it is false, [`Replica::confirm`] tells more.
+/// Returns, for each of `replicas`, whether reads may proceed, which means that they will see every
+/// write acknowledged before this call. For a false result, fall back to [`Replica::confirm`].
 pub(crate) async fn confirm_all(replicas: &[Arc<Replica>]) -> Vec<bool> {
     let indexes = run(replicas.iter().map(|replica| Confirmation::of(replica)).collect()).await;
     let applied = replicas.iter().zip(indexes).map(async |(replica, index)| {
@@ -65,8 +65,8 @@ pub(crate) async fn confirm_all(replicas: &[Arc<Replica>]) -> Vec<bool> {
     join_all(applied).await
 }
 
-/// Returns for each of `reads` the last entry that it has to see. Where it is `None`,
-/// [`Replica::handle`] tells more.
+/// Returns the read index for each of `reads`. For a `None` result, fall back to
+/// [`Replica::handle`].
 pub(crate) async fn confirm_followers(reads: &[Option<FollowerRead>]) -> Vec<Option<LogId>> {
     let begun = reads.iter().map(|read| {
         let FollowerRead { leader, follower, vote } = read.as_ref()?;
@@ -80,25 +80,26 @@ pub(crate) async fn confirm_followers(reads: &[Option<FollowerRead>]) -> Vec<Opt
     indexes
 }
 
-/// Asks each node once. Returns for each confirmation the last entry that reads have to see.
+/// Sends one batch to each node, and returns the read index of each confirmation that succeeded.
 async fn run(mut all: Vec<Option<Confirmation<'_>>>) -> Vec<Option<LogId>> {
     let Some(any) = all.iter().flatten().map(|one| one.replica).next() else {
         return vec![None; all.len()];
     };
-    let mut questions: BTreeMap<NodeName, (Vec<_>, Vec<Bytes>)> = BTreeMap::new();
+    let mut requests: BTreeMap<NodeName, (Vec<_>, Vec<Bytes>)> = BTreeMap::new();
     for (position, one) in all.iter_mut().enumerate() {
         let Some(one) = one else { continue };
         for (other, node) in std::mem::take(&mut one.asked) {
-            let (origins, messages) = questions.entry(node).or_default();
+            let (origins, messages) = requests.entry(node).or_default();
             origins.push((position, other));
             messages.push(one.question(other));
         }
     }
-    let asked = questions.into_iter().map(async |(node, (origins, messages))| {
+    let asked = requests.into_iter().map(async |(node, (origins, messages))| {
         origins.into_iter().zip(ask(&any.settings, &node, messages).await.unwrap_or_default())
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
-    // A silent node delays only the reads that need its answer.
+    // Stop as soon as all groups are confirmed, so that an unresponsive node delays only the reads
+    // that depend on it.
     while all.iter().flatten().any(|one| one.index().is_none())
         && let Some(replies) = asked.next().await
     {
@@ -111,11 +112,11 @@ async fn run(mut all: Vec<Option<Confirmation<'_>>>) -> Vec<Option<LogId>> {
     all.iter().map(|one| one.as_ref()?.index()).collect()
 }
 
-/// Sends the questions to `node` in one message.
-async fn ask(settings: &Settings, node: &NodeName, questions: Vec<Bytes>) -> Option<Vec<Bytes>> {
-    let count = questions.len();
+/// Sends `requests` to `node` in one message and returns the replies.
+async fn ask(settings: &Settings, node: &NodeName, requests: Vec<Bytes>) -> Option<Vec<Bytes>> {
+    let count = requests.len();
     let envelope = Envelope::of_caller(settings.cluster, GroupId(0));
-    let message = Request::Together(questions).encode(&envelope);
+    let message = Request::Together(requests).encode(&envelope);
     let reply = settings.transport.call(node, Lane::Control, message, ANSWER_WITHIN);
     match Reply::decode(&timeout(ANSWER_WITHIN, reply).await.ok()?.ok()?)? {
         Reply::Together(replies) if replies.len() == count => {
@@ -127,7 +128,7 @@ async fn ask(settings: &Settings, node: &NodeName, questions: Vec<Bytes>) -> Opt
 }
 
 impl<'a> Confirmation<'a> {
-    /// Begins for reads of `replica`, if it needs a confirmation and knows its leader.
+    /// Starts a confirmation for `replica`. Returns `None` if it is standalone or knows no leader.
     fn of(replica: &'a Replica) -> Option<Self> {
         match replica.leader().filter(|_| !replica.is_alone())? {
             Leader::Here => Self::of_leader(replica, None),
@@ -137,7 +138,8 @@ impl<'a> Confirmation<'a> {
         }
     }
 
-    /// Begins at a leader. `reader` is the follower that reads, with its last vote.
+    /// Starts a confirmation on the leader. `reader` is the follower that is serving the read, with
+    /// its current vote.
     fn of_leader(replica: &'a Replica, reader: Option<(ReplicaId, Vote)>) -> Option<Self> {
         let claim = replica.claim()?;
         let reader = reader.filter(|(_, last)| *last <= claim.vote).map(|(reader, _)| reader);
@@ -161,12 +163,12 @@ impl<'a> Confirmation<'a> {
     fn hear(&mut self, other: ReplicaId, reply: &Bytes) {
         match (Reply::decode(reply), &mut self.proof) {
             (Some(Reply::Confirmed(true)), Proof::Votes { agree, .. }) => agree.push(other),
-            (Some(Reply::ReadIndex(told)), Proof::Index(index)) => *index = told,
+            (Some(Reply::ReadIndex(read_index)), Proof::Index(index)) => *index = read_index,
             _ => {}
         }
     }
 
-    /// Returns the last entry that reads have to see, if the answers confirm it.
+    /// Returns the read index, if the replies so far confirm it.
     fn index(&self) -> Option<LogId> {
         match &self.proof {
             Proof::Votes { claim, agree } => {

@@ -1,4 +1,5 @@
-//! Heartbeats: a leader sends them to the other replicas, and falls silent when no quorum answers.
+//! Sends a leader's heartbeats, and suppresses them while the leader has no quorum so that the
+//! other replicas can elect a new leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,34 +14,37 @@ use super::Replica;
 use crate::raft::types::{ReplicaId, next_heartbeat};
 
 impl Replica {
-    /// Sends heartbeats while this replica leads. A leader falls silent if a quorum has not
-    /// answered for the length of its lease.
+    /// Sends heartbeats while this replica is the leader. The leader goes silent if no quorum has
+    /// responded for the length of its lease.
     ///
-    /// The others may hear a leader that hears nobody. Its heartbeats would keep them from electing
-    /// another one. So would its entries, which openraft repeats again and again.
+    /// Going silent handles asymmetric partitions, in which the followers receive the leader's
+    /// messages but the leader gets no responses. Its heartbeats, and the entries that openraft
+    /// keeps resending, would otherwise prevent the followers from electing a new leader.
     ///
-    /// openraft could time the heartbeats as well. Here all groups of a node send them at the same
-    /// moment. So heartbeats for one node share a message, and both nodes wake once for all groups.
+    /// openraft could schedule the heartbeats itself. Scheduling them here makes all groups of a
+    /// node send at the same instant, so heartbeats to one node share a message and both nodes wake
+    /// only once.
     pub(super) async fn send_heartbeats(self: Arc<Self>, silent: Arc<AtomicBool>) {
         let Ok(raft) = self.raft() else { return };
         let mut leads_since = None;
-        let mut last_reign = None;
-        let mut last_pulse = None;
+        let mut last_leader_term = None;
+        let mut last_coalesced_heartbeat = None;
         loop {
             next_heartbeat(self.settings.heartbeat_interval).await;
             if self.is_asleep() {
                 self.now();
                 silent.store(false, Ordering::Release);
                 self.awake().await;
-                last_pulse = Some(self.heard.at());
+                last_coalesced_heartbeat = Some(self.heard.at());
             }
-            // A replica that has seen the group's clock lately can go on with it as leader.
+            // Keep tracking the group's clock, so that this replica can continue it if it becomes
+            // leader.
             self.now();
             let unanswered = {
                 let metrics = raft.metrics();
                 let metrics = metrics.borrow_watched();
                 let leads = metrics.state == ServerState::Leader;
-                if leads && last_reign.replace(metrics.current_term) != Some(metrics.current_term) {
+                if leads && last_leader_term.replace(metrics.current_term) != Some(metrics.current_term) {
                     self.settings.metrics.leader_changes.inc();
                 }
                 let alone = metrics.membership_config.voter_ids().count() <= 1;
@@ -50,7 +54,7 @@ impl Replica {
                     let since = *leads_since.get_or_insert_with(Instant::now);
                     let acked = metrics.last_quorum_acked.as_ref().map(|acked| acked.elapsed());
                     let acked = acked.unwrap_or_else(|| since.elapsed());
-                    Some(last_pulse.map_or(acked, |pulse| acked.min(pulse.elapsed())))
+                    Some(last_coalesced_heartbeat.map_or(acked, |pulse| acked.min(pulse.elapsed())))
                 } else {
                     leads_since = None;
                     None
@@ -74,8 +78,8 @@ impl Replica {
         }
     }
 
-    /// The replicas that answered this leader's heartbeats within `within`, including itself. Empty
-    /// if it does not lead.
+    /// Returns the replicas that responded to this leader's heartbeats within `within`, including
+    /// the leader itself. Empty if this replica is not the leader.
     pub fn answering(&self, within: Duration) -> BTreeSet<ReplicaId> {
         if !self.is_leader() {
             return BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Answers the messages of other replicas.
+//! Handles the requests that a replica receives from other nodes.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -14,11 +14,12 @@ use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::{AppendReply, Snapshot, Vote, VoteRequest};
 
 impl Replica {
-    /// Answers another replica, or a node that asks the leader for something. The shard's route
-    /// takes forwarded commands.
+    /// Handles a request from another replica, or from a node that needs the leader. Forwarded
+    /// commands are handled by the shard's route instead.
     pub async fn handle(&self, envelope: &Envelope, mut request: Request) -> Reply {
         if let Err(error) = self.check_alive() {
-            // openraft would log each message to a task that has ended.
+            // Reject early, because openraft would log an error for every message sent to its
+            // stopped task.
             return Reply::Refused(Rejection::Failed(error.message().to_owned()));
         }
         let raft = match (self.raft(), &request) {
@@ -30,7 +31,8 @@ impl Replica {
                     |()| Reply::Transferred(true),
                 );
             }
-            // The sender was removed from the group, or comes too early.
+            // This replica is standalone, so the sender was removed from the group or has not been
+            // added yet.
             (Err(error), _) => {
                 return Reply::Refused(Rejection::NotHere(error.message().to_owned()));
             }
@@ -45,12 +47,14 @@ impl Replica {
                 let reply = raft.append_entries(request).await;
                 if !matches!(reply, Ok(AppendReply::HigherVote(_))) {
                     self.heard.note(Instant::now());
-                    // Not earlier: openraft would find its election overdue.
+                    // Wake only after the append, because openraft would otherwise find its
+                    // election timer expired.
                     self.wake();
                 }
                 reply.map_or_else(|error| self.refuse_failed(&error), Reply::Append)
             }
-            // The leader has asked for this election, which ends its lease.
+            // Leadership transfers are exempt, because the leader gave up its lease by requesting
+            // the election.
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.quarantined.load(Ordering::Acquire) =>
             {
@@ -114,13 +118,13 @@ impl Replica {
             | Request::Pulse(_)
             | Request::Snapshot(_) => {
                 let why =
-                    format!("{}: no message for a replica, from {}", self.group, envelope.from);
+                    format!("{}: unsupported request type from replica {}", self.group, envelope.from);
                 Reply::Refused(Rejection::NotHere(why))
             }
         }
     }
 
-    /// Takes over the state whose files are in `directory`, from the leader with `vote`.
+    /// Installs the snapshot whose files are in `directory`, sent by the leader with `vote`.
     pub async fn install(&self, vote: Vote, directory: &Path) -> Reply {
         let staged = blocking(|| self.state.stage(directory));
         let (meta, snapshot) = match staged {
@@ -144,7 +148,7 @@ impl Replica {
                     }
                 }
                 self.settings.metrics.snapshots_received.inc();
-                tracing::info!(group = %self.group, index, "took over a snapshot of the leader");
+                tracing::info!(group = %self.group, index, "installed a snapshot from the leader");
                 Reply::Installed(reply.vote)
             }
             Err(fatal) => self.refuse_failed(&fatal),

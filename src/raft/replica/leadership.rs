@@ -1,11 +1,12 @@
-//! Tells who leads a group, hands leadership over, and names the nodes that are missing if nobody
-//! can lead.
+//! Tracks a group's leader, transfers leadership, and reports the unreachable nodes when there is
+//! no quorum.
 //!
-//! openraft keeps the last leader that a replica followed, even if that has died. So this module
-//! notes when a leader was last heard: a follower hears its leader, and a leader hears a quorum. An
-//! election is over within [`Settings::patience`](super::Settings::patience), and calls wait for
-//! its end. After that, a replica without a leader looks which nodes can be reached. If they are no
-//! majority, nobody can be elected, and calls are refused at once.
+//! openraft keeps reporting the last leader that a replica followed, even if that leader has died.
+//! This module therefore records the last contact: a follower's with its leader, or a leader's with
+//! a quorum. An election should finish within [`Settings::patience`](super::Settings::patience),
+//! and requests wait that long for it. After that, a replica without a leader checks which nodes
+//! are reachable. If they are not a quorum, no leader can be elected, and requests fail
+//! immediately.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::error::{Error, Reason, Result};
 use crate::raft::message::{Rejection, Reply};
 use crate::raft::types::{LeaderId, NodeName, ReplicaId};
 
-/// The leadership of a group, as far as one replica can tell.
+/// The leadership state of a group, as seen by one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leadership {
     /// The group has a leader, or had one a moment ago.
@@ -30,19 +31,18 @@ pub enum Leadership {
     Missing(Vec<NodeName>),
 }
 
-/// The replica that leads: this one, or one on another node.
+/// The current leader: this replica, or one on another node.
 pub(crate) enum Leader {
     Here,
     There(ReplicaId, NodeName),
 }
 
-/// The time at which a replica last heard of a leader. A leader notes when it last heard of a
-/// quorum.
+/// When a follower last had contact with its leader, or a leader with a quorum.
 #[derive(Debug)]
 pub(super) struct LastLeaderContact {
-    /// The start, until the replica has heard something.
+    /// The time of the last contact, or the replica's start time if there has been none.
     at: Mutex<Instant>,
-    /// True once the replica has heard something.
+    /// True once there has been any contact.
     ever: AtomicBool,
     /// True if the replica had no leader when it last checked.
     leaderless: AtomicBool,
@@ -54,7 +54,7 @@ impl LastLeaderContact {
         Self { at: Mutex::new(Instant::now()), ever, leaderless }
     }
 
-    /// Notes that the replica heard something at that moment.
+    /// Records a contact at time `at`.
     pub(super) fn note(&self, at: Instant) {
         *self.at.lock() = at;
         self.ever.store(true, Ordering::Release);
@@ -68,14 +68,15 @@ impl LastLeaderContact {
         self.at().elapsed()
     }
 
-    /// Checks if the replica still has a leader.
-    pub(super) fn look(&self, patience: Duration) {
-        self.leaderless.store(self.silence() > patience, Ordering::Release);
+    /// Marks the replica as leaderless if the last contact was more than `max_silence` ago, and
+    /// clears the mark otherwise.
+    pub(super) fn look(&self, max_silence: Duration) {
+        self.leaderless.store(self.silence() > max_silence, Ordering::Release);
     }
 }
 
 impl Replica {
-    /// True if this replica leads the group, as far as it knows.
+    /// Returns true if this replica believes that it is the leader.
     pub fn is_leader(&self) -> bool {
         !self.follows_asleep()
             && self.with_server(|it| {
@@ -83,19 +84,21 @@ impl Replica {
             })
     }
 
-    /// The term in which this replica leads, if it does. While that stays the same, no entry of a
-    /// later leader comes here: the log of a voter has its vote first.
+    /// Returns this replica's leader id (term and replica) if it is the leader. While the result is
+    /// unchanged, no entry from a later leader can have arrived, because a replica records a
+    /// leader's vote before its entries.
     pub(crate) fn reign(&self) -> Option<LeaderId> {
         let vote = self.log.vote().filter(|_| self.is_leader())?;
         (vote.leader_id.node_id == self.id).then_some(vote.leader_id)
     }
 
-    /// The leader, as far as this replica knows.
+    /// Returns the leader known to this replica.
     pub(crate) fn leader(&self) -> Option<Leader> {
         self.with_server(|metrics| {
             let leader = metrics.current_leader?;
             if leader == self.id {
-                // openraft shows a restarted leader as leader until it hears otherwise.
+                // After a restart, openraft reports a former leader as the current one until it
+                // learns otherwise.
                 return (metrics.state == ServerState::Leader).then_some(Leader::Here);
             }
             let node = metrics.membership_config.membership().get_node(&leader)?.clone();
@@ -103,24 +106,25 @@ impl Replica {
         })
     }
 
-    /// Hands leadership to the replica on `node`, and waits until another replica leads.
+    /// Transfers leadership to the replica on `node`, and waits until another replica is the
+    /// leader.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if this node does not lead the group, or if `node` has no voter of it or
-    /// lags behind; NO_LEADER if `node` did not take over in time.
+    /// FAILED_PRECONDITION if this node is not the leader, or if `node` has no voter of the group
+    /// or is lagging; NO_LEADER if the transfer times out.
     pub async fn hand_over_to(&self, node: &NodeName) -> Result<()> {
         let status = self.status();
         let precondition = |why: String| Err(Error::new(Reason::FailedPrecondition, why));
         if !status.leads {
-            return precondition(format!("{}: this node does not lead it", self.group));
+            return precondition(format!("{}: this node is not the leader", self.group));
         }
-        // A replica that does not vote is never elected. openraft's leader would still give up, and
-        // the group would have no leader.
+        // A learner cannot be elected. openraft's leader would step down anyway, leaving the group
+        // without a leader.
         let voters = self.voters();
         let target = status.replicas.iter().find(|(id, name)| *name == node && voters.contains(id));
         let Some((&target, _)) = target else {
-            return precondition(format!("{}: {node} has no replica of it that votes", self.group));
+            return precondition(format!("{}: {node} has no voting replica", self.group));
         };
         if target == self.id {
             return Ok(());
@@ -129,7 +133,7 @@ impl Replica {
             Some(Some(lag)) if *lag <= APPEND_ENTRIES_MAX => {}
             _ => {
                 return precondition(format!(
-                    "{}: the replica on {node} lags behind or is away",
+                    "{}: the replica on {node} lags behind or is unreachable",
                     self.group
                 ));
             }
@@ -140,8 +144,8 @@ impl Replica {
             .transfer_leader(target)
             .await
             .map_err(|fatal| self.failed(&fatal))?;
-        // Wait until another replica leads. The next leader may need the vote of this one, which
-        // must not stop before.
+        // Wait until another replica is the leader, because the election may need this replica's
+        // vote, so it must not stop yet.
         let moved = async {
             while !matches!(self.leader(), Some(Leader::There(..))) {
                 sleep(RETRY_PAUSE).await;
@@ -153,11 +157,10 @@ impl Replica {
         })
     }
 
-    /// Hands leadership to the replica with the fewest missing entries, if this one leads.
+    /// If this replica is the leader, transfers leadership to the most up-to-date voter.
     pub async fn step_down(&self) {
         let status = self.status();
-        // Without a majority nobody can take over. Without its task this replica has nothing to
-        // hand over.
+        // A transfer needs a quorum and a running openraft task.
         if !status.leads || status.failed.is_some() || self.check_majority().is_err() {
             return;
         }
@@ -168,10 +171,11 @@ impl Replica {
             && let Some(node) = status.replicas.get(&nearest)
             && let Err(error) = self.hand_over_to(node).await
         {
-            tracing::warn!(group = %self.group, %error, "leadership was not handed over");
+            tracing::warn!(group = %self.group, %error, "leadership transfer failed");
         }
         if !self.is_leader() {
-            // Callers wait for its last entries, and a node that stops hears of no more commits.
+            // Wait until the last entries are applied, because clients are waiting for them and a
+            // stopped node would not learn that they were committed.
             let _ = self.wait_applied(self.log.last_log_id()).await;
         }
     }
@@ -191,12 +195,12 @@ impl Replica {
     pub(crate) fn no_quorum(&self) -> Error {
         Error::new(
             Reason::NoQuorum,
-            format!("{}: its leader has no quorum behind it now", self.group),
+            format!("{}: the leader currently has no quorum", self.group),
         )
     }
 
-    /// True if this replica has heard of a leader lately. A leader must have heard of the quorum
-    /// that elected it.
+    /// Returns true if this replica has had recent contact with a leader. For a leader, being
+    /// elected counts as contact with a quorum.
     pub(super) fn is_led(&self) -> bool {
         self.is_alone()
             || self.is_asleep()
@@ -204,12 +208,12 @@ impl Replica {
                 && (self.heard.ever.load(Ordering::Acquire) || self.is_leader())
     }
 
-    /// Tells if the group has a leader, as far as this replica knows.
+    /// Returns the group's leadership state as seen by this replica.
     pub fn lead(&self) -> Leadership {
         if self.is_led() {
             return Leadership::Led;
         }
-        // From now on calls are refused.
+        // From now on, `check_majority` checks for a quorum and may reject requests.
         self.heard.leaderless.store(true, Ordering::Release);
         let (voters, missing) = self.missing_voters();
         if !missing.is_empty() && 2 * missing.len() >= voters {
@@ -219,26 +223,27 @@ impl Replica {
         }
     }
 
-    /// True if a voter cannot be reached, and the loss of another one would leave no majority.
+    /// Returns true if a voter is unreachable and losing one more would lose the quorum.
     pub fn is_at_risk(&self) -> bool {
         let (voters, missing) = self.missing_voters();
         !missing.is_empty() && 2 * (missing.len() + 1) >= voters
     }
 
-    /// The number of nodes that vote, and those of them that cannot be reached.
+    /// Returns the number of voter nodes, and the voter nodes that are unreachable.
     fn missing_voters(&self) -> (usize, Vec<NodeName>) {
         let voters = self.voter_nodes();
-        let is_away = |node: &&NodeName| {
+        let is_unreachable = |node: &&NodeName| {
             **node != self.settings.node && !self.settings.transport.reaches(node)
         };
-        (voters.len(), voters.iter().filter(is_away).cloned().collect())
+        (voters.len(), voters.iter().filter(is_unreachable).cloned().collect())
     }
 
-    /// Fails if this replica knows that there is no majority. Costs next to nothing otherwise.
+    /// Fails if this replica knows that the group has no quorum. Costs one atomic load while the
+    /// group has a leader.
     ///
     /// # Errors
     ///
-    /// `NO_QUORUM`: certainly not applied.
+    /// `NO_QUORUM`, which means that the request was not applied.
     pub fn check_majority(&self) -> Result<()> {
         if !self.heard.leaderless.load(Ordering::Acquire) {
             return Ok(());
@@ -264,7 +269,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn replica_is_leaderless_only_after_its_patience() {
+    async fn replica_is_leaderless_only_after_the_timeout() {
         let heard = LastLeaderContact::new();
         let patience = Duration::from_secs(4);
         let leaderless = || {

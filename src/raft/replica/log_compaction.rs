@@ -1,5 +1,7 @@
-//! Snapshots, and cutting the log behind them. The node asks for both when the log has grown. A new
-//! replica is another reason: it should not get the whole log.
+//! Log compaction: takes snapshots and purges the entries that they cover.
+//!
+//! The node triggers compaction when the log has grown. Adding a replica also triggers it, so that
+//! the new replica receives a snapshot instead of the entire log.
 
 use std::collections::BTreeSet;
 
@@ -7,31 +9,31 @@ use super::{Replica, ReplicaId, Status, TypeConfig};
 use crate::raft::blocking::blocking;
 
 impl Replica {
-    /// Makes a snapshot, so that the log can be cut behind it.
+    /// Takes a snapshot, so that the entries it covers can be purged.
     pub async fn snapshot(&self) {
         let Ok(raft) = self.raft() else {
             if let Err(error) = blocking(|| self.state.flush()) {
-                tracing::error!(group = %self.group, %error, "no snapshot");
+                tracing::error!(group = %self.group, %error, "failed to take a snapshot");
             }
             return;
         };
         if let Err(fatal) = raft.trigger().snapshot().await {
-            tracing::error!(group = %self.group, %fatal, "no snapshot");
+            tracing::error!(group = %self.group, %fatal, "failed to take a snapshot");
         }
     }
 
-    /// Cuts the log behind the last snapshot, but keeps the last `keep` entries before it.
+    /// Purges the entries that the latest snapshot covers, except for the last `keep` of them.
     pub async fn purge(&self, keep: u64) {
         if self.is_stopped_standalone() {
             // openraft may own the log by now.
             return;
         }
         let Ok(raft) = self.raft() else {
-            // No other replica needs the earlier entries.
+            // A standalone replica keeps no extra entries, because it has no followers.
             if let Some(flushed) = self.state.flushed()
                 && let Err(error) = self.log.purge_upto(flushed)
             {
-                tracing::error!(group = %self.group, %error, "the log is not cut");
+                tracing::error!(group = %self.group, %error, "failed to compact the log");
             }
             return;
         };
@@ -43,15 +45,16 @@ impl Replica {
         if let Some(upto) = upto
             && let Err(fatal) = raft.trigger().purge_log(upto).await
         {
-            tracing::error!(group = %self.group, %fatal, "the log is not cut");
+            tracing::error!(group = %self.group, %fatal, "failed to compact the log");
         }
     }
 
-    /// Cuts a long log that goes back to the beginning, so that a new replica gets files instead.
+    /// Compacts a large log that has never been purged, so that a new replica receives a snapshot
+    /// instead of entries.
     ///
-    /// Files are sent at a bounded rate, and are written and synced in large pieces. Entries are
-    /// replicated as fast as they can be read. Entries that a reachable replica lacks are kept. If
-    /// this fails, the new replica gets entries.
+    /// Snapshot files are rate-limited, and are written and synced in large chunks, whereas entries
+    /// are replicated as fast as they can be read. Entries that a reachable replica still needs are
+    /// kept. If compaction fails, the new replica receives entries.
     pub(super) async fn cut_for_newcomers(&self) {
         let long = |bytes| bytes > self.settings.log_sent_bytes;
         if !self.log.bytes_from_the_beginning().is_some_and(long) {
@@ -64,8 +67,8 @@ impl Replica {
         };
         let Ok(raft) = self.raft() else { return };
         let wait = raft.wait(Some(self.settings.patience()));
-        if let Err(error) = wait.metrics(covers_all, "a snapshot for a replica that comes").await {
-            tracing::debug!(group = %self.group, %error, "the log is not cut for a replica that comes");
+        if let Err(error) = wait.metrics(covers_all, "a snapshot for a new replica").await {
+            tracing::debug!(group = %self.group, %error, "failed to compact the log for a new replica");
             return;
         }
         let answers = self.answering(self.settings.election_timeout);
@@ -73,7 +76,7 @@ impl Replica {
     }
 }
 
-/// The number of entries before the snapshot's end that reachable replicas lack.
+/// Returns how many of the entries covered by the snapshot are still needed by a reachable replica.
 fn lacked(status: &Status, answers: &BTreeSet<ReplicaId>) -> u64 {
     let lags = status.lag.iter().filter(|(replica, _)| answers.contains(replica));
     let lag = lags.map(|(_, lag)| lag.unwrap_or(status.last_index)).max().unwrap_or(0);
@@ -91,14 +94,14 @@ mod tests {
             let status = Status { lag, last_index: 100, snapshot_index: 90, ..Status::default() };
             super::lacked(&status, &BTreeSet::from([1, 2, 3]))
         };
-        assert_eq!(lacked(&[]), 0, "nobody else");
-        assert_eq!(lacked(&[(2, Some(0)), (3, Some(10))]), 0, "the snapshot covers nothing of it");
+        assert_eq!(lacked(&[]), 0, "no followers");
+        assert_eq!(lacked(&[(2, Some(0)), (3, Some(10))]), 0, "all are past the snapshot");
         assert_eq!(lacked(&[(2, Some(12)), (3, Some(30))]), 20);
         assert_eq!(
             lacked(&[(2, Some(30)), (4, Some(80))]),
             20,
-            "one that does not answer gets files"
+            "an unresponsive replica gets a snapshot"
         );
-        assert_eq!(lacked(&[(2, None)]), 90, "nobody knows yet what it lacks");
+        assert_eq!(lacked(&[(2, None)]), 90, "an unknown lag keeps all entries");
     }
 }

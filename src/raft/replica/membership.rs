@@ -1,26 +1,26 @@
-//! Changes the members of a group, one step at a time.
+//! Changes a group's membership using joint consensus, one step at a time.
 //!
 //! # Contract
 //!
-//! [`Replica::step_towards`] looks at openraft's membership, does at most one thing, and tells how
-//! far the group is. It remembers nothing between two calls. So the next leader goes on where the
-//! last one stopped, even in the middle of a joint membership. On the way a group never has fewer
-//! voters than before or after:
+//! [`Replica::step_towards`] reads openraft's current membership, performs at most one action, and
+//! reports the progress. It keeps no state between calls, so a new leader resumes where the
+//! previous one stopped, even in a joint configuration. During a change, the number of voters never
+//! drops below both the old and the new count. The steps are:
 //!
-//! 1. A joint membership is ended first.
-//! 2. A new voter first comes as a learner, with files if the log is long
+//! 1. Leave any joint configuration.
+//! 2. Add each new voter as a learner first. It receives a snapshot if the log is large
 //!    ([`Replica::cut_for_newcomers`]).
-//! 3. Learners that are not wanted leave.
-//! 4. A new voter waits until it has nearly all entries. A removal without a new voter waits until
-//!    a majority of the remaining voters responds.
-//! 5. A leader does not remove itself. It hands over to a voter that stays, which goes on. If none
-//!    stays, a new replica votes first.
-//! 6. All voters are exchanged at once, by a joint membership.
+//! 3. Remove unwanted learners.
+//! 4. Wait until new voters have nearly caught up. For a removal without a new voter, wait until a
+//!    majority of the remaining voters responds.
+//! 5. If the leader is being removed, transfer leadership to a remaining voter, which continues the
+//!    change. If no voter remains, promote the new replicas first.
+//! 6. Replace all voters at once, through a joint configuration.
 //!
-//! Each change is proposed on the condition that the membership has not changed since. So two
-//! replicas that both think that they lead cannot both change it.
+//! Each change is conditional on the membership being unchanged since it was read, so two replicas
+//! that both believe they are the leader cannot both change it.
 //!
-//! Callers: `node/controller`.
+//! Used by `node/controller`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +33,7 @@ use super::{APPEND_ENTRIES_MAX, Replica};
 use crate::error::{Error, Reason, Result};
 use crate::raft::types::{LogId, Membership, NodeName, ReplicaId, StoredMembership, TypeConfig};
 
-/// Time for a change to be committed before it is looked at again, in election timeouts.
+/// How long to wait for a membership change to commit, in election timeouts.
 const CHANGE_TIMEOUTS: u32 = 4;
 
 /// The members that a group should have.
@@ -45,31 +45,32 @@ pub struct TargetMembership {
     pub nodes: BTreeMap<ReplicaId, NodeName>,
 }
 
-/// The distance of a group from its goal.
+/// The result of one step towards the target membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// The group has the members that it should have.
+    /// The group has the target membership.
     Reached,
     /// A step was done, and more are needed.
     Changed,
-    /// A learner still lacks this many entries; `None`: it has not answered yet.
+    /// A learner is catching up and lags by this many entries, or `None` if it has not responded
+    /// yet.
     Copying(Option<u64>),
-    /// Another replica has to lead first, and does or will soon.
+    /// Leadership was transferred, and the new leader must continue the change.
     HandedOver,
 }
 
 impl Replica {
-    /// The number of this replica.
+    /// Returns this replica's id.
     pub const fn id(&self) -> ReplicaId {
         self.id
     }
 
-    /// The node that a replica is on, by the last membership in the log here.
+    /// Returns the node of `replica`, according to the latest membership in the local log.
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeName> {
         self.with_server(|it| it.membership_config.membership().get_node(&replica).cloned())
     }
 
-    /// The nodes whose replicas vote, by the last membership in the log here.
+    /// Returns the voters' nodes, according to the latest membership in the local log.
     pub fn voter_nodes(&self) -> BTreeSet<NodeName> {
         self.with_server(|metrics| {
             let membership = &metrics.membership_config;
@@ -78,13 +79,13 @@ impl Replica {
         })
     }
 
-    /// The voters, by the last membership in the log here.
+    /// Returns the voters, according to the latest membership in the local log.
     pub fn voters(&self) -> Vec<ReplicaId> {
         self.with_server(|metrics| metrics.membership_config.voter_ids().collect())
     }
 
-    /// The membership that the group has committed and this replica has applied. `None` while a
-    /// later one is in the log.
+    /// Returns the committed membership that this replica has applied, or `None` if it is a joint
+    /// configuration or the log has a later one.
     pub fn committed_membership(&self) -> Option<StoredMembership> {
         let applied = self.state().membership();
         let effective = self.with_metrics(|metrics| *metrics.membership_config.log_id());
@@ -92,11 +93,11 @@ impl Replica {
         (uniform && *applied.log_id() == effective).then_some(applied)
     }
 
-    /// Ends a joint membership, if the group has one.
+    /// Leaves the joint configuration, if the group is in one.
     ///
     /// # Errors
     ///
-    /// As [`Self::step_towards`].
+    /// See [`Self::step_towards`].
     pub async fn end_joint(&self) -> Result<()> {
         let (now, at) = self.members()?;
         if now.get_joint_config().len() > 1 {
@@ -105,29 +106,30 @@ impl Replica {
         Ok(())
     }
 
-    /// The last membership, which may not be committed yet, and its entry.
+    /// Returns the latest membership, which may not be committed yet, and its log id.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if this replica is not a member. It may still lead, but is about to end,
-    /// and openraft does not expect it to change anything.
+    /// FAILED_PRECONDITION if this replica is not a member. It may still be the leader, but it is
+    /// about to stop, and openraft does not expect it to propose changes.
     fn members(&self) -> Result<(Membership, Option<LogId>)> {
         self.with_metrics(|metrics| {
             let now = metrics.membership_config.membership();
             if now.get_node(&self.id).is_none() {
-                let message = format!("{}: this replica belongs to it no more", self.group);
+                let message = format!("{}: this replica is no longer a member", self.group);
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
             Ok((now.clone(), *metrics.membership_config.log_id()))
         })
     }
 
-    /// Does one step, as the leader. See the [module](self).
+    /// Performs the next step from the current membership towards `goal`. Must be called on the
+    /// leader, repeatedly, until it returns `Step::Reached`.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if this replica does not lead. NO_QUORUM if a change was not committed
-    /// in time; it may still be. In both cases look again.
+    /// FAILED_PRECONDITION if this replica is not the leader. NO_QUORUM if a change was not
+    /// committed in time, although it may still be. In both cases the caller should retry.
     pub async fn step_towards(&self, goal: &TargetMembership) -> Result<Step> {
         let (now, at) = self.members()?;
         if now.get_joint_config().len() > 1 {
@@ -180,7 +182,7 @@ impl Replica {
         Ok(Step::Changed)
     }
 
-    /// Changes the membership if it is still the one of the entry `at`.
+    /// Applies `change` only if the current membership is still the one in entry `at`.
     async fn change(
         &self,
         change: ChangeMembers<ReplicaId, NodeName>,
@@ -198,7 +200,7 @@ impl Replica {
             }
             Err(_) => {
                 let message =
-                    format!("{}: a change of its members is not committed yet", self.group);
+                    format!("{}: the membership change is not committed yet", self.group);
                 Err(Error::new(Reason::NoQuorum, message))
             }
         }

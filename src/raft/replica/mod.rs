@@ -1,51 +1,52 @@
-//! One running replica of a group: as leader it appends commands, and every replica confirms reads
-//! and answers the others.
+//! A running replica of a Raft group. The leader appends commands, and every replica confirms reads
+//! and handles requests from its peers.
 //!
-//! A replica comes and goes while its node runs. The shard's route (`node/route/`) stays, and leads
-//! to it.
+//! Replicas are started and stopped while the node runs. The shard's route (`node/route/`) outlives
+//! them and points to the current one.
 //!
-//! | what | where |
+//! | topic | module |
 //! |---|---|
-//! | start and stop, access to log and state | this file |
-//! | commands to the leader's log | `writes` |
-//! | reads | `reads`, `read_rounds`, `quorum`, `batched_reads` |
-//! | who leads, handing over | `leadership` |
+//! | start and stop, access to the log and state | this file |
+//! | proposing commands | `writes` |
+//! | linearizable reads | `reads`, `read_rounds`, `quorum`, `batched_reads` |
+//! | leader tracking and leadership transfer | `leadership` |
 //! | heartbeats | `heartbeat` |
-//! | idle groups | `quiescence` |
-//! | messages of other replicas | `inbound` |
-//! | changes of the members | `membership` |
-//! | snapshots, and cutting the log behind them | `log_compaction` |
-//! | a replica that is alone in its group | `standalone` |
+//! | quiescing idle groups | `quiescence` |
+//! | requests from other replicas | `inbound` |
+//! | membership changes | `membership` |
+//! | snapshots and log compaction | `log_compaction` |
+//! | single-member groups | `standalone` |
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! * An entry that is answered with its outcomes is committed by a majority and applied here
-//!   ([`Replica::submit`]).
-//! * A read that begins after [`Replica::confirm`] returned sees all writes that were acknowledged
-//!   before the call, on every replica.
-//! * Errors say what happened: NO_LEADER, NO_QUORUM, OVERLOADED, DISK_FULL and NOT_SERVING mean
-//!   "certainly not applied".
-//! * A restarted replica votes for nobody until an election timeout has passed (the boot
-//!   quarantine). Before it went down, it may have promised a leader to wait, and lease reads trust
-//!   that promise. If that leader itself asks for the election, the replica votes at once.
+//! * When an entry's outcomes are returned, the entry has been committed by a quorum and applied
+//!   locally ([`Replica::submit`]).
+//! * On any replica, a read that starts after [`Replica::confirm`] returns sees all writes that
+//!   were acknowledged before that call.
+//! * The errors NO_LEADER, NO_QUORUM, OVERLOADED, DISK_FULL and NOT_SERVING mean that the write was
+//!   definitely not applied.
+//! * A restarted replica does not vote until an election timeout has passed (the boot quarantine),
+//!   because it may have granted a leader lease before it went down, and lease reads depend on that
+//!   lease. Elections for a leadership transfer are exempt.
 //!
 //! # Failures
 //!
-//! | what | what happens |
+//! | failure | result |
 //! |---|---|
-//! | openraft's task for the group ends: a failed disk | [`Status::failed`] says why; every call is refused; the node is not healthy |
-//! | a task panics, openraft's or one of this module | the process ends: the group would take calls for ever and answer none |
-//! | the leader is dead or cut off | commands and reads wait for the next one, for as long as [`Settings::patience`]; then NO_LEADER |
-//! | this node is cut off, or a majority is away | the same, because its own answer could be old; after that NO_QUORUM at once (`leadership`) |
+//! | the group's openraft task stops, for example after a disk error | [`Status::failed`] has the reason, every request is rejected, and the node is unhealthy |
+//! | a task of openraft or of this module panics | the process aborts, because the group would otherwise accept requests and never respond |
+//! | the leader is dead or partitioned | commands and reads wait up to [`Settings::patience`] for a new leader, then fail with NO_LEADER |
+//! | this node is partitioned, or a majority is down | the same, because local data could be stale; later requests fail immediately with NO_QUORUM (`leadership`) |
 //!
-//! # Alone
+//! # Standalone mode
 //!
-//! A replica that is the only one of its group needs no openraft: its log decides (`standalone`).
+//! A replica that is the only member of its group bypasses openraft, and commits by syncing its own
+//! log (`standalone`).
 //!
 //! # Tasks
 //!
-//! One confirms reads, one sends heartbeats, and one ends the quarantine. openraft has tasks of its
-//! own. All end with [`Replica::stop`].
+//! Each replica has one task that confirms reads, one that sends heartbeats, and one that ends the
+//! quarantine, in addition to openraft's tasks. [`Replica::stop`] stops all of them.
 
 mod batched_reads;
 mod heartbeat;
@@ -102,25 +103,25 @@ use crate::raft::types::{GroupId, NodeName, ReplicaId, TypeConfig, spawn};
 use crate::storage::Reader;
 use crate::util::time::Timestamp;
 
-/// Pause before a command or read that found no leader is tried again.
+/// Delay before retrying a command or read that found no leader.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Most entries in an append request. The log's reader bounds their bytes.
+/// Maximum number of entries per AppendEntries request. The log reader bounds their size.
 const APPEND_ENTRIES_MAX: u64 = 2048;
 
 type OpenRaft = Raft<TypeConfig, StateMachine>;
 type Metrics = RaftMetrics<TypeConfig>;
 type ServerMetrics = openraft::metrics::RaftServerMetrics<TypeConfig>;
 
-/// The way in which a group agrees on its entries.
+/// How a replica commits its entries.
 enum Consensus {
-    /// openraft asks the other replicas.
+    /// openraft replicates them to a quorum.
     Raft(OpenRaft),
-    /// The group has no other replica.
+    /// Standalone mode: the group has no other replica, so the local log is enough.
     Alone(Arc<StandaloneState>),
 }
 
-/// A replica that runs. See the [module](self).
+/// A running replica of one Raft group, with its log, state machine and background tasks.
 pub struct Replica {
     group: GroupId,
     id: ReplicaId,
@@ -129,7 +130,7 @@ pub struct Replica {
     log: GroupLog,
     state: Arc<ReplicaState>,
     reads: Reads,
-    /// Wakes when a read on another node waits for committed entries to arrive there.
+    /// Notified when a read on a follower is waiting for the commit index.
     commit_wanted: Arc<Notify>,
     announced: Arc<AnnouncedCommit>,
     acknowledgements: Arc<Acknowledgements>,
@@ -137,22 +138,22 @@ pub struct Replica {
     clock: GroupClock,
     heard: LastLeaderContact,
     sleep: Quiescence,
-    /// The voter that last confirmed this leader.
+    /// The voter that most recently confirmed this leader. It is tried first next time.
     quick_voter: AtomicU64,
     quarantined: AtomicBool,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// How a replica starts: by itself, or with openraft.
+/// Whether a replica starts in standalone mode or with openraft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartMode {
-    /// openraft runs, even if the group has no other replica.
+    /// Run openraft, even if the group has no other replica.
     WithOthers,
-    /// The replica decides by itself if the group has no other replica.
+    /// Run standalone if the group has no other replica.
     AloneIfOnlyMember,
-    /// As [`Self::AloneIfOnlyMember`], and the replica founds the group if that is new.
+    /// Like [`Self::AloneIfOnlyMember`], and also bootstrap the group if it is new.
     AloneAsFounder,
-    /// openraft runs, and the replica leads at once: it was alone before.
+    /// Run openraft and start an election immediately, because the replica was standalone before.
     LeadsOthers,
 }
 
@@ -170,12 +171,12 @@ fn check_no_gap(group: GroupId, log: &GroupLog, state: &ReplicaState) -> Result<
 }
 
 impl Replica {
-    /// Starts a replica on its log and state. It decides by itself if `mode` allows it and the
+    /// Starts a replica on its log and state. It runs standalone if `mode` allows that and the
     /// group has no other replica.
     ///
     /// # Errors
     ///
-    /// CORRUPTION or INTERNAL if log and state do not fit together.
+    /// CORRUPTION or INTERNAL if the log and the state are inconsistent.
     pub async fn start(
         group: GroupId,
         id: ReplicaId,
@@ -209,12 +210,12 @@ impl Replica {
                     quarantined: AtomicBool::new(false),
                     tasks: Mutex::default(),
                 });
-                // The group's time goes on from here.
+                // Start the group's clock from the applied timestamp.
                 replica.now();
                 return Ok(replica);
             }
         }
-        // A replica that is new, or was alone, has promised nothing to others.
+        // A new or previously standalone replica has granted no lease, so it needs no quarantine.
         let pristine = log.is_pristine() || mode == StartMode::LeadsOthers;
         let silent = Arc::<AtomicBool>::default();
         let commit_wanted = Arc::<Notify>::default();
@@ -273,7 +274,8 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Founds the group with these members if it is new. Every one of them may make the same call.
+    /// Bootstraps the group with `members` if it is new. Every initial member may make the same
+    /// call.
     ///
     /// # Errors
     ///
@@ -287,7 +289,8 @@ impl Replica {
         }
     }
 
-    /// True if this replica does not know that the group was founded.
+    /// Returns true if this replica has not seen any membership yet, so the group may not be
+    /// bootstrapped.
     pub fn is_new(&self) -> bool {
         !self.is_asleep()
             && self.with_metrics(|metrics| metrics.membership_config.log_id().is_none())
@@ -307,8 +310,8 @@ impl Replica {
         self.with_server(|it| it.membership_config.membership().get_node(&replica).is_some())
     }
 
-    /// The time of the group. A leader stamps it, and the remaining lifetime of keys follows from
-    /// it.
+    /// Returns the group's current time, which the leader uses to timestamp entries and which
+    /// determines the remaining TTL of keys.
     pub fn now(&self) -> Timestamp {
         if injected_bugs::is(Bug::RawClock) {
             return self.settings.clock.now();
@@ -321,8 +324,8 @@ impl Replica {
         self.clock.now(self.settings.clock.steady(), applied, leads)
     }
 
-    /// True if this replica leads and has to move the group's clock, because a key has expired or
-    /// will, and the stored clock is old.
+    /// Returns true if this replica is the leader and should advance the group's clock, because a
+    /// key has expired, or because a key has a TTL and the stored clock is stale.
     pub fn clock_is_due(&self) -> bool {
         let never_expires = || self.state.with_engine(|engine| engine.next_expiry().is_none());
         if self.follows_asleep() || self.is_asleep() && never_expires() {
@@ -341,7 +344,7 @@ impl Replica {
             Consensus::Alone(alone) => alone.stop_committing(self.group).await,
             Consensus::Raft(raft) => {
                 if let Err(error) = raft.shutdown().await {
-                    tracing::error!(group = %self.group, %error, "a task of Raft panicked");
+                    tracing::error!(group = %self.group, %error, "a Raft task panicked");
                 }
             }
         }
@@ -353,7 +356,7 @@ impl Replica {
         }
     }
 
-    /// openraft's own view, for simulations. A replica that is alone shows what openraft would.
+    /// Returns openraft's metrics, for simulations. A standalone replica returns equivalent values.
     #[cfg(test)]
     pub(crate) fn metrics(&self) -> Metrics {
         let metrics = self.with_metrics(Clone::clone);
@@ -368,12 +371,13 @@ impl Replica {
         }
     }
 
-    /// True if the replica is alone in its group and needs no openraft.
+    /// Returns true if the replica runs in standalone mode, without openraft.
     pub fn is_alone(&self) -> bool {
         matches!(self.consensus, Consensus::Alone(_))
     }
 
-    /// True if openraft runs for this replica only, and no change is under way.
+    /// Returns true if the replica runs openraft but could switch to standalone mode, because it is
+    /// the only member and has applied its entire log.
     pub(crate) fn could_be_alone(&self) -> bool {
         let leads_alone = |metrics: &Metrics| {
             metrics.state == ServerState::Leader
@@ -390,35 +394,35 @@ impl Replica {
         &self.log
     }
 
-    /// openraft, which decides where the group has other replicas.
+    /// Returns the openraft handle.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION for a replica that is alone. The node soon starts it again with openraft
-    /// if others are to come.
+    /// FAILED_PRECONDITION for a standalone replica. If replicas are being added, the node will
+    /// soon restart it with openraft.
     fn raft(&self) -> Result<&OpenRaft> {
         match &self.consensus {
             Consensus::Raft(raft) => Ok(raft),
             Consensus::Alone(_) => {
-                let message = format!("{}: its replica is still alone; try again", self.group);
+                let message = format!("{}: the replica is still standalone; try again", self.group);
                 Err(Error::new(Reason::FailedPrecondition, message))
             }
         }
     }
 
-    /// Calls `look` with everything that openraft tells of the group.
-    fn with_metrics<T>(&self, look: impl FnOnce(&Metrics) -> T) -> T {
+    /// Calls `read` with openraft's full metrics for the group.
+    fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
         match &self.consensus {
-            Consensus::Raft(raft) => look(&raft.metrics().borrow_watched()),
-            Consensus::Alone(alone) => look(&alone.metrics),
+            Consensus::Raft(raft) => read(&raft.metrics().borrow_watched()),
+            Consensus::Alone(alone) => read(&alone.metrics),
         }
     }
 
-    /// Calls `look` with the leader and the members, which change seldom.
-    fn with_server<T>(&self, look: impl FnOnce(&ServerMetrics) -> T) -> T {
+    /// Calls `read` with openraft's server metrics (leader and membership), which rarely change.
+    fn with_server<T>(&self, read: impl FnOnce(&ServerMetrics) -> T) -> T {
         match &self.consensus {
-            Consensus::Raft(raft) => look(&raft.server_metrics().borrow_watched()),
-            Consensus::Alone(alone) => look(&alone.server_metrics),
+            Consensus::Raft(raft) => read(&raft.server_metrics().borrow_watched()),
+            Consensus::Alone(alone) => read(&alone.server_metrics),
         }
     }
 
@@ -430,7 +434,7 @@ impl Replica {
         }
     }
 
-    /// Fails if the group does no more work on this node.
+    /// Fails if the group's openraft task has stopped on this node.
     pub(crate) fn check_alive(&self) -> Result<()> {
         self.with_metrics(|metrics| match &metrics.running_state {
             Ok(()) => Ok(()),
@@ -443,7 +447,7 @@ impl Replica {
     }
 
     fn failed(&self, why: &dyn fmt::Display) -> Error {
-        let message = format!("{} has failed on this node: {why}; ask another one", self.group);
+        let message = format!("{} has failed on this node: {why}; try another node", self.group);
         Error::new(Reason::NotServing, message)
     }
 

@@ -1,17 +1,20 @@
-//! Lets a group without writes sleep: openraft gets no ticks, and sends no heartbeats.
+//! Quiesces idle groups: openraft gets no ticks and the group sends no heartbeats of its own.
 //!
-//! The leader's node names its idle groups in one **pulse** to each other node (`node/coalesced_heartbeats`). A
-//! follower sleeps for as long as pulses name it. The leader sleeps for as long as all followers
-//! agree. Reads wake nobody: logs confirm them (`quorum.rs`).
+//! Instead, the leader's node lists all of its idle groups in one **coalesced heartbeat**
+//! (`Request::Pulse`) to each other node (`node/coalesced_heartbeats`). A follower stays quiesced
+//! as long as those heartbeats list it, and the leader stays quiesced as long as all followers
+//! agree. Reads do not wake a group, because they are confirmed from the votes in the log
+//! (`quorum.rs`).
 //!
 //! | event | result |
 //! |---|---|
-//! | a write, a hand-over, a change of members | the leader wakes, and its heartbeat wakes the others |
-//! | the leader dies, restarts, or is cut off | no pulse names the group; followers wake after an election timeout, and elect |
-//! | a follower is away, lacks an entry, or has an older program | it does not agree, and the leader stays awake |
+//! | a write, leadership transfer or membership change | the leader wakes, and its next heartbeat wakes the followers |
+//! | the leader dies, restarts or is partitioned | no coalesced heartbeat lists the group, so the followers wake after an election timeout and hold an election |
+//! | a follower is down, is missing an entry, or runs an older release | it does not agree, so the leader stays awake |
 //!
-//! A pulse names each group, because a node that lives may have lost the leader of one. Safety does
-//! not depend on this module: a pulse extends no lease and commits nothing.
+//! Each group is listed explicitly, because a live node may still have lost the leader of one
+//! group. Safety does not depend on this module: a coalesced heartbeat neither extends a lease nor
+//! commits anything.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,35 +28,37 @@ use super::Replica;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{GroupId, LogId, NodeName, StoredMembership};
 
-/// Election timeouts without an entry after which a group sleeps.
+/// A group quiesces after this many election timeouts without a new entry.
 const IDLE_TIMEOUTS: u32 = 3;
 
-/// The sleep of one replica.
+/// One replica's quiescence state.
 #[derive(Default)]
 pub(super) struct Quiescence {
     /// Changes only under the lock of `idle`.
     is_asleep: AtomicBool,
-    /// The last entry of a leader, and the time since which nobody has needed openraft.
+    /// On a leader, the last entry and the time since which the group has been idle.
     idle: Mutex<Option<(LogId, Instant)>>,
     woken: Notify,
 }
 
 impl Replica {
-    /// True if openraft rests for this replica.
+    /// Returns true if the replica is quiesced, so openraft gets no ticks.
     pub fn is_asleep(&self) -> bool {
         self.sleep.is_asleep.load(Ordering::Acquire)
     }
 
-    /// True if the replica sleeps and does not lead. Regular work passes over it at little cost.
+    /// Returns true if the replica is a quiesced follower. Periodic work uses this to skip it
+    /// cheaply.
     pub(crate) fn follows_asleep(&self) -> bool {
         self.is_asleep() && self.sleep.idle.lock().is_none()
     }
 
-    /// Returns the last entry and the members if this replica leads an idle group. Wakes the
-    /// replica if its pulses have stopped.
+    /// Returns the last entry and the membership if this replica leads an idle group. Also wakes
+    /// the replica if the coalesced heartbeats have stopped.
     pub(crate) fn check_idle(&self, now: Instant) -> Option<(LogId, Arc<StoredMembership>)> {
         let timeout = self.settings.election_timeout;
-        // The heartbeats of the meta group tell which nodes are up. Stale reads may need them, too.
+        // The meta group's heartbeats are used to detect which nodes are up. A short staleness
+        // limit for reads also needs regular heartbeats.
         let needs_heartbeats = self.group == GroupId::META
             || self.settings.stale_max.is_some_and(|most| most < timeout);
         if self.is_alone() || needs_heartbeats {
@@ -78,17 +83,19 @@ impl Replica {
         (now.duration_since(since) >= timeout * IDLE_TIMEOUTS).then_some((last, members))
     }
 
-    /// Lets the leader sleep: all followers have agreed to the pulse that it `sent`.
+    /// Quiesces the leader, after all followers agreed to the coalesced heartbeat that was sent at
+    /// `sent`.
     pub(crate) fn sleep_as_leader(&self, sent: Instant) {
         let idle = self.sleep.idle.lock();
-        // A call may have woken it meanwhile.
+        // A request may have woken the leader in the meantime.
         if idle.is_some() {
             self.heard.note(sent);
             self.set_asleep(true);
         }
     }
 
-    /// Takes the pulse of a leader on `node` whose log ends with `last`. Returns true if it sleeps.
+    /// Handles a coalesced heartbeat from the leader on `node`, whose log ends at `last`. Returns
+    /// true if this follower is now quiesced.
     pub(crate) fn sleep_as_follower(&self, node: &NodeName, last: LogId, now: Instant) -> bool {
         let mut idle = self.sleep.idle.lock();
         let leads = || self.node_of(last.leader_id.node_id).as_ref() == Some(node);
@@ -101,22 +108,24 @@ impl Replica {
         agrees
     }
 
-    /// Gives openraft its ticks back. Returns true if the replica was asleep.
+    /// Resumes openraft's ticks. Returns true if the replica was quiesced.
     pub(crate) fn wake(&self) -> bool {
         let mut idle = self.sleep.idle.lock();
         *idle = None;
         self.set_asleep(false)
     }
 
-    /// Wakes the leader, and renews its lease: without one openraft takes no entries.
+    /// Wakes the leader and renews its lease, because openraft accepts no entries without one.
     pub(super) async fn wake_leader(&self) {
         if self.wake() {
-            // Without a quorum openraft refuses the caller's next step.
+            // If there is no quorum, openraft rejects the caller's next operation.
             let _ = Box::pin(self.confirm_by_lease()).await;
         }
     }
 
-    /// True if pulses keep the leader in office. openraft does not see them, and would vote.
+    /// Returns true if the replica is quiesced and has had a recent coalesced heartbeat. Vote
+    /// requests must then be rejected here, because openraft does not see those heartbeats and
+    /// would grant the vote.
     pub(super) fn sleeps_with_a_leader(&self) -> bool {
         self.is_asleep() && self.heard.silence() < self.settings.election_timeout
     }
@@ -128,14 +137,15 @@ impl Replica {
         }
     }
 
-    /// The last entry, if it is applied and comes from the present leader.
+    /// Returns the last entry if it is applied and was proposed by the current leader.
     fn settled(&self) -> Option<LogId> {
         let (last, vote) = (self.log.last_log_id()?, self.log.vote()?);
         let is_present = vote.is_committed() && vote.leader_id == last.leader_id;
         (is_present && self.state.applied() == Some(last)).then_some(last)
     }
 
-    /// Returns true if this was a change.
+    /// Sets the quiesced flag and pauses or resumes openraft's ticks. Returns true if the flag
+    /// changed.
     fn set_asleep(&self, is_asleep: bool) -> bool {
         let changes = self.sleep.is_asleep.swap(is_asleep, Ordering::AcqRel) != is_asleep;
         if changes && let Ok(raft) = self.raft() {

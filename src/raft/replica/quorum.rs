@@ -1,26 +1,31 @@
-//! A leader asks the other voters if they know a later leader, so that it may answer reads.
+//! The leadership check of ReadIndex: before serving reads, the leader verifies that a quorum has
+//! not voted for a later leader.
 //!
-//! openraft can ask as well. It sends heartbeats for each question, which wake its tasks on every
-//! node. Here a voter looks at the vote in its log and answers on the spot. Reads are most of the
-//! work of many clusters, so this counts.
+//! openraft has its own check, but it sends heartbeats each time, which wake its tasks on every
+//! node. Here a voter just reads the vote in its log and responds immediately. That matters because
+//! reads dominate many workloads.
 //!
-//! # Why it is right
+//! # Correctness
 //!
-//! The leader notes what is committed, and asks only then. If a majority has voted for no later
-//! leader, none had committed anything when this leader began to ask. An acknowledged write was
-//! committed by this leader or by an earlier one:
+//! The leader first records its commit index and only then sends the requests. If a quorum has not
+//! voted for a later leader, no later leader can have committed anything before the requests were
+//! sent. Every acknowledged write was therefore committed by this leader or an earlier one:
 //!
-//! * An earlier leader's entries are applied here, because an entry of this leader's own term is.
-//! * This leader's entries are acknowledged where they are applied. That is here, or on a replica
-//!   that this leader has told of the commit ([`Announced`](crate::raft::network::Announced)).
+//! * An earlier leader's entries are applied here, because this leader has applied an entry of its
+//!   own term.
+//! * This leader's entries are acknowledged by the replica that applies them. That is either this
+//!   replica, or one to which this leader has sent the commit index (`AnnouncedCommit` in
+//!   `raft/network.rs`).
 //!
-//! A voter that reads itself sends its vote with the question. Its reads began before, so this vote
-//! counts for them. With three voters the leader needs to ask nobody else.
+//! A voter that serves a follower read includes its own vote in the ReadIndex request. Its reads
+//! started before that, so the vote counts towards their quorum. With three voters, the leader then
+//! needs no further round trip.
 //!
-//! A voter's log has a vote before the candidate hears of it (`raft/log/storage.rs`).
+//! The check relies on a voter saving its vote in the log before it responds to the candidate
+//! (`raft/log/storage.rs`).
 //!
-//! A new leader has not applied an entry of its own term yet. `reads.rs` then gets the read index
-//! from openraft, and still confirms the leadership here ([`Replica::confirm_read_index`]).
+//! A new leader may not have applied an entry of its own term yet. `reads.rs` then gets the read
+//! index from openraft, and still confirms the leadership here ([`Replica::confirm_read_index`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,12 +46,13 @@ use crate::raft::types::{
     LeaderId, LogId, Membership, NodeName, ReplicaId, StoredMembership, Vote,
 };
 
-/// Time after which the leader asks the voters that it has spared so far. Most answers take less.
+/// Hedging delay: the leader first contacts only enough voters for a quorum, and contacts the rest
+/// after this time. Most responses arrive sooner.
 const SPARE_FOR: Duration = Duration::from_millis(3);
 
-/// A replica's claim to lead, from before it asks the voters.
+/// A leader's vote, membership and read index, captured before it contacts the voters.
 pub(super) struct LeadershipClaim {
-    /// The vote by which it leads.
+    /// The vote that made this replica the leader.
     pub(super) vote: Vote,
     membership: Arc<StoredMembership>,
     committed: LogId,
@@ -58,14 +64,15 @@ impl LeadershipClaim {
         self.membership.membership()
     }
 
-    /// True if these voters are a majority.
+    /// Returns true if the voters in `agree` form a quorum.
     pub(super) fn holds_with(&self, agree: impl IntoIterator<Item = ReplicaId>) -> bool {
         is_majority(self.members(), &agree.into_iter().collect())
     }
 }
 
 impl Replica {
-    /// The claim of this replica, if it leads as far as it knows.
+    /// Returns a claim if this replica believes that it is the leader and has applied an entry of
+    /// its term.
     pub(super) fn claim(&self) -> Option<LeadershipClaim> {
         self.claim_from(self.state.applied()?)
     }
@@ -83,13 +90,14 @@ impl Replica {
         leads.then_some(LeadershipClaim { vote, membership, committed })
     }
 
-    /// The last entry that reads have to see, after a majority has agreed with `claim`.
+    /// Returns the read index once a quorum has confirmed `claim`, unless this replica has since
+    /// voted for a later leader.
     pub(super) fn settle(&self, claim: &LeadershipClaim) -> Option<LogId> {
         self.confirms(claim.vote).then_some(claim.committed)
     }
 
-    /// Returns the last entry that reads have to see, if this replica certainly leads. `reader`:
-    /// the replica that reads, with its last vote.
+    /// Confirms leadership with a quorum and returns the read index, or `None` if that fails.
+    /// `reader` is the follower that is serving the read, with its current vote.
     pub(super) async fn confirm_by_votes(
         &self,
         reader: Option<(ReplicaId, Vote)>,
@@ -137,30 +145,31 @@ impl Replica {
         if is_majority(members, &agree) {
             return self.settle(&claim);
         }
-        let mut spared = self.other_voters(members);
-        spared.retain(|(voter, _)| !agree.contains(voter));
+        let mut remaining = self.other_voters(members);
+        remaining.retain(|(voter, _)| !agree.contains(voter));
         let mut asked = FuturesUnordered::new();
-        let few = spared.len().div_ceil(2);
-        asked.extend(spared.drain(..few).map(|voter| self.ask_vote(voter, vote)));
+        let few = remaining.len().div_ceil(2);
+        asked.extend(remaining.drain(..few).map(|voter| self.ask_vote(voter, vote)));
         while !is_majority(members, &agree) {
             let answer = tokio::select! {
                 biased;
                 answer = asked.next() => answer,
-                () = sleep(SPARE_FOR), if !spared.is_empty() => Some(None),
+                () = sleep(SPARE_FOR), if !remaining.is_empty() => Some(None),
             };
             match answer? {
                 Some(voter) => {
                     agree.insert(voter);
                     self.quick_voter.store(voter, Ordering::Relaxed);
                 }
-                // The voter is away, slow, or knows a later leader.
-                None => asked.extend(spared.drain(..).map(|voter| self.ask_vote(voter, vote))),
+                // A voter is down, slow or has seen a later leader, so contact the remaining
+                // voters.
+                None => asked.extend(remaining.drain(..).map(|voter| self.ask_vote(voter, vote))),
             }
         }
         self.settle(&claim)
     }
 
-    /// The other voters. The one that answered last comes first.
+    /// Returns the other voters, starting with the one that most recently confirmed this leader.
     pub(super) fn other_voters(&self, members: &Membership) -> Vec<(ReplicaId, NodeName)> {
         let quick = self.quick_voter.load(Ordering::Relaxed);
         let others = members.voter_ids().filter(|voter| *voter != self.id);
@@ -170,7 +179,8 @@ impl Replica {
         others
     }
 
-    /// Returns the voter if it knows no leader later than `vote`.
+    /// Sends a confirmation request to `voter`. Returns its id if it has not voted for a leader
+    /// later than `vote`.
     async fn ask_vote(
         &self,
         (voter, node): (ReplicaId, NodeName),
@@ -183,13 +193,14 @@ impl Replica {
         (Reply::decode(&reply)? == Reply::Confirmed(true)).then_some(voter)
     }
 
-    /// True if this replica has voted for no leader later than `vote`.
+    /// Returns true if this replica has not voted for a leader later than `vote`.
     pub(super) fn confirms(&self, vote: Vote) -> bool {
         self.log.vote() <= Some(vote)
     }
 }
 
-/// True if `agree` has a majority of each set of voters.
+/// Returns true if `agree` is a quorum. In a joint configuration, that needs a majority of both
+/// voter sets.
 fn is_majority(members: &Membership, agree: &BTreeSet<ReplicaId>) -> bool {
     let has_majority =
         |voters: &BTreeSet<ReplicaId>| 2 * voters.intersection(agree).count() > voters.len();

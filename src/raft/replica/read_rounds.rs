@@ -1,9 +1,10 @@
-//! Collects reads, so that one question to a quorum confirms all that wait.
+//! Batches linearizable reads, so that one quorum round trip confirms all waiting reads.
 //!
-//! A read may be answered once the state machine has applied everything that was committed when the
-//! read began (ReadIndex; Ongaro's dissertation, 6.4). A question for each read would cost a round
-//! trip and the leader's time. So reads queue, and one round runs at a time. Its answer goes to
-//! reads that queued **before it began**: for later ones it proves nothing.
+//! A read may be served once the state machine has applied everything that was committed when the
+//! read started (ReadIndex; Ongaro's dissertation, 6.4). Confirming each read separately would cost
+//! a round trip and leader CPU per read, so reads are queued and one round runs at a time. A
+//! round's result is given only to reads that were queued **before the round started**, because it
+//! proves nothing about later reads.
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -11,7 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::error::{Error, Reason, Result};
 use crate::raft::types::LogId;
 
-/// The last entry that a read has to see; `None`: nothing was ever committed.
+/// The entry that must be applied before a read is served, or `None` if nothing was ever committed.
 pub(super) type ReadIndex = Option<LogId>;
 
 /// The reads of one round.
@@ -19,15 +20,15 @@ pub(super) type ReadIndex = Option<LogId>;
 pub(super) struct Round(Vec<oneshot::Sender<Result<ReadIndex>>>);
 
 impl Round {
-    /// The number of its reads.
+    /// Returns the number of reads in the round.
     pub(super) fn reads(&self) -> u64 {
         self.0.len() as u64
     }
 
-    /// Answers all reads of the round.
+    /// Sends the result to all reads of the round.
     pub(super) fn answer(self, answer: &Result<ReadIndex>) {
         for read in self.0 {
-            // The read may have left.
+            // The read may have been cancelled.
             let _ = read.send(answer.clone());
         }
     }
@@ -47,11 +48,11 @@ struct PendingReads {
 }
 
 impl Reads {
-    /// Waits for a round that began after this call.
+    /// Returns the result of a round that starts after this call.
     ///
     /// # Errors
     ///
-    /// Those of the round.
+    /// The round's error, or NOT_SERVING if the replica is stopping.
     pub(super) async fn confirm(&self) -> Result<ReadIndex> {
         let (answer, answered) = oneshot::channel();
         let stopping = || Error::new(Reason::NotServing, "the node is stopping");
@@ -66,7 +67,8 @@ impl Reads {
         answered.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Waits for reads and takes all of them for a round that begins now; `None` once closed.
+    /// Waits for reads and takes all of them for a new round. Returns `None` once the queue is
+    /// closed.
     pub(super) async fn next(&self) -> Option<Round> {
         loop {
             let arrived = self.arrived.notified();
@@ -77,7 +79,7 @@ impl Reads {
                 }
                 std::mem::take(&mut waiting.reads)
             };
-            // Reads that have left need no answer.
+            // Skip cancelled reads.
             reads.retain(|read| !read.is_closed());
             if !reads.is_empty() {
                 return Some(Round(reads));
@@ -86,12 +88,12 @@ impl Reads {
         }
     }
 
-    /// Answers all reads that wait.
+    /// Sends the result to all queued reads.
     pub(super) fn answer_all(&self, answer: &Result<ReadIndex>) {
         Round(std::mem::take(&mut self.waiting.lock().reads)).answer(answer);
     }
 
-    /// Ends the rounds and refuses reads that wait.
+    /// Stops the rounds and fails all queued reads.
     pub(super) fn close(&self) {
         let mut waiting = self.waiting.lock();
         waiting.closed = true;

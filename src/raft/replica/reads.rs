@@ -1,7 +1,9 @@
-//! Reads: a replica answers them once it has applied what was committed before they began.
+//! Linearizable reads using ReadIndex: a replica serves a read once it has applied everything that
+//! was committed before the read started.
 //!
-//! The leader asks a quorum if it still leads. The other replicas ask the leader. One round serves
-//! all reads that wait for it (`read_rounds.rs`).
+//! The leader confirms its leadership with a quorum, and followers get the read index from the
+//! leader. One round serves all waiting reads (`read_rounds.rs`). Lease reads and stale reads are
+//! also checked here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +24,8 @@ use crate::raft::message::{Rejection, Reply, Request};
 use crate::raft::types::{LogId, ReplicaId};
 
 impl Replica {
-    /// True if this replica may answer a read. `stale`: the read need not be fresh. A replica that
-    /// does not vote may still lack everything.
+    /// Returns true if this replica may serve a read. `stale` is true if the read need not be
+    /// linearizable. Learners never serve reads, because they may not have any data yet.
     pub(crate) fn may_read(&self, stale: bool) -> bool {
         self.with_metrics(|metrics| {
             let belongs = metrics.state != ServerState::Learner && metrics.running_state.is_ok();
@@ -32,12 +34,13 @@ impl Replica {
         })
     }
 
-    /// Returns once reads of [`Self::state`] see all writes that were acknowledged before the call.
-    /// Calls at the same time share one round.
+    /// Waits until reads of [`Self::state`] see all writes that were acknowledged before this call.
+    /// Concurrent calls share one round.
     ///
     /// # Errors
     ///
-    /// NO_LEADER, NO_QUORUM; NOT_SERVING if this replica cannot know, but another one may.
+    /// NO_LEADER or NO_QUORUM; NOT_SERVING if this replica cannot confirm the read but another one
+    /// may.
     pub async fn confirm(&self) -> Result<()> {
         if self.is_alone() {
             return Ok(());
@@ -47,15 +50,15 @@ impl Replica {
         self.wait_applied(index).await
     }
 
-    /// As [`Self::confirm`], but a leader trusts its lease.
+    /// Like [`Self::confirm`], but a leader relies on its lease instead of contacting a quorum.
     ///
-    /// It assumes that no other leader was elected within two thirds of an election timeout after a
-    /// quorum last answered. That holds as long as clocks run at nearly one rate. Other replicas
-    /// ask as `confirm` does.
+    /// This assumes that no other leader is elected within two thirds of an election timeout after
+    /// a quorum last responded, which holds as long as clock drift is small. Followers fall back to
+    /// `confirm`.
     ///
     /// # Errors
     ///
-    /// As [`Self::confirm`].
+    /// See [`Self::confirm`].
     pub async fn confirm_by_lease(&self) -> Result<()> {
         self.check_alive()?;
         let raft = match &self.consensus {
@@ -73,11 +76,11 @@ impl Replica {
         }
     }
 
-    /// Fails if a stale read may not be answered here.
+    /// Checks that this replica is fresh enough to serve a stale read.
     ///
     /// # Errors
     ///
-    /// NO_LEADER if this replica has heard of no leader for longer than allowed.
+    /// NO_LEADER if the last contact with a leader is older than the configured limit.
     pub fn check_stale(&self) -> Result<()> {
         let Some(most) = self.settings.stale_max.filter(|_| !self.is_alone()) else {
             return Ok(());
@@ -87,7 +90,7 @@ impl Replica {
             return Ok(());
         }
         let message = format!(
-            "{}: this node has heard of no leader for {} s; a stale read may be {} s old at most (kvstore.raft.stale-max)",
+            "{}: this node has had no contact with a leader for {} s; the limit for stale reads is {} s (kvstore.raft.stale-max)",
             self.group,
             silence.as_secs(),
             most.as_secs()
@@ -95,14 +98,14 @@ impl Replica {
         Err(Error::new(Reason::NoLeader, message))
     }
 
-    /// Returns once more than `seen` is applied, or after `at_most`.
+    /// Waits until an entry after `seen` is applied, or until `at_most` has passed.
     pub(crate) async fn applied_beyond(&self, seen: Option<LogId>, at_most: Duration) {
         let raft = match &self.consensus {
             Consensus::Raft(raft) => raft,
             Consensus::Alone(alone) => {
                 let applied = alone.applied.notified();
                 if self.state.applied() <= seen {
-                    // Entries were applied, or the time is over.
+                    // Applied entries and a timeout both end the wait.
                     let _ = timeout(at_most, applied).await;
                 }
                 return;
@@ -130,7 +133,7 @@ impl Replica {
         }
     }
 
-    /// Runs one round and returns the entry that its reads have to see.
+    /// Runs one round and returns its read index.
     async fn read_round(&self) -> Result<ReadIndex> {
         let deadline = Instant::now() + self.settings.patience();
         loop {
@@ -163,7 +166,8 @@ impl Replica {
                     let reply = tokio::select! {
                         biased;
                         reply = transport.call(&node, Lane::Control, message, timeout) => reply,
-                        // The other node may wait for this replica, which leads now.
+                        // Retry on a leader change, because this replica may be the new leader, and
+                        // the old one may be waiting for it.
                         () = self.is_not_led_by(replica) => continue,
                     };
                     match reply.map(|bytes| Reply::decode(&bytes)) {
@@ -171,7 +175,8 @@ impl Replica {
                         Ok(Some(Reply::Refused(Rejection::NoQuorum(why)))) => {
                             Error::new(Reason::NoQuorum, why)
                         }
-                        // One of the two replicas has left its group. Another node may know better.
+                        // One of the two replicas has left the group, so the client should try
+                        // another node.
                         Ok(Some(Reply::Refused(Rejection::NotHere(why)))) => {
                             return Err(Error::new(Reason::NotServing, why));
                         }
@@ -187,13 +192,13 @@ impl Replica {
         }
     }
 
-    /// Returns once this replica knows that `leader` leads no more.
+    /// Waits until this replica learns that `leader` is no longer the leader.
     async fn is_not_led_by(&self, leader: ReplicaId) {
         let Ok(raft) = self.raft() else { return };
         let mut metrics = raft.server_metrics();
         let other = metrics.wait_until(|metrics| metrics.current_leader != Some(leader));
         if other.await.is_err() {
-            // openraft's task has ended, so this replica will hear of no other leader.
+            // openraft's task has ended, so this replica will never learn of another leader.
             std::future::pending::<()>().await;
         }
     }
@@ -207,7 +212,8 @@ impl Replica {
         let applied = if self.is_leader() {
             applied.await
         } else {
-            // Nobody tells a replica that it was removed. The entry may never come.
+            // Use a timeout, because a removed replica is not notified and may never receive the
+            // entry.
             timeout(self.settings.election_timeout, applied).await.map_err(|_| self.behind())?
         };
         applied.map(drop).map_err(|_| self.failed(&"it stopped"))

@@ -1,4 +1,4 @@
-//! The settings that all groups of a node share, and those of openraft that follow from them.
+//! The settings that all groups of a node share, and the openraft configuration derived from them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,63 +20,63 @@ use crate::util::fs::FileSystem;
 use crate::util::time::Clock;
 use crate::wal::Level;
 
-/// Time for which a command or read waits for a leader, in election timeouts.
+/// How long a command or read waits for a leader, in election timeouts.
 const PATIENCE_TIMEOUTS: u32 = 4;
 
-/// Time to send and install a snapshot.
+/// Timeout for sending and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The settings that all groups of a node share.
 #[derive(Clone)]
 pub struct Settings {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: Uuid,
     /// The name of this node.
     pub node: NodeName,
-    /// Longest silence of a leader before an election, and the length of its lease.
+    /// Maximum time without contact from the leader before an election starts. Also the length of
+    /// the leader's lease.
     pub election_timeout: Duration,
-    /// Time between two heartbeats of a leader.
+    /// Interval between a leader's heartbeats.
     pub heartbeat_interval: Duration,
-    /// Entries that stay in the log behind a snapshot, for followers that were away briefly.
+    /// Number of entries to keep in the log after a snapshot covers them, for followers that were
+    /// briefly down.
     pub log_keep: u64,
-    /// A new replica gets entries from a log that goes back to the beginning, if the log is no
-    /// longer than this. Otherwise it gets the files of a snapshot.
+    /// A new replica receives entries if the log was never purged and is at most this many bytes.
+    /// Otherwise it receives a snapshot.
     pub log_sent_bytes: u64,
-    /// Longest time without a leader after which a replica still answers stale reads; `None`: no
-    /// limit.
+    /// How long a replica without a leader keeps serving stale reads, or `None` for no limit.
     pub stale_max: Option<Duration>,
-    /// True if replicas that do not lead answer linearizable reads. Otherwise the leader answers
-    /// them.
+    /// True if followers serve linearizable reads. Otherwise only the leader does.
     pub follower_reads: bool,
-    /// The budget for the bytes of commands on their way, for all groups.
+    /// Limits the size of in-flight commands across all groups.
     pub budget: Budget,
-    /// Tells if the disk has room for commands that grow.
+    /// Checks whether the disk has enough free space for commands that add data.
     pub room: Arc<DiskSpace>,
-    /// The safety of a write that is acknowledged while the node is alone. With others it is always
+    /// The durability of acknowledged writes in standalone mode. Replicated writes are always
     /// synced.
     pub safety: Level,
-    /// Commits writes while the node is alone.
+    /// Commits writes in standalone mode.
     pub committers: Arc<Committers>,
-    /// Reaches the other nodes.
+    /// Sends messages to other nodes.
     pub transport: Arc<dyn Transport>,
-    /// Counts the work of all replicas.
+    /// Metrics shared by all replicas.
     pub metrics: Arc<ReplicaMetrics>,
     /// The clock from which a leader sets the group's time (`clock.rs`).
     pub clock: Arc<dyn Clock>,
-    /// The directory for checkpoints that are sent, and its file system.
+    /// The directory for outgoing checkpoints.
     pub outbox: PathBuf,
-    /// See `outbox`.
+    /// The file system that holds `outbox`.
     pub fs: Arc<dyn FileSystem>,
 }
 
 impl Settings {
-    /// Time for which a command or read waits for a leader.
+    /// Returns how long a command or read waits for a leader.
     pub fn patience(&self) -> Duration {
         self.election_timeout * PATIENCE_TIMEOUTS
     }
 
-    /// Time for which a restarted replica votes for nobody: the lease of its leader, and a little
-    /// for clocks that run at different rates.
+    /// Returns how long a restarted replica withholds its vote: the leader's lease, plus a margin
+    /// for clock drift.
     pub(super) fn quarantine(&self) -> Duration {
         if injected_bugs::is(Bug::NoQuarantine) {
             return Duration::ZERO;
@@ -84,39 +84,40 @@ impl Settings {
         self.election_timeout + self.election_timeout / 20
     }
 
-    /// Time for which a leader without a quorum is silent, and then speaks, in turns. It is the
-    /// shortest that lets the others elect another leader.
+    /// Returns the length of the periods in which a leader without a quorum alternates between
+    /// being silent and sending again. This is the shortest time that lets the other replicas elect
+    /// a new leader.
     pub(super) fn silence(&self) -> Duration {
         self.election_timeout * 2
     }
 
-    /// The settings of openraft that follow from these.
+    /// Builds the openraft configuration from these settings.
     pub(super) fn openraft(&self, pristine: bool) -> Result<Arc<Config>> {
         let config = Config {
-            // `Replica::send_heartbeats` silences a leader. openraft would take sleep for a lost
-            // quorum.
+            // Disabled because openraft would mistake quiescence for a lost quorum.
+            // `Replica::send_heartbeats` silences the leader instead.
             quorum_loss_probe_interval: None,
-            // The node cuts logs. A limit of openraft could contradict a cut that is about to
-            // happen.
+            // The node decides when to purge. A limit in openraft could conflict with a pending
+            // purge.
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_elect: pristine,
             ..config(self.election_timeout, self.heartbeat_interval)
         };
         config.validate().map(Arc::new).map_err(|error| {
-            Error::new(Reason::Internal, format!("the settings of Raft do not fit: {error}"))
+            Error::new(Reason::Internal, format!("invalid Raft configuration: {error}"))
         })
     }
 }
 
-/// The settings that follow from the two times.
+/// Builds the part of the openraft configuration that depends on the two intervals.
 fn config(election_timeout: Duration, heartbeat_interval: Duration) -> Config {
     Config {
         cluster_name: "kvstore".to_owned(),
         election_timeout_min: millis(election_timeout) * 2 / 3,
         election_timeout_max: millis(election_timeout),
-        // `Replica::send_heartbeats` sends the heartbeats. openraft derives two things from this
-        // value: the time limit for their answers, and how often an idle group wakes up. That is
-        // 13/64 of it: 67 ms for an election timeout of a second.
+        // `Replica::send_heartbeats` sends the heartbeats. openraft still derives two things from
+        // `heartbeat_interval`: the heartbeat response timeout, and the tick interval of an idle
+        // group. The tick interval is 13/64 of it, or 67 ms for an election timeout of one second.
         enable_heartbeat: false,
         heartbeat_interval: millis(election_timeout) / 3,
         heartbeat_min_interval: Some(millis(heartbeat_interval) * 2 / 3),
@@ -126,7 +127,8 @@ fn config(election_timeout: Duration, heartbeat_interval: Duration) -> Config {
         snapshot_policy: SnapshotPolicy::Never,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        // Room for statistics that are not built in: 150 KiB for each group by default.
+        // This buffer is for statistics that are not compiled in, and takes 150 KiB per group by
+        // default.
         log_stage_capacity: Some(1),
         ..Config::default()
     }
@@ -141,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allowed_times_always_fit_openraft() {
+    fn all_allowed_timeouts_give_a_valid_openraft_config() {
         for election_ms in (50..1100).chain([5_000, 300_000]) {
             for heartbeat_ms in 10..=election_ms / 3 {
                 let [election, heartbeat] = [election_ms, heartbeat_ms].map(Duration::from_millis);

@@ -1,26 +1,29 @@
-//! A replica that is alone in its group: it leads without an election, and its log decides.
+//! Standalone mode: the only replica of a group leads without an election, and commits by syncing
+//! its own log.
 //!
-//! Log, state and commands are those of every other group. So the replica can go on with others at
-//! any time. It stops, and starts again with openraft on the same log and state (`node/standalone`). It
-//! can also go back.
+//! The log, state and commands have the same format as in a replicated group, so the replica can
+//! switch modes at any time. To add peers, it is stopped and restarted with openraft on the same
+//! log and state (`node/standalone`). It can also switch back.
 //!
-//! # How it begins
+//! # Startup
 //!
-//! 1. Every entry of the log is committed, because no other replica could have a different one. The
-//!    replica applies the entries that its engine lacks.
-//! 2. It takes a new term. So no new entry has the log id of one that a power cut took.
-//! 3. A replica that founds its group writes the membership as the first entry, as openraft does.
+//! 1. The replica applies the entries that its engine is missing. Every entry in the log is
+//!    committed, because no other replica can have a conflicting one.
+//! 2. It starts a new term, so that no new entry reuses the log id of an entry lost in a power
+//!    failure.
+//! 3. If it is bootstrapping the group, it writes the membership as the first entry, as openraft
+//!    does.
 //!
-//! With [`Settings::safety`] below `Sync`, a power cut may take the end of the log, but not entries
-//! that an engine has flushed. The log then goes on behind the engine's last entry.
+//! With [`Settings::safety`] below `Sync`, a power failure may lose the end of the log even though
+//! the engine has flushed those entries. The log then continues after the engine's last entry.
 //!
-//! # How it stops
+//! # Shutdown
 //!
 //! The committer stops the replica between two rounds, so no entry is in flight at that moment. It
 //! rejects the commands that wait for a lock, and all later commands, as not applied. The next
 //! replica can therefore take over the log as soon as [`Replica::stop`] returns.
 //!
-//! Callers: `committer.rs`, one round after the other for each group.
+//! Driven by `committer.rs`, which runs one round at a time for each group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,54 +54,55 @@ use crate::telemetry::EntryTimings;
 use crate::util::fs::is_disk_full;
 use crate::wal::Position;
 
-/// How often an engine without room is tried, twice a second, before the group gives up.
+/// How many times an apply is retried on a full disk (twice a second) before the group fails.
 const REFUSED_MAX: u32 = 1_200;
 
-/// See the [module](self).
+/// The state of a replica in standalone mode, which takes the place of an openraft instance.
 pub(crate) struct StandaloneState {
     leader: LeaderId,
-    /// The metrics that openraft would show for such a leader, without figures of the log.
+    /// The metrics that openraft would report for a sole leader, without the log positions.
     pub(super) metrics: Metrics,
     pub(super) server_metrics: ServerMetrics,
-    /// The engine of the state. No other replica sends a snapshot, so it stays the same.
+    /// The state's engine. It never changes, because a standalone replica receives no snapshots.
     engine: Arc<dyn StorageEngine>,
     committers: Arc<Committers>,
-    /// Commands that wait for a transaction over several shards.
-    holds: LockWaitQueue,
-    /// Wakes after entries were applied.
+    /// Commands that are waiting for the locks of a cross-shard transaction.
+    lock_queue: LockWaitQueue,
+    /// Notified after entries are applied.
     pub(super) applied: Notify,
-    /// The reason why the replica commits nothing more.
+    /// The error that stopped the replica from committing, if any.
     failure: OnceLock<String>,
     /// Set by the committer between two rounds. The log may belong to another replica afterwards.
     stopped: AtomicBool,
 }
 
-/// Commands in the log, on their way to the engine.
+/// An entry that has been appended to the log but not yet applied.
 pub(crate) struct PendingEntry {
     commands: Vec<QueuedCommands>,
     outcomes: Outcomes,
-    trial: StagedBatch,
+    staged: StagedBatch,
     log_id: LogId,
     bytes: usize,
     position: Position,
-    /// The moment at which a committer took its commands.
+    /// When the committer dequeued the commands.
     taken: Instant,
-    /// How often the engine had no room for it.
+    /// Number of apply attempts that failed because the disk was full.
     refused: u32,
 }
 
 impl StandaloneState {
-    /// Begins if the replica is alone in its group, and returns `None` otherwise. `founds`: the
-    /// group is new and has no other replica. Blocks while it applies the log.
+    /// Starts standalone mode if the replica is the only member of its group, and returns `None`
+    /// otherwise. If `bootstrap` is true, a new group is created with this replica as its only
+    /// member. Blocks while it replays the log.
     pub(super) fn begin(
         (id, replica): (GroupId, ReplicaId),
         log: &GroupLog,
         state: &ReplicaState,
         settings: &Settings,
-        founds: bool,
+        bootstrap: bool,
     ) -> Result<Option<Self>> {
         let is_new = log.is_pristine() && state.applied().is_none();
-        if is_new && !founds || !is_new && !replay(replica, log, state)? {
+        if is_new && !bootstrap || !is_new && !replay(replica, log, state)? {
             return Ok(None);
         }
         let last = log.last_log_id().max(state.applied());
@@ -114,7 +118,7 @@ impl StandaloneState {
             let voters = vec![BTreeSet::from([replica])];
             let nodes = BTreeMap::from([(replica, settings.node.clone())]);
             let members = Membership::new(voters, nodes).map_err(|error| {
-                Error::new(Reason::Internal, format!("{id}: its membership: {error}"))
+                Error::new(Reason::Internal, format!("{id}: invalid membership: {error}"))
             })?;
             let entry = Entry::new(log_id(leader, 0), EntryPayload::Membership(members));
             let position = log.append_entry(entry.clone()).map_err(broken)?;
@@ -156,8 +160,9 @@ impl StandaloneState {
             server_metrics,
             engine,
             committers,
-            // Every lock ends with an entry here, which rouses them.
-            holds: LockWaitQueue::new(Duration::MAX),
+            // No timeout is needed, because every lock is released by a local entry, which wakes
+            // the waiting commands.
+            lock_queue: LockWaitQueue::new(Duration::MAX),
             applied: Notify::new(),
             failure: OnceLock::new(),
             stopped: AtomicBool::new(false),
@@ -175,7 +180,7 @@ impl StandaloneState {
             return;
         }
         self.stopped.store(true, Ordering::Release);
-        self.holds.give_up().into_iter().for_each(Self::reject_stopped);
+        self.lock_queue.give_up().into_iter().for_each(Self::reject_stopped);
     }
 
     /// Returns once the committer of `group` has processed all earlier commands and has called
@@ -207,8 +212,9 @@ pub(super) fn is_only(membership: &Membership, replica: ReplicaId) -> bool {
     voters.len() == 1 && voters.contains(&replica) && membership.nodes().count() == 1
 }
 
-/// Applies the entries that the engine lacks, up to the first that names other replicas. Returns
-/// false if there is such an entry, or if the engine knows other replicas.
+/// Applies the entries that the engine is missing, stopping at the first membership with other
+/// replicas. Returns false if there is such an entry, or if the engine's membership has other
+/// replicas.
 fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bool> {
     let membership = state.membership();
     let knows_none = membership.log_id().is_none();
@@ -232,7 +238,8 @@ fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bo
 }
 
 impl Replica {
-    /// The engine, if the replica is alone in its group. A read needs no hold on it.
+    /// Returns the engine of a standalone replica. It never changes, so readers need no reference
+    /// count.
     pub(crate) fn engine_alone(&self) -> Option<&dyn StorageEngine> {
         match &self.consensus {
             Consensus::Alone(alone) => Some(&*alone.engine),
@@ -269,27 +276,28 @@ impl StandaloneWriter {
         self.mode.stopped.load(Ordering::Acquire)
     }
 
-    /// Hands the commands to a committer, in the order of the calls.
+    /// Queues the commands for a committer, preserving call order.
     pub(crate) fn commit(self: &Arc<Self>, queued: QueuedCommands) {
         self.mode.committers.queue(self.group().0).push(Item::Commands(Arc::clone(self), queued));
     }
 
-    /// Appends one entry with the commands that fit on the disk and can be applied. Refuses the
-    /// others.
+    /// Appends one entry with the commands that fit on the disk and can be applied. The other
+    /// commands are rejected, or queued if they hit a lock.
     pub(crate) fn append(&self, commands: Vec<QueuedCommands>) -> Option<PendingEntry> {
         if let Some(why) = self.mode.failure.get() {
             refuse(commands, &read_only(why));
             return None;
         }
-        let commands = self.mode.holds.pass(&self.replica.state, commands);
+        let commands = self.mode.lock_queue.pass(&self.replica.state, commands);
         let taken = Instant::now();
         let mut commands = with_room(&self.replica.settings.room, commands);
         if commands.is_empty() {
             return None;
         }
         let stamp = self.replica.now();
-        // Try first, then log: an entry that cannot be applied would block the log for ever.
-        let (trial, outcomes) = self.replica.state.try_out(
+        // Execute before logging, because an entry that cannot be applied would block the log
+        // forever.
+        let (staged, outcomes) = self.replica.state.try_out(
             stamp,
             &mut commands,
             QueuedCommands::commands,
@@ -306,7 +314,7 @@ impl StandaloneWriter {
             Ok(position) => Some(PendingEntry {
                 commands,
                 outcomes,
-                trial,
+                staged,
                 log_id,
                 bytes,
                 position,
@@ -324,23 +332,25 @@ impl StandaloneWriter {
         }
     }
 
-    /// Makes the entry as safe as configured, and all that were appended before it to any group.
+    /// Persists the entry, and all earlier entries of any group, at the configured durability
+    /// level.
     pub(crate) fn sync(&self, entry: &PendingEntry) -> std::io::Result<()> {
         self.replica.log.commit(entry.position, self.replica.settings.safety)
     }
 
-    /// Answers that the outcome is unknown, because the log failed.
+    /// Fails the replica after a log error, and responds that the outcome of the entry's commands
+    /// is unknown.
     pub(crate) fn lose(&self, entry: PendingEntry, why: &std::io::Error) {
         self.fail(&format!("the log cannot be written: {why}"));
         entry.commands.into_iter().for_each(|queued| queued.lose(&why.to_string()));
     }
 
-    /// Applies the entry. Returns false if the engine has no room for it yet.
+    /// Applies the entry. Returns false if the disk is full and the call should be retried.
     pub(crate) fn apply(&self, entry: &mut PendingEntry) -> bool {
-        match self.replica.state.publish(&mut entry.trial, entry.bytes, entry.log_id) {
+        match self.replica.state.publish(&mut entry.staged, entry.bytes, entry.log_id) {
             Err(error) if error.reason() == Reason::DiskFull && entry.refused < REFUSED_MAX => {
                 if entry.refused == 0 {
-                    let why = "no room for committed entries; trying again";
+                    let why = "no disk space for committed entries; retrying";
                     tracing::warn!(group = %self.group(), %error, "{why}");
                 }
                 entry.refused += 1;
@@ -354,15 +364,15 @@ impl StandaloneWriter {
         }
     }
 
-    /// Answers the callers of an entry that was applied, or cannot be. The log had it at `durable`,
-    /// and so had the whole group.
+    /// Responds to the clients of an entry that was applied or has failed. `durable` is when the
+    /// entry was synced, which in standalone mode is also its commit time.
     pub(crate) fn answer(self: &Arc<Self>, entry: PendingEntry, durable: Instant) {
         let PendingEntry { commands, outcomes: Outcomes(outcomes), taken, .. } = entry;
         if let Some(why) = self.mode.failure.get() {
             return commands.into_iter().for_each(|queued| queued.lose(why));
         }
-        let passage = EntryTimings::new(taken, durable, durable, Instant::now());
-        count_stages(&self.replica.settings.metrics.stages, &commands, &passage);
+        let timings = EntryTimings::new(taken, durable, durable, Instant::now());
+        count_stages(&self.replica.settings.metrics.stages, &commands, &timings);
         let mut outcomes = outcomes.into_iter().peekable();
         for queued in commands {
             if queued.must_be_proposed_again(outcomes.peek()) {
@@ -370,19 +380,19 @@ impl StandaloneWriter {
                 queued.put_back();
                 self.commit(queued);
             } else {
-                queued.answer(&mut outcomes, Some(&passage));
+                queued.answer(&mut outcomes, Some(&timings));
             }
         }
-        if !self.mode.holds.is_empty() {
+        if !self.mode.lock_queue.is_empty() {
             self.mode.committers.queue(self.group().0).push(Item::Held(Arc::clone(self)));
         }
         self.mode.applied.notify_waiters();
     }
 
-    /// Commits nothing more. The durable state and the applied state may differ from here on.
+    /// Stops committing until a restart, because the log and the applied state may have diverged.
     fn fail(&self, why: &str) {
         if self.mode.failure.set(why.to_owned()).is_ok() {
-            tracing::error!(group = %self.group(), "no more writes until a restart: {why}");
+            tracing::error!(group = %self.group(), "rejecting writes until restart: {why}");
         }
     }
 }
@@ -394,6 +404,6 @@ fn refuse(commands: Vec<QueuedCommands>, error: &Error) {
 }
 
 fn read_only(why: &str) -> Error {
-    let message = format!("this node takes no more writes until it is restarted: {why}");
+    let message = format!("this node accepts no more writes until it is restarted: {why}");
     Error::new(Reason::ReadOnly, message)
 }

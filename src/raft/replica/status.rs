@@ -1,4 +1,4 @@
-//! The state of a replica, as operators and the layers above see it.
+//! A replica's status, for operators and higher layers.
 
 use std::collections::BTreeMap;
 
@@ -9,30 +9,30 @@ use super::{Consensus, Metrics, Replica};
 use crate::peers::TransferStatus;
 use crate::raft::types::{GroupId, LogId, NodeName, ReplicaId};
 
-/// The state of a group, as one of its replicas knows it.
+/// The status of a group, as seen by one of its replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Status {
     /// The group.
     pub group: GroupId,
-    /// The node that leads the group, as far as this one knows.
+    /// The leader's node, if known.
     pub leader: Option<NodeName>,
     /// True if this node leads the group.
     pub leads: bool,
     /// The term.
     pub term: u64,
-    /// The nodes that hold a copy, by replica.
+    /// The node of each replica.
     pub replicas: BTreeMap<ReplicaId, NodeName>,
-    /// The number of entries that each other replica lacks. Only the leader knows it.
+    /// How many entries each other replica lags behind. Only set on the leader.
     pub lag: BTreeMap<ReplicaId, Option<u64>>,
-    /// Snapshots on their way to other replicas. Only the leader knows them.
+    /// In-flight snapshot transfers to other replicas. Only set on the leader.
     pub copies: BTreeMap<ReplicaId, TransferStatus>,
-    /// Index of the last entry of the log here.
+    /// Index of the last entry in the local log.
     pub last_index: u64,
-    /// Index of the last entry applied here.
+    /// Index of the last entry applied locally.
     pub applied_index: u64,
-    /// Index of the last entry that a snapshot covers here.
+    /// Index of the last entry that the local snapshot covers.
     pub snapshot_index: u64,
-    /// The reason why the group does no more work on this node.
+    /// The error that stopped the group on this node, if any.
     pub failed: Option<String>,
 }
 
@@ -60,8 +60,8 @@ impl Replica {
             (*id, matched.as_ref().map(|log_id| last_index.saturating_sub(log_id.index)))
         });
         let leads = metrics.state == ServerState::Leader;
-        // openraft shows a restarted leader as leader until it hears otherwise. A follower shows a
-        // leader that has died.
+        // Filter out two stale cases: openraft reports a restarted leader as the leader until it
+        // learns otherwise, and a follower keeps reporting a dead leader.
         let leader = metrics.current_leader;
         let leader = leader.filter(|id| (leads || *id != self.id) && self.is_led());
         Status {
@@ -79,7 +79,7 @@ impl Replica {
         }
     }
 
-    /// The reason why the group does no more work on this node, unless it was stopped.
+    /// Returns the error that made the group fail on this node. A normal stop does not count.
     pub fn failure(&self) -> Option<String> {
         let why = match &self.consensus {
             Consensus::Alone(alone) => alone.failure().cloned(),

@@ -1,4 +1,4 @@
-//! Appends commands as the leader: those that are given together become one entry.
+//! The leader's write path, which proposes a batch of commands as one log entry.
 
 use openraft::errors::ClientWriteError;
 use tokio::time::Instant;
@@ -12,15 +12,15 @@ use crate::telemetry::EntryTimings;
 
 /// The reason why an entry has no outcome.
 pub(crate) enum AppendFailure {
-    /// The entry certainly is not in the log.
+    /// The entry is definitely not in the log.
     NotAppended,
     /// The entry may be in the log.
     Lost(String),
 }
 
 impl Replica {
-    /// Appends one entry with these commands, in the order of the calls. The future waits for the
-    /// outcomes, and tells the way of the entry.
+    /// Proposes `commands` as one entry. Entries are appended in call order. The returned future
+    /// resolves to the outcomes and the entry's stage timings.
     pub(crate) async fn submit(
         &self,
         commands: &[QueuedCommands],
@@ -32,7 +32,7 @@ impl Replica {
         let (responder, outcome) = Responder::new();
         let submitted = match self.raft() {
             Ok(raft) => raft.client_write_ff(proposal, Some(responder)).await.is_ok(),
-            // This replica is alone in its group, so a committer takes its commands.
+            // This replica is standalone, so its commands must go through a committer.
             Err(_) => false,
         };
         let log = self.log.clone();

@@ -1,17 +1,17 @@
-//! The state machine of openraft: turns committed entries into rows of the present engine.
+//! Implements openraft's state machine, which applies committed entries to the current engine.
 //!
-//! openraft makes one call at a time, on a separate task for each group. Entries are taken in
-//! **chunks**, and a chunk is applied in four steps:
+//! openraft makes one call at a time, on a separate task for each group. Entries are processed in
+//! **chunks**, in four steps:
 //!
-//! 1. Its entries are read, at most [`CHUNK_ENTRIES_MAX`] and [`CHUNK_BYTES_MAX`].
-//! 2. The step waits until the local log has all of them durably.
-//! 3. Each entry goes to the engine as a batch of its own, together with the applied log id and the
+//! 1. Read entries, up to [`CHUNK_ENTRIES_MAX`] and [`CHUNK_BYTES_MAX`].
+//! 2. Wait until all of them are durable in the local log.
+//! 3. Write each entry to the engine as a separate batch, together with the applied log id and the
 //!    membership. Chunk boundaries differ between replicas, so they must not affect any result.
-//! 4. The clients that wait for the entry get its outcomes.
+//! 4. Send the entry's outcomes to the clients that are waiting for it.
 //!
-//! A crash before a flush loses step 3, and the log has it. An error before step 4 ends the group:
-//! no caller is answered, and nothing is skipped. A full disk does not end the group, which waits
-//! for room.
+//! A crash before a flush loses step 3, which is then replayed from the log. An error before step 4
+//! stops the group, so no client gets a response and no entry is skipped. A full disk does not stop
+//! the group, which waits for free space instead.
 
 use std::io;
 use std::sync::Arc;
@@ -34,13 +34,14 @@ use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, w
 use crate::storage::{Durability, WriteBatch};
 use crate::util::time::Timestamp;
 
-/// Most entries of a chunk.
+/// Maximum number of entries per chunk.
 const CHUNK_ENTRIES_MAX: usize = 256;
 
-/// Bytes of entries that end a chunk. The entry that reaches this is the last, however large it is.
+/// Size at which a chunk ends. The entry that reaches this size is still included, however large it
+/// is.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
 
-/// See the [module](self).
+/// Adapts a `ReplicaState` to openraft's state machine trait.
 pub struct StateMachine(Arc<ReplicaState>);
 
 impl StateMachine {
@@ -50,8 +51,7 @@ impl StateMachine {
     }
 }
 
-/// Entries that are applied together, at least one, each with the caller that waits for its
-/// outcomes.
+/// One or more entries that are applied together, each with the responder for its outcomes.
 struct Chunk<W> {
     entries: Vec<Entry>,
     waiting: Vec<W>,
@@ -87,7 +87,7 @@ impl<W> Chunk<W> {
     }
 }
 
-/// The result of commands, before the engine has it.
+/// The computed effects of an entry's commands, which have not been written to the engine yet.
 pub(crate) struct StagedBatch {
     batch: WriteBatch,
     head: ShardHeader,
@@ -104,7 +104,7 @@ impl StagedBatch {
 }
 
 impl ReplicaState {
-    /// Applies all of `entries`. `answer` gets the outcomes of each.
+    /// Applies all `entries`, passing each entry's outcomes to `answer`.
     pub(super) async fn apply<S, W>(
         &self,
         mut entries: S,
@@ -125,7 +125,8 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// Does step 3. Callers pass each entry of the log once, in order.
+    /// Executes one entry and writes its effects to the engine. Each log entry must be passed
+    /// exactly once, in order.
     pub(crate) fn write(&self, entry: &Entry) -> Result<Outcomes> {
         let generation = self.current.load_full();
         let (mut membership, mut checks) = (None, Vec::new());
@@ -148,19 +149,20 @@ impl ReplicaState {
                 EntryEffect::empty(self.head())
             }
         };
-        let (mut trial, outcomes) = StagedBatch::with_outcomes(effect, checks);
+        let (mut staged, outcomes) = StagedBatch::with_outcomes(effect, checks);
         if let Some(membership) = &membership {
-            rows::put_members(&mut trial.batch, membership);
+            rows::put_members(&mut staged.batch, membership);
         }
-        self.settle(&generation, &mut trial, entry_bytes(entry), entry.log_id)?;
+        self.settle(&generation, &mut staged, entry_bytes(entry), entry.log_id)?;
         if let Some(membership) = membership {
             generation.progress.lock().applied.last_membership = membership;
         }
         Ok(outcomes)
     }
 
-    /// Computes the results of `commands`, in groups that belong together, without publishing them.
-    /// Passes groups that cannot be applied to `refuse`, and they have no effect.
+    /// Executes the commands of `groups` without writing to the engine. A group is a list of
+    /// commands that is accepted or rejected as a unit. Groups that cannot be applied are removed,
+    /// passed to `refuse`, and have no effect.
     pub(crate) fn try_out<T>(
         &self,
         stamp: Timestamp,
@@ -173,7 +175,7 @@ impl ReplicaState {
         while !groups.is_empty() {
             let all = groups.iter().flat_map(&commands);
             let (position, error) = match apply_entry(&*generation.engine, before, stamp, all) {
-                // Such a command may not even fit into the log.
+                // Reject before logging, because such a command may not even fit into the log.
                 Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
                     (0, write_too_large())
                 }
@@ -187,7 +189,7 @@ impl ReplicaState {
                     break;
                 }
             };
-            // Try again without the group of that command.
+            // Retry without the group that contains the failed command.
             let mut end = 0;
             let has_command = |group: &T| {
                 end += commands(group).len();
@@ -199,16 +201,16 @@ impl ReplicaState {
         StagedBatch::with_outcomes(EntryEffect::empty(before), Vec::new())
     }
 
-    /// Publishes computed results once the log has them durably, as the entry `last` of `bytes`
-    /// bytes.
-    pub(crate) fn publish(&self, trial: &mut StagedBatch, bytes: usize, last: LogId) -> Result<()> {
-        self.settle(&self.current.load(), trial, bytes, last)
+    /// Writes a staged batch to the engine, once its entry is durable in the log. `last` is the
+    /// entry's log id and `bytes` is its size.
+    pub(crate) fn publish(&self, staged: &mut StagedBatch, bytes: usize, last: LogId) -> Result<()> {
+        self.settle(&self.current.load(), staged, bytes, last)
     }
 
     fn settle(
         &self,
         generation: &Generation,
-        trial: &mut StagedBatch,
+        staged: &mut StagedBatch,
         bytes: usize,
         last: LogId,
     ) -> Result<()> {
@@ -220,20 +222,20 @@ impl ReplicaState {
             );
             return Err(Error::new(Reason::Internal, message));
         }
-        rows::put_applied(&mut trial.batch, &last);
-        generation.engine.write(&trial.batch, Durability::None)?;
-        self.changes.note(&trial.batch);
-        self.checks.capture(&trial.checks, &*generation.engine, last.index);
-        // Readers look at this after they have waited for the entry.
-        self.closed.store(!trial.head.is_open(), Ordering::Release);
-        self.locked.store(trial.head.unfinished.held > 0, Ordering::Release);
+        rows::put_applied(&mut staged.batch, &last);
+        generation.engine.write(&staged.batch, Durability::None)?;
+        self.changes.note(&staged.batch);
+        self.checks.capture(&staged.checks, &*generation.engine, last.index);
+        // Readers check these flags after they have waited for the entry.
+        self.closed.store(!staged.head.is_open(), Ordering::Release);
+        self.locked.store(staged.head.unfinished.held > 0, Ordering::Release);
         let mut progress = generation.progress.lock();
         progress.applied.last_log_id = Some(last);
-        progress.head = trial.head;
+        progress.head = staged.head;
         progress.applied_bytes += bytes as u64;
         drop(progress);
-        self.tell_watchers(trial.head);
-        self.writes.fetch_add(trial.commands, Ordering::Relaxed);
+        self.tell_watchers(staged.head);
+        self.writes.fetch_add(staged.commands, Ordering::Relaxed);
         Ok(())
     }
 

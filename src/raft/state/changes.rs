@@ -1,7 +1,7 @@
-//! Notes which rows change while a split copies them to other shards.
+//! Tracks which rows change while a split copies them to the child shards.
 //!
-//! The state machine notes a row after the engine has it. So whoever takes a note and then reads
-//! the engine finds that change, or a later one, which leaves a note of its own.
+//! A key is recorded after its write reaches the engine. A reader that takes the key and then reads
+//! the engine therefore sees that write or a later one, and a later write records the key again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use crate::error::{Error, Reason, Result};
 use crate::state_machine::split::is_copied;
 use crate::storage::{Operation, WriteBatch};
 
-/// Most bytes of notes. The copy then has to begin anew.
+/// Maximum size of the tracked keys. Beyond it, tracking fails and the copy must restart.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Bytes that a note takes beside its key.
+/// Memory overhead per tracked key.
 const NOTE_BYTES: usize = 64;
 
-/// See the [module](self).
+/// The set of keys that changed while tracking was enabled.
 #[derive(Default)]
 pub(super) struct ChangeTracker {
     is_on: AtomicBool,
@@ -31,12 +31,12 @@ pub(super) struct ChangeTracker {
 struct ChangedKeys {
     keys: BTreeSet<Vec<u8>>,
     bytes: usize,
-    /// True if changes happened that were not noted.
+    /// True if some changes were not recorded.
     is_incomplete: bool,
 }
 
 impl ChangeTracker {
-    /// Notes the rows that `batch` has changed, if somebody wants to know.
+    /// Records the keys that `batch` changed, if tracking is enabled.
     pub(super) fn note(&self, batch: &WriteBatch) {
         if !self.is_on.load(Ordering::Acquire) {
             return;
@@ -55,17 +55,17 @@ impl ChangeTracker {
         }
     }
 
-    /// Notes that any row may have changed.
+    /// Marks the set as incomplete, because any row may have changed.
     pub(super) fn miss(&self) {
         self.noted.lock().is_incomplete = true;
     }
 }
 
-/// Changes are noted until it is dropped.
+/// Keeps change tracking enabled until it is dropped.
 pub(crate) struct TrackingGuard(Arc<ReplicaState>);
 
 impl ReplicaState {
-    /// Notes the rows that change from now on. One caller at a time.
+    /// Starts tracking changed rows. Only one guard may exist at a time.
     pub(crate) fn note_changes(self: &Arc<Self>) -> TrackingGuard {
         *self.changes.noted.lock() = ChangedKeys::default();
         self.changes.is_on.store(true, Ordering::Release);
@@ -74,7 +74,7 @@ impl ReplicaState {
 }
 
 impl TrackingGuard {
-    /// Returns the bytes of the notes.
+    /// Returns the memory size of the tracked keys.
     pub(crate) fn bytes(&self) -> usize {
         self.0.changes.noted.lock().bytes
     }
@@ -83,11 +83,11 @@ impl TrackingGuard {
     ///
     /// # Errors
     ///
-    /// OVERLOADED if there were too many, or the replica got its rows as files.
+    /// OVERLOADED if too many rows changed, or if the replica installed a snapshot.
     pub(crate) fn take(&self) -> Result<BTreeSet<Vec<u8>>> {
         let noted = std::mem::take(&mut *self.0.changes.noted.lock());
         if noted.is_incomplete {
-            let message = format!("{}: more rows changed than were noted", self.0.group);
+            let message = format!("{}: too many rows changed to track", self.0.group);
             return Err(Error::new(Reason::Overloaded, message));
         }
         Ok(noted.keys)

@@ -1,10 +1,9 @@
-//! The engines of a stopped node, with the entries that only the log has. These are applied in
-//! memory.
+//! Replays a stopped node's unflushed log entries onto its engines in memory, for offline tools.
 //!
-//! The next start applies the same entries on disk (`raft/replica/standalone.rs`, or openraft). This
-//! module changes no file.
+//! No file is modified. The next start applies the same entries on disk
+//! (`raft/replica/standalone.rs`, or openraft).
 //!
-//! Caller: the command line.
+//! Used by the command line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,14 +18,14 @@ use crate::state_machine::{ShardHeader, apply_entry};
 use crate::storage::lsm::ClosedEngine;
 use crate::storage::{Reader, WriteBatch};
 
-/// The results of [`catch_up`] about the engines, by their names.
+/// What [`catch_up`] found out about the engines, by engine name.
 #[derive(Debug, Default)]
 pub struct CatchUpReport {
-    /// Engines without documents of this node's shards: with the cluster's state, or left over and
-    /// removed by the next start.
+    /// Engines that hold no documents of this node's shards: the meta group's engine, and obsolete
+    /// engines that the next start will remove.
     pub others: BTreeSet<String>,
-    /// The number of log entries that an engine did not get, because this node cannot tell if they
-    /// are committed.
+    /// For each engine, the number of log entries that were not applied because this node does not
+    /// know whether they are committed.
     pub uncertain: BTreeMap<String, u64>,
 }
 
@@ -39,7 +38,8 @@ struct LaggingEngine<'a> {
 /// The replicas of a node, by group.
 pub(super) type LocalReplicas = BTreeMap<GroupId, ReplicaId>;
 
-/// Applies in memory the entries of `log` that `engines` lack, for the replicas in `held` or all.
+/// Applies, in memory, the committed entries of `log` that `engines` are missing. Covers the
+/// replicas in `held`, or all groups if it is `None`.
 pub fn catch_up(
     log: Option<&ClosedLog>,
     held: Option<&LocalReplicas>,
@@ -48,7 +48,8 @@ pub fn catch_up(
     let nothing = BTreeMap::new();
     let groups = log.map_or(&nothing, ClosedLog::groups);
     let is_other = |name: &&str| match held {
-        // Without the log nobody knows the present generation of an engine, and each may be it.
+        // Without the log the current generation is unknown, so any generation may be the current
+        // one.
         Some(held) if log.is_none() => {
             is_engine_of(GroupId::META, name) || !held.keys().any(|id| is_engine_of(*id, name))
         }
@@ -59,7 +60,7 @@ pub fn catch_up(
     let mut engines: BTreeMap<_, _> =
         engines.iter_mut().map(|engine| (engine.name().to_owned(), engine)).collect();
     let mut behind = BTreeMap::new();
-    // The next start removes the rest of an erased replica.
+    // Skip the leftovers of removed replicas, which the next start deletes.
     let is_here = |id: &GroupId| held.is_none_or(|held| held.contains_key(id));
     for (&id, group) in groups.iter().filter(|(id, _)| is_here(id)) {
         let name = engine_name(id, group.generation);
@@ -67,7 +68,7 @@ pub fn catch_up(
             if group.generation == 0 && group.entries().is_empty() {
                 continue;
             }
-            return Err(damaged(id, &format!("its state is in the engine {name}, which is gone")));
+            return Err(damaged(id, &format!("its storage engine {name} is missing")));
         };
         let replica = held.and_then(|held| held.get(&id).copied());
         let lacks = lacks(id, replica, group, engine)?;
@@ -88,7 +89,7 @@ pub fn catch_up(
     Ok(found)
 }
 
-/// True if the engine `name` has no documents of this node's shards.
+/// Returns true if the engine `name` holds no documents of this node's shards.
 pub(super) fn is_other(
     name: &str,
     groups: &BTreeMap<GroupId, ClosedGroup>,
@@ -105,7 +106,7 @@ pub(super) fn is_other(
     }
 }
 
-/// Returns the certainly committed entries that `engine` lacks.
+/// Returns the range of entries that are known to be committed and are missing from `engine`.
 pub(super) fn lacks(
     id: GroupId,
     replica: Option<ReplicaId>,
@@ -118,7 +119,7 @@ pub(super) fn lacks(
     if first > next {
         let name = engine.name();
         let detail = format!(
-            "the engine {name} lacks the entries from {next} on, and the log begins with {first}"
+            "engine {name} needs entry {next} next, but the log starts at {first}"
         );
         return Err(damaged(id, &detail));
     }
@@ -135,7 +136,7 @@ pub(super) fn apply(id: GroupId, engine: &mut ClosedEngine, entries: &[Entry]) -
     Ok(())
 }
 
-/// Returns the changes by `entry`, which follows the last entry of `engine`.
+/// Returns the write batch for `entry`, which must follow the last entry of `engine`.
 pub(super) fn batch_of(id: GroupId, engine: &dyn Reader, entry: &Entry) -> Result<WriteBatch> {
     let mut batch = WriteBatch::new();
     match &entry.payload {

@@ -1,4 +1,5 @@
-//! One generation of a replica's state: an engine and its progress.
+//! One generation of a replica's state. Each installed snapshot starts a new generation with its
+//! own engine.
 
 use std::sync::Arc;
 
@@ -10,10 +11,10 @@ use crate::error::{Error, Reason, Result};
 use crate::state_machine::ShardHeader;
 use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 
-/// See the [module](self).
+/// One generation's engine, and how far it has been applied and flushed.
 pub(super) struct Generation {
     pub(super) number: u64,
-    /// Its engine's name.
+    /// The engine's name.
     pub(super) name: String,
     pub(super) engine: Arc<dyn StorageEngine>,
     /// The state machine updates this after its batch is in the engine, and a flush updates
@@ -26,7 +27,7 @@ pub(super) struct Progress {
     pub(super) applied: SnapshotMeta,
     pub(super) flushed: SnapshotMeta,
     pub(super) head: ShardHeader,
-    /// Bytes of the entries applied since it was opened, in total and up to the last flush.
+    /// Size of the entries applied since the engine was opened: in total, and up to the last flush.
     pub(super) applied_bytes: u64,
     pub(super) flushed_bytes: u64,
 }
@@ -36,15 +37,16 @@ pub(super) struct Progress {
 pub struct UnflushedEntries {
     /// Number of entries.
     pub entries: u64,
-    /// Their bytes in the log.
+    /// Size of the entries in the log, in bytes.
     pub bytes: u64,
 }
 
 impl Generation {
-    /// Opens the engine `name`, or creates it. Its content is then durable.
+    /// Opens or creates the engine `name`, and makes its contents durable.
     pub(super) fn open(environment: &dyn Environment, number: u64, name: String) -> Result<Self> {
         let engine = environment.open(&name)?;
-        // An engine with its own log may have found writes of a killed process in the page cache.
+        // Sync first, because an engine with its own WAL may have recovered a killed process's
+        // writes from the page cache.
         engine.write(&WriteBatch::new(), Durability::Sync)?;
         let named = |error: Error| match error.reason() {
             Reason::Corruption => {
@@ -61,7 +63,8 @@ impl Generation {
 }
 
 impl Progress {
-    /// Notes a flush of everything up to `meta`. At that point `bytes` of entries were applied.
+    /// Records a flush of everything up to `meta`. `bytes` is the value of `applied_bytes` at that
+    /// point.
     pub(super) fn note_flushed(&mut self, meta: SnapshotMeta, bytes: u64) {
         // Concurrent flushes may return in any order.
         if meta.last_log_id > self.flushed.last_log_id {

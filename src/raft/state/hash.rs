@@ -30,17 +30,17 @@ const STEP_BYTES: u64 = 1 << 20;
 /// Bytes that a row adds to the hash input besides its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 24;
 
-/// Hashes the clock and all rows of one moment, bookkeeping included. Replicas that have applied
-/// the same entries have the same hash. Blocks, and reads everything.
+/// Hashes the clock and all rows of a point-in-time view, including metadata. Replicas that have
+/// applied the same entries have the same hash. Blocks while it reads everything.
 ///
 /// # Errors
 ///
-/// Those of the engine's reads.
+/// Read errors from the engine.
 pub fn state_hash(engine: &dyn StorageEngine) -> Result<u64> {
     view_hash(&*engine.view()?)
 }
 
-/// Does the same as [`state_hash`] for a frozen view.
+/// Like [`state_hash`], for an existing view.
 pub(super) fn view_hash(view: &dyn Reader) -> Result<u64> {
     let mut hash = Xxh3::new();
     hash.update(&view.clock().as_millis().to_le_bytes());

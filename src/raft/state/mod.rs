@@ -1,37 +1,37 @@
-//! One replica's state on this node: the engine that gets a group's committed entries, and its
+//! A replica's applied state: the storage engine that receives a group's committed entries, and its
 //! progress.
 //!
-//! [`ReplicaState`] is shared: [`StateMachine`] writes, while readers and the node read. The log is
-//! the write-ahead log, so writes to the engine are not synced. A restart trusts the flushed part,
-//! and applies the rest again.
+//! [`ReplicaState`] is shared between [`StateMachine`], which writes, and readers. The Raft log
+//! serves as the write-ahead log, so writes to the engine are not synced. After a restart, the
+//! flushed part is kept and the rest is replayed from the log.
 //!
 //! # Invariants
 //!
-//! * **One batch** holds the changes of an entry, the clock, the applied log id and the membership.
-//!   A flush has all of it or nothing.
-//! * **`flushed <= applied <= durable in the local log`**: a chunk of entries is applied once the
-//!   log has it durably, so no flush is ahead of the log. The log may be purged only up to the
+//! * **One atomic batch** holds an entry's changes, the clock, the applied log id and the
+//!   membership, so a flush contains all of them or none.
+//! * **`flushed <= applied <= durable in the local log`**: entries are applied only once they are
+//!   durable in the log, so a flush is never ahead of the log. The log may be purged only up to the
 //!   flushed entry.
-//! * **The same entries give the same rows** ([`state_hash`]). Chunks, engines, restarts and
-//!   snapshots make no difference. Time comes with the entries.
+//! * **The same entries produce the same rows** ([`state_hash`]), regardless of chunking, engine,
+//!   restarts and snapshots. The only source of time is the entries' timestamps.
 //!
 //! # Generations
 //!
-//! A snapshot of the leader does not change the present engine. It becomes another one: the next
-//! **generation**. The group's log has the number of the current generation, so one record is the
-//! step from the old state to the new.
+//! A snapshot from the leader does not modify the current engine. It becomes a new engine: the next
+//! **generation**. The group's log stores the current generation number, so a single log record
+//! switches atomically from the old state to the new one.
 //!
-//! | step | after a crash then |
+//! | step | state after a crash at this point |
 //! |---|---|
 //! | the received checkpoint is installed under the next generation's name, and opened | the old state; engines of other generations are removed at open |
-//! | the log makes that generation current, durably | the new state |
-//! | readers get the new engine, and the old one is removed after its last reader | the new state; the old engine is removed at open |
+//! | the log durably records the new generation | the new state |
+//! | readers switch to the new engine, and the old one is removed after its last reader | the new state; the old engine is removed at open |
 //!
-//! Engines are called `shard-N` in generation 0 and `shard-N-G` in generation G of group N; those
-//! of the meta group `meta` and `meta-G`.
+//! The engine of group N is named `shard-N` in generation 0 and `shard-N-G` in generation G. The
+//! meta group's engines are named `meta` and `meta-G`.
 //!
-//! Callers: the node opens states and passes the state machine to openraft. Shards read. The
-//! network stages received snapshots.
+//! The node opens each state and passes its state machine to openraft. Shards read from the state,
+//! and the network layer stages received snapshots in it.
 
 mod apply;
 pub(crate) mod changes;
@@ -81,56 +81,57 @@ use crate::state_machine::{self, ChangeLogBounds, CopyProgress, ShardHeader};
 use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 use crate::types::Version;
 
-/// Time between two tries while the disk is full.
+/// Retry interval while the disk is full.
 const ROOM_POLL: Duration = Duration::from_millis(500);
 
-/// Longest wait for a full disk. The replica then stops, and takes part again after a restart.
+/// Maximum time to wait on a full disk. After that the replica stops until the node is restarted.
 const ROOM_WAIT_MAX: Duration = Duration::from_mins(10);
 
-/// The functions of a group's log that a replica's state needs.
+/// The operations that a replica's state needs from its group's log.
 pub trait StateLog: Send + Sync + 'static {
     /// Returns the current generation of the state; 0 when none was set.
     fn generation(&self) -> u64;
 
-    /// Makes `generation` the current one, durably. After an error it is unknown whether it is.
+    /// Durably makes `generation` the current one. After an error, it is unknown whether the change
+    /// took effect.
     fn set_generation(&self, generation: u64) -> BoxFuture<'static, io::Result<()>>;
 
-    /// Waits until all entries up to `index` are durable. An error is final.
+    /// Waits until all entries up to `index` are durable. Errors are permanent.
     fn durable(&self, index: u64) -> BoxFuture<'static, io::Result<()>>;
 }
 
-/// See the [module](self).
+/// A replica's current storage engine and apply progress, shared between the state machine and
+/// readers.
 pub struct ReplicaState {
-    // Constant.
+    // Immutable.
     group: GroupId,
     environment: Arc<dyn Environment>,
     log: Arc<dyn StateLog>,
-    // Own synchronisation.
+    // Internally synchronized.
     current: ArcSwap<Generation>,
-    /// This generation and later ones were never staged here.
+    /// The lowest generation number that has not been used for staging yet.
     next_generation: AtomicU64,
     writes: AtomicU64,
-    /// True if the shard takes no writes and answers no fresh reads, because of a split.
+    /// True if a split has closed the shard to writes and linearizable reads.
     closed: AtomicBool,
-    /// True if transactions over several shards hold keys.
+    /// True if any cross-shard transaction holds locks.
     locked: AtomicBool,
     changes: ChangeTracker,
     views: Views,
     checks: PendingChecks,
-    /// The number that the next change gets; 0 without a history. Tells those who wait for one.
+    /// Publishes the next change log sequence number to watchers, or 0 if there is no change log.
     next_change: watch::Sender<u64>,
-    /// Engines without use, until they are removed.
+    /// Names of obsolete engines that have not been removed yet.
     retired: Mutex<Vec<String>>,
 }
 
 impl ReplicaState {
-    /// Opens the state that `log` names as current, or begins an empty one. Removes the rest of
-    /// other generations after a crash. Blocks.
+    /// Opens the generation that `log` records as current, or creates an empty state. Removes other
+    /// generations left over from a crash. Blocks.
     ///
     /// # Errors
     ///
-    /// Those of the engine. CORRUPTION when the state is missing, or its rows contradict each
-    /// other.
+    /// Engine errors. CORRUPTION if the engine is missing or its metadata rows are inconsistent.
     pub fn open(
         environment: Arc<dyn Environment>,
         group: GroupId,
@@ -142,7 +143,7 @@ impl ReplicaState {
             engines_of(&*environment, group)?.into_iter().partition(|found| *found == name);
         if current.is_empty() && number > 0 {
             let message =
-                format!("{group}: its log says that the state is in {name}, which is gone");
+                format!("{group}: its storage engine {name} is missing");
             return Err(Error::new(Reason::Corruption, message));
         }
         for other in others {
@@ -169,12 +170,13 @@ impl ReplicaState {
         }))
     }
 
-    /// Makes the engine that `group` would begin with that of `replica`, in a group of `members`.
-    /// Leaves an empty engine as it is, because its group begins with an empty log. Blocks.
+    /// Adopts the existing generation 0 engine of `group` as the state of `replica`, with the
+    /// membership `members`. An empty engine is left unchanged, because its group starts with an
+    /// empty log. Blocks.
     ///
     /// # Errors
     ///
-    /// Those of the engine.
+    /// Engine errors.
     pub fn take_over(
         environment: &dyn Environment,
         group: GroupId,
@@ -182,7 +184,7 @@ impl ReplicaState {
         members: Membership,
     ) -> Result<()> {
         let engine = environment.open(&engine_name(group, 0))?;
-        // Continue after the entries that another group has applied to it.
+        // Continue after the last entry that a previous group applied to this engine.
         let before = rows::read(&*engine)?.last_log_id;
         if before.is_none() && Self::is_unwritten(&*engine)? {
             return Ok(());
@@ -192,17 +194,17 @@ impl ReplicaState {
         let mut batch = WriteBatch::new();
         rows::put_members(&mut batch, &StoredMembership::new(Some(last), members));
         rows::put_applied(&mut batch, &last);
-        // Attempts to split it were numbered by another cluster.
+        // Clear the split state, because its attempt numbers came from another cluster.
         state_machine::split::forget(&mut batch);
         engine.write(&batch, Durability::Sync)?;
         Ok(engine.flush()?)
     }
 
-    /// True if `engine` never had a document.
+    /// Returns true if `engine` has never stored a document.
     ///
     /// # Errors
     ///
-    /// Those of the engine's reads.
+    /// Read errors from the engine.
     pub fn is_unwritten(engine: &dyn StorageEngine) -> Result<bool> {
         Ok(state_machine::last_version(engine)? == Version::ABSENT)
     }
@@ -211,7 +213,7 @@ impl ReplicaState {
     ///
     /// # Errors
     ///
-    /// Those of the environment.
+    /// Errors from the storage environment.
     pub fn remove(environment: &dyn Environment, group: GroupId) -> Result<()> {
         for name in engines_of(environment, group)? {
             environment.remove(&name)?;
@@ -219,11 +221,12 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// Does the same as [`Self::remove`], but keeps the files. Returns where they are.
+    /// Like [`Self::remove`], but moves the files aside instead of deleting them. Returns their new
+    /// paths.
     ///
     /// # Errors
     ///
-    /// Those of the environment.
+    /// Errors from the storage environment.
     pub fn set_aside(environment: &dyn Environment, group: GroupId) -> Result<Vec<PathBuf>> {
         let mut aside = Vec::new();
         for name in engines_of(environment, group)? {
@@ -236,7 +239,7 @@ impl ReplicaState {
     ///
     /// # Errors
     ///
-    /// Those of the environment.
+    /// Errors from the storage environment.
     pub fn remove_others<T>(
         environment: &dyn Environment,
         held: &BTreeMap<GroupId, T>,
@@ -254,18 +257,18 @@ impl ReplicaState {
         self.group
     }
 
-    /// Returns the present engine, to keep for one read. After an installation the next call
-    /// returns another one. The old engine is removed once it is dropped.
+    /// Returns the current engine, which should be held for one read only. Installing a snapshot
+    /// replaces the engine, and the old one is removed after its last reference is dropped.
     pub fn engine(&self) -> Arc<dyn StorageEngine> {
         Arc::clone(&self.current.load().engine)
     }
 
-    /// Reads from the present engine, which is cheaper than to keep it.
+    /// Calls `read` with the current engine, which is cheaper than cloning its `Arc`.
     pub fn with_engine<T>(&self, read: impl FnOnce(&dyn StorageEngine) -> T) -> T {
         read(&*self.current.load().engine)
     }
 
-    /// Returns the views that reads come back to.
+    /// Returns the point-in-time views that are retained for snapshot reads.
     pub(crate) const fn views(&self) -> &Views {
         &self.views
     }
@@ -285,23 +288,25 @@ impl ReplicaState {
         self.current.load().progress.lock().flushed.last_log_id
     }
 
-    /// Returns the applied entries that are not known to be flushed. They tell when a snapshot is
-    /// worth its flush.
+    /// Returns the applied entries that are not known to be flushed. The node uses this to decide
+    /// when a snapshot is worth the flush.
     pub fn unflushed(&self) -> UnflushedEntries {
         self.current.load().progress.lock().unflushed()
     }
 
-    /// Returns the newest version given out.
+    /// Returns the latest version assigned.
     pub fn last_version(&self) -> Version {
         self.head().last_version
     }
 
-    /// Returns the extent of the history, as of the last applied entry; `None`: there is none.
+    /// Returns the bounds of the change log as of the last applied entry, or `None` if there is no
+    /// change log.
     pub fn history(&self) -> Option<ChangeLogBounds> {
         self.head().history
     }
 
-    /// Follows the number that the next change gets. It is 0 without a whole history.
+    /// Subscribes to the next change log sequence number, which is 0 unless the change log is
+    /// complete.
     pub fn next_change(&self) -> watch::Receiver<u64> {
         self.next_change.subscribe()
     }
@@ -315,34 +320,33 @@ impl ReplicaState {
         self.current.load().progress.lock().head
     }
 
-    /// Returns the attempt to split the shard that has closed it, as of the last applied entry.
+    /// Returns the number of the split attempt that closed the shard, as of the last applied entry.
     pub(crate) fn closed_by(&self) -> Option<u64> {
         self.head().closed_by()
     }
 
-    /// Returns the last step that copied rows from or to this shard; `None`: there was none.
+    /// Returns the progress of the latest row copy from or to this shard, if any.
     pub(crate) fn copying(&self) -> Option<CopyProgress> {
         self.head().copying()
     }
 
-    /// Returns true if the shard waits for copied rows, as of the last applied entry.
+    /// Returns true if the shard is waiting for copied rows, as of the last applied entry.
     pub fn is_receiving(&self) -> bool {
         self.copying().is_some_and(|copying| copying.parts.is_some())
     }
 
-    /// Returns true if a split has closed the shard, as of the last applied entry. The shards that
-    /// follow it may know later writes.
+    /// Returns true if a split has closed the shard, as of the last applied entry. Its child shards
+    /// may have newer writes.
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Returns true if transactions over several shards hold keys, as of the last applied entry.
+    /// Returns true if any cross-shard transaction holds locks, as of the last applied entry.
     pub fn has_locks(&self) -> bool {
         self.locked.load(Ordering::Acquire)
     }
 
-    /// Returns the transactions over several shards that are not over, as of the last applied
-    /// entry.
+    /// Returns the counts of unresolved cross-shard transactions, as of the last applied entry.
     pub(crate) fn unfinished(&self) -> UnresolvedCounts {
         self.head().unfinished
     }
@@ -352,23 +356,23 @@ impl ReplicaState {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// Removes the engines without use, except those that are still read.
+    /// Removes obsolete engines that no longer have readers.
     fn remove_retired(&self) {
         let mut retired = self.retired.lock();
         if retired.is_empty() {
             return;
         }
-        // An engine that is still read, or cannot be removed yet, is tried again with the next
-        // chunk. The last try is when the state is opened.
+        // If an engine is still in use or cannot be removed, removal is retried after the next
+        // chunk, and finally when the state is next opened.
         blocking(|| retired.retain(|name| self.environment.remove(name).is_err()));
     }
 
-    /// Repeats `work`, a write to the engine, while the disk is full. Committed entries cannot be
-    /// skipped, and deletes elsewhere make room.
+    /// Runs `work`, a write to the engine, and retries it while the disk is full. Committed entries
+    /// cannot be skipped, and deletes in other shards may free space.
     async fn with_room<T>(&self, what: &str, mut work: impl FnMut() -> Result<T>) -> Result<T> {
         let mut waited = Duration::ZERO;
         loop {
-            // Moving the other tasks away costs more than most writes do.
+            // Use `blocking` only if the write may stall, because it costs more than most writes.
             let done = if self.with_engine(StorageEngine::may_wait) {
                 blocking(&mut work)
             } else {
@@ -377,7 +381,7 @@ impl ReplicaState {
             match done {
                 Err(error) if error.reason() == Reason::DiskFull && waited < ROOM_WAIT_MAX => {
                     if waited.is_zero() {
-                        tracing::warn!(group = %self.group, %error, "no room for {what}; trying again");
+                        tracing::warn!(group = %self.group, %error, "no disk space for {what}; retrying");
                     }
                     tokio::time::sleep(ROOM_POLL).await;
                     waited += ROOM_POLL;
@@ -388,8 +392,8 @@ impl ReplicaState {
     }
 }
 
-/// Returns the number that the next change gets for watchers. It is 0 until the history is whole:
-/// before that, keys may expire without an event.
+/// Returns the next change log sequence number for watchers. It is 0 until the change log is
+/// complete, because until then keys may expire without an event.
 fn next_change(head: ShardHeader) -> u64 {
     head.history.filter(|marks| marks.is_whole).map_or(0, |marks| marks.next)
 }
@@ -412,7 +416,7 @@ fn engines_of(environment: &dyn Environment, group: GroupId) -> Result<Vec<Strin
     Ok(names)
 }
 
-/// Returns true if the engine `name` has the state of `group`, or a part of its past.
+/// Returns true if `name` is the engine of any generation of `group`.
 pub(crate) fn is_engine_of(group: GroupId, name: &str) -> bool {
     let is_generation = |rest: &str| {
         rest.is_empty()
@@ -421,7 +425,7 @@ pub(crate) fn is_engine_of(group: GroupId, name: &str) -> bool {
     name.strip_prefix(&engine_name(group, 0)).is_some_and(is_generation)
 }
 
-/// Converts an error for openraft, and keeps its cause.
+/// Converts an error to the `io::Error` that openraft expects, keeping it as the source.
 fn to_io(error: Error) -> io::Error {
     io::Error::other(error)
 }

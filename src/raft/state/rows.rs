@@ -1,13 +1,13 @@
-//! The rows that tell up to which log entry an engine is. They change in one batch with the changes
-//! of the entries.
+//! The engine rows that record Raft's apply progress. They are written in the same batch as the
+//! entry's changes, so they always match the data.
 //!
 //! | row | key | value |
 //! |---|---|---|
-//! | applied | `00 61` | log id of the last entry that was applied |
-//! | membership | `00 6d` | stored membership: that of the last such entry that was applied |
+//! | applied | `00 61` | log id of the last applied entry |
+//! | membership | `00 6d` | stored membership from the last applied membership entry |
 //!
-//! `raft/encoding.rs` has the forms of the values. `state_machine/record.rs` has the other rows
-//! under `00`.
+//! `raft/encoding.rs` defines the value encodings. `state_machine/record.rs` defines the other rows
+//! with the prefix `00`.
 
 use super::super::encoding::{
     put_log_id, put_stored_membership, read_log_id, read_stored_membership,
@@ -39,11 +39,11 @@ pub(super) fn put_members(batch: &mut WriteBatch, membership: &StoredMembership)
     batch.put(&[&MEMBERSHIP], &[&row], None);
 }
 
-/// Reads these rows from `engine`.
+/// Reads the applied log id and the membership from `engine`.
 ///
 /// # Errors
 ///
-/// Those of the engine's reads. CORRUPTION when a row is malformed.
+/// Read errors from the engine. CORRUPTION if a row is malformed.
 pub(super) fn read(engine: &dyn Reader) -> Result<SnapshotMeta> {
     let last_log_id = read_row(engine, &APPLIED, "applied log id", read_log_id)?;
     let last_membership = read_row(engine, &MEMBERSHIP, "membership", read_stored_membership)?;
@@ -61,7 +61,7 @@ fn read_row<T>(
         let mut cursor = Cursor::new(entry.value);
         let value = read(&mut cursor).filter(|_| cursor.is_empty());
         found = value.map(Some).ok_or_else(|| {
-            Error::new(Reason::Corruption, format!("the row of the {what} is malformed"))
+            Error::new(Reason::Corruption, format!("the {what} row is malformed"))
         });
     })?;
     found

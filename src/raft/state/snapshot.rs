@@ -1,15 +1,16 @@
-//! Snapshots. None of them is a file: this replica's own snapshot is the engine itself, and a
-//! received one becomes an engine.
+//! Raft snapshots. There are no snapshot files: a replica's own snapshot is its engine, and a
+//! received snapshot becomes a new engine.
 //!
-//! * **Building** one is a flush. Its meta names the entries that were applied before and are in
-//!   the engine's tables after. The log may then be purged up to there. Entries are applied
-//!   meanwhile.
-//! * **Sending** one makes a checkpoint of the present engine. It may hold more than the meta says.
-//!   That does no harm, because all of it is committed.
-//! * **Receiving** one: [`ReplicaState::stage`] makes an engine of the checkpoint, and its rows
-//!   tell which entries it covers. openraft then decides. An engine that it rejects is removed when
-//!   openraft drops it.
-//! * **Installing** one is a switch to that engine (see the [module](super)).
+//! * **Building** a snapshot flushes the engine. Its metadata names the last entry applied before
+//!   the flush, and the log may then be purged up to that entry. Entries continue to be applied
+//!   during the flush.
+//! * **Sending** a snapshot creates a checkpoint of the current engine. The checkpoint may be newer
+//!   than the metadata, which is safe because everything in it is committed.
+//! * **Receiving** a snapshot: [`ReplicaState::stage`] opens the checkpoint as an engine and reads
+//!   from its rows which entries it covers. If openraft rejects the snapshot, dropping it removes
+//!   the engine.
+//! * **Installing** a snapshot switches to that engine as a new generation (see the [parent
+//!   module](super)).
 
 use std::io;
 use std::path::Path;
@@ -30,20 +31,20 @@ pub(super) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
 /// The content of a snapshot.
 pub enum SnapshotData {
-    /// The present state of this replica.
+    /// This replica's current state.
     Current(Arc<ReplicaState>),
     /// The state of another replica, staged here.
     Received(ReceivedSnapshot),
 }
 
 impl SnapshotData {
-    /// Copies the snapshot into `directory`, which must be empty or absent. [`ReplicaState::stage`]
-    /// of another node takes it from there. It may cover more than the snapshot's meta says.
-    /// Blocks.
+    /// Writes a checkpoint of the snapshot to `directory`, which must be empty or absent, for
+    /// [`ReplicaState::stage`] on another node. The checkpoint may be newer than the snapshot's
+    /// metadata. Blocks.
     ///
     /// # Errors
     ///
-    /// Those of the engine.
+    /// Engine errors.
     pub fn checkpoint(&self, directory: &Path) -> Result<()> {
         match self {
             Self::Current(state) => Ok(state.engine().checkpoint(directory)?),
@@ -52,8 +53,8 @@ impl SnapshotData {
     }
 }
 
-/// A checkpoint of another replica as an engine of this one. Dropping it before it is installed
-/// removes it.
+/// Another replica's checkpoint, opened as a local engine. Dropping it before it is installed
+/// removes the engine.
 pub struct ReceivedSnapshot {
     state: Arc<ReplicaState>,
     /// `None` once it is installed.
@@ -62,7 +63,7 @@ pub struct ReceivedSnapshot {
 
 impl ReceivedSnapshot {
     fn generation(&self) -> &Generation {
-        self.generation.as_ref().expect("it goes only when this goes")
+        self.generation.as_ref().expect("only install or drop takes the generation")
     }
 }
 
@@ -76,7 +77,8 @@ impl Drop for ReceivedSnapshot {
     }
 }
 
-/// Makes a snapshot of the state at its creation. openraft runs it beside the state machine.
+/// Builds a snapshot of the state as of the builder's creation. openraft runs it concurrently with
+/// the state machine.
 pub struct SnapshotBuilder {
     state: Arc<ReplicaState>,
     generation: Arc<Generation>,
@@ -107,9 +109,10 @@ impl SnapshotBuilder {
                 progress.note_flushed(self.meta.clone(), self.applied_bytes);
                 Ok(self.meta.clone())
             }
-            // A full disk does not end the group. The present snapshot stays, and the log with it.
+            // A full disk does not stop the group. The previous snapshot stays current, so the log
+            // is not purged.
             Err(error) if error.reason() == Reason::DiskFull => {
-                tracing::warn!(group = %self.state.group, %error, "no room for a snapshot");
+                tracing::warn!(group = %self.state.group, %error, "no disk space for a snapshot");
                 Ok(progress.flushed.clone())
             }
             Err(error) => Err(error),
@@ -128,13 +131,14 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 }
 
 impl ReplicaState {
-    /// Makes an engine of the checkpoint in `directory`, which stays as it is. Returns the covered
-    /// entries, and the snapshot to install. Reads everything, and blocks.
+    /// Creates an engine from the checkpoint in `directory`, which is not modified. Returns the
+    /// snapshot's metadata and the snapshot to install. Blocks while it reads the entire
+    /// checkpoint.
     ///
     /// # Errors
     ///
-    /// Those of the engine, for example damage of the checkpoint. INVALID_REQUEST when the
-    /// checkpoint is not that of a replica's state.
+    /// Engine errors, for example if the checkpoint is corrupt. INVALID_REQUEST if the checkpoint
+    /// is not a replica's state.
     pub fn stage(self: &Arc<Self>, directory: &Path) -> Result<(SnapshotMeta, SnapshotData)> {
         let number = self.next_generation.fetch_add(1, Ordering::Relaxed);
         let name = engine_name(self.group, number);
@@ -145,17 +149,17 @@ impl ReplicaState {
         let received =
             ReceivedSnapshot { state: Arc::clone(self), generation: Some(Arc::new(generation)) };
         if meta.last_log_id.is_none() {
-            let message = format!("{}: what was received covers no entry", self.group);
+            let message = format!("{}: the received snapshot contains no entries", self.group);
             return Err(Error::new(Reason::InvalidRequest, message));
         }
         Ok((meta, SnapshotData::Received(received)))
     }
 
-    /// Makes the applied entries durable, so that the log can be cut behind them. Blocks.
+    /// Flushes the applied entries, so that they can be purged from the log. Blocks.
     ///
     /// # Errors
     ///
-    /// Those of the engine, except for a full disk: the log then stays as it is.
+    /// Engine errors. A full disk is not an error: nothing is flushed, so the log is kept.
     pub fn flush(self: &Arc<Self>) -> Result<()> {
         SnapshotBuilder::new(Arc::clone(self)).flush()?;
         self.remove_retired();
@@ -167,19 +171,19 @@ impl ReplicaState {
         self.current.load().progress.lock().applied.clone()
     }
 
-    /// Returns the present state as a snapshot, if any of it is flushed.
+    /// Returns the current state as a snapshot, or `None` if nothing has been flushed.
     pub(super) fn snapshot(self: &Arc<Self>) -> Option<Snapshot> {
         let meta = self.current.load().progress.lock().flushed.clone();
         meta.last_log_id?;
         Some(Snapshot { meta, snapshot: SnapshotData::Current(Arc::clone(self)) })
     }
 
-    /// Makes the snapshot the present state.
+    /// Installs the snapshot as the current state.
     pub(super) async fn install(&self, meta: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
         let mut received = match data {
             SnapshotData::Received(received) => received,
             SnapshotData::Current(_) if meta.last_log_id <= self.applied() => return Ok(()),
-            SnapshotData::Current(_) => return Err(self.unfit("newer than the state it is of")),
+            SnapshotData::Current(_) => return Err(self.unfit("ahead of the applied state")),
         };
         if !std::ptr::eq(self, Arc::as_ptr(&received.state)) {
             return Err(self.unfit("another group's"));
@@ -188,13 +192,14 @@ impl ReplicaState {
         if covers != meta.last_log_id {
             return Err(self.unfit("not the one that was staged"));
         }
-        // From here on only the log tells which generation is current. After an error that is
-        // unknown, and neither generation may be removed.
+        // From here on, only the log determines which generation is current. After an error that is
+        // unknown, so neither generation may be removed.
         let Some(generation) = received.generation.take() else { return Ok(()) };
         self.log.set_generation(generation.number).await?;
         let head = generation.progress.lock().head;
         let is_open = head.is_open();
-        // A reader that sees the new state sees that it is closed.
+        // Set the flags before the swap, so that a reader that sees the new state also sees that it
+        // is closed or locked.
         self.closed.fetch_or(!is_open, Ordering::AcqRel);
         let is_locked = head.unfinished.held > 0;
         self.locked.fetch_or(is_locked, Ordering::AcqRel);
@@ -214,7 +219,7 @@ impl ReplicaState {
         to_io(Error::new(Reason::Internal, message))
     }
 
-    /// Marks the engine `name` as useless, and removes it when possible.
+    /// Marks the engine `name` as obsolete, and removes it as soon as possible.
     fn retire(&self, name: String) {
         self.retired.lock().push(name);
         self.remove_retired();

@@ -1,12 +1,13 @@
-//! The replicas in the files of a stopped node, for a cluster that has lost its majority for good.
+//! Reads the replicas in a stopped node's files, for disaster recovery after a permanent loss of
+//! quorum.
 //!
-//! Without a majority nobody can tell which of the last entries were committed. So a replica is
-//! taken with all entries that it has. Of several replicas the one with the latest log is the best:
-//! the same rule by which a group elects its leader.
+//! Without a quorum it is unknown which of the last entries were committed, so a replica is
+//! recovered with all of its entries. Among several replicas, the one with the most up-to-date log
+//! is chosen, which is the same rule as in a Raft election.
 //!
-//! No file of the stopped node changes.
+//! The stopped node's files are not modified.
 //!
-//! Caller: `node/recovery`.
+//! Used by `node/recovery`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,38 +25,39 @@ use crate::storage::{self, Durability, Environment};
 use crate::util::fs::FileSystem;
 use crate::util::time::{Clock as _, SystemClock};
 
-/// See the [module](self).
+/// Read-only access to the log and engines of a stopped node.
 pub struct StoredReplicas {
     inspection: Inspection,
     log: ClosedLog,
     held: BTreeMap<GroupId, ReplicaId>,
     engines: BTreeMap<String, ClosedEngine>,
-    /// Engines that cannot be opened, each with its damage. Their replicas count as lost.
+    /// Engines that cannot be opened, each with its corruption error. Their replicas count as lost.
     damaged: BTreeMap<String, String>,
 }
 
-/// The data of one replica.
+/// Describes how up to date one stored replica is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredReplica {
     last: LogId,
-    /// Entries at the end that may never have been acknowledged.
+    /// Number of trailing entries that are not known to be committed.
     pub uncertain: u64,
 }
 
 impl StoredReplica {
-    /// True if its log is later, or it is the same and less of it is uncertain.
+    /// Returns true if this replica's log is more up to date, or ends at the same entry with fewer
+    /// uncertain entries.
     pub fn is_better_than(&self, other: &Self) -> bool {
         (self.last, other.uncertain) > (other.last, self.uncertain)
     }
 }
 
 impl StoredReplicas {
-    /// Locks the files of a node: engines in `engines`, the log in `log`, and the replicas `held`.
+    /// Locks and opens a node's `engines` and `log` directories. `held` lists the node's replicas.
     /// Blocks.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION while a process has them open; CORRUPTION with the damaged file.
+    /// FAILED_PRECONDITION if a process has the files open; CORRUPTION, naming the corrupt file.
     pub fn open(
         fs: &Arc<dyn FileSystem>,
         engines: PathBuf,
@@ -76,16 +78,16 @@ impl StoredReplicas {
         Ok(Self { inspection, log, held, engines, damaged })
     }
 
-    /// The damage of each engine that cannot be opened.
+    /// Returns the corruption error of each engine that cannot be opened.
     pub fn damaged(&self) -> impl Iterator<Item = &String> {
         self.damaged.values()
     }
 
-    /// Returns the replica of `id`; `None` if the node has none, or one without data.
+    /// Returns the node's replica of group `id`, or `None` if there is none or it has no data.
     ///
     /// # Errors
     ///
-    /// CORRUPTION if log and engine do not fit together.
+    /// CORRUPTION if the log and the engine are inconsistent.
     pub fn find(&self, id: GroupId) -> Result<Option<StoredReplica>> {
         let Some(engine) = self.engine(id)? else { return Ok(None) };
         let applied = rows::read(engine)?.last_log_id;
@@ -98,11 +100,12 @@ impl StoredReplicas {
         Ok(last.map(|last| StoredReplica { last, uncertain }))
     }
 
-    /// Returns the state of `id` in memory, with all entries; `None` as [`Self::find`].
+    /// Returns the state of group `id` with all log entries applied in memory, or `None` if the
+    /// node has no engine for it.
     ///
     /// # Errors
     ///
-    /// As [`Self::find`].
+    /// See [`Self::find`].
     pub fn take(&mut self, id: GroupId) -> Result<Option<ClosedEngine>> {
         let Some(name) = self.engine(id)?.map(|engine| engine.name().to_owned()) else {
             return Ok(None);
@@ -113,15 +116,15 @@ impl StoredReplicas {
         Ok(Some(engine))
     }
 
-    /// Puts the replica of `id` with all its entries into `environment`, as the engine with which
-    /// the group begins. `scratch` is a directory that does not exist.
+    /// Copies the replica of group `id`, with all log entries applied, into `environment` as the
+    /// group's generation 0 engine. The directory `scratch` must not exist.
     ///
     /// # Errors
     ///
-    /// Those of the engines.
+    /// Engine errors.
     pub fn copy(&self, id: GroupId, environment: &dyn Environment, scratch: &Path) -> Result<()> {
         let Some(engine) = self.engine(id)? else {
-            return Err(Error::new(Reason::Internal, format!("{id} is not there")));
+            return Err(Error::new(Reason::Internal, format!("this node has no replica of {id}")));
         };
         let name = engine_name(id, 0);
         self.inspection.checkpoint(engine.name(), scratch)?;
@@ -140,7 +143,7 @@ impl StoredReplicas {
         Ok(engine.flush()?)
     }
 
-    /// The present engine of a replica that the node has.
+    /// Returns the current engine of the node's replica of group `id`.
     fn engine(&self, id: GroupId) -> Result<Option<&ClosedEngine>> {
         if !self.held.contains_key(&id) {
             return Ok(None);
@@ -149,7 +152,7 @@ impl StoredReplicas {
         let name = engine_name(id, generation);
         let engine = self.engines.get(&name);
         if engine.is_none() && generation > 0 && !self.damaged.contains_key(&name) {
-            let message = format!("{id}: its state is in the engine {name}, which is gone");
+            let message = format!("{id}: its storage engine {name} is missing");
             return Err(Error::new(Reason::Corruption, message));
         }
         Ok(engine)

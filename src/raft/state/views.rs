@@ -1,8 +1,8 @@
-//! Views of a replica's engine that reads come back to: one for each snapshot
+//! Retains point-in-time views of a replica's engine, one for each snapshot read
 //! (`router/snapshot.rs`).
 //!
-//! A view holds back garbage collection. So there are few, and they end by themselves. They go with
-//! the replica, whose engine can then be removed.
+//! A view delays garbage collection, so views are limited in number and expire automatically. They
+//! are dropped with the replica, so that its engine can be removed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -16,41 +16,41 @@ use crate::state_machine::locks::ResolvedIntent;
 use crate::storage::Reader;
 use crate::util::time::Timestamp;
 
-/// Most views of a replica. The one that would end first makes room.
+/// Maximum number of views per replica. At the limit, the view that would expire first is evicted.
 const VIEWS_MAX: usize = 64;
 
-/// Time after which a view that nobody reads ends.
+/// A view expires after this long without a read.
 const IDLE_MAX: Duration = Duration::from_mins(1);
 
-/// Time after which every view ends.
+/// Maximum lifetime of a view.
 const LIFE_MAX: Duration = Duration::from_mins(10);
 
-/// The state of a shard at one moment.
+/// A point-in-time view of a shard.
 pub(crate) struct View {
     reader: Box<dyn Reader>,
     now: Timestamp,
     fates: OnceLock<BTreeMap<String, ResolvedIntent>>,
 }
 
-/// See the [module](self).
+/// A replica's retained views, by snapshot id.
 #[derive(Default)]
 pub(crate) struct Views(Mutex<BTreeMap<Uuid, RetainedView>>);
 
 struct RetainedView {
     view: Arc<View>,
-    /// The time at which it ends, whoever reads it.
+    /// The hard expiry time, which reads do not extend.
     last: Instant,
-    /// The time at which it ends if nobody reads it.
+    /// The idle expiry time, which each read extends.
     until: Instant,
 }
 
 impl View {
-    /// The state behind `reader`, at the time `now` of its group.
+    /// Creates a view of `reader`, taken at the group's time `now`.
     pub(crate) const fn new(reader: Box<dyn Reader>, now: Timestamp) -> Self {
         Self { reader, now, fates: OnceLock::new() }
     }
 
-    /// The rows.
+    /// Returns the reader for the view's rows.
     pub(crate) fn reader(&self) -> &dyn Reader {
         &*self.reader
     }
@@ -60,19 +60,20 @@ impl View {
         self.now
     }
 
-    /// The documents that are not as their rows say, because of transactions over several shards.
+    /// Returns the resolved write intents of cross-shard transactions, which override the stored
+    /// rows of their keys.
     pub(crate) fn fates(&self) -> Option<&BTreeMap<String, ResolvedIntent>> {
         self.fates.get()
     }
 
-    /// Sets [`Self::fates`]. Only the first call counts.
+    /// Sets [`Self::fates`]. Later calls are ignored.
     pub(crate) fn decide(&self, fates: BTreeMap<String, ResolvedIntent>) {
         let _ = self.fates.set(fates);
     }
 }
 
 impl Views {
-    /// Keeps the view of the snapshot `id`.
+    /// Retains `view` for the snapshot `id`.
     pub(crate) fn keep(&self, id: Uuid, view: View) {
         let now = Instant::now();
         let mut views = self.0.lock();
@@ -86,7 +87,7 @@ impl Views {
         views.insert(id, RetainedView { view: Arc::new(view), last, until });
     }
 
-    /// Returns the view of the snapshot `id`, if it has not ended.
+    /// Returns the view of the snapshot `id` unless it has expired, and resets its idle timer.
     pub(crate) fn get(&self, id: Uuid) -> Option<Arc<View>> {
         let (now, mut views) = (Instant::now(), self.0.lock());
         let kept = views.get_mut(&id).filter(|kept| kept.until > now)?;
@@ -94,7 +95,7 @@ impl Views {
         Some(Arc::clone(&kept.view))
     }
 
-    /// Ends the view of the snapshot `id` after some time in which nobody reads it.
+    /// Makes the view of the snapshot `id` expire after `after`, unless it is read again.
     pub(crate) fn end(&self, id: Uuid, after: Duration) {
         if let Some(kept) = self.0.lock().get_mut(&id) {
             kept.until = kept.until.min(Instant::now() + after);
@@ -102,7 +103,7 @@ impl Views {
         self.end_old();
     }
 
-    /// Ends the views whose time is over.
+    /// Drops expired views.
     pub(crate) fn end_old(&self) {
         let now = Instant::now();
         self.0.lock().retain(|_, kept| kept.until > now);
@@ -116,7 +117,7 @@ mod tests {
     use crate::storage::memory::MemoryEnvironment;
 
     #[tokio::test(start_paused = true)]
-    async fn views_end_when_nobody_reads_or_too_many_do() {
+    async fn views_expire_and_are_evicted_at_the_limit() {
         let engine = MemoryEnvironment::new().open("a").expect("an engine");
         let (views, id) = (Views::default(), Uuid::from_u128);
         let keep = |number| {
@@ -132,7 +133,7 @@ mod tests {
         assert!(views.get(id(0)).is_none(), "its life is over");
         assert!(views.get(id(1)).is_some(), "it is young");
         tokio::time::advance(IDLE_MAX).await;
-        assert!(views.get(id(1)).is_none(), "nobody has read it");
+        assert!(views.get(id(1)).is_none(), "it was idle too long");
         views.end_old();
         assert!(views.0.lock().is_empty());
 
@@ -144,7 +145,7 @@ mod tests {
         assert_eq!(views.0.lock().len(), VIEWS_MAX);
         assert!(views.get(id(0)).is_none(), "it was not read for the longest time");
         views.end(id(1), Duration::from_secs(1));
-        assert!(views.get(id(1)).is_some(), "somebody reads it once more");
+        assert!(views.get(id(1)).is_some(), "it is readable in the grace period");
         views.end(id(1), Duration::ZERO);
         assert!(views.get(id(1)).is_none());
     }

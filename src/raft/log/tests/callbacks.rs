@@ -1,4 +1,4 @@
-//! Tests when callers are told, and what they read meanwhile. Uses the log's own threads on the
+//! Tests durability callbacks and concurrent reads, mostly with the log's background threads on the
 //! real file system.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +23,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 #[test]
-fn a_callback_says_that_all_before_it_is_durable_too() {
+fn callback_implies_that_earlier_appends_are_durable() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let store = real(&dir);
     let mut waiting = Vec::new();
@@ -35,18 +35,18 @@ fn a_callback_says_that_all_before_it_is_durable_too() {
     }
     let mut waiting: Vec<_> =
         waiting.into_iter().map(|(group, flushed)| (group, Box::pin(flushed))).collect();
-    // This asks for more than a task of tokio may do at once.
+    // Unconstrained, because this polls more futures than tokio's cooperative budget allows.
     runtime().block_on(tokio::task::unconstrained(async {
-        // Begin with the newest durable entry. Each time, everything older of its group must be
+        // Start with the newest append. Once it is durable, all older appends of its group must be
         // durable too.
         while let Some((group, newest)) = waiting.pop() {
             newest.await.expect("durable");
             waiting.retain_mut(|(other, flushed)| {
                 let mut flushed: std::pin::Pin<Box<dyn Future<Output = _> + '_>> =
                     Box::pin(flushed);
-                let told = poll(&mut flushed).is_some();
-                assert!(told || *other != group, "an older append of group {group} is not durable");
-                !told
+                let done = poll(&mut flushed).is_some();
+                assert!(done || *other != group, "an older append of group {group} is not durable");
+                !done
             });
         }
     }));
@@ -94,7 +94,7 @@ fn groups_that_write_at_once_share_their_syncs() {
 
 #[test]
 #[ignore = "long"]
-fn readers_see_no_gap_beside_a_writer_that_cuts_and_purges() {
+fn readers_see_no_gap_during_concurrent_truncations_and_purges() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let store = real(&dir);
     let stop = Arc::new(AtomicBool::new(false));
@@ -106,7 +106,7 @@ fn readers_see_no_gap_beside_a_writer_that_cuts_and_purges() {
                 let follow = |pair: &[Entry]| pair[0].log_id.index + 1 == pair[1].log_id.index;
                 assert!(entries.windows(2).all(follow), "a gap");
                 let rise = |pair: &[Entry]| pair[0].log_id.leader_id <= pair[1].log_id.leader_id;
-                assert!(entries.windows(2).all(rise), "entries of two moments");
+                assert!(entries.windows(2).all(rise), "the read is not a consistent view");
                 read += entries.len();
                 tokio::task::yield_now().await;
             }
@@ -129,11 +129,11 @@ fn readers_see_no_gap_beside_a_writer_that_cuts_and_purges() {
             assert!(reader.await.expect("no panic") > 0, "nothing was read");
         }
     });
-    assert!(store.status().wal.counts.segments_removed > 10, "no segment went under the readers");
+    assert!(store.status().wal.counts.segments_removed > 10, "too few segments were removed");
 }
 
 #[test]
-fn a_stream_of_a_leader_ends_where_it_is_leader_no_more() {
+fn leader_bounded_stream_ends_when_the_leader_changes() {
     let store = open(&SimFileSystem::new(1)).expect("opened");
     let mut log = filled(&store, GroupId(1), 0..600);
     let vote = Vote::new_committed(2, 3);
@@ -168,7 +168,7 @@ fn a_stream_of_a_leader_ends_where_it_is_leader_no_more() {
     assert_eq!(read(&mut log, 300..600).iter().filter(|entry| entry.is_ok()).count(), 300);
 }
 
-/// A reader that finds the leaders by reading entries, as openraft does by itself.
+/// A reader that uses openraft's default `get_key_log_ids`, which searches the entries.
 struct Searching(GroupLog);
 
 impl RaftLogReader<TypeConfig> for Searching {

@@ -1,5 +1,5 @@
-//! Runs openraft's own suite for storage: on the real file system with the log's threads, on the
-//! simulated one without them, and on the rest of another log after a crash.
+//! Runs openraft's storage conformance suite on the real file system with background threads, on
+//! the simulated file system without them, and on a log recovered after a crash.
 
 use std::time::Duration;
 
@@ -76,10 +76,10 @@ impl Drop for Driver {
     }
 }
 
-/// A log on a simulated disk, or on one that held a log before.
+/// A log on a simulated disk, which may already contain a log.
 struct Simulated {
     fs: SimFileSystem,
-    /// The group of the log before, which is forgotten first.
+    /// A group of the existing log to remove and then reuse.
     used: Option<GroupId>,
 }
 
@@ -123,7 +123,7 @@ fn suite_passes_after_a_crash_at_any_sync() {
         .iter()
         .filter(|entry| matches!(entry.operation, Operation::Sync | Operation::SyncDir));
     let syncs: Vec<_> = syncs.map(|entry| entry.step).collect();
-    assert!(syncs.len() > 20, "the workload shows nothing: {syncs:?}");
+    assert!(syncs.len() > 20, "the workload has too few syncs: {syncs:?}");
     for (step, used) in syncs.into_iter().zip((0..GROUPS).map(GroupId).cycle()) {
         passes_on(&run(Some(step)).restart(step), (step % 2 == 0).then_some(used));
     }

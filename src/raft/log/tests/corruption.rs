@@ -1,11 +1,12 @@
-//! Damaged logs are refused with file and offset. The log never makes up missing data.
+//! Tests that corruption is reported with the file and offset, and that missing data is never
+//! ignored.
 
 use super::super::record::{ENTRIES, FORGET, STATE, TRUNCATE, encode_entries, encode_truncate};
 use super::*;
 use crate::util::fs::FileSystem as _;
 use crate::wal::Kind;
 
-/// Opens a log of these records, written past the store: the owner, the kind and the body of each.
+/// Writes raw records (owner, kind, body) directly to a WAL, and opens it as a log.
 fn written(records: &[(u64, Kind, Vec<u8>)]) -> io::Result<LogStore> {
     let fs = SimFileSystem::new(1);
     let visit = |_: RecordRef<'_>| Ok::<_, wal::Error>(());
@@ -26,13 +27,13 @@ fn row(indexes: std::ops::Range<u64>) -> (u64, Kind, Vec<u8>) {
 #[test]
 fn bad_record_is_refused_with_file_and_offset() {
     let cases = [
-        (vec![row(0..2), (1, ENTRIES, vec![1, 2, 3])], "no record of a row of entries"),
-        (vec![row(0..2), (1, STATE, vec![2])], "no record of a state"),
-        (vec![row(0..2), (1, TRUNCATE, vec![])], "no record of a truncation"),
-        (vec![row(0..2), (1, FORGET, vec![0])], "no record of a removal"),
-        (vec![row(0..2), (1 << 32, ENTRIES, vec![])], "which is no group"),
-        (vec![row(0..2), row(3..4)], "shard-1: entries from index 3 on, where those from 2 on"),
-        (vec![row(0..2), (1, TRUNCATE, encode_truncate(7))], "cut off from 7 on"),
+        (vec![row(0..2), (1, ENTRIES, vec![1, 2, 3])], "malformed entries record"),
+        (vec![row(0..2), (1, STATE, vec![2])], "malformed state record"),
+        (vec![row(0..2), (1, TRUNCATE, vec![])], "malformed truncation record"),
+        (vec![row(0..2), (1, FORGET, vec![0])], "malformed group removal record"),
+        (vec![row(0..2), (1 << 32, ENTRIES, vec![])], "is not a valid group id"),
+        (vec![row(0..2), row(3..4)], "shard-1: unexpected log index: expected 2, found 3"),
+        (vec![row(0..2), (1, TRUNCATE, encode_truncate(7))], "truncation at index 7"),
         (vec![row(1..4)], "begins with entry 0"),
     ];
     for (records, complaint) in cases {
@@ -44,7 +45,7 @@ fn bad_record_is_refused_with_file_and_offset() {
     }
     written(&[row(0..2), row(2..4), (2, FORGET, vec![])]).expect("sound");
     let later = written(&[row(0..2), (1, Kind(20), vec![])]).expect_err("of a later version");
-    assert_eq!(later.kind(), io::ErrorKind::InvalidInput, "it is not damaged");
+    assert_eq!(later.kind(), io::ErrorKind::InvalidInput, "an unknown kind is not corruption");
     assert!(later.to_string().contains("kind 20 at offset "), "{later}");
 }
 
@@ -57,13 +58,13 @@ fn a_log_whose_oldest_segment_is_missing_is_refused() {
     fs.remove(&std::path::Path::new(DIR).join("0000000001.wal")).expect("removed");
     let error = open(&fs).expect_err("refused");
     assert!(
-        error.to_string().contains("begins with entry 0, of which there is no record"),
+        error.to_string().contains("begins with entry 0, but its record is missing"),
         "{error}"
     );
 }
 
 #[test]
-fn damaged_entry_fails_only_the_reads_that_need_it() {
+fn corrupt_entry_fails_only_the_reads_that_need_it() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
     let mut log = filled(&store, GroupId(1), 0..60);
@@ -78,7 +79,7 @@ fn damaged_entry_fails_only_the_reads_that_need_it() {
     assert_eq!(now(log.try_get_log_entries(0..10)).expect("sound").len(), 10);
     assert_eq!(now(log.try_get_log_entries(11..)).expect("sound").len(), 49);
     let flushed = append(&log, vec![entry(1, 60, 1)]).expect("appended");
-    done(&store, flushed).expect("the log goes on");
+    done(&store, flushed).expect("the log still accepts writes");
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn entries_that_would_leave_a_hole_are_refused() {
 }
 
 #[test]
-fn one_directory_has_one_log() {
+fn directory_is_locked_while_the_log_is_open() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
     let error = open(&fs).expect_err("taken");

@@ -1,6 +1,7 @@
-//! The power fails at every step, and again at every step of the restart. Everything that a caller
-//! was told is durable is there. All groups together are in one state of the past, without a hole,
-//! and without an entry that was cut off.
+//! Simulates a power loss at every step, and again at every step of the recovery.
+//!
+//! Every write that was acknowledged as durable must survive. The groups together must match one
+//! past state, with no gaps and no truncated entries reappearing.
 
 use super::workload::{Run, World};
 use super::*;
@@ -9,7 +10,7 @@ const STEPS: u32 = 50;
 const WORKLOADS: u64 = 12;
 const SURVIVALS: u64 = 4;
 
-/// Runs a workload on a disk that held `world`, until it ends or the power fails at `step`.
+/// Runs a workload on a disk that contains `world`, until it finishes or the power fails at `step`.
 fn run(fs: &SimFileSystem, world: World, seed: u64, step: Option<u64>) -> Option<Run> {
     if let Some(step) = step {
         fs.crash_at(step);
@@ -17,13 +18,14 @@ fn run(fs: &SimFileSystem, world: World, seed: u64, step: Option<u64>) -> Option
     let mut run = Run::new(open(fs).ok()?, world, seed);
     let outcome = run.steps(STEPS);
     assert_eq!(outcome.is_err(), fs.crashed(), "only the crash may make a step fail: {outcome:?}");
-    // Some callers may have been answered before the end.
+    // Collect the acknowledgements that were issued before the crash.
     while run.store.drive() {}
     let _ = run.ask();
     Some(run)
 }
 
-/// Returns the log after a crash of `fs` under `run`, and its place in the history.
+/// Restarts `fs` after a crash. Returns the new file system and the past state of `run` that the
+/// recovered log matches.
 fn survive(fs: &SimFileSystem, run: &Run, survival: u64, context: &str) -> (SimFileSystem, World) {
     let after = fs.restart(survival);
     let context = || format!("{context}, survival {survival}\n{}", fs.log_text());
@@ -53,7 +55,7 @@ fn log_keeps_acknowledged_entries_after_a_crash_at_any_step() {
             }
         }
     }
-    assert!(sure > 200 && lost > 200, "the workloads show nothing: {sure} sure, {lost} lost");
+    assert!(sure > 200 && lost > 200, "too little coverage: {sure} acknowledged, {lost} lost");
 }
 
 #[test]
@@ -65,7 +67,8 @@ fn log_survives_a_second_crash_while_it_opens() {
             run(&fs, World::new(), workload, None).expect("opened");
             fs.steps()
         };
-        // Every seventh first crash is enough: each leads to some hundred second ones.
+        // Every seventh step is enough for the first crash, because each one leads to a few hundred
+        // second crashes.
         for first in (0..=steps).step_by(7) {
             let fs = SimFileSystem::new(workload);
             let Some(before) = run(&fs, World::new(), workload, Some(first)) else { continue };

@@ -1,5 +1,7 @@
-//! Every call of the file system fails once, in every way. Every waiting caller gets an answer, and
-//! no answer is false. A log that cannot write reports that ever after.
+//! Injects each kind of fault into each file system call.
+//!
+//! Every waiting caller must get a result, and no write may be falsely acknowledged. After a write
+//! error, the log must reject all later writes.
 
 use super::workload::{Run, World, check};
 use super::*;
@@ -10,7 +12,7 @@ const STEPS: u32 = 50;
 
 #[test]
 #[ignore = "long"]
-fn each_call_fails_once_in_each_way_and_no_answer_is_false() {
+fn no_injected_fault_causes_a_false_acknowledgement() {
     let effects = [Effect::Io, Effect::DiskFull, Effect::ShortWrite, Effect::ShortWriteDiskFull];
     let (mut poisoned, mut refused) = (0, 0);
     for workload in 0..6 {
@@ -35,18 +37,18 @@ fn fail_at(workload: u64, step: u64, effect: Effect) -> Run {
     fs.inject(Fault::at_step(step, effect));
     let outcome = run.steps(STEPS);
     let context = || format!("workload {workload}, {effect:?} at {step}\n{}", fs.log_text());
-    // The log tries a failed removal again, so it does not count as a failure of the log.
+    // A failed segment removal is retried, so it does not poison the log.
     let poison = run.store.status().wal.poison;
     if poison.is_some() {
         assert!(outcome.is_err(), "{}", context());
-        everybody_is_told(&mut run);
+        assert_pending_calls_complete(&mut run);
         let steps = fs.steps();
-        refuses_all(&run.store);
+        assert_rejects_writes(&run.store);
         assert_eq!(fs.steps(), steps, "a poisoned log touches no file");
     } else {
         check(&run.store, run.world()).unwrap_or_else(|what| panic!("{what}: {}", context()));
         while run.store.drive() {}
-        run.ask().expect("the log goes on");
+        run.ask().expect("the log still accepts writes");
         assert_eq!(run.waiting(), 0, "{}", context());
     }
     assert_eq!(fs.faults_struck(), 1, "{}", context());
@@ -58,16 +60,16 @@ fn fail_at(workload: u64, step: u64, effect: Effect) -> Run {
     run
 }
 
-fn everybody_is_told(run: &mut Run) {
+fn assert_pending_calls_complete(run: &mut Run) {
     while run.waiting() > 0 {
         let waiting = run.waiting();
         run.store.drive();
         let _ = run.ask();
-        assert!(run.waiting() < waiting, "somebody is never told");
+        assert!(run.waiting() < waiting, "a pending call never completes");
     }
 }
 
-fn refuses_all(store: &LogStore) {
+fn assert_rejects_writes(store: &LogStore) {
     let log = store.group(GroupId(1));
     let next = now(log.clone().get_log_state()).expect("in memory").last_log_id;
     let next = next.map_or(0, |last| last.index + 1);
@@ -79,7 +81,7 @@ fn refuses_all(store: &LogStore) {
 }
 
 #[test]
-fn failed_sync_is_told_by_its_callback_and_all_later_calls() {
+fn failed_sync_fails_its_callback_and_all_later_writes() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
     let log = filled(&store, GroupId(1), 0..2);
@@ -101,7 +103,7 @@ fn failed_sync_is_told_by_its_callback_and_all_later_calls() {
 }
 
 #[test]
-fn full_disk_refuses_only_what_has_no_room() {
+fn full_disk_rejects_only_writes_that_do_not_fit() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
     let log = filled(&store, GroupId(1), 0..5);

@@ -1,5 +1,5 @@
-//! A state machine that stores only its progress. openraft's conformance suite needs one beside a
-//! log.
+//! A minimal state machine that stores only its applied state, which openraft's conformance suite
+//! needs in order to test a log.
 
 use std::io;
 

@@ -1,5 +1,5 @@
-//! Tests the log of a node as its callers see it. Each property has a file; this one has the common
-//! parts.
+//! Tests of the Raft log through its public interface. Each submodule tests one property, and this
+//! file has the shared helpers.
 
 mod callbacks;
 mod conformance;
@@ -22,8 +22,8 @@ use crate::util::fs::sim::SimFileSystem;
 
 const DIR: &str = "/log";
 
-/// Returns settings with small segments and a small cache. A short story then has many segments,
-/// and reads entries that are not in the cache.
+/// Returns options with small segments and a small cache, so that a short test spans many segments
+/// and causes cache misses.
 fn small(salt_seed: u64) -> LogOptions {
     LogOptions {
         segment_bytes: 4 << 10,
@@ -38,21 +38,21 @@ fn open(fs: &SimFileSystem) -> io::Result<LogStore> {
     LogStore::open(Arc::new(fs.clone()), PathBuf::from(DIR), small(1))
 }
 
-/// Opens a log with room, and entries in memory up to `cache_bytes`.
+/// Opens a log with large segments and an entry cache of `cache_bytes`.
 pub(crate) fn opened(fs: &SimFileSystem, cache_bytes: usize) -> LogStore {
     let (segment_bytes, buffer_bytes_max) = (1 << 20, 1 << 20);
     let options = LogOptions { segment_bytes, buffer_bytes_max, cache_bytes, ..small(1) };
     LogStore::open(Arc::new(fs.clone()), PathBuf::from(DIR), options).expect("opened")
 }
 
-/// Waits for a call of the log, as a runtime would: syncs until the call is answered.
+/// Runs `call` to completion, driving the log's syncs until it is ready.
 fn done<T>(store: &LogStore, call: impl Future<Output = T>) -> T {
     let mut call: std::pin::Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(call);
     loop {
         if let Some(outcome) = workload::poll(&mut call) {
             return outcome;
         }
-        assert!(store.drive(), "nobody will ever answer");
+        assert!(store.drive(), "the call can never complete");
     }
 }
 

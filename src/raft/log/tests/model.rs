@@ -1,11 +1,11 @@
-//! Compares the log with a map in memory. Both give the same answers to every question of openraft,
-//! at any time and after any opening.
+//! Model-based test: the log must return the same results as an in-memory map for every openraft
+//! call, after every step and every reopen.
 
 use super::workload::{Run, World, check};
 use super::*;
 
 #[test]
-fn a_log_that_begins_anywhere_is_found_again() {
+fn log_that_starts_at_a_nonzero_index_is_recovered() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
     drop(filled(&store, GroupId(1), 5..9));
@@ -24,7 +24,7 @@ const STEPS: u32 = 60;
 
 #[test]
 #[ignore = "long"]
-fn the_log_answers_as_a_map_in_memory_does() {
+fn log_matches_an_in_memory_model() {
     let mut removed = 0;
     for seed in 0..SEEDS {
         let fs = SimFileSystem::new(seed);
@@ -46,11 +46,11 @@ fn the_log_answers_as_a_map_in_memory_does() {
             }
             while run.store.drive() {}
             run.ask().expect("all is durable");
-            assert_eq!(run.waiting(), 0, "somebody was never told");
+            assert_eq!(run.waiting(), 0, "a pending call never completed");
             removed += run.store.status().wal.counts.segments_removed;
             world = run.world().clone();
             run.store.close().expect("closed");
         }
     }
-    assert!(removed > 100, "the workloads show nothing: {removed} segments were removed");
+    assert!(removed > 100, "too little coverage: only {removed} segments were removed");
 }

@@ -1,5 +1,5 @@
-//! Tests how the log frees its space: which group holds it, which group is asked to release it, and
-//! that a crash in between loses nothing.
+//! Tests space reclamation: which groups pin segments, which group is chosen to purge, and that a
+//! crash during reclamation loses nothing.
 
 use super::*;
 use crate::raft::types::Vote;
@@ -27,11 +27,11 @@ fn busy(store: &LogStore, from: u64) -> u64 {
 }
 
 #[test]
-fn idle_group_with_entries_holds_the_log_and_is_named() {
+fn idle_group_with_entries_pins_segments_and_is_the_laggard() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
     let mut idle = filled(&store, IDLE, 0..3);
-    assert_eq!(store.laggard(0), None, "what it holds is being written");
+    assert_eq!(store.laggard(0), None, "it pins only the active segment");
     let end = busy(&store, 0);
     assert!(segments(&fs) > 10, "{} segments", segments(&fs));
     let disk_bytes = store.status().wal.disk_bytes;
@@ -53,7 +53,7 @@ fn idle_group_with_entries_holds_the_log_and_is_named() {
 }
 
 #[test]
-fn idle_groups_without_entries_hold_nothing_and_lose_nothing() {
+fn idle_groups_without_entries_pin_no_segments_and_keep_their_state() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
     for group in 10..30 {
@@ -97,7 +97,7 @@ fn purge_is_durable_before_entries_are_removed() {
 }
 
 #[test]
-fn forgotten_group_leaves_nothing_and_may_begin_anew() {
+fn removed_group_leaves_nothing_and_can_be_recreated() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
     let old = filled(&store, IDLE, 0..50);
@@ -116,7 +116,7 @@ fn forgotten_group_leaves_nothing_and_may_begin_anew() {
     filled(&store, BUSY, 0..50);
     store.maintain().expect("maintained");
     let first = std::path::Path::new(DIR).join("0000000001.wal");
-    assert!(!fs.exists(&first).expect("asked"), "nobody needs it");
+    assert!(!fs.exists(&first).expect("asked"), "the unused segment is removed");
     let new = filled(&store, IDLE, 0..2);
     assert_eq!(now(new.clone().try_get_log_entries(0..)).expect("read").len(), 2);
     assert_eq!(store.groups(), [IDLE, BUSY]);
@@ -127,7 +127,7 @@ fn forgotten_group_leaves_nothing_and_may_begin_anew() {
 }
 
 #[test]
-fn group_is_forgotten_whole_or_not_at_all() {
+fn group_removal_is_atomic() {
     let fs = SimFileSystem::new(1);
     let store = open(&fs).expect("opened");
     drop(filled(&store, IDLE, 0..200));
@@ -142,7 +142,7 @@ fn group_is_forgotten_whole_or_not_at_all() {
         assert!([0, 200].contains(&entries), "{entries} entries, survival {survival}");
         left += usize::from(entries > 0);
     }
-    assert!(left > 0, "that it is not gone yet is possible");
+    assert!(left > 0, "an unsynced removal can be lost");
 }
 
 #[test]

@@ -1,8 +1,9 @@
-//! Draws a workload of several groups, and knows the guarantees of its caller at each moment.
+//! Generates a random multi-group workload, and tracks which writes have been acknowledged as
+//! durable.
 //!
-//! Every written record makes a new [`World`]. The wal keeps a prefix of its records. So the log
-//! after a crash must be one of these worlds, as a whole, over all groups. It must not be older
-//! than the newest one that a caller was told is durable.
+//! Every record written produces a new [`World`], the expected state of all groups. The WAL keeps a
+//! prefix of its records, so after a crash the log must equal one of these worlds across all
+//! groups. That world must be no older than the latest one that was acknowledged as durable.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
@@ -48,7 +49,7 @@ pub(crate) fn entry(term: u64, index: u64, length: usize) -> Entry {
     Entry::new(id(term, index), EntryPayload::Normal(proposal))
 }
 
-/// Appends entries, and returns the future result of the callback.
+/// Appends entries, and returns a future for the result of the durability callback.
 pub(in crate::raft::log) fn append(
     log: &GroupLog,
     entries: Vec<Entry>,
@@ -94,7 +95,7 @@ impl Model {
         keys
     }
 
-    /// Checks that `log` answers every question of openraft as it should.
+    /// Checks that every openraft read call on `log` matches this model.
     pub(super) fn check(&self, log: &mut GroupLog) -> Result<(), String> {
         let state = now(log.get_log_state()).map_err(|error| error.to_string())?;
         equal("purged", &state.last_purged_log_id, &self.purged)?;
@@ -133,7 +134,7 @@ fn equal<T: PartialEq + std::fmt::Debug>(
     Err(format!("{what}: found {found:?} instead of {expected:?}"))
 }
 
-/// All groups with any data.
+/// The expected state of every group that has data.
 pub(super) type World = BTreeMap<GroupId, Model>;
 
 /// Checks that `store` holds exactly `world`.
@@ -156,19 +157,19 @@ type Waiting = Pin<Box<dyn Future<Output = io::Result<()>>>>;
 pub(super) struct Run {
     pub(super) store: LogStore,
     random: Random,
-    /// The world after each record, beginning with the one found at the opening.
+    /// The world after each record, starting with the one recovered when the log was opened.
     pub(super) worlds: Vec<World>,
-    /// The newest world that is certainly durable.
+    /// Index of the latest world that was acknowledged as durable.
     pub(super) sure: usize,
-    /// Calls that wait until a world is durable, by group.
+    /// Pending calls, each with its group and the world that is durable once it completes.
     waiting: Vec<(GroupId, usize, Waiting)>,
-    /// The world in which each entry first had its present form.
+    /// For each entry, the world in which it was last appended.
     appended: HashMap<(GroupId, u64), usize>,
-    /// Calls that the full disk refused.
+    /// Number of calls that were rejected because the disk was full.
     pub(super) refused: u64,
 }
 
-/// Numbers from a seed (SplitMix64).
+/// A seeded SplitMix64 random number generator.
 pub(super) struct Random(pub(super) u64);
 
 impl Random {
@@ -254,7 +255,7 @@ impl Run {
         }
     }
 
-    /// Draws one of the entries, or one just before or behind them.
+    /// Picks a random entry's log id, or sometimes the last purged id.
     fn draw(&mut self, model: &Model) -> Option<LogId> {
         let first = model.entries.keys().next().copied().unwrap_or_default();
         let index = first + self.random.below(model.entries.len() as u64 + 2);
@@ -304,7 +305,7 @@ impl Run {
 
     fn purge(&mut self, group: GroupId, mut model: Model) -> io::Result<()> {
         let upto = match self.random.below(6) {
-            // A snapshot of another node.
+            // Simulates installing a snapshot from another node.
             0 => id(model.last().map_or(1, |last| last.leader_id.term), model.next() + 3),
             _ => match self.draw(&model) {
                 Some(upto) if Some(upto) != model.purged => upto,
@@ -318,7 +319,7 @@ impl Run {
     }
 
     fn forget(&mut self, group: GroupId) -> io::Result<()> {
-        // The record makes a new world, but the store is asked at once.
+        // Poll immediately, because a new world is needed only if a record was written.
         let store = LogStore { shared: Arc::clone(&self.store.shared) };
         let mut forgotten: Waiting = Box::pin(async move { store.forget(group).await });
         match poll(&mut forgotten) {
@@ -337,7 +338,7 @@ impl Run {
             return;
         };
         let log = self.store.group(group);
-        // The entry is unknown if it is from before the opening, and then it is durable.
+        // An entry that is not in the map was recovered at open, so it is already durable.
         let world = self.appended.get(&(group, upto.index)).copied().unwrap_or(0);
         let durable = Box::pin(async move { log.durable(upto.index).await });
         self.waiting.push((group, world, durable));
@@ -352,14 +353,14 @@ impl Run {
         self.worlds.push(world);
     }
 
-    /// Notes a call that writes a record and does not wait.
+    /// Records a call that writes a record without waiting for a sync.
     fn wrote(&mut self, group: GroupId, model: Model, outcome: io::Result<()>) -> io::Result<()> {
         outcome?;
         self.push(group, Some(model));
         Ok(())
     }
 
-    /// Notes a call that writes a record and waits until it is durable.
+    /// Records a call that writes a record and waits until it is durable.
     fn wait(&mut self, group: GroupId, model: Model, mut call: Waiting) -> io::Result<()> {
         let begun = poll(&mut call);
         if let Some(Err(error)) = begun {
@@ -396,7 +397,7 @@ impl Run {
         self.waiting.len()
     }
 
-    /// Waits until no call of `group` waits.
+    /// Drives the log until `group` has no pending calls.
     fn settle(&mut self, group: GroupId) -> io::Result<()> {
         while self.waiting.iter().any(|(waits, _, _)| *waits == group) {
             self.store.drive();
@@ -405,8 +406,8 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the history's state that `store` holds. It must be one that this run may leave
-    /// behind.
+    /// Returns the world that `store` matches, which must be one that a crash of this run could
+    /// leave behind.
     pub(super) fn found(&self, store: &LogStore) -> Result<World, String> {
         let groups = store.groups();
         let mut differs = String::new();
@@ -418,7 +419,7 @@ impl Run {
         }
         let worlds = self.worlds.len() - self.sure;
         Err(format!(
-            "{groups:?} are in none of {worlds} states; in the one that is sure, {differs}"
+            "{groups:?} match none of {worlds} states; in the last durable one, {differs}"
         ))
     }
 }

@@ -12,7 +12,7 @@ use super::*;
 use crate::raft::state::SnapshotData;
 use crate::raft::types::{AppendRequest, Entry, LeaderId, LogId, Membership, Vote, VoteRequest};
 
-/// The replica that leads in the scenarios in which replica 1 follows.
+/// The leader in the scenarios in which replica 1 is a follower.
 const LEADER: ReplicaId = 2;
 
 fn members() -> BTreeMap<ReplicaId, NodeName> {

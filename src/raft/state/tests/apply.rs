@@ -1,4 +1,5 @@
-//! Tests applying: the same entries give the same state, and never ahead of the log.
+//! Tests that the same entries produce the same state, and that entries are never applied before
+//! they are durable in the log.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -7,8 +8,8 @@ use super::*;
 use crate::command::{CopiedRow, Split};
 use crate::state_machine::record::{document_header, document_key};
 
-/// A replica applies entries in chunks, with restarts and moves to other nodes in between. Another
-/// one applies them one by one.
+/// One replica applies entries in chunks, with restarts and moves to other nodes in between. The
+/// reference replica applies them one by one.
 #[tokio::test]
 async fn same_entries_give_the_same_state_on_every_engine() {
     for seed in 0..8 {
@@ -27,8 +28,8 @@ async fn same_entries_give_the_same_state_on_every_engine() {
                         let meta = build(&state).await.expect("builds");
                         assert_eq!(meta.last_log_id, state.applied(), "{what}");
                     }
-                    // Memory is lost with the process, so only its first generation can begin
-                    // again.
+                    // The memory engine loses everything on a restart, so it can restart only in
+                    // generation 0.
                     1 if kind != Kind::Memory || log.generation() == 0 => {
                         let flushed = state.flushed();
                         drop((state, environment));
@@ -64,7 +65,7 @@ async fn same_entries_give_the_same_state_on_every_engine() {
     }
 }
 
-/// The entries are too many for one chunk. The first 256 are applied, and the rest waits for the
+/// The entries do not fit into one chunk, so the first 256 are applied while the rest wait for the
 /// log.
 #[tokio::test]
 async fn nothing_is_applied_before_the_local_log_has_it() {
@@ -109,7 +110,7 @@ async fn large_entries_are_applied_a_few_at_a_time() {
 }
 
 #[tokio::test]
-async fn an_entry_that_is_no_proposal_ends_the_group() {
+async fn malformed_entry_stops_the_group() {
     let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
     let state = open(&environment, &LogStub::new());
     let nonsense = EntryPayload::Normal(Proposal::from_bytes("nonsense".into()));
@@ -120,7 +121,7 @@ async fn an_entry_that_is_no_proposal_ends_the_group() {
 }
 
 #[tokio::test]
-async fn an_error_of_the_log_reader_ends_the_group() {
+async fn log_read_error_stops_the_group() {
     let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
     let state = open(&environment, &LogStub::new());
     let first = entry(0, proposal(NOON, put("k", "1", 0)));
@@ -130,10 +131,10 @@ async fn an_error_of_the_log_reader_ends_the_group() {
     assert_eq!((error.to_string().as_str(), answered), ("torn", 0));
 }
 
-/// The clock only moves for tasks that wait for it. The engine checks the disk after at most some
-/// thousand writes.
+/// The paused clock advances only when all tasks are sleeping. The engine checks the free space at
+/// least every few thousand writes.
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_waited_for() {
+async fn apply_waits_while_the_disk_is_full() {
     const RESERVE: u64 = 16 << 20;
     const COUNT: usize = 3_000;
     let fs = SimFileSystem::new(1);
@@ -216,7 +217,7 @@ async fn copied_keys_expire_by_the_clock_of_the_source() {
 }
 
 #[tokio::test]
-async fn what_is_not_flushed_is_counted() {
+async fn unflushed_entries_are_counted() {
     let history = History::new(2, 50).await;
     let fs = SimFileSystem::new(1);
     let environment: Arc<dyn Environment> = lsm(&fs, 0, 1).expect("opens");

@@ -1,5 +1,5 @@
-//! Random entries of a log with their expected results. A simple model computes them, and a replica
-//! that applies the entries one at a time in memory.
+//! Generates random log entries with their expected results, which are computed by a simple model
+//! and by an in-memory replica that applies one entry at a time.
 
 use std::collections::BTreeSet;
 
@@ -176,7 +176,7 @@ fn random_txn(random: &mut StdRng, model: &Model) -> Txn {
     Txn { conditions, operations, otherwise, found_bytes_max: random.random_range(6..40) }
 }
 
-/// The write of a request id.
+/// The write that was recorded for a request id.
 struct Request {
     change: Change,
     outcome: Outcome,
@@ -255,7 +255,7 @@ impl Model {
         Some(FoundValue { value: self.value(key.as_str())?, version, lives_ms })
     }
 
-    /// Reads the keys of a repeated transaction anew.
+    /// Returns the outcome of an idempotent retry of a transaction, whose gets are read again.
     fn repeat(&self, txn: &Txn, outcome: &TxnOutcome) -> TxnOutcome {
         let mut outcome = outcome.clone();
         if let TxnOutcome::Done { succeeded, results, .. } = &mut outcome {
@@ -269,7 +269,7 @@ impl Model {
         outcome
     }
 
-    /// Tries the operations one after the other on a copy, which it keeps if all of them work.
+    /// Executes the operations in order, and rolls all of them back if one fails.
     fn txn(&mut self, txn: &Txn) -> TxnOutcome {
         let holds = |Condition { key, test }: &Condition| match test {
             Predicate::Version(version) => self.version(key.as_str()) == *version,

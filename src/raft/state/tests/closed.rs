@@ -1,4 +1,4 @@
-//! Tests a stopped node: log and engines together give its state.
+//! Tests reconstructing a stopped node's state from its log and engines.
 
 use openraft::storage::RaftLogStorage as _;
 
@@ -12,7 +12,8 @@ use crate::wal::Level;
 
 const ENTRIES: usize = 60;
 
-/// A replica without a vote. It knows only from its leader that an entry is committed.
+/// A non-voting replica, which knows that an entry is committed only from the leader's commit
+/// index.
 const FOLLOWER: ReplicaId = 9;
 
 fn opened_log(fs: &SimFileSystem) -> (LogStore, GroupLog) {
@@ -22,8 +23,8 @@ fn opened_log(fs: &SimFileSystem) -> (LogStore, GroupLog) {
     (log, group)
 }
 
-/// Returns the disk of a killed node. The log has the entries from `first` on, and marks those
-/// before `committed` as committed. The engine has flushed those before `flushed`.
+/// Returns the disk of a killed node. Its log starts at `first`, the entries before `committed` are
+/// marked as committed, and the engine has flushed the entries before `flushed`.
 async fn killed(
     history: &History,
     first: usize,
@@ -53,7 +54,7 @@ fn held(replica: ReplicaId) -> LocalReplicas {
     BTreeMap::from([(GROUP, replica), (GroupId::META, 1)])
 }
 
-/// Returns the one engine, and the outcome.
+/// Runs `catch_up` and returns the only engine and the report.
 fn caught_up(
     fs: &SimFileSystem,
     held: Option<&LocalReplicas>,
@@ -86,22 +87,22 @@ async fn engine_gets_the_entries_that_only_the_log_has() {
 }
 
 #[tokio::test]
-async fn log_that_does_not_fit_the_engine_is_damage() {
+async fn mismatch_between_log_and_engine_is_corruption() {
     let history = History::new(1, ENTRIES).await;
     let fs = killed(&history, 30, 20, 40).await;
     let error = caught_up(&fs, None).expect_err("the entries between are gone");
     assert_eq!(error.reason(), Reason::Corruption);
-    assert!(error.message().contains("lacks the entries from 20 on"), "{error}");
+    assert!(error.message().contains("needs entry 20 next"), "{error}");
 
     let fs = killed(&history, 0, 20, 40).await;
     let (_store, log) = opened_log(&fs);
     log.set_generation(2).await.expect("is written");
     let error = caught_up(&fs.restart_killed(), None).expect_err("there is no such engine");
-    assert!(error.message().contains("shard-3-2, which is gone"), "{error}");
+    assert!(error.message().contains("shard-3-2 is missing"), "{error}");
 }
 
 #[tokio::test]
-async fn engine_without_documents_of_this_node_is_told_apart() {
+async fn meta_and_obsolete_engines_are_identified() {
     let history = History::new(1, ENTRIES).await;
     let fs = killed(&history, 0, 20, 40).await;
     let (_store, log) = opened_log(&fs);
@@ -112,5 +113,5 @@ async fn engine_without_documents_of_this_node_is_told_apart() {
         names.filter(|name| is_other(name, log.groups(), held)).collect()
     };
     assert_eq!(others(Some(&held(1))), ["meta", "shard-3", "shard-30", "shard-4"]);
-    assert_eq!(others(None), ["meta", "shard-3"], "nobody knows of the others");
+    assert_eq!(others(None), ["meta", "shard-3"], "engines of unknown groups are kept");
 }

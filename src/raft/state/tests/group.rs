@@ -1,4 +1,4 @@
-//! Tests the state below openraft and above its real log, in a group of one replica.
+//! Tests the state together with openraft and the real log, in a single-replica group.
 
 use futures::future::join_all;
 use openraft::Raft;
@@ -11,13 +11,13 @@ use super::*;
 use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Transport};
 
-/// Time limit of every wait.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for every wait.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A transport without other nodes.
-struct Alone;
+struct NoPeers;
 
-impl Transport for Alone {
+impl Transport for NoPeers {
     fn call(
         &self,
         _: &NodeName,
@@ -57,7 +57,7 @@ impl One {
             cluster: uuid::Uuid::nil(),
             group: GROUP,
             replica: 1,
-            transport: Arc::new(Alone),
+            transport: Arc::new(NoPeers),
             outbox: PathBuf::from("/outbox"),
             append_timeout: Duration::from_secs(1),
             commit_wanted: Arc::default(),
@@ -76,7 +76,7 @@ impl One {
         let raft = Raft::new(1, Arc::new(config), network, group_log, machine).await;
         let raft = raft.expect("starts");
         let nodes = BTreeMap::from([(1, NodeName("n1".to_owned()))]);
-        // openraft refuses this when the group is not new.
+        // openraft rejects this if the group is already initialized.
         let _ = raft.initialize(nodes).await;
         let one = Self { raft, state, log };
         one.wait_for("it leads", |metrics| metrics.current_leader == Some(1)).await;
@@ -88,20 +88,20 @@ impl One {
         what: &str,
         holds: impl Fn(&openraft::RaftMetrics<TypeConfig>) -> bool + Send,
     ) {
-        let reached = self.raft.wait(Some(PATIENCE)).metrics(holds, what).await;
+        let reached = self.raft.wait(Some(TIMEOUT)).metrics(holds, what).await;
         reached.unwrap_or_else(|error| panic!("{what}: {error}"));
     }
 
     async fn write(&self, payload: Payload) -> Result<Outcomes, String> {
-        let EntryPayload::Normal(proposal) = payload else { panic!("it is one") };
-        let written = tokio::time::timeout(PATIENCE, self.raft.client_write(proposal)).await;
+        let EntryPayload::Normal(proposal) = payload else { panic!("not a proposal") };
+        let written = tokio::time::timeout(TIMEOUT, self.raft.client_write(proposal)).await;
         let written = written.expect("is answered").map_err(|error| error.to_string())?;
         Ok(written.data)
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_proposal_is_answered_and_answered_ones_survive() {
+async fn every_proposal_is_acknowledged_and_survives_a_crash() {
     let mut fs = SimFileSystem::new(1);
     let mut last = 0;
     for round in 0..4u64 {
@@ -127,7 +127,7 @@ async fn every_proposal_is_answered_and_answered_ones_survive() {
             let applied = one.state.applied();
             one.raft.trigger().snapshot().await.expect("runs");
             one.wait_for("it is built", |metrics| metrics.snapshot == applied).await;
-            one.wait_for("it is cut", |metrics| metrics.purged == applied).await;
+            one.wait_for("the log is purged", |metrics| metrics.purged == applied).await;
             assert_eq!(one.state.flushed(), applied);
         }
         fs = fs.restart(round);
@@ -137,15 +137,15 @@ async fn every_proposal_is_answered_and_answered_ones_survive() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_proposed_what_cannot_be_applied_gets_an_error() {
+async fn proposal_that_cannot_be_applied_returns_an_error() {
     let fs = SimFileSystem::new(2);
     let one = One::start(&fs).await;
     let nonsense = EntryPayload::Normal(Proposal::from_bytes("nonsense".into()));
     one.write(nonsense).await.expect_err("the group has ended");
-    one.wait_for("it says so", |metrics| metrics.running_state.is_err()).await;
+    one.wait_for("the failure is reported", |metrics| metrics.running_state.is_err()).await;
     let failure = one.raft.metrics().borrow_watched().running_state.clone();
     let failure = failure.expect_err("it has ended").to_string();
     assert!(failure.contains("8 bytes that are no commands"), "{failure}");
-    one.write(proposal(NOON, put("k", "1", 0))).await.expect_err("nothing goes on");
+    one.write(proposal(NOON, put("k", "1", 0))).await.expect_err("later writes fail");
     assert!(documents(&one.state).is_empty());
 }

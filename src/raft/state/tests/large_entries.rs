@@ -125,7 +125,7 @@ fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
 /// `kvstore.limits.value-size` allows a value that leaves no room for the header of its row.
 #[test]
 #[ignore = "long"]
-fn value_that_no_engine_takes_is_rejected() {
+fn value_above_the_engine_limit_is_rejected() {
     let outcomes = Shard::in_memory().apply(&[&[put("k", &"x".repeat(VALUE_BYTES_MAX), 0)]]);
     assert_eq!(outcomes, [Outcome::TooLarge]);
 }

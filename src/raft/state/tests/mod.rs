@@ -1,7 +1,7 @@
-//! Tests the promises of a replica's state on all engines: the same entries give the same state
-//! (`apply`, `determinism`), no entry is too large to apply (`large_entries`), a restart continues
-//! from the flushed state (`restart`), snapshots (`snapshots`), and everything together below
-//! openraft (`group`).
+//! Tests a replica's state on all engines: the same entries produce the same state (`apply`,
+//! `determinism`), no entry is too large to apply (`large_entries`), a restart continues from the
+//! flushed state (`restart`), snapshots work (`snapshots`), and all of it works with openraft
+//! (`group`).
 
 mod apply;
 mod change_log;
@@ -38,7 +38,7 @@ use crate::util::time::Timestamp;
 
 const GROUP: GroupId = GroupId(3);
 
-/// The time at which histories begin: late enough to turn the clock back.
+/// The start time of generated logs, late enough that the clock can be set back.
 const NOON: u64 = 1_000_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl Disks {
         Self { kind, seed, fs: SimFileSystem::new(seed), real, checkpoints: 0 }
     }
 
-    /// Opens the environment of `node`. In memory it is always empty.
+    /// Opens the storage environment of `node`. The memory environment always starts empty.
     fn open(&self, node: u64) -> Arc<dyn Environment> {
         match self.kind {
             Kind::Lsm => lsm(&self.fs, node, self.seed).expect("opens"),
@@ -100,12 +100,12 @@ fn lsm(
     Ok(Arc::new(LsmEnvironment::open(Arc::new(fs.clone()), directory, options)?))
 }
 
-/// A log that has all entries up to a limit that the test sets.
+/// A stub log whose durable index is set by the test.
 struct LogStub {
     generation: AtomicU64,
     /// Everything up to this index is durable. `None`: the log has failed.
     durable: watch::Sender<Option<u64>>,
-    /// The file of the generation.
+    /// The directory in which the generation is persisted, if any.
     file: Option<(SimFileSystem, PathBuf)>,
 }
 
@@ -120,7 +120,7 @@ impl LogStub {
         let directory = PathBuf::from(directory);
         fs.create_dir_all(&directory)?;
         fs.sync_dir(directory.parent().expect("it has one"))?;
-        // The files of a killed process are durable from here on.
+        // Make the files of a killed process durable.
         fs.sync_dir(&directory)?;
         let generation = match read_file(fs, &directory.join("generation"), 8) {
             Ok(bytes) => u64::from_le_bytes(bytes.try_into().expect("8 bytes")),
@@ -204,7 +204,7 @@ fn put_once(id: &str, key: &str, text: &str) -> Command {
     Command { request_id: RequestId::new(id), ..put(key, text, 0) }
 }
 
-/// Lets all tasks run that can.
+/// Yields until all runnable tasks have made progress.
 async fn settle() {
     for _ in 0..100 {
         tokio::task::yield_now().await;

@@ -1,5 +1,5 @@
-//! Tests restarts. The flushed state is there and consistent, wherever the power was lost. The log
-//! has the rest.
+//! Tests that after a power loss at any step, the flushed state is present and consistent, and the
+//! rest can be replayed from the log.
 
 use super::*;
 
@@ -29,8 +29,8 @@ impl Base {
         Self { fs, seed, history }
     }
 
-    /// Applies, builds and installs on node 0 of `fs`, until everything is applied or the power is
-    /// lost. Returns the last entry up to which the log may be purged.
+    /// Applies entries, and builds and installs snapshots, on node 0 of `fs` until it finishes or
+    /// the power fails. Returns the last entry up to which the log may be purged.
     async fn run(&self, fs: &SimFileSystem) -> Option<LogId> {
         let mut flushed = None;
         let outcome = self.try_run(fs, &mut flushed).await;
@@ -75,12 +75,12 @@ impl Base {
         let state = ReplicaState::open(Arc::clone(&environment), GROUP, log)
             .unwrap_or_else(|error| panic!("{what}: {error}"));
         assert!(state.applied() >= flushed, "{what}: {:?} of {flushed:?}", state.applied());
-        assert_eq!(hash(&state), self.history.hashes[next(&state)], "{what}: mixed up");
+        assert_eq!(hash(&state), self.history.hashes[next(&state)], "{what}: wrong state");
         assert_eq!(environment.list().expect("lists").len(), 1, "{what}: leftovers");
         state
     }
 
-    async fn go_on(&self, state: Arc<ReplicaState>, what: &str) {
+    async fn resume(&self, state: Arc<ReplicaState>, what: &str) {
         apply(&state, &self.history.entries[next(&state)..]).await.expect("applies");
         assert_eq!(hash(&state), self.history.hashes[ENTRIES], "{what}");
         let meta = build(&state).await.expect("builds");
@@ -94,7 +94,7 @@ fn received(covers: usize) -> PathBuf {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn rows_fit_the_applied_log_id_after_any_power_loss() {
+async fn rows_match_the_applied_log_id_after_any_power_loss() {
     for seed in 0..3 {
         let base = Base::new(seed).await;
         let undisturbed = base.fs.restart(seed);
@@ -112,7 +112,7 @@ async fn rows_fit_the_applied_log_id_after_any_power_loss() {
             for (end, fs) in lost.chain(killed) {
                 let what = format!("seed {seed}, step {step} of {steps}, {end}");
                 let state = base.open(&fs, flushed, &what);
-                base.go_on(state, &what).await;
+                base.resume(state, &what).await;
                 let last = base.history.entries.last().map(|entry| entry.log_id);
                 base.open(&fs.restart(step), last, &what);
             }
@@ -122,7 +122,7 @@ async fn rows_fit_the_applied_log_id_after_any_power_loss() {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn second_power_loss_while_opening_takes_nothing_more() {
+async fn second_power_loss_during_recovery_loses_no_more_data() {
     let base = Base::new(5).await;
     let undisturbed = base.fs.restart(1);
     base.run(&undisturbed).await;
@@ -147,7 +147,7 @@ async fn second_power_loss_while_opening_takes_nothing_more() {
 }
 
 #[tokio::test]
-async fn a_restart_answers_a_repeated_request_as_the_first() {
+async fn retry_after_a_restart_returns_the_original_outcome() {
     for kind in KINDS {
         let disks = Disks::new(kind, 1);
         let log = LogStub::new();
@@ -173,7 +173,7 @@ async fn a_restart_answers_a_repeated_request_as_the_first() {
 }
 
 #[test]
-fn a_state_that_is_gone_is_not_taken_for_an_empty_one() {
+fn missing_engine_is_not_mistaken_for_an_empty_state() {
     let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
     environment.open("shard-3").expect("is of an older generation");
     let log = LogStub::new();

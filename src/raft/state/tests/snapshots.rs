@@ -1,5 +1,5 @@
-//! Tests snapshots: built while entries are applied, received, installed under readers, and given
-//! up.
+//! Tests building snapshots while entries are applied, and receiving, installing and discarding
+//! them, also with concurrent readers.
 
 use std::sync::atomic::AtomicBool;
 
@@ -92,10 +92,10 @@ async fn a_snapshot_covers_what_was_applied_when_it_was_begun() {
     }
 }
 
-/// One replica applies entries. Another one repeatedly gets its state and applies some entries
-/// itself, while threads read from it.
+/// The source replica applies entries. The target repeatedly installs the source's snapshots and
+/// applies some entries itself, while threads read from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn readers_see_whole_states_while_snapshots_are_installed() {
+async fn readers_see_consistent_states_while_snapshots_are_installed() {
     for kind in KINDS {
         let history = Arc::new(History::new(4, 600).await);
         let mut disks = Disks::new(kind, 4);
@@ -149,13 +149,13 @@ async fn readers_see_whole_states_while_snapshots_are_installed() {
             assert!(reader.join().expect("reads only whole states") >= 10);
         }
         build(&target.state).await.expect("builds");
-        assert_eq!(target.engines(), ["shard-3-10"], "{kind:?}: nobody reads the others");
+        assert_eq!(target.engines(), ["shard-3-10"], "{kind:?}: old engines are removed");
         assert_eq!(hash(&target.state), history.hashes[600], "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn an_engine_that_is_read_stays_until_it_is_let_go() {
+async fn old_engine_is_kept_until_its_last_reader_is_done() {
     for kind in KINDS {
         let history = History::new(5, 40).await;
         let mut disks = Disks::new(kind, 5);
@@ -181,7 +181,7 @@ async fn an_engine_that_is_read_stays_until_it_is_let_go() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_not_wanted_leaves_nothing() {
+async fn discarded_snapshot_leaves_no_engine() {
     for kind in KINDS {
         let history = History::new(6, 40).await;
         let mut disks = Disks::new(kind, 6);
@@ -201,7 +201,7 @@ async fn a_snapshot_that_is_not_wanted_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn what_is_no_snapshot_is_refused_and_leaves_nothing() {
+async fn invalid_snapshot_is_rejected_and_leaves_no_engine() {
     for kind in KINDS {
         let history = History::new(7, 30).await;
         let mut disks = Disks::new(kind, 7);
@@ -228,7 +228,7 @@ async fn what_is_no_snapshot_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_snapshot_of_somebody_else_is_not_installed() {
+async fn mismatched_snapshot_is_not_installed() {
     let history = History::new(8, 30).await;
     let mut disks = Disks::new(Kind::Memory, 8);
     let directory = checkpoint(&mut disks, &history.entries).await;
@@ -240,16 +240,17 @@ async fn a_snapshot_of_somebody_else_is_not_installed() {
     meta.last_log_id = Some(history.entries[3].log_id);
     machine.install_snapshot(&meta, data).await.expect_err("covers something else");
     let own = SnapshotData::Current(Arc::clone(&one.state));
-    machine.install_snapshot(&meta, own).await.expect_err("it is not that far");
+    machine.install_snapshot(&meta, own).await.expect_err("is ahead of the state");
     let own = SnapshotData::Current(Arc::clone(&one.state));
-    machine.install_snapshot(&SnapshotMeta::default(), own).await.expect("it is that far");
+    machine.install_snapshot(&SnapshotMeta::default(), own).await.expect("is already covered");
     assert_eq!((one.engines().len(), other.engines().len()), (1, 1));
     assert_eq!((hash(&one.state), hash(&other.state)), (history.hashes[0], history.hashes[0]));
 }
 
-/// The switch may or may not be in the log. Both states stay until the log tells.
+/// After an error, the log may or may not contain the new generation. Both engines are kept until
+/// the log is reopened.
 #[tokio::test]
-async fn a_failed_switch_leaves_the_choice_to_the_log() {
+async fn log_determines_the_generation_after_a_failed_install() {
     for made in [false, true] {
         let history = History::new(9, 30).await;
         let mut disks = Disks::new(Kind::Lsm, 9);
@@ -259,7 +260,8 @@ async fn a_failed_switch_leaves_the_choice_to_the_log() {
         apply(&state, &history.entries[..10]).await.expect("applies");
         build(&state).await.expect("builds");
         let (meta, data) = state.stage(&directory).expect("stages");
-        // Four calls change the file of the generation: the last one makes the new name durable.
+        // Replacing the generation file takes four file system calls, and the last one makes the
+        // rename durable.
         disks.fs.crash_at(disks.fs.steps() + if made { 4 } else { 3 });
         let mut machine = StateMachine::new(Arc::clone(&state));
         machine.install_snapshot(&meta, data).await.expect_err("the log has failed");
@@ -294,7 +296,7 @@ async fn snapshot_of_the_old_state_does_not_disturb_the_new_one() {
 }
 
 #[tokio::test]
-async fn a_full_disk_leaves_the_snapshot_there_was() {
+async fn full_disk_keeps_the_previous_snapshot() {
     let history = History::new(11, 60).await;
     let mut disks = Disks::new(Kind::Lsm, 11);
     disks.seed = 1;
@@ -303,7 +305,7 @@ async fn a_full_disk_leaves_the_snapshot_there_was() {
     build(&replica.state).await.expect("builds");
     apply(&replica.state, &history.entries[30..]).await.expect("applies");
     disks.fs.set_capacity(disks.fs.used());
-    let meta = build(&replica.state).await.expect("is no reason for the group to end");
+    let meta = build(&replica.state).await.expect("a full disk does not stop the group");
     assert_eq!(meta.last_log_id, Some(history.entries[29].log_id));
     disks.fs.set_capacity(u64::MAX);
     let meta = build(&replica.state).await.expect("builds");
@@ -311,7 +313,7 @@ async fn a_full_disk_leaves_the_snapshot_there_was() {
 }
 
 #[tokio::test]
-async fn a_snapshot_answers_a_repeated_request_as_the_first() {
+async fn retry_after_a_snapshot_install_returns_the_original_outcome() {
     for kind in KINDS {
         let mut disks = Disks::new(kind, 12);
         let first = entry(0, proposal(NOON, put_once("id", "k", "1")));
