@@ -1,5 +1,6 @@
-//! Pulses: one message to each node stands for the heartbeats of all idle groups.
-//! `raft/replica/quiescence.rs` has the rules.
+//! Coalesced heartbeats: one message per peer node replaces the Raft heartbeats of all idle groups,
+//! so that idle groups cost almost no CPU or network traffic. `raft/replica/quiescence.rs` defines
+//! when a group may quiesce.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +14,12 @@ use crate::peers::transport::Lane;
 use crate::raft::message::{Envelope, QuiescedFollower, Reply, Request};
 use crate::raft::types::{GroupId, NodeName, next_heartbeat};
 
-/// Pulses in an election timeout. The next one still comes in time after one that was lost.
+/// Coalesced heartbeats per election timeout. If one is lost, the next still arrives in time.
 const PULSES_PER_TIMEOUT: u32 = 3;
 
 impl Node {
-    /// Keeps the idle groups asleep that this node leads, and wakes replicas that miss their pulse.
+    /// Keeps the idle groups that this node leads quiesced, and wakes followers whose coalesced
+    /// heartbeat is overdue.
     pub(super) async fn send_pulses(self: Arc<Self>) {
         let interval = self.settings.election_timeout / PULSES_PER_TIMEOUT;
         loop {
@@ -46,7 +48,8 @@ impl Node {
         }
     }
 
-    /// Returns the groups whose replica on `node` has not agreed.
+    /// Sends one coalesced heartbeat. Returns the groups whose replica on `node` did not agree to
+    /// quiesce.
     async fn send_pulse(
         &self,
         node: &NodeName,
@@ -63,7 +66,7 @@ impl Node {
         }
     }
 
-    /// Answers the pulse of another node.
+    /// Handles a coalesced heartbeat from another node. Responds with the groups that stay awake.
     pub(super) fn take_pulse(&self, from: &NodeName, pulse: &[QuiescedFollower]) -> Reply {
         let (now, replicas) = (Instant::now(), self.replicas.load());
         let stays_awake = |sleeper: &&QuiescedFollower| {

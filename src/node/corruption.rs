@@ -1,23 +1,25 @@
-//! Damage to the files of this node costs the one replica that they belong to.
+//! Corruption handling: a corrupt file takes down only the replica that owns it, and the cluster
+//! replaces that replica.
 //!
-//! | found | the replica | then |
+//! | Corruption found | The replica | Repair |
 //! |---|---|---|
-//! | when the node opens a replica: manifest, table, state | does not run | the cluster replaces it |
-//! | while it runs: a block of a table | votes and serves what it can read | the cluster replaces it, once a majority without it is up |
-//! | in the log that all replicas share | none of them runs, because each may have lost its vote ([`lose_log`]) | the cluster replaces them all |
-//! | in the replica of the meta group | does not run ([`check_meta`]) | the node asks the others for a new one before it starts |
-//! | by a consistency check: it is corrupt, or differs from the majority ([`Node::condemn`]) | runs until it is replaced | a shard: as for a block of a table; the meta group: the node restarts and asks for a new one |
+//! | while opening a replica (manifest, table, state) | does not run | the cluster replaces it |
+//! | at run time, in a table block | votes, and serves what it can read | the cluster replaces it once the other live replicas form a quorum |
+//! | in the shared log | no replica runs, because each may have lost its Raft vote ([`lose_log`]) | the cluster replaces all of them |
+//! | in the meta group's replica | does not run ([`check_meta`]) | the node requests a new replica from its peers before it starts |
+//! | by a consistency check: corrupt, or diverged from the majority ([`Node::condemn`]) | runs until it is replaced | for a shard, as for a table block; for the meta group, the node restarts and requests a new replica |
 //!
-//! To replace a replica, the node has the cluster void its number (`cluster/state/renewed`). Once a
-//! quorum has confirmed that, the node erases the replica, as any other that leaves, but keeps its
-//! files ([`Environment::set_aside`]). The cluster then brings a new replica to it. Until the
-//! number is void nothing is moved or removed, so a file may still be restored by hand.
+//! To replace a replica, the node asks the cluster to retire the replica id
+//! (`ClusterState::renew_replica`). Once a quorum has confirmed that, the node erases the replica
+//! like any other removed replica, but quarantines its files ([`Environment::set_aside`]). The
+//! cluster then adds a new replica on this node. Nothing is moved or removed until the id is
+//! retired, so an operator can still restore a file manually.
 //!
-//! Without a majority of others nobody can replace the replica. If it is the only one, its shard is
-//! refused with CORRUPTION, and all others are served.
+//! Replacement needs a quorum of the other replicas. If the corrupt replica is the only one,
+//! requests for its shard fail with CORRUPTION, and all other shards are still served.
 //!
-//! Callers: `node/replicas` (opening, and each of its rounds), `server/cluster` (before the start),
-//! `node/check`.
+//! Used by `node/replicas` (when opening replicas, and in each reconciliation round),
+//! `server/cluster` (before startup) and `node/check`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -39,28 +41,28 @@ use crate::storage::{Direction, Environment, KeyRange};
 use crate::types::ShardId;
 use crate::util::fs::{DAMAGED, FileSystem};
 
-/// The way to get data back that no other node has.
-pub const RESTORE: &str = "put the file back from a copy and start the node again, or save the rest by kvstore engine dump (docs/operations.md, Damaged files)";
+/// Advice in error messages on how to recover data that has no other replica.
+pub const RESTORE: &str = "put the file back from a copy and restart the node, or export the readable data with kvstore engine dump (docs/operations.md, Corrupt files)";
 
 /// The next step for a corrupt replica that a consistency check has not marked for replacement.
 const AWAITS_MAJORITY: &str =
     "a consistency check replaces it once a majority of the replicas is intact and equal";
 
-/// Time for which a node keeps running after it has given up its replica of the meta group, so that
-/// a client can fetch the check's result from it.
+/// How long a node keeps running after it has given up its replica of the meta group, so that a
+/// client can still fetch the check's result.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 
-/// The damage of the node's replicas, by group.
+/// The node's corrupt replicas, by group.
 pub(super) type CorruptReplicas = BTreeMap<GroupId, CorruptReplica>;
 
-/// A replica with damaged files.
+/// A replica with corrupt files.
 #[derive(Debug, Clone)]
 pub(super) struct CorruptReplica {
     replica: ReplicaId,
     what: String,
-    /// True if the replica runs all the same.
+    /// True if the replica keeps running despite the corruption.
     runs: bool,
-    /// The reason why it cannot be replaced.
+    /// Why the cluster rejected the request to replace the replica.
     refused: Option<String>,
     /// For the meta group: the time at which the node exits to get a new replica.
     restart_at: Option<Instant>,
@@ -72,24 +74,24 @@ impl CorruptReplica {
     }
 }
 
-/// Notes that every replica in the table of `directory` has lost its log, durably. None of them
-/// runs again.
+/// Durably marks every replica in the replica table of `directory` as having lost its log. These
+/// replicas never run again.
 ///
 /// # Errors
 ///
-/// Those of the disk, and of a damaged table.
+/// I/O errors, or a corrupt replica table.
 pub fn lose_log(fs: &Arc<dyn FileSystem>, directory: &Path) -> std::io::Result<()> {
     let mut table = ReplicaTable::open(Arc::clone(fs), directory.to_owned())?;
     let held = table.held();
     table.lose(held.into_keys())
 }
 
-/// Reads all of the node's replica of the meta group, which is small. If it is damaged, notes that
-/// it must not run again, and returns the damage. Blocks.
+/// Verifies the node's replica of the meta group by reading all of it, which is cheap because it is
+/// small. If the replica is corrupt, marks it as lost and returns the corruption error. Blocks.
 ///
 /// # Errors
 ///
-/// Those of the disk, and of a damaged table.
+/// I/O errors, or a corrupt replica table.
 pub fn check_meta(
     fs: &Arc<dyn FileSystem>,
     directory: &Path,
@@ -118,22 +120,22 @@ pub fn check_meta(
     }
 }
 
-/// Returns the replica of the meta group that the node in `directory` has lost, for whoever gives
-/// it a new one.
+/// Returns the id of the meta group replica that the node in `directory` has lost, if any. The node
+/// sends this id when it requests a replacement.
 ///
 /// # Errors
 ///
-/// CORRUPTION for a damaged table, and errors of the disk.
+/// CORRUPTION for a corrupt replica table, and I/O errors.
 pub fn lost_meta(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<Option<ReplicaId>> {
     let table = ReplicaTable::open(Arc::clone(fs), directory.to_owned()).map_err(super::damaged)?;
     Ok(table.replica(GroupId::META).filter(|_| table.is_lost(GroupId::META)))
 }
 
-/// Returns the damaged files and directories that were set aside in the data directory `data`.
+/// Returns the corrupt files and directories that were quarantined in the data directory `data`.
 fn set_aside(fs: &dyn FileSystem, data: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for directory in [data.to_owned(), data.join("lsm")] {
-        // A directory that cannot be listed has other errors to show.
+        // Ignore listing errors, because an unreadable directory is reported elsewhere.
         let names = fs.list(&directory).unwrap_or_default();
         let aside = names.into_iter().filter(|name| name.ends_with(DAMAGED));
         found.extend(aside.map(|name| directory.join(name)));
@@ -142,19 +144,19 @@ fn set_aside(fs: &dyn FileSystem, data: &Path) -> Vec<PathBuf> {
 }
 
 impl Node {
-    /// Goes on without a replica that cannot be opened.
+    /// Records that a replica cannot be opened, so that the node continues without it.
     pub(super) fn do_without(&self, id: GroupId, replica: ReplicaId, error: &Error) {
         let what = error.message().to_owned();
-        tracing::error!("{}: its replica here is damaged and does not run: {what}", ShardId(id.0));
+        tracing::error!("{}: the local replica is corrupt and was not started: {what}", ShardId(id.0));
         if self.is_alone.load(Ordering::Acquire) {
-            tracing::error!("{} is refused, and all others are served: {RESTORE}", ShardId(id.0));
+            tracing::error!("{} is unavailable, but all other shards are served: {RESTORE}", ShardId(id.0));
         }
         if let Some(route) = self.route(id) {
-            // Callers are told the file's place in the data directory only.
+            // Clients see only the path relative to the data directory.
             let directory = format!("{}/", self.directory.display());
             let what = what.replace(&directory, "");
             let message = format!(
-                "{} is damaged, and no other node has it: {what}; {RESTORE}",
+                "{} is corrupt, and no other node has it: {what}; {RESTORE}",
                 ShardId(id.0)
             );
             let error = Error::new(Reason::Corruption, message)
@@ -164,7 +166,7 @@ impl Node {
         self.damages.lock().insert(id, CorruptReplica::new(replica, what, false));
     }
 
-    /// Returns the damage that keeps `replica` from running, if any.
+    /// Describes the corruption that prevents `replica` from running, if any.
     pub(super) fn open_failure(&self, id: GroupId, replica: ReplicaId) -> Option<String> {
         let damages = self.damages.lock();
         let damage = damages.get(&id).filter(|damage| damage.replica == replica && !damage.runs);
@@ -179,7 +181,8 @@ impl Node {
         replica: ReplicaId,
         reason: String,
     ) -> Result<(), String> {
-        // Checked under the lock, because a mark that outlived its replica would hide later damage.
+        // Checked under the lock, because a mark that outlived its replica would hide later
+        // corruption.
         let mut damages = self.damages.lock();
         if damages.get(&id).is_none_or(|damage| damage.replica != replica) {
             self.replica_with_id(id, replica)?;
@@ -213,12 +216,12 @@ impl Node {
         })
     }
 
-    /// True if the replica of the group on this node is damaged and does not run.
+    /// Returns true if this node's replica of the group is corrupt and not running.
     pub fn does_without(&self, id: GroupId) -> bool {
         self.damages.lock().get(&id).is_some_and(|damage| !damage.runs)
     }
 
-    /// Forgets the damage of a replica that is erased. Returns true if there was any.
+    /// Clears the corruption record of an erased replica. Returns true if there was a record.
     pub(super) fn forget_damage(&self, id: GroupId) -> bool {
         if let Some(route) = self.route(id) {
             route.set_damage(None);
@@ -226,7 +229,7 @@ impl Node {
         self.damages.lock().remove(&id).is_some()
     }
 
-    /// Describes the damaged replicas of this node, and the files that were set aside. Blocks.
+    /// Describes this node's corrupt replicas and quarantined files. Blocks.
     pub fn damage(&self) -> Vec<String> {
         let is_alone = self.is_alone.load(Ordering::Acquire);
         let next = if is_alone { RESTORE } else { "the other nodes replace it" };
@@ -241,12 +244,12 @@ impl Node {
         all.extend(scrubbed.map(|(id, what)| format!("{id}: {what}; {next}")));
         let aside = set_aside(&*self.settings.fs, &self.directory);
         all.extend(aside.into_iter().map(|path| {
-            format!("{} was set aside; remove it when nobody needs it", path.display())
+            format!("{} was set aside; remove it when it is no longer needed", path.display())
         }));
         all
     }
 
-    /// Has the cluster replace damaged replicas.
+    /// Asks the cluster to replace this node's corrupt replicas.
     pub(super) async fn heal(&self, state: &ClusterState) -> Result<()> {
         self.note_damage();
         self.give_up_condemned_meta()?;
@@ -262,11 +265,11 @@ impl Node {
                 continue;
             }
             if let Some(replica) = self.replica(id).filter(|_| damage.refused.is_none()) {
-                // Its callers need not wait for an election.
+                // Transfer leadership first, so that clients do not have to wait for an election.
                 replica.step_down().await;
             }
             match self.meta.change(|state| state.renew_replica(shard, damage.replica)).await {
-                Ok(()) => tracing::info!("{shard}: a new replica comes to this node"),
+                Ok(()) => tracing::info!("{shard}: the cluster will create a new replica on this node"),
                 Err(error) if error.reason() == Reason::FailedPrecondition => {
                     let refused = format!("{}: {RESTORE}", error.message());
                     if damage.refused.as_ref() != Some(&refused) {
@@ -282,20 +285,20 @@ impl Node {
         Ok(())
     }
 
-    /// Notes the damage that running replicas have met.
+    /// Records the corruption that the engines of running replicas have detected.
     fn note_damage(&self) {
         for replica in self.replicas() {
             let Some(error) = replica.state().engine().damage() else { continue };
             let damage = CorruptReplica::new(replica.id(), error.to_string(), true);
             let id = replica.group();
             self.damages.lock().entry(id).or_insert_with(|| {
-                tracing::error!("{}: its replica here is damaged: {}", ShardId(id.0), damage.what);
+                tracing::error!("{}: the local replica is corrupt: {}", ShardId(id.0), damage.what);
                 damage
             });
         }
     }
 
-    /// True if the other replicas of a shard whose nodes are up are a majority.
+    /// Returns true if the shard's voters on other reachable nodes form a quorum.
     fn others_suffice(&self, state: &ClusterState, shard: ShardId) -> bool {
         let Some(shard) = state.shard(shard) else { return false };
         let others = shard.voters.values().filter(|node| *node != self.name());

@@ -1,4 +1,5 @@
-//! Messages of other nodes: each goes to the replica that it names, or is refused.
+//! Dispatches inbound peer messages to the replica that they address. A message for another cluster
+//! or replica is rejected, so that a stale or misconfigured peer cannot affect a Raft group.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::raft::{FollowerRead, confirm_followers};
 use crate::types::ShardId;
 
 impl Node {
-    /// The replica that a message is for.
+    /// Validates the envelope and returns the replica that the message addresses.
     fn addressed(
         &self,
         from: &NodeName,
@@ -48,15 +49,15 @@ impl Node {
         let known = self.known_node(&replica, envelope.from);
         if known.is_some_and(|node| node != *from) {
             return refuse(format!(
-                "replica {} of {} is not on {from}, which speaks for it",
+                "replica {} of {} is not on {from}, which sent the message",
                 envelope.from, envelope.group
             ));
         }
         Ok(replica)
     }
 
-    /// The node that a replica is on, if this node knows it. A new replica knows no others, and a
-    /// leader may be newer than the state of this node.
+    /// Returns the node that hosts `replica_id`, if known. It can be unknown because a new replica
+    /// has no membership yet, and a leader may be newer than this node's copy of the cluster state.
     fn known_node(&self, replica: &Replica, replica_id: ReplicaId) -> Option<NodeName> {
         replica.node_of(replica_id).or_else(|| {
             let state = self.meta.state()?;
@@ -68,10 +69,10 @@ impl Node {
 }
 
 fn malformed() -> Reply {
-    Reply::Refused(Rejection::NotHere("a message of no version that this program reads".to_owned()))
+    Reply::Refused(Rejection::NotHere("malformed message, or a message version that this release does not support".to_owned()))
 }
 
-/// The parts of a log that a group's state needs.
+/// Gives a group's state machine the log operations that it needs.
 impl StateLog for GroupLog {
     fn generation(&self) -> u64 {
         Self::generation(self)
@@ -88,11 +89,11 @@ impl StateLog for GroupLog {
     }
 }
 
-/// Receives the messages of other nodes.
+/// Receives messages from other nodes.
 pub struct Inbound(pub Arc<Node>);
 
 impl Inbound {
-    /// Answers the questions of a read of several groups.
+    /// Handles a batch of ReadIndex and leadership confirmation requests for a multi-group read.
     async fn answer_together(&self, from: &NodeName, questions: Vec<Bytes>) -> Reply {
         let mut reads = Vec::with_capacity(questions.len());
         for question in &questions {
@@ -144,7 +145,7 @@ impl Receiver for Inbound {
                     Box::pin(async move { Reply::Told(answer.await).encode() })
                 }
                 _ => {
-                    let why = format!("{} answers no questions of it", self.0.settings.node);
+                    let why = format!("{} is not ready for this request, or belongs to another cluster", self.0.settings.node);
                     reply(Reply::Refused(Rejection::NotHere(why)))
                 }
             };
@@ -163,7 +164,7 @@ impl Receiver for Inbound {
         match self.0.addressed(from, &envelope, &request) {
             Err(refusal) => reply(Reply::Refused(refusal)),
             Ok(replica) => {
-                let route = self.0.route(replica.group()).expect("a group here has a place here");
+                let route = self.0.route(replica.group()).expect("every local replica has a route");
                 let route = Arc::clone(route);
                 Box::pin(async move { route.handle(&envelope, request).await.encode() })
             }
@@ -198,9 +199,9 @@ impl Receiver for Inbound {
                 }
                 _ => malformed(),
             };
-            // The next attempt brings its own files, whether this one was installed or not.
+            // Remove the files even if the installation failed, because a retry sends them again.
             if let Err(error) = blocking(|| remove_files(&*node.settings.fs, &directory)) {
-                tracing::warn!(directory = %directory.display(), %error, "received files were not removed");
+                tracing::warn!(directory = %directory.display(), %error, "failed to remove received snapshot files");
             }
             reply.encode()
         });

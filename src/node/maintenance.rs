@@ -1,5 +1,5 @@
-//! Regular work: cuts logs behind snapshots, spreads leaders over the nodes, and keeps in touch
-//! with them.
+//! Periodic background tasks: Raft log compaction, leader balancing, and keeping peer connections
+//! open.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,18 +14,19 @@ use crate::types::ShardId;
 /// Pause between two rounds.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time for which another node than the preferred one leads before it hands over. A node that comes
-/// back can catch up in that time.
+/// How long a non-preferred node leads before it transfers leadership. The delay lets a restarted
+/// node catch up first.
 const MOVE_AFTER: Duration = Duration::from_secs(5);
 
-/// Snapshots that are made at a time, so that not all groups flush at once.
+/// Maximum number of snapshots per round, so that not all groups flush at once.
 const SNAPSHOTS_AT_A_TIME: usize = 2;
 
 impl Node {
-    /// Makes snapshots and cuts the logs behind them.
+    /// Takes snapshots and compacts the logs up to them.
     ///
-    /// Groups that wrote much since their last snapshot make one. If the whole log is too long, the
-    /// group with its oldest entries makes one too, and keeps no entries behind it.
+    /// A group takes a snapshot once it has written enough since its last snapshot. If the shared
+    /// log is too large, the group with the oldest entries also takes a snapshot, and retains none
+    /// of the entries that the snapshot covers.
     pub(super) async fn cut_logs(self: Arc<Self>) {
         let mut ticks = interval(LOOK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -53,8 +54,8 @@ impl Node {
         }
     }
 
-    /// Keeps a connection to each other member. A follower has none to other followers, and could
-    /// not tell who is away.
+    /// Keeps a connection open to every other member. Raft followers do not connect to each other,
+    /// so they could not otherwise detect which nodes are down.
     pub(super) async fn keep_in_touch(self: Arc<Self>) {
         let mut ticks = interval(LOOK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -62,13 +63,14 @@ impl Node {
             ticks.tick().await;
             let Some(state) = self.meta.state() else { continue };
             for node in state.members.keys().filter(|node| **node != self.settings.node) {
-                // The question opens a connection if there is none.
+                // As a side effect, `reaches` opens a connection if there is none.
                 self.settings.transport.reaches(node);
             }
         }
     }
 
-    /// Hands groups that this node leads to their preferred nodes, one at a time.
+    /// Transfers leadership of the groups that this node leads to their preferred nodes, one group
+    /// at a time.
     pub(super) async fn spread_leaders(self: Arc<Self>) {
         let mut since: BTreeMap<GroupId, Instant> = BTreeMap::new();
         let mut ticks = interval(LOOK_INTERVAL);
@@ -94,7 +96,7 @@ impl Node {
                 }
                 since.insert(id, now);
                 if let Err(error) = replica.hand_over_to(preferred).await {
-                    tracing::debug!(group = %id, %error, "leadership stays here for now");
+                    tracing::debug!(group = %id, %error, "leadership transfer failed; will retry");
                 }
             }
         }

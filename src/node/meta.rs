@@ -1,22 +1,25 @@
-//! The meta group: keeps the documents that the cluster has agreed on.
+//! The meta group: the Raft group that replicates the cluster's metadata.
 //!
-//! They are the cluster's state (`cluster/state.rs`) and its users (`access/document.rs`). Each is
-//! one document under its own key in a group like any other, with the same log, snapshots, reads
-//! and writes. Every node has a replica, and some of them vote. This module only reads the
-//! documents, changes them by compare-and-set, and tells who waits for a change.
+//! The metadata consists of two documents: the cluster state (`cluster/state`) and the users
+//! (`access/document.rs`). Each is stored under its own key in an ordinary group, with the same
+//! log, snapshots, reads and writes as a shard. Every node has a replica, and some of the replicas
+//! vote. This module only reads the documents, updates them with compare-and-set, and notifies
+//! subscribers.
 //!
-//! The users are no part of the state: a program that does not know a field writes the state back
-//! without it.
+//! The users are separate from the cluster state, because an older release would drop unknown
+//! fields when it rewrites the state.
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! * [`Meta::state`] never goes back to an older state while the process runs.
-//! * [`Meta::confirmed`] is not older than the call.
-//! * [`Meta::change`] applies a transition to the state that it was shown. If another change came
-//!   first, it tries again on the new state. [`Meta::change_users`] does the same for the users.
-//! * A node that cannot read the users lets in nobody who needs a credential, but operators.
+//! * [`Meta::state`] is monotonic for the lifetime of the process.
+//! * [`Meta::confirmed`] is a linearizable read.
+//! * [`Meta::change`] commits a transition only if the state that it was applied to is still
+//!   current. After a concurrent change, it retries on the new state. [`Meta::change_users`] does
+//!   the same for the users.
+//! * A node that cannot read the users fails closed: of the clients that need a credential, it
+//!   admits only operators.
 //!
-//! Callers: the node's tasks, `controller/`, and `api/`, which answers for the cluster.
+//! Used by the node's background tasks, `controller/`, and the cluster endpoints in `api/`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,21 +40,21 @@ use crate::state_machine::record;
 use crate::storage::Reader;
 use crate::types::{Key, RequestId, Value, Version};
 
-/// Time for a change, as a multiple of the election timeout.
+/// Timeout for a metadata change, in election timeouts.
 pub(super) const PATIENCE_TIMEOUTS: u32 = 8;
 
-/// A document of the group.
+/// A document stored in the meta group.
 trait MetaDocument: Clone + PartialEq {
-    /// Its key.
+    /// The key under which the document is stored.
     const KEY: &'static str;
 
-    /// Reads its JSON text.
+    /// Parses the document from JSON.
     fn read(text: &[u8]) -> std::result::Result<Self, String>;
 
-    /// Writes it as JSON text.
+    /// Serializes the document as JSON.
     fn write(&self) -> Vec<u8>;
 
-    /// Reads the newest one from this node's replica, and tells those who follow it.
+    /// Reloads the document from the local replica, and notifies subscribers.
     fn look(meta: &Meta) -> Result<Option<VersionedDocument<Self>>>;
 }
 
@@ -94,22 +97,22 @@ struct VersionedDocument<D> {
     version: Version,
 }
 
-/// See the [module](self).
+/// Reads and updates the cluster state and the users, and caches their latest known versions.
 pub struct Meta {
     route: Arc<ShardRoute>,
     /// The routes to all shards.
     shards: Vec<Arc<ShardRoute>>,
     known: watch::Sender<Option<VersionedDocument<ClusterState>>>,
-    /// The newest users that this node has heard of. The lock keeps their order.
+    /// The latest users document known to this node. The lock serializes updates.
     users: Mutex<Option<VersionedDocument<Document>>>,
-    /// Follows `users`, for the calls that this node gets.
+    /// Authorizes this node's requests, and is kept in sync with `users`.
     access: Arc<Access>,
     patience: Duration,
 }
 
 impl Meta {
-    /// The meta group behind `route`. `shards` has the routes to all shards, and `access` follows
-    /// the users.
+    /// Creates a handle to the meta group at `route`. `shards` holds the routes to all shards, and
+    /// `access` is updated whenever the users change.
     pub(super) fn new(
         route: Arc<ShardRoute>,
         shards: Vec<Arc<ShardRoute>>,
@@ -127,12 +130,13 @@ impl Meta {
 
     fn replica(&self) -> Result<Arc<Replica>> {
         self.route.local_replica().ok_or_else(|| {
-            let message = "this node has not met its cluster yet; nothing was changed";
+            let message = "this node has not joined its cluster yet; nothing was changed";
             Error::new(Reason::NotServing, message)
         })
     }
 
-    /// The newest state that this node has heard of; `None` if it has heard of none.
+    /// Returns the latest cluster state known to this node, which may be stale, or `None` if it has
+    /// none yet.
     pub fn state(&self) -> Option<Arc<ClusterState>> {
         self.known.borrow().as_ref().map(|known| Arc::clone(&known.document))
     }
@@ -142,27 +146,27 @@ impl Meta {
         self.replica().is_ok_and(|replica| replica.is_leader())
     }
 
-    /// The version of [`Self::state`]. It grows with every change.
+    /// The version of [`Self::state`]. It increases with every change.
     pub fn version(&self) -> u64 {
         self.known.borrow().as_ref().map_or(0, |known| known.version.0)
     }
 
-    /// Returns once the known state has another version than `version`.
+    /// Waits until the version of the known state differs from `version`.
     pub async fn changed(&self, version: u64) {
         let mut known = self.known.subscribe();
         let is_other = |known: &Option<VersionedDocument<_>>| {
             known.as_ref().is_some_and(|known| known.version.0 != version)
         };
-        // The sender is in `self`.
+        // Cannot fail, because `self` owns the sender.
         let _ = known.wait_for(is_other).await;
     }
 
-    /// A state that was current at some moment after the call.
+    /// Reads the cluster state linearizably: the result was current at some point during the call.
     ///
     /// # Errors
     ///
     /// NO_LEADER, NO_QUORUM or NOT_SERVING from the meta group; NOT_SERVING while the cluster is
-    /// being founded.
+    /// bootstrapping.
     pub async fn confirmed(&self) -> Result<Arc<ClusterState>> {
         self.confirm().await.map(|known| known.document)
     }
@@ -171,17 +175,17 @@ impl Meta {
         let replica = self.replica()?;
         replica.confirm().await?;
         D::look(self)?.ok_or_else(|| {
-            let message = "the cluster is being founded; ask again in a moment";
+            let message = "the cluster is still bootstrapping; retry in a moment";
             Error::new(Reason::NotServing, message)
         })
     }
 
-    /// Applies `transition` to the state and has the cluster agree on the result.
+    /// Applies `transition` to the cluster state and commits the result.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if `transition` refuses. Those of [`Self::confirmed`] mean that nothing
-    /// was changed. OUTCOME_UNKNOWN.
+    /// FAILED_PRECONDITION if `transition` fails. The errors of [`Self::confirmed`] mean that
+    /// nothing was changed. After OUTCOME_UNKNOWN, the change may or may not have been committed.
     pub async fn change<T>(
         &self,
         transition: impl FnMut(&mut ClusterState) -> std::result::Result<T, TransitionError>,
@@ -189,7 +193,7 @@ impl Meta {
         self.change_document(transition).await
     }
 
-    /// The newest users that this node has heard of; `None` if it does not know them.
+    /// Returns the latest users document known to this node, or `None` if it has none.
     pub fn users(&self) -> Option<Arc<Document>> {
         self.users.lock().as_ref().map(|known| Arc::clone(&known.document))
     }
@@ -199,8 +203,8 @@ impl Meta {
         self.users.lock().as_ref().map_or(0, |known| known.version.0)
     }
 
-    /// Applies `transition` to the users and has the cluster agree on the result. This node follows
-    /// it when the call returns, and others some milliseconds later.
+    /// Applies `transition` to the users and commits the result. The change is in effect on this
+    /// node when the call returns, and on other nodes a few milliseconds later.
     ///
     /// # Errors
     ///
@@ -214,7 +218,7 @@ impl Meta {
             users.check_size().map(|()| value)
         });
         let value = changed.await?;
-        // The change is decided, whether this node can tell or not.
+        // The change is committed even if this node fails to read it back.
         let _ = tokio::time::timeout(self.patience, self.confirm::<Document>()).await;
         Ok(value)
     }
@@ -238,8 +242,8 @@ impl Meta {
         }
     }
 
-    /// Stores the first state of the cluster, unless there is one. The first users come before it,
-    /// as the state ends the founding.
+    /// Stores the initial cluster state, unless a state exists. The initial users are stored first,
+    /// because storing the state completes the bootstrap.
     ///
     /// # Errors
     ///
@@ -252,11 +256,11 @@ impl Meta {
         self.store(state, Version::ABSENT, deadline).await.map(drop)
     }
 
-    /// Reads the state from this node's replica and wakes those who wait for it.
+    /// Reloads the cluster state from the local replica and notifies subscribers.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING; CORRUPTION if the document is no state.
+    /// NOT_SERVING; CORRUPTION if the document is not a valid cluster state.
     fn look(&self) -> Result<Option<VersionedDocument<ClusterState>>> {
         if let Some(newer) = self.read::<ClusterState>(self.version())? {
             self.note_split(&newer.document);
@@ -271,13 +275,13 @@ impl Meta {
         Ok(self.known.borrow().clone())
     }
 
-    /// Reads the users from this node's replica, and has [`Access`] follow them. Without a document
-    /// the users are those of a new cluster, if the replica `is_current`.
+    /// Reloads the users from the local replica and passes them to [`Access`]. If there is no
+    /// document and the replica `is_current`, the defaults of a new cluster apply.
     ///
     /// # Errors
     ///
-    /// As [`Self::look`]. Then nobody gets in who needs a credential, until the document can be
-    /// read.
+    /// As [`Self::look`]. Clients that need a credential are then rejected until the document can
+    /// be read.
     fn look_at_users(&self, is_current: bool) -> Result<Option<VersionedDocument<Document>>> {
         let mut users = self.users.lock();
         let version = users.as_ref().map_or(Version::ABSENT, |known| known.version);
@@ -310,8 +314,8 @@ impl Meta {
         })
     }
 
-    /// Leaves the keys of a shard that was split to those that follow it. That comes before anybody
-    /// here can see the state.
+    /// After a split, redirects the parent shard's route to the child shards. This must happen
+    /// before the new state becomes visible on this node.
     fn note_split(&self, state: &ClusterState) {
         if state.whole.is_none()
             && let Some((heirs, [whole, ..])) = self.shards.split_at_checked(state.shards.len())
@@ -320,14 +324,15 @@ impl Meta {
         }
     }
 
-    /// Replaces the document of `version`. Returns false if the version is another one.
+    /// Replaces the document if its version is `version` (compare-and-set). Returns false on a
+    /// version mismatch.
     async fn store<D: MetaDocument>(
         &self,
         document: &D,
         version: Version,
         deadline: Instant,
     ) -> Result<bool> {
-        let key = Key::new(D::KEY.to_owned()).expect("it is a key");
+        let key = Key::new(D::KEY.to_owned()).expect("the document key is valid");
         let value = Value::Json(Bytes::from(document.write()));
         let change = Change::Put { key, value, ttl: None, if_version: Some(version) };
         let request_id = RequestId::new(&random_id());
@@ -338,23 +343,23 @@ impl Meta {
         }
     }
 
-    /// Reads the documents again after each change, for as long as the node runs.
+    /// Reloads the documents after each applied entry, until the node stops.
     pub(super) async fn follow(self: Arc<Self>, pause: Duration) {
         loop {
             if let Some(replica) = self.route.local_replica() {
-                // A new replica begins with the state that it has.
+                // Reload at once for a new replica, because it may already have state.
                 let mut seen = None;
                 while self.route.local_replica().is_some_and(|now| Arc::ptr_eq(&now, &replica)) {
                     let applied = replica.state().applied();
                     if applied != seen {
                         seen = applied;
                         if let Err(error) = self.look() {
-                            tracing::error!(%error, "what the cluster has agreed on cannot be read");
+                            tracing::error!(%error, "the cluster state cannot be read");
                         }
                         if let Err(error) = self.look_at_users(false) {
                             tracing::error!(%error, "the cluster's users cannot be read");
                         }
-                        // A replica that lags behind may not have heard of users that there are.
+                        // A lagging replica may not have the users yet, so use a linearizable read.
                         if self.users().is_none() && self.state().is_some() {
                             let _ = tokio::time::timeout(pause, self.confirm::<Document>()).await;
                         }
@@ -367,11 +372,11 @@ impl Meta {
     }
 }
 
-/// Reads both documents from `engine`, the state of the group on some node.
+/// Reads both documents from `engine`, which holds a replica of the meta group.
 ///
 /// # Errors
 ///
-/// Those of the engine; CORRUPTION if one of them cannot be read.
+/// Engine errors; CORRUPTION if a document cannot be decoded.
 pub(super) fn documents(engine: &dyn Reader) -> Result<(Option<ClusterState>, Option<Document>)> {
     Ok((document(engine)?, document(engine)?))
 }
@@ -388,13 +393,13 @@ fn late() -> Error {
     Error::new(Reason::NoQuorum, message)
 }
 
-/// The document in a row, if its version is above `known`.
+/// Decodes the document in `row`, if its version is above `known`.
 fn decode<D: MetaDocument>(row: &[u8], known: u64) -> Result<Option<VersionedDocument<D>>> {
     let corrupt = |what: String| {
         Error::new(Reason::Corruption, format!("document {} of the meta group: {what}", D::KEY))
     };
     let stored =
-        record::StoredDocument::decode(row).ok_or_else(|| corrupt("no document".to_owned()))?;
+        record::StoredDocument::decode(row).ok_or_else(|| corrupt("invalid row encoding".to_owned()))?;
     if stored.version.0 <= known {
         return Ok(None);
     }

@@ -1,36 +1,36 @@
-//! One node with all its replicas: it starts and stops them, and hands them what other nodes send.
+//! A multi-Raft node: starts and stops the local replicas, and dispatches peer messages to them.
 //!
-//! | what | where |
+//! | Topic | Module |
 //! |---|---|
-//! | start, stop, access to replicas | this file |
-//! | the way of a command or read to a replica | `route/` |
-//! | replicas that come and go | `replicas`, `replica_table` |
-//! | replicas with damaged files | `corruption` |
+//! | startup, shutdown, access to replicas | this file |
+//! | routing commands and reads to a replica | `route/` |
+//! | creating and erasing replicas | `replicas`, `replica_table` |
+//! | replicas with corrupt files | `corruption` |
 //! | comparing replicas and verifying checksums | `check/` |
-//! | a node by itself, and one with others | `standalone` |
-//! | writes that wait while a backup or snapshot begins | `write_barrier` |
-//! | messages of other nodes | `inbound` |
-//! | groups that sleep | `coalesced_heartbeats` |
-//! | cutting logs, spreading leaders | `maintenance` |
-//! | the state that the cluster has agreed on | `meta` |
-//! | its users, who are the same on every node | `users` |
+//! | switching between standalone and replicated mode | `standalone` |
+//! | pausing writes at the start of a backup or snapshot | `write_barrier` |
+//! | inbound peer messages | `inbound` |
+//! | heartbeats for quiesced groups | `coalesced_heartbeats` |
+//! | log compaction, leader balancing | `maintenance` |
+//! | the replicated cluster state | `meta` |
+//! | propagating user changes to every node | `users` |
 //! | moving replicas, replacing nodes, splitting the first shard | `controller/` |
-//! | data from before a node had groups | `takeover` |
-//! | what is left of a cluster without a majority | `recovery` |
+//! | adopting data that was written without Raft | `takeover` |
+//! | recovery after permanent loss of quorum | `recovery` |
 //!
 //! # Invariants
 //!
-//! * A message reaches openraft only if it names this cluster, a group of this node and its
-//!   replica. It must also come from the node on which the sending replica is known to be.
-//! * The cluster's state (`cluster/state.rs`) says which replicas belong on this node. The node
-//!   notes each replica in `replica_table.rs` before it makes or erases it.
-//! * Any state that this node has seen is enough to make a replica. In the worst case nobody sends
-//!   to it. The node erases a replica only after a quorum has confirmed a state that does not name
-//!   it.
-//! * The log of a group is cut only behind a snapshot. A snapshot covers only what the engine has
+//! * A message reaches openraft only if it addresses this cluster, and a group and replica on this
+//!   node. It must also come from the node that is known to host the sending replica.
+//! * The cluster state (`cluster/state`) defines which replicas belong on this node. The node
+//!   records each replica in the replica table (`replica_table.rs`) before creating or erasing it.
+//! * A possibly stale cluster state is enough to create a replica, because at worst the replica
+//!   receives no messages. The node erases a replica only after a quorum has confirmed a state that
+//!   does not list it.
+//! * A group's log is compacted only up to a snapshot. A snapshot covers only what the engine has
 //!   on disk.
-//! * Each group should be led by its **preferred** node: the first node of its placement that
-//!   votes. All nodes compute the same one, so leaders are spread evenly without a count.
+//! * Each group should be led by its **preferred** node: the first voting node of its placement.
+//!   All nodes compute the same preferred node, so leaders are balanced without counting them.
 
 pub(crate) mod check;
 mod coalesced_heartbeats;
@@ -90,33 +90,33 @@ use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
 use crate::storage::Environment;
 use crate::util::fs::FileSystem;
 
-/// The sizes at which a node cuts its logs.
+/// The size thresholds for log compaction.
 #[derive(Debug, Clone, Copy)]
 pub struct LogLimits {
-    /// A group makes a snapshot once it has written this many bytes since its last one.
+    /// A group takes a snapshot once it has written this many bytes since its last snapshot.
     pub snapshot_bytes: u64,
-    /// Above this size of the whole log, the group with the oldest entries makes a snapshot, even
-    /// if it wrote little.
+    /// When the shared log exceeds this size, the group with the oldest entries takes a snapshot,
+    /// even if it wrote little.
     pub log_bytes: u64,
 }
 
-/// The way in which a node came to its cluster.
+/// How a node became a member of its cluster.
 #[derive(Debug, Clone)]
 pub enum Origin {
-    /// The node founds the cluster. Founding a cluster again does nothing.
+    /// The node is an initial member and bootstraps the cluster. Bootstrapping is idempotent.
     Founder {
-        /// Its replica of the meta group.
+        /// The node's replica of the meta group.
         meta: ReplicaId,
-        /// The first voters of the meta group.
+        /// The initial voters of the meta group.
         voters: Replicas,
-        /// The first state of the cluster.
+        /// The initial cluster state.
         state: Box<ClusterState>,
-        /// The first users, if they are not those of a new cluster.
+        /// The initial users, if they differ from the defaults.
         users: Option<Document>,
     },
-    /// The cluster has admitted the node.
+    /// The node has just joined an existing cluster.
     Newcomer {
-        /// The replica of the meta group that the cluster gave to the node.
+        /// The replica of the meta group that the cluster assigned to the node.
         meta: ReplicaId,
     },
     /// The node was a member before, and has a replica of the meta group.
@@ -125,34 +125,34 @@ pub enum Origin {
 
 /// Everything that a node needs to start.
 pub struct NodeOptions {
-    /// The routes to all shards, in order. The last one may be that to a shard with all keys, from
-    /// which the others get theirs.
+    /// The routes to all shards, in order. The last route may belong to the unsplit shard, which
+    /// holds all keys until it is split into the other shards.
     pub routes: Vec<Arc<ShardRoute>>,
-    /// The way in which the node came to its cluster.
+    /// How the node became a member of its cluster.
     pub origin: Origin,
-    /// True if the node is the only one, according to its data directory.
+    /// True if the node is standalone, according to its data directory.
     pub is_alone: bool,
-    /// The log of all groups.
+    /// The write-ahead log that all groups share.
     pub log: Arc<LogStore>,
     /// The engines of all groups.
     pub environment: Arc<dyn Environment>,
     /// The settings that all groups share.
     pub settings: Settings,
-    /// The sizes at which logs are cut.
+    /// The size thresholds for log compaction.
     pub limits: LogLimits,
     /// The directory of the replica table.
     pub directory: PathBuf,
-    /// The directory in which snapshots arrive.
+    /// The staging directory for incoming snapshots.
     pub inbox: PathBuf,
-    /// Follows the cluster's users.
+    /// Access control, which the node keeps in sync with the cluster's users.
     pub access: Arc<Access>,
-    /// Ends the node's tasks.
+    /// Cancels the node's tasks.
     pub stopping: CancellationToken,
 }
 
 type ReplicaMap = BTreeMap<GroupId, Arc<Replica>>;
 
-/// A running node. See the [module](self).
+/// A running node, which owns the local replicas and the routes to all groups.
 pub struct Node {
     settings: Settings,
     routes: Vec<Arc<ShardRoute>>,
@@ -163,7 +163,7 @@ pub struct Node {
     limits: LogLimits,
     inbox: PathBuf,
     stopping: CancellationToken,
-    /// Runs long work, which must not hold up a connection.
+    /// Runs long tasks, so that they do not block a connection.
     runtime: Handle,
     /// All replicas of this node, that of the meta group included. Only the task in `replicas`
     /// changes the map.
@@ -173,17 +173,17 @@ pub struct Node {
     checks: Checks,
     /// The data directory.
     directory: PathBuf,
-    /// True if this was the only node when it was last checked.
+    /// True if the node was standalone in the last reconciliation round.
     is_alone: AtomicBool,
     founding: Option<Bootstrap>,
 }
 
 impl Node {
-    /// Starts all replicas of this node. Blocks while it opens them.
+    /// Starts all replicas of this node. Blocks while opening them.
     ///
     /// # Errors
     ///
-    /// Those of engines and the log; CORRUPTION if they do not fit together.
+    /// Engine and log errors; CORRUPTION if an engine and the log are inconsistent.
     pub async fn start(options: NodeOptions) -> Result<Arc<Self>> {
         let NodeOptions { routes, origin, log, environment, settings, limits, .. } = options;
         let fs: Arc<dyn FileSystem> = Arc::clone(&settings.fs);
@@ -229,14 +229,14 @@ impl Node {
         Ok(node)
     }
 
-    /// True if the data directory has a replica of the meta group that can run: its node was a
-    /// member before.
+    /// Returns true if the data directory has a usable replica of the meta group, which means that
+    /// the node is already a member.
     pub fn holds_meta(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<bool> {
         let table = ReplicaTable::open(Arc::clone(fs), directory.to_owned()).map_err(damaged)?;
         Ok(table.replica(GroupId::META).is_some() && !table.is_lost(GroupId::META))
     }
 
-    /// Starts the tasks that run beside the replicas.
+    /// Starts the node's background tasks.
     pub fn start_tasks(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
         let stopping = self.stopping.clone();
         let run = |work: BoxFuture<'static, ()>| {
@@ -264,7 +264,7 @@ impl Node {
         &self.settings.node
     }
 
-    /// Runs long work on the node's runtime, which does not hold up connections.
+    /// Spawns a long task on the node's runtime, where it does not block connections.
     pub fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -272,22 +272,22 @@ impl Node {
         self.runtime.spawn(work)
     }
 
-    /// The cluster of this node.
+    /// The id of this node's cluster.
     pub const fn cluster(&self) -> Uuid {
         self.settings.cluster
     }
 
-    /// The settings that all its groups share.
+    /// The settings that all groups share.
     pub(super) const fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// The state that the cluster has agreed on, and the way to change it.
+    /// The handle for reading and updating the cluster state.
     pub const fn meta(&self) -> &Arc<Meta> {
         &self.meta
     }
 
-    /// True if all nodes of the cluster understand `feature`.
+    /// Returns true if all nodes of the cluster support `feature`.
     pub fn allows(&self, feature: Feature) -> bool {
         self.meta.state().is_some_and(|state| state.allows(feature))
     }
@@ -297,16 +297,16 @@ impl Node {
         self.replicas.load().get(&id).cloned()
     }
 
-    /// The replicas of shards that this node has, in order.
+    /// This node's shard replicas, in order. Excludes the meta group.
     pub fn replicas(&self) -> Vec<Arc<Replica>> {
         let replicas = self.replicas.load();
         replicas.values().filter(|replica| replica.group() != GroupId::META).cloned().collect()
     }
 
-    /// Answers the questions of other nodes with `answers` from now on. To be called once.
+    /// Installs the handler for `Request::Ask` messages from other nodes. Must be called only once.
     pub fn answer_with(&self, answers: Arc<dyn RequestHandler>) {
         let first = self.answers.set(answers).is_ok();
-        assert!(first, "a node has one who answers");
+        assert!(first, "the request handler is already set");
     }
 
     /// The route to a group.
@@ -327,24 +327,24 @@ impl Node {
         self.replicas().iter().map(|replica| replica.status()).collect()
     }
 
-    /// The reason why a replica or the log has stopped working. Only a restart helps then.
+    /// Returns why a replica or the log has failed, if the node needs a restart to recover.
     pub fn failure(&self) -> Option<String> {
         let replicas = self.replicas.load();
         let why = |replica: &Arc<Replica>| match replica.state().engine().damage() {
             None => replica.failure(),
-            // The next start gets another replica of the meta group from the others.
+            // On restart, the node gets a new replica of the meta group from its peers.
             Some(damage) if replica.group() == GroupId::META && !replica.is_alone() => {
                 Some(damage.to_string())
             }
-            // A restart would meet the same damage again.
+            // A restart would hit the same corruption again.
             Some(_) => None,
         };
-        // A replica that sleeps does no work that could fail.
+        // A quiesced replica does no work that could fail.
         let failed = || replicas.values().filter(|it| !it.is_asleep()).find_map(why);
         self.log.failure().or_else(failed).or_else(|| self.meta_restart_reason())
     }
 
-    /// Hands leadership of all groups that this node leads to other nodes, at the same time.
+    /// Transfers leadership of all groups that this node leads to other nodes, concurrently.
     pub async fn hand_over(&self) {
         let replicas = self.replicas.load_full();
         join_all(replicas.values().map(|replica| replica.step_down())).await;

@@ -1,11 +1,12 @@
-//! Puts what is left of a cluster into one node, when the cluster has lost its majority for good.
+//! Disaster recovery: merges the surviving nodes' data into one node after a permanent loss of
+//! quorum.
 //!
-//! The nodes that are left do not run, and their files do not change. Every shard is taken from the
-//! node that has most of it (`raft/state/stored_replicas`). The result is the data of a node by itself,
-//! like a restored backup. So it becomes a cluster with an identity of its own, in which no lost
-//! node can ever vote.
+//! The surviving nodes must be stopped, and their files are not modified. Each shard is copied from
+//! the node with the most up-to-date replica (`raft/state/stored_replicas`). The result is the data
+//! of a standalone node, like a restored backup. It becomes a cluster with a new id, so a lost node
+//! that reappears can never vote in it.
 //!
-//! Caller: `server/recover`.
+//! Used by `server/recover`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,20 +22,20 @@ use crate::storage::Environment;
 use crate::types::ShardId;
 use crate::util::fs::FileSystem;
 
-/// A node that is left, by its files.
+/// The files of a surviving node.
 pub struct SurvivingNode {
     node: NodeName,
     remains: StoredReplicas,
 }
 
-/// A shard, and the node that has most of it.
+/// A shard, and the node with its most up-to-date replica.
 struct RecoverableShard {
     shard: ShardId,
-    /// The position of the node, and its replica; `None` if no node has one.
+    /// The index of the node, and its replica; `None` if no node has a replica.
     from: Option<(usize, StoredReplica)>,
 }
 
-/// The data that can be recovered. See the [module](self).
+/// A recovery plan: the cluster's metadata, and the replica from which to copy each shard.
 pub struct Recovery {
     left: Vec<SurvivingNode>,
     state: ClusterState,
@@ -43,12 +44,13 @@ pub struct Recovery {
 }
 
 impl SurvivingNode {
-    /// Locks the files of `node` in `directory`, whose engines and log are in the parts `engines`
-    /// and `log`. Blocks.
+    /// Locks the files of `node` in `directory`, with its engines in `engines` and its log in
+    /// `log`. Blocks.
     ///
     /// # Errors
     ///
-    /// When a process has them open, the node never was a member, or a file is damaged.
+    /// Fails if another process has the files open, the node was never a member, or a file is
+    /// corrupt.
     pub fn open(
         fs: &Arc<dyn FileSystem>,
         directory: &Path,
@@ -66,11 +68,11 @@ impl SurvivingNode {
 }
 
 impl Recovery {
-    /// Looks at what the nodes have. Blocks.
+    /// Inspects the nodes' replicas and chooses the source of each shard. Blocks.
     ///
     /// # Errors
     ///
-    /// CORRUPTION for damaged files. FAILED_PRECONDITION if no node knows the cluster's state.
+    /// CORRUPTION for corrupt files. FAILED_PRECONDITION if no node has the cluster state.
     pub fn plan(mut left: Vec<SurvivingNode>) -> Result<Self> {
         let meta = match latest(&left, GroupId::META)? {
             Some((position, _)) => left[position].remains.take(GroupId::META)?,
@@ -79,10 +81,10 @@ impl Recovery {
         let (state, users) = meta.map_or(Ok((None, None)), |meta| documents(&meta))?;
         let state = state.ok_or_else(|| {
             if let Some(damage) = left.iter().flat_map(|left| left.remains.damaged()).next() {
-                let message = format!("no node has the state of the cluster whole: {damage}");
+                let message = format!("no node has an intact copy of the cluster state: {damage}");
                 return Error::new(Reason::Corruption, message);
             }
-            let message = "none of these nodes has heard what its cluster has agreed on, so no data is there to recover";
+            let message = "none of these nodes has received the cluster state, so there is no data to recover";
             Error::new(Reason::FailedPrecondition, message)
         })?;
         let find =
@@ -91,12 +93,12 @@ impl Recovery {
         Ok(Self { left, state, users, shards })
     }
 
-    /// The members of the cluster, as far as these nodes know.
+    /// The members of the cluster, according to the recovered cluster state.
     pub fn members(&self) -> impl Iterator<Item = &NodeName> {
         self.state.members.keys()
     }
 
-    /// The nodes that are left.
+    /// The surviving nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeName> {
         self.left.iter().map(|left| &left.node)
     }
@@ -106,32 +108,32 @@ impl Recovery {
         self.users.as_ref()
     }
 
-    /// The number of shards that callers use.
+    /// The number of shards that serve clients.
     pub fn count(&self) -> usize {
         self.shards.len()
     }
 
-    /// Shards that no node has.
+    /// The shards without a surviving replica.
     pub fn lost(&self) -> Vec<ShardId> {
         self.shards.iter().filter(|found| found.from.is_none()).map(|found| found.shard).collect()
     }
 
-    /// The damage of each replica that was passed over.
+    /// Describes the corruption of each replica that was skipped.
     pub fn damaged(&self) -> Vec<String> {
         self.left.iter().flat_map(|left| left.remains.damaged()).cloned().collect()
     }
 
-    /// Writes that may come back although nobody was told that they succeeded: the entries at the
-    /// ends of the logs.
+    /// The number of entries at the log tails that are not known to be committed. Recovery may
+    /// apply these writes although they were never acknowledged.
     pub fn uncertain(&self) -> u64 {
         self.shards.iter().filter_map(|found| Some(found.from?.1.uncertain)).sum()
     }
 
-    /// Puts every shard into `environment`. `scratch` is an empty directory. Blocks.
+    /// Copies every shard into `environment`. `scratch` must be an empty directory. Blocks.
     ///
     /// # Errors
     ///
-    /// Those of engines and disk.
+    /// Engine and I/O errors.
     pub fn fill(&self, environment: &dyn Environment, scratch: &Path) -> Result<()> {
         for RecoverableShard { shard, from } in &self.shards {
             let Some((position, _)) = from else { continue };
@@ -142,7 +144,7 @@ impl Recovery {
     }
 }
 
-/// Returns the node with the latest log of the group.
+/// Returns the node with the most up-to-date log of the group.
 fn latest(left: &[SurvivingNode], id: GroupId) -> Result<Option<(usize, StoredReplica)>> {
     let mut latest: Option<(usize, StoredReplica)> = None;
     for (position, node) in left.iter().enumerate() {

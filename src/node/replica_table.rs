@@ -1,30 +1,30 @@
-//! The table of replicas that this node has, and of those that it must never have again.
+//! The durable table of this node's replicas, with tombstones for erased replicas.
 //!
-//! A voter that lost its promises must not vote again under its number. With an empty log it could
-//! help an outdated leader to a majority, and committed entries would be lost. So the node notes a
-//! replica before it makes any part of it. Before it erases any part, it notes the number as
-//! erased. The node never makes a replica of that group with this number or a smaller one again.
-//! Numbers only grow, so one number for each group is enough.
+//! A voter that has lost its Raft state must not vote again under the same replica id. With an
+//! empty log it could help an outdated candidate win an election, and committed entries would be
+//! lost. The node therefore records a replica before creating any part of it, and writes a
+//! tombstone before erasing any part of it. It never again creates a replica of that group with the
+//! same or a smaller id. Ids only increase, so one tombstone per group is enough.
 //!
-//! A data directory that was wiped has no such notes. But all numbers of its node from before are
-//! smaller than that of its first replica of the meta group, which it got when it was admitted.
-//! Those are none of its replicas either.
+//! A wiped data directory has no tombstones. However, all earlier replica ids of the node are
+//! smaller than the id of the meta group replica that it received on joining, so those ids count as
+//! erased too.
 //!
-//! | durable step | after a crash then |
+//! | Durable step | After a crash |
 //! |---|---|
-//! | [`ReplicaTable::hold`] | the replica is opened, empty if nothing was made yet |
+//! | [`ReplicaTable::hold`] | the replica is opened, empty if nothing was created yet |
 //! | its log and engine exist | the replica is opened |
-//! | [`ReplicaTable::erase`] | the rest of it is removed at the start, and it is not opened |
-//! | [`ReplicaTable::lose`] | it is not opened: its log is lost. It is erased once the cluster has agreed to replace it |
+//! | [`ReplicaTable::erase`] | the replica is not opened, and its remaining files are removed at startup |
+//! | [`ReplicaTable::lose`] | the replica is not opened, because its log is lost. It is erased once the cluster has agreed to replace it |
 //!
-//! # On disk
+//! # On-disk format
 //!
-//! `replicas.json` (`util/fs/sealed`): an object with `magic` (`kvstore-replicas`), `version`,
-//! `held`, `erased` and `lost`, which map a group's number to a replica's, and `since`: the first
-//! replica of the meta group. `lost` is absent in version 1. A table with it has version 2, because
-//! older programs would open such a replica.
+//! `replicas.json` (`util/fs/sealed`) is an object with `magic` (`kvstore-replicas`) and `version`;
+//! `held`, `erased` and `lost`, which map group ids to replica ids; and `since`, the id of the
+//! first replica of the meta group. `lost` is absent in version 1. A table with `lost` has version
+//! 2, because older releases would otherwise open a lost replica.
 //!
-//! Callers: `node/replicas.rs`, `node/corruption.rs`, `node/takeover.rs`.
+//! Used by `node/replicas.rs`, `node/corruption.rs` and `node/takeover.rs`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -45,7 +45,7 @@ const VERSION: u32 = 1;
 /// Version of a table with lost replicas.
 const VERSION_LOST: u32 = 2;
 
-/// Largest size of the file: some tens of bytes for each group.
+/// Maximum file size. Each group needs a few dozen bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,34 +61,34 @@ struct Record {
 }
 
 impl Record {
-    /// Reads a record; an error describes the damage.
+    /// Parses a record. An error describes the corruption.
     fn read(text: &[u8]) -> Result<Self, String> {
         let record: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if record.magic == MAGIC && (VERSION..=VERSION_LOST).contains(&record.version) {
             return Ok(record);
         }
         let version = record.version;
-        Err(format!("version {version}, this program reads {VERSION} to {VERSION_LOST}"))
+        Err(format!("version {version}, this release reads {VERSION} to {VERSION_LOST}"))
     }
 }
 
 fn damaged(path: &Path, detail: &dyn std::fmt::Display) -> io::Error {
-    let what = format!("{} is damaged: {detail}", path.display());
+    let what = format!("{} is corrupt: {detail}", path.display());
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Returns the error of a read, which names the file if that is damaged.
+/// Adds the file's path to a read error that indicates corruption.
 fn unread(path: &Path, error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::InvalidData { damaged(path, &error) } else { error }
 }
 
-/// The replicas that the table in `directory` names, by group; `None` if there is no replica of the
-/// meta group among them. Then the node never was a member, and all that it has is its own. Changes
-/// nothing.
+/// Returns the replicas in the table in `directory`, by group, without modifying any file. Returns
+/// `None` if there is no replica of the meta group, which means that the node was never a member
+/// and none of its data belongs to a cluster.
 ///
 /// # Errors
 ///
-/// `InvalidData` for a damaged table, with its file; the disk's otherwise.
+/// `InvalidData` with the file's path for a corrupt table; otherwise I/O errors.
 pub fn held(
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
@@ -101,7 +101,7 @@ pub fn held(
     Ok(held.contains_key(&GroupId::META).then_some(held))
 }
 
-/// See the [module](self).
+/// The durable record of which replicas this node has, has erased or has lost.
 pub(super) struct ReplicaTable {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
@@ -109,11 +109,11 @@ pub(super) struct ReplicaTable {
 }
 
 impl ReplicaTable {
-    /// Reads the table in `directory`. It is empty if there is no file.
+    /// Reads the table in `directory`. The table is empty if there is no file.
     ///
     /// # Errors
     ///
-    /// `InvalidData` for a damaged file, which is named; otherwise those of the disk.
+    /// `InvalidData` with the file's path for a corrupt table; otherwise I/O errors.
     pub(super) fn open(fs: Arc<dyn FileSystem>, directory: PathBuf) -> io::Result<Self> {
         let path = directory.join(FILE);
         let read = read_sealed(&*fs, &directory, FILE, FILE_BYTES_MAX);
@@ -134,7 +134,7 @@ impl ReplicaTable {
         self.record.held.get(&group.0).copied()
     }
 
-    /// True if `replica` was erased here, or may have been, or was in an earlier data directory.
+    /// Returns true if `replica` is covered by a tombstone, or predates this data directory.
     pub(super) fn was_erased(&self, group: GroupId, replica: ReplicaId) -> bool {
         if injected_bugs::is(Bug::NoTombstone) {
             return false;
@@ -143,12 +143,12 @@ impl ReplicaTable {
             || self.record.erased.get(&group.0).is_some_and(|last| replica <= *last)
     }
 
-    /// Notes durably that `replica` of `group` is here. The group must have no other replica here,
-    /// and `replica` must not have been erased.
+    /// Durably records that `replica` of `group` is on this node. The group must have no other
+    /// local replica, and `replica` must not have been erased.
     ///
     /// # Errors
     ///
-    /// Those of the disk; nothing is noted then.
+    /// I/O errors, which leave the table unchanged.
     pub(super) fn hold(&mut self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
         assert!(!self.was_erased(group, replica), "{group}: replica {replica} was erased");
         assert!(
@@ -168,11 +168,12 @@ impl ReplicaTable {
         self.record.lost.contains_key(&group.0)
     }
 
-    /// Notes durably that the replicas of `groups` have lost their logs. They must never run again.
+    /// Durably records that the replicas of `groups` have lost their logs. They must never run
+    /// again.
     ///
     /// # Errors
     ///
-    /// Those of the disk; nothing is noted then.
+    /// I/O errors, which leave the table unchanged.
     pub(super) fn lose(&mut self, groups: impl IntoIterator<Item = GroupId>) -> io::Result<()> {
         let mut record = self.record.clone();
         for group in groups {
@@ -183,11 +184,12 @@ impl ReplicaTable {
         self.store(record)
     }
 
-    /// Notes durably that `replica` of `group` is here instead of the one that was.
+    /// Durably replaces the local replica of `group` with `replica`, and tombstones the old
+    /// replica.
     ///
     /// # Errors
     ///
-    /// Those of the disk; nothing is noted then.
+    /// I/O errors, which leave the table unchanged.
     pub(super) fn exchange(&mut self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
         let mut record = self.record.clone();
         if let Some(old) = record.held.insert(group.0, replica) {
@@ -197,11 +199,11 @@ impl ReplicaTable {
         self.store(record)
     }
 
-    /// Notes durably that the replica of `group` is erased.
+    /// Durably tombstones the local replica of `group`.
     ///
     /// # Errors
     ///
-    /// Those of the disk; the replica is still noted as present then.
+    /// I/O errors, after which the replica is still recorded as present.
     pub(super) fn erase(&mut self, group: GroupId) -> io::Result<()> {
         let mut record = self.record.clone();
         if let Some(replica) = record.held.remove(&group.0) {
@@ -241,32 +243,32 @@ mod tests {
     fn held_and_erased_replicas_survive_a_power_cut() {
         let fs = world();
         let (first, second) = (GroupId(3), GroupId(u32::MAX));
-        let mut table = open(&fs).expect("an empty one");
-        table.hold(first, 12).expect("room");
-        table.hold(second, 1).expect("room");
+        let mut table = open(&fs).expect("table opens");
+        table.hold(first, 12).expect("write succeeds");
+        table.hold(second, 1).expect("write succeeds");
         let fs = fs.restart(1);
-        let mut table = open(&fs).expect("the same");
+        let mut table = open(&fs).expect("table reopens");
         assert_eq!(table.held(), BTreeMap::from([(first, 12), (second, 1)]));
-        table.erase(first).expect("room");
+        table.erase(first).expect("write succeeds");
         let fs = fs.restart(2);
-        let mut table = open(&fs).expect("the same");
+        let mut table = open(&fs).expect("table reopens");
         assert_eq!(table.held(), BTreeMap::from([(second, 1)]));
         assert!(table.was_erased(first, 12) && table.was_erased(first, 7));
         assert!(!table.was_erased(first, 13) && !table.was_erased(second, 1));
-        table.hold(first, 13).expect("a later one may come");
-        assert_eq!(open(&fs).expect("the same").replica(first), Some(13));
+        table.hold(first, 13).expect("a higher id is allowed");
+        assert_eq!(open(&fs).expect("table reopens").replica(first), Some(13));
     }
 
     #[test]
-    fn directory_has_no_replica_from_before_it_was_a_member() {
+    fn replica_ids_from_before_the_join_count_as_erased() {
         let fs = world();
-        let mut table = open(&fs).expect("an empty one");
-        table.hold(GroupId::META, 40).expect("room");
-        table.hold(GroupId(3), 41).expect("room");
-        // Its replica of the meta group is replaced later.
-        table.erase(GroupId::META).expect("room");
-        table.hold(GroupId::META, 50).expect("room");
-        let table = open(&fs.restart(1)).expect("the same");
+        let mut table = open(&fs).expect("table opens");
+        table.hold(GroupId::META, 40).expect("write succeeds");
+        table.hold(GroupId(3), 41).expect("write succeeds");
+        // Replace the replica of the meta group, which must not move `since`.
+        table.erase(GroupId::META).expect("write succeeds");
+        table.hold(GroupId::META, 50).expect("write succeeds");
+        let table = open(&fs.restart(1)).expect("table reopens");
         assert!(table.was_erased(GroupId(4), 39) && table.was_erased(GroupId::META, 40));
         assert!(!table.was_erased(GroupId(4), 42));
     }
@@ -274,42 +276,42 @@ mod tests {
     #[test]
     fn lost_replica_stays_lost_until_it_is_erased() {
         let fs = world();
-        let mut table = open(&fs).expect("an empty one");
-        table.hold(GroupId(1), 4).expect("room");
-        table.hold(GroupId(2), 5).expect("room");
-        table.lose([GroupId(1), GroupId(7)]).expect("room");
+        let mut table = open(&fs).expect("table opens");
+        table.hold(GroupId(1), 4).expect("write succeeds");
+        table.hold(GroupId(2), 5).expect("write succeeds");
+        table.lose([GroupId(1), GroupId(7)]).expect("write succeeds");
         let fs = fs.restart(1);
-        let mut table = open(&fs).expect("the same");
+        let mut table = open(&fs).expect("table reopens");
         assert!(table.is_lost(GroupId(1)) && !table.is_lost(GroupId(2)));
         assert!(!table.is_lost(GroupId(7)), "it was not here");
         assert_eq!((table.held().len(), table.record.version), (2, VERSION_LOST));
-        table.erase(GroupId(1)).expect("room");
-        table.hold(GroupId(1), 9).expect("a later one may come");
+        table.erase(GroupId(1)).expect("write succeeds");
+        table.hold(GroupId(1), 9).expect("a higher id is allowed");
         assert!(!table.is_lost(GroupId(1)) && table.record.version == VERSION);
     }
 
     #[test]
-    fn damaged_table_is_read_from_its_copy() {
+    fn corrupt_table_is_read_from_its_mirror() {
         let fs = world();
-        open(&fs).expect("an empty one").hold(GroupId(3), 5).expect("room");
+        open(&fs).expect("table opens").hold(GroupId(3), 5).expect("write succeeds");
         let path = std::path::Path::new("/table").join(FILE);
         fs.corrupt(&path, 20, 1).expect("it is there");
-        assert!(held(Arc::new(fs.clone()), "/table".into()).is_err(), "nothing is mended");
-        assert_eq!(open(&fs).expect("by its copy").replica(GroupId(3)), Some(5));
+        assert!(held(Arc::new(fs.clone()), "/table".into()).is_err(), "inspection does not repair the file");
+        assert_eq!(open(&fs).expect("the mirror is intact").replica(GroupId(3)), Some(5));
     }
 
     #[test]
-    fn every_damaged_byte_is_found() {
+    fn corruption_of_any_byte_is_detected() {
         let fs = world();
-        open(&fs).expect("an empty one").hold(GroupId(0), 5).expect("room");
+        open(&fs).expect("table opens").hold(GroupId(0), 5).expect("write succeeds");
         let copy = format!("{FILE}.copy");
-        crate::util::fs::replace_file(&fs, "/table".as_ref(), &copy, b"").expect("room");
+        crate::util::fs::replace_file(&fs, "/table".as_ref(), &copy, b"").expect("write succeeds");
         let path = std::path::Path::new("/table").join(FILE);
         let whole = crate::util::fs::read_file(&fs, &path, 1 << 20).expect("it was written");
         for position in 0..whole.len() {
             let mut damaged = whole.clone();
             damaged[position] ^= 1;
-            crate::util::fs::replace_file(&fs, "/table".as_ref(), FILE, &damaged).expect("room");
+            crate::util::fs::replace_file(&fs, "/table".as_ref(), FILE, &damaged).expect("write succeeds");
             let error = open(&fs).map(|_| ()).expect_err("damaged");
             assert!(error.to_string().contains(FILE), "byte {position}: {error}");
         }

@@ -1,13 +1,15 @@
-//! Makes and erases the replicas of this node, as the cluster's state says, and founds new groups.
+//! Reconciles this node's replicas with the cluster state: creates and erases replicas, and
+//! bootstraps new groups.
 //!
-//! One task does all of it, so two steps never touch a group at the same time. A crash can
-//! interrupt each step. The next start repeats or finishes it.
+//! A single task does this, so two steps never touch a group concurrently. A crash can interrupt
+//! any step, and the next startup repeats or completes it.
 //!
-//! * **Make**: the table notes the replica; its log and engine begin empty; the replica runs, and
-//!   its route gets it. The leader sends what it needs.
-//! * **Erase**: a quorum confirms that the state does not name the replica; the table notes that it
-//!   is erased. The route loses the replica, which stops. Its log is forgotten. Its engines are
-//!   removed once no read uses them; damaged ones are set aside (`corruption`).
+//! * **Create**: the replica table records the replica, which starts with an empty log and engine
+//!   and is attached to its route. The leader then sends entries or a snapshot.
+//! * **Erase**: a quorum confirms that the cluster state no longer lists the replica, and the
+//!   replica table records a tombstone. The replica is detached from its route and stopped, and its
+//!   log is discarded. Its engines are removed once no read uses them; corrupt engines are
+//!   quarantined (`corruption`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,35 +31,36 @@ use crate::types::ShardId;
 /// Pause between two rounds when the state has not changed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same while a group waits to be founded, or an erased replica for its readers.
+/// Pause between two rounds while a group awaits bootstrap, or an erased replica still has readers.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The first voters, state and users of a cluster that this node founds.
+/// The initial voters, state and users of a cluster that this node bootstraps.
 pub(super) struct Bootstrap {
     pub(super) voters: Replicas,
     pub(super) state: Box<ClusterState>,
     pub(super) users: Option<Document>,
 }
 
-/// Notes of the task between two rounds.
+/// State that the reconciliation task keeps between rounds.
 #[derive(Default)]
 struct ReconcileState {
-    /// Groups that are not founded yet, with the time since which they wait.
+    /// Groups that are not bootstrapped yet, and when each started waiting.
     new_since: BTreeMap<GroupId, Instant>,
-    /// Groups whose replica was erased, and whose engines may still exist. True: they are kept.
+    /// Groups whose replica was erased but whose engines may still exist. The value is true if the
+    /// engines must be quarantined instead of removed.
     leftovers: BTreeMap<GroupId, bool>,
     /// The last error, so that it is logged once.
     failed: String,
 }
 
 impl Node {
-    /// Opens the replicas in the table, and removes the rest of those that were erased.
+    /// Opens the replicas in the table, and removes the remaining files of erased replicas.
     pub(super) async fn open_held(&self, meta: Option<ReplicaId>) -> Result<()> {
         let is_empty = self.table.lock().held().is_empty();
         if is_empty && !(self.log.groups().is_empty() && self.environment.list()?.is_empty()) {
-            // The table is written before any replica. So this data is not of this program, and
-            // must not be removed.
-            let message = "the data directory holds replicas, and no replicas.json says whose they are: it was written by an earlier version, or the file is lost; restore it from a backup, or empty the directory and join under a new name";
+            // The table is written before any replica, so this release did not create the data and
+            // must not remove it.
+            let message = "the data directory holds replicas, but no replicas.json that lists them: it was written by an earlier version, or the file is lost; restore it from a backup, or empty the directory and join under a new name";
             return Err(Error::new(Reason::Corruption, message));
         }
         if let Some(meta) = meta {
@@ -82,15 +85,14 @@ impl Node {
         Ok(())
     }
 
-    /// Erases the replica of the meta group that has lost its data, if the cluster gave the node
-    /// another one.
+    /// Erases a lost replica of the meta group, if the cluster has assigned the node a new one.
     async fn exchange_lost_meta(&self, meta: ReplicaId) -> Result<()> {
         let is_due = {
             let table = self.table.lock();
             table.is_lost(GroupId::META) && table.replica(GroupId::META) != Some(meta)
         };
         if is_due {
-            // The table comes last: until then the next start asks the cluster again.
+            // Update the table last, so that after a crash the node requests the replacement again.
             self.log.forget(GroupId::META).await.map_err(disk)?;
             blocking(|| ReplicaState::set_aside(&*self.environment, GroupId::META))?;
             blocking(|| self.table.lock().exchange(GroupId::META, meta)).map_err(disk)?;
@@ -98,12 +100,12 @@ impl Node {
         Ok(())
     }
 
-    /// Opens a replica, or goes on without it if its files are damaged. The node cannot do without
-    /// that of the meta group.
+    /// Opens a replica, or continues without it if its files are corrupt. Corruption in the meta
+    /// group is an error, because the node cannot run without that group.
     async fn open_if_sound(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
         let opened = if self.table.lock().is_lost(id) {
             let message =
-                "the log of this node was damaged, and with it what the replica voted for";
+                "this node's log was corrupt, so the replica's Raft vote is lost";
             Err(Error::new(Reason::Corruption, message))
         } else {
             self.open(id, replica).await
@@ -117,7 +119,7 @@ impl Node {
         }
     }
 
-    /// Starts a replica and gives it to its route.
+    /// Starts a replica and attaches it to its route.
     async fn open(&self, id: GroupId, replica_id: ReplicaId) -> Result<()> {
         let log = self.log.group(id);
         let environment = Arc::clone(&self.environment);
@@ -133,7 +135,7 @@ impl Node {
         Ok(())
     }
 
-    /// Makes and erases replicas until the node stops.
+    /// Creates and erases replicas until the node stops.
     pub(super) async fn keep_replicas(self: Arc<Self>) {
         let mut work = ReconcileState::default();
         loop {
@@ -141,13 +143,13 @@ impl Node {
             let outcome = self.arrange(&mut work).await;
             let failed = outcome.err().map(|error| error.to_string()).unwrap_or_default();
             if failed != work.failed && !failed.is_empty() {
-                tracing::warn!("replicas cannot come or go: {failed}; trying again");
+                tracing::warn!("failed to create or erase replicas: {failed}; retrying");
             }
             work.failed = failed;
             let busy = !work.new_since.is_empty() || !work.leftovers.is_empty();
             let pause = if busy { BUSY_INTERVAL } else { LOOK_INTERVAL };
             let changed = timeout(pause, self.meta.changed(version));
-            // The wait can be interrupted, the steps above cannot.
+            // Only the wait is cancellable here; the steps above run to completion.
             if self.stopping.run_until_cancelled(changed).await.is_none() {
                 return;
             }
@@ -195,17 +197,17 @@ impl Node {
 
     async fn make(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
         if self.table.lock().was_erased(id, replica) {
-            // The state is old: a later one does not name the replica.
+            // The cluster state is stale: a newer state no longer lists the replica.
             return Ok(());
         }
         blocking(|| self.table.lock().hold(id, replica)).map_err(disk)?;
-        tracing::debug!(group = %id, replica, "a replica comes here");
+        tracing::debug!(group = %id, replica, "creating a local replica");
         self.open_if_sound(id, replica).await
     }
 
     async fn erase(&self, work: &mut ReconcileState, id: GroupId) -> Result<()> {
         blocking(|| self.table.lock().erase(id)).map_err(disk)?;
-        tracing::info!(group = %id, "its replica leaves this node");
+        tracing::info!(group = %id, "erasing the local replica");
         if let Some(route) = self.route(id) {
             route.set_local_replica(None);
         }
@@ -233,7 +235,7 @@ impl Node {
                 let aside = ReplicaState::set_aside(environment, *id);
                 for path in aside.iter().flatten() {
                     tracing::warn!(
-                        "{}: its damaged files are in {}",
+                        "{}: the corrupt files were moved to {}",
                         ShardId(id.0),
                         path.display()
                     );
@@ -244,7 +246,7 @@ impl Node {
         }
     }
 
-    /// Founds the meta group and stores the cluster's first state in it.
+    /// Bootstraps the meta group and stores the initial cluster state in it.
     async fn found_meta(&self, work: &mut ReconcileState) -> Result<()> {
         let (Some(founding), Some(replica)) = (&self.founding, self.replica(GroupId::META)) else {
             return Ok(());
@@ -263,8 +265,8 @@ impl Node {
         Ok(())
     }
 
-    /// Founds the group of a shard. The preferred node does so at once, so that it leads. The
-    /// others follow only if it did not.
+    /// Bootstraps a shard's group. The preferred node does so immediately, so that it becomes the
+    /// leader. The other nodes do so only after a timeout.
     async fn found_shard(
         &self,
         work: &mut ReconcileState,
@@ -292,5 +294,5 @@ impl Node {
 }
 
 pub(super) fn disk(error: std::io::Error) -> Error {
-    Error::new(Reason::ReadOnly, format!("the disk refuses: {error}"))
+    Error::new(Reason::ReadOnly, format!("disk write failed: {error}"))
 }

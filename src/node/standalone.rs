@@ -1,17 +1,18 @@
-//! Switches replicas when a node gets company, or is by itself again.
+//! Switches a node's replicas between standalone and replicated mode.
 //!
-//! The replicas of a node by itself decide alone (`raft/replica/standalone`). When another node becomes
-//! a member, each replica starts again with openraft, on the same log and state. When the last
-//! other node has left, each replica starts again alone. Clients wait for some milliseconds each
-//! time. Only a write that is waiting for the lock of a cross-shard transaction fails: it is
-//! rejected as not applied, with NO_LEADER.
+//! On a single node, replicas commit without running Raft (`raft/replica/standalone`). When a
+//! second node joins, each replica restarts under openraft with the same log and state. When the
+//! last peer has left, each replica restarts in standalone mode. A switch delays clients by a few
+//! milliseconds. Only a write that is waiting for the lock of a cross-shard transaction fails: it
+//! is rejected as not applied, with NO_LEADER.
 //!
 //! # Steps of a switch
 //!
-//! 1. New commands wait in the shard's route. Commands on their way are answered.
-//! 2. The replica stops. It has applied all of its log.
-//! 3. The replica starts in the other mode and leads at once, because no other replica could.
-//! 4. The route gets the new replica, and commands go on in their order.
+//! 1. New commands queue in the shard's route, and in-flight commands complete.
+//! 2. The replica stops, having applied its entire log.
+//! 3. The replica starts in the other mode and becomes leader immediately, because it is the only
+//!    voter.
+//! 4. The new replica is attached to the route, and the queued commands resume in order.
 //!
 //! After a crash at any point, a replica can start in either mode.
 
@@ -40,7 +41,7 @@ fn needs_restart(replica: &Replica, is_alone: bool) -> bool {
 }
 
 impl Node {
-    /// The mode in which the replica starts when the node opens it.
+    /// Returns the mode in which to start a replica that the node is opening.
     pub(super) fn start_mode(&self, id: GroupId, replica_id: ReplicaId) -> StartMode {
         if !self.is_alone.load(Ordering::Acquire) {
             return StartMode::WithOthers;
@@ -62,18 +63,18 @@ impl Node {
         if is_founder { StartMode::AloneAsFounder } else { StartMode::AloneIfOnlyMember }
     }
 
-    /// Switches every replica whose mode does not fit the number of nodes.
+    /// Restarts every replica whose mode does not match the cluster's size.
     pub(super) async fn keep_company(&self, state: &ClusterState) -> Result<()> {
-        // A split needs replicas that openraft runs.
+        // A split requires replicas that run under openraft.
         let is_alone = state.members.len() == 1 && !state.is_splitting();
         if self.is_alone.swap(is_alone, Ordering::AcqRel) != is_alone {
             tracing::info!(
                 "{}",
-                if is_alone { "this node is by itself again" } else { "this node has company" }
+                if is_alone { "switching to standalone mode" } else { "switching to replicated mode" }
             );
             if !is_alone && self.settings.safety < Level::Sync {
                 tracing::warn!(
-                    "kvstore.storage.sync counts for a node by itself only: from here on every write is synced"
+                    "kvstore.storage.sync applies only to a standalone node: every write is synced from now on"
                 );
             }
         }
@@ -85,13 +86,13 @@ impl Node {
         Ok(())
     }
 
-    /// Starts a replica again in the other mode.
+    /// Restarts a replica in the other mode.
     async fn exchange(&self, old: &Arc<Replica>, is_alone: bool) -> Result<()> {
         let id = old.group();
         let Some(route) = self.route(id) else { return Ok(()) };
         route.divert(None);
         let Ok(_paused) = timeout(self.settings.election_timeout, route.pause()).await else {
-            // A command takes long. The next round tries again.
+            // An in-flight command is slow. Retry in the next round.
             route.set_local_replica(Some(Arc::clone(old)));
             return Ok(());
         };
@@ -100,7 +101,8 @@ impl Node {
         }
         old.stop().await;
         if !is_alone {
-            // Others count on what it says it has.
+            // Sync first, because standalone mode may leave unsynced entries and Raft treats the
+            // log as durable.
             blocking(|| self.log.sync()).map_err(|error| {
                 Error::new(Reason::ReadOnly, format!("the log cannot be synced: {error}"))
             })?;
@@ -127,9 +129,9 @@ impl Node {
                 sleep(RETRY_PAUSE / 10).await;
             }
         };
-        // If the election takes longer, callers wait for the leader as usual.
+        // If the election takes longer, clients wait for a leader as usual.
         let _ = timeout(self.settings.election_timeout, leads).await;
-        tracing::debug!(group = %id, alone = replica.is_alone(), "its replica goes on");
+        tracing::debug!(group = %id, alone = replica.is_alone(), "restarted the local replica");
         let mut replicas = (**self.replicas.load()).clone();
         replicas.insert(id, Arc::clone(&replica));
         self.replicas.store(Arc::new(replicas));

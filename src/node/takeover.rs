@@ -1,15 +1,14 @@
-//! Takes over data that no group has written: that of a node from before nodes had groups, or of a
-//! backup. It becomes the state of groups with one replica.
+//! Adopts data that was not written through Raft, as the state of single-replica groups. The data
+//! comes from a restored backup, or from a release without Raft groups.
 //!
-//! No log has this data, so a replica that joins later has to get it as files. Each engine is
-//! therefore marked as one that has applied entries which were cut off.
+//! No log contains this data, so a replica that joins later must receive it as a snapshot. Each
+//! engine is therefore marked as having applied entries that were since compacted away.
 //!
 //! The data may be older than writes that clients have seen, so all shards continue from a new
 //! version floor (`raft/state/version_floor`). The floor is chosen here, at the first start,
 //! because a restored directory may be copied or started long after the restore.
 //!
-//! Every step may be repeated. The data directory's identity notes last that the data was taken
-//! over.
+//! Every step is idempotent. Completion is recorded last, in the data directory's identity file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,13 +24,13 @@ use crate::storage::Environment;
 use crate::util::fs::FileSystem;
 use crate::util::time::{Clock as _, SystemClock};
 
-/// Makes the engines of `environment` the first replicas of the groups of `state`.
+/// Turns the engines of `environment` into the first replicas of the groups in `state`.
 ///
-/// The state has the one node `node`. The table of replicas goes into `directory`. Blocks.
+/// `node` must be the only member of `state`. The replica table is written to `directory`. Blocks.
 ///
 /// # Errors
 ///
-/// Those of engines and disk; CORRUPTION if the table is damaged.
+/// Engine and I/O errors; CORRUPTION if the replica table is corrupt.
 pub fn take_over(
     fs: &Arc<dyn FileSystem>,
     directory: PathBuf,
@@ -62,11 +61,11 @@ pub fn take_over(
     Ok(())
 }
 
-/// True if no engine of a shard in `environment` was ever written to. Blocks.
+/// Returns true if no shard engine in `environment` was ever written to. Blocks.
 ///
 /// # Errors
 ///
-/// Those of the engines.
+/// Engine errors.
 pub fn is_empty(environment: &dyn Environment) -> Result<bool> {
     for name in environment.list()? {
         if name.starts_with("shard-") && !ReplicaState::is_unwritten(&*environment.open(&name)?)? {

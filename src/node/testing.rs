@@ -1,5 +1,5 @@
-//! For tests of the layers above: the replica of a node by itself, on files in memory. A test can
-//! hold up syncs or make them fail.
+//! Test fixture for higher layers: a standalone replica on an in-memory file system. A test can
+//! block syncs or make them fail.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
@@ -24,13 +24,13 @@ use crate::util::fs::{DirLock, File, FileSystem, MemoryFileSystem, Space};
 use crate::util::time::Clock;
 use crate::wal::Level;
 
-/// Longest wait of a test for something that must happen.
+/// How long a test waits for an expected event.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Bytes of commands that may be on their way.
+/// Maximum bytes of in-flight commands.
 pub(crate) const BUDGET_BYTES: usize = 64 << 20;
 
-/// Bytes that the disk has to have free.
+/// Minimum free disk space, in bytes.
 const FREE_MIN: u64 = 1 << 20;
 
 /// Runs the replicas of all tests.
@@ -39,7 +39,7 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     runtime.worker_threads(1).enable_all().build().expect("a runtime starts")
 });
 
-/// A running replica that is alone in its group.
+/// A running replica that is the only member of its group.
 pub(crate) struct TestReplica {
     pub(crate) route: Arc<ShardRoute>,
     replica: Arc<Replica>,
@@ -59,12 +59,12 @@ impl TestReplica {
         let how = (Duration::from_secs(1), StartMode::AloneAsFounder);
         let open =
             move || RUNTIME.block_on(Self::start(id, environment, files, clock, safety, how));
-        // The caller may be on a runtime of its own, which must not start another.
+        // Use a new thread, because the caller may be in a Tokio runtime, and runtimes cannot nest.
         std::thread::spawn(open).join().expect("the group starts")
     }
 
-    /// Opens a replica of group 0 whose only other member never answers. It takes no writes, and
-    /// reads that have to be fresh wait.
+    /// Opens a replica of group 0 whose only peer never responds. It cannot commit writes, and
+    /// linearizable reads block.
     pub(crate) fn open_without_leader(
         environment: Arc<dyn Environment>,
         clock: Arc<dyn Clock>,
@@ -75,7 +75,7 @@ impl TestReplica {
                 let times = (Duration::from_mins(5), StartMode::WithOthers);
                 let replica = Self::start(0, environment, files, clock, Level::Sync, times).await;
                 let members = [(1, NodeName::from("n1")), (2, NodeName::from("n2"))];
-                replica.replica.found(members.into()).await.expect("it is new");
+                replica.replica.found(members.into()).await.expect("the group is new");
                 while !replica.replica.may_read(true) {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
@@ -95,10 +95,10 @@ impl TestReplica {
     ) -> Self {
         let (id, directory) = (GroupId(id), PathBuf::from("/node"));
         let fs: Arc<dyn FileSystem> = Arc::new(files);
-        fs.create_dir_all(&directory).expect("memory takes it");
+        fs.create_dir_all(&directory).expect("in-memory directory is created");
         let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::new(1) };
         let log = LogStore::open(Arc::clone(&fs), directory.join("log"), options);
-        let log = log.expect("its own log");
+        let log = log.expect("the log opens");
         let settings = Settings {
             cluster: Uuid::nil(),
             node: NodeName::from("n1"),
@@ -122,15 +122,15 @@ impl TestReplica {
         route.activate(&settings);
         let group_log = log.group(id);
         let state = ReplicaState::open(environment, id, Arc::new(group_log.clone()));
-        let state = state.expect("its own engine");
+        let state = state.expect("the engine opens");
         let replica = Replica::start(id, 1, group_log, state, settings, mode).await;
-        let replica = replica.expect("log and state fit");
+        let replica = replica.expect("log and state are consistent");
         route.set_local_replica(Some(Arc::clone(&replica)));
         Self { route, replica, log: Some(log) }
     }
 }
 
-/// Stops the replica, so that another one can go on with its log and state.
+/// Stops the replica, so that a new replica can reopen its log and state.
 impl Drop for TestReplica {
     fn drop(&mut self) {
         let (route, replica) = (Arc::clone(&self.route), Arc::clone(&self.replica));
@@ -142,10 +142,10 @@ impl Drop for TestReplica {
                 route.set_local_replica(None);
             });
             drop((replica, route));
-            // This fails after a failed disk, too.
+            // Closing fails after an injected disk failure, so ignore the result.
             let _ = log.map(LogStore::close);
         };
-        // A panic here would hide that of the test.
+        // A panic here would hide the test's own panic.
         let _ = std::thread::spawn(stop).join();
     }
 }
@@ -179,14 +179,15 @@ impl Transport for Nobody {
     }
 }
 
-/// Files in memory. A test controls the syncs that a write waits for. Clones share the files.
+/// An in-memory file system in which a test controls the syncs on the commit path. Clones share the
+/// files.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Files {
     files: Arc<MemoryFileSystem>,
     disk: Arc<Disk>,
 }
 
-/// The faults that a test has set.
+/// The faults that a test has injected.
 #[derive(Debug, Default)]
 struct Disk {
     state: Mutex<DiskState>,
@@ -203,18 +204,18 @@ struct DiskState {
 }
 
 impl Files {
-    /// Makes syncs wait from now on.
+    /// Blocks all further syncs.
     pub(crate) fn hold(&self) {
         self.disk.state.lock().held = true;
     }
 
-    /// Lets syncs go on.
+    /// Unblocks syncs.
     pub(crate) fn release(&self) {
         self.disk.state.lock().held = false;
         self.disk.changed.notify_all();
     }
 
-    /// Waits until a sync waits.
+    /// Waits until a sync is blocked.
     pub(crate) fn wait_for_sync(&self) {
         let mut state = self.disk.state.lock();
         let deadline = Instant::now() + DEADLINE;
@@ -229,7 +230,7 @@ impl Files {
         self.disk.state.lock().fails = true;
     }
 
-    /// Fills the disk, or gives it room again.
+    /// Simulates a full disk, or restores the free space.
     pub(crate) fn fill(&self, full: bool) {
         self.disk.state.lock().full = full;
     }
@@ -260,7 +261,7 @@ impl File for GatedFile {
     }
 
     fn sync_data(&self) -> std::io::Result<()> {
-        // The log makes its files with syncs of its own, on other threads.
+        // Only gate committer threads. Other threads sync when the log creates its files.
         if !std::thread::current().name().is_some_and(|name| name.starts_with("commit-")) {
             return Ok(());
         }

@@ -1,9 +1,10 @@
-//! Changes the cluster's users, and waits until every node follows the change.
+//! Changes the cluster's users, and waits until every node has applied the change, so that a
+//! revoked credential stops working everywhere before the client gets its response.
 //!
-//! A node asks the others with a question of its own
-//! ([`Request::Ask`](crate::raft::message::Request)), which begins with [`QUESTION`] and has the
-//! version of the users as a varint. The other node answers with the same bytes once it follows
-//! that version. A program that knows no users answers something else, or nothing.
+//! The node sends each peer a [`Request::Ask`](crate::raft::message::Request) that consists of the
+//! byte [`QUESTION`] and the version of the users document as a varint. The peer echoes these bytes
+//! once it has applied that version. A release without user support responds with something else,
+//! or not at all.
 
 use std::time::Duration;
 
@@ -17,24 +18,24 @@ use crate::cluster::{NodeName, TransitionError, list};
 use crate::error::{Error, Reason, Result};
 use crate::util::coding::{Cursor, put_varint};
 
-/// First byte of the question. Those of the router begin with 1.
+/// First byte of the request. The router's requests begin with 1.
 const QUESTION: u8 = 2;
 
-/// Longest wait for the other nodes to follow a change. Clients wait for 5 seconds.
+/// How long to wait for peers to apply a change. Shorter than the clients' timeout of 5 seconds.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(3);
 
-/// Longest wait for a node to say whether it knows users at all.
+/// How long to wait for a peer to report whether it supports users.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
-/// Time between two looks at the users that a node follows.
+/// Interval for polling the version of the local users document.
 const LOOK_PAUSE: Duration = Duration::from_millis(2);
 
-/// The answer of another node.
+/// A peer's response to the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PeerAcknowledgement {
     Follows,
     KnowsNoUsers,
-    /// It is not up, or did not follow in time.
+    /// The peer is down, or did not apply the change in time.
     Nothing,
 }
 
@@ -44,7 +45,8 @@ fn question(version: u64) -> Bytes {
     question.into()
 }
 
-/// Answers a question of this module; `None` if it is another one.
+/// Echoes the request once this node has applied the requested version, or returns an empty
+/// response after a timeout. Returns `None` for any other kind of request.
 pub(super) async fn answer(meta: &Meta, question: &Bytes) -> Option<Bytes> {
     let mut cursor = Cursor::new(question);
     let version = (cursor.u8()? == QUESTION).then(|| cursor.varint())??;
@@ -58,19 +60,19 @@ pub(super) async fn answer(meta: &Meta, question: &Bytes) -> Option<Bytes> {
     Some(question.clone())
 }
 
-/// True if `question` is one of this module.
+/// Returns true if `question` is a request of this module.
 pub(super) fn is_question(question: &Bytes) -> bool {
     question.first() == Some(&QUESTION)
 }
 
 impl Node {
-    /// Applies `transition` to the users and has the cluster agree on the result. Returns the nodes
-    /// that are up and did not follow the change within [`FOLLOWED_WITHIN`].
+    /// Applies `transition` to the users and commits the result. Also returns the reachable nodes
+    /// that did not apply the change within [`FOLLOWED_WITHIN`].
     ///
     /// # Errors
     ///
-    /// As [`Meta::change_users`]. FAILED_PRECONDITION if a member runs a program that knows no
-    /// users: it would let everybody in.
+    /// As [`Meta::change_users`]. FAILED_PRECONDITION if a member runs a release without user
+    /// support, because that member would admit every client.
     pub async fn change_users<T>(
         &self,
         transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
@@ -83,7 +85,7 @@ impl Node {
             .collect();
         if !earlier.is_empty() {
             let message = format!(
-                "{} would not know of the change and let everybody in; upgrade all nodes first",
+                "{} would ignore the change and admit every client; upgrade all nodes first",
                 list(earlier)
             );
             return Err(Error::new(Reason::FailedPrecondition, message));
@@ -96,7 +98,7 @@ impl Node {
         Ok((value, late.map(|(node, _)| node).collect()))
     }
 
-    /// Asks all other members that are up whether they follow `version`.
+    /// Asks all reachable peers to acknowledge `version` of the users document.
     async fn ask_about_users(
         &self,
         version: u64,

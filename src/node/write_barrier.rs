@@ -1,7 +1,7 @@
-//! Holds back the writes of shards that this node leads, so that a backup or a read of several
-//! shards can be of one moment. `backup/consistent_cut` has the proof.
+//! Write barriers: pause writes to shards that this node leads, so that a backup or a multi-shard
+//! read sees a consistent cut. `backup/consistent_cut` has the correctness argument.
 //!
-//! Held writes wait in the queues where they gather anyway. No caller notices more than the delay.
+//! Paused writes wait in their usual batching queues, so clients notice only a delay.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::raft::replica::Replica;
 use crate::raft::types::{GroupId, LeaderId};
 use crate::types::ShardId;
 
-/// The writes of one shard, which wait until this is dropped.
+/// Blocks writes to one shard until dropped.
 pub struct WriteBarrier {
     route: Arc<ShardRoute>,
     replica: Arc<Replica>,
@@ -25,14 +25,14 @@ pub struct WriteBarrier {
     _stopped: BarrierGuard,
 }
 
-/// The way in which writes are kept from setting out.
+/// The guard that prevents new writes from being proposed.
 #[expect(dead_code, reason = "it is held, and never read")]
 enum BarrierGuard {
-    /// No entry of the shard can be on its way.
+    /// Holds all of the route's in-flight slots, so no entry can be proposed.
     Route(OwnedSemaphorePermit),
-    /// The committers of a node by itself do nothing.
+    /// Pauses the committers of a standalone node.
     Committers(Arc<OwnedRwLockWriteGuard<()>>),
-    /// Nothing does, by an injected bug.
+    /// Blocks nothing. Used only by an injected bug.
     Nothing,
 }
 
@@ -45,11 +45,11 @@ impl Drop for WriteBarrier {
 }
 
 impl WriteBarrier {
-    /// True if no other node has led the shard since its writes were held back, as far as this
-    /// node's log tells. Then the replica here has applied nothing since.
+    /// Returns true if, according to the local log, no other node has led the shard since the
+    /// barrier was raised. In that case the local replica has applied nothing since.
     ///
-    /// A node that gets company, or is left alone, has another replica under the same number. Its
-    /// writes were not held back.
+    /// Switching between standalone and replicated mode restarts the replica under the same id. The
+    /// barrier does not cover the restarted replica, so this returns false.
     pub fn still_leads(&self) -> bool {
         let is_same = |now: Arc<Replica>| Arc::ptr_eq(&now, &self.replica);
         self.route.local_replica().is_some_and(is_same) && self.replica.reign() == Some(self.reign)
@@ -57,11 +57,11 @@ impl WriteBarrier {
 }
 
 impl Node {
-    /// Holds back the writes of `shards`; see [`write_barrier`].
+    /// Raises a write barrier on each of `shards`; see [`hold`].
     ///
     /// # Errors
     ///
-    /// As [`write_barrier`].
+    /// As [`hold`].
     pub async fn hold(&self, shards: &[ShardId]) -> Result<Vec<WriteBarrier>> {
         let route = |shard: &ShardId| {
             let group = GroupId(shard.0);
@@ -71,8 +71,8 @@ impl Node {
     }
 }
 
-/// Waits until all writes behind `routes` that have set out are applied. No other sets out until
-/// the results are dropped. They have the order of `routes`.
+/// Waits until all in-flight writes of `routes` are applied, and blocks new writes until the
+/// returned barriers are dropped. The barriers are in the order of `routes`.
 ///
 /// # Errors
 ///
@@ -102,7 +102,7 @@ pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<WriteBarrier>> {
             }
             _ => BarrierGuard::Route(route.pause().await.ok_or_else(|| not_led(route.id()))?),
         };
-        // Look after the last write was applied.
+        // Read the leader term only after the last write was applied.
         let reign = replica.reign().ok_or_else(|| not_led(route.id()))?;
         Ok(WriteBarrier { route, replica, reign, since, _stopped: stopped })
     });

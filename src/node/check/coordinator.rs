@@ -1,4 +1,5 @@
-//! Coordinates the check of one group. The parent module lists the steps.
+//! Coordinates the consistency check of one group: prepares the replicas, proposes the check's log
+//! entry, compares the results and replaces faulty replicas.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ const REQUEST_TIMEOUTS: u32 = 5;
 /// election timeouts.
 const WAIT_TIMEOUTS: u32 = 10;
 
-/// Time without progress after which a replica that has started hashing is given up.
+/// How long the coordinator waits for a replica that has started hashing but makes no progress.
 const STALL_MAX: Duration = Duration::from_mins(10);
 
 /// The pause between polls starts at the minimum, and doubles up to the maximum.

@@ -1,30 +1,30 @@
-//! Moves the cluster towards the state that it has agreed on: replicas move, nodes leave, lost
-//! nodes are replaced.
+//! The cluster controller: reconciliation loops that move replicas, remove nodes and replace lost
+//! nodes until the cluster matches the cluster state.
 //!
-//! Every node runs three tasks, and no request waits for them. Both read the cluster's state and do
-//! at most one step for each group. They remember nothing that matters: after a crash the next
-//! leader goes on.
+//! Every node runs three background tasks, which no request waits for. Each round reads the cluster
+//! state and performs at most one step per group. The tasks keep no essential state in memory, so
+//! after a crash the next leader resumes the work.
 //!
-//! * [`move_replicas`] works for the **shards** that this node leads. It carries on the change that
-//!   the state names, and reports the membership that the group has committed. The leader always
-//!   knows that best.
-//! * [`govern()`] works while this node leads the **meta group**. It begins changes, keeps the
-//!   members of the meta group, gives up nodes that were silent for too long, and lets go of nodes
-//!   that have left.
-//! * [`split`] works while this node leads the **shard with all keys**. It copies them to the
-//!   shards that follow.
+//! * [`move_replicas`] acts on the **shards** that this node leads. It advances the membership
+//!   change in the cluster state, and reports the group's committed membership, for which the
+//!   leader is authoritative.
+//! * [`govern()`] acts while this node leads the **meta group**. It starts membership changes,
+//!   maintains the meta group's membership, declares nodes lost that have been unreachable for too
+//!   long, and removes nodes that have left.
+//! * [`split`] acts while this node leads the **unsplit shard**, which holds all keys. It copies
+//!   the keys to the child shards.
 //!
-//! # How a shard moves
+//! # How a replica moves
 //!
-//! | step | done by | after a crash then |
+//! | Step | Done by | After a crash |
 //! |---|---|---|
-//! | the state names a change: replica R comes to node A, replica S leaves node B | the meta group's leader | the change is carried on |
-//! | A makes R, empty (`node/replicas`) | A | A opens it |
-//! | R is a learner and gets entries or a snapshot | the shard's leader | the next leader sees the learner |
-//! | R has nearly all entries; if S leads, it hands over | the shard's leader | the next leader goes on |
-//! | R votes and S does not, by a joint membership | the shard's leader | the next leader ends the joint membership |
-//! | the state names R and not S, and the change is over | the shard's leader | it, or the next one, reports again |
-//! | B erases S (`node/replicas`) | B | B erases it at the start |
+//! | the cluster state records a change: add replica R on node A, remove replica S from node B | the meta group's leader | the change resumes |
+//! | A creates an empty R (`node/replicas`) | A | A opens R |
+//! | R becomes a learner and receives entries or a snapshot | the shard's leader | the next leader sees the learner |
+//! | R has almost caught up; if S leads, it transfers leadership | the shard's leader | the next leader continues |
+//! | joint consensus promotes R and demotes S | the shard's leader | the next leader leaves the joint configuration |
+//! | the cluster state lists R instead of S, which completes the change | the shard's leader | the same or the next leader reports again |
+//! | B erases S (`node/replicas`) | B | B erases S at startup |
 
 mod reconcile;
 mod replica_moves;

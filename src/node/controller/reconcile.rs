@@ -1,4 +1,5 @@
-//! The work of the meta group's leader: it plans changes, and replaces nodes that are lost.
+//! The reconciliation loop of the meta group's leader: detects failed nodes, plans replica moves,
+//! upgrades the cluster version and maintains the meta group's membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,28 +12,30 @@ use crate::error::Result;
 use crate::node::Node;
 use crate::raft::replica::{Replica, TargetMembership};
 
-/// Pause between two rounds when the cluster is settled, and when it is not.
+/// Pause between two rounds when no change is pending, and while one is.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A node may receive replicas if it has answered within this many election timeouts.
+/// A node may receive replicas if it has responded within this many election timeouts.
 const REACHED_TIMEOUTS: u32 = 3;
 
-/// A node that has given all its replicas away stays for this many election timeouts. In that time
-/// it hears of it, erases its data and answers earlier requests.
+/// A drained node stays a member for this many election timeouts, so that it can learn of its
+/// removal, erase its data and finish pending requests.
 const PARTING_TIMEOUTS: u32 = 3;
 
-/// A node that has been silent for this many election timeouts may be renewed.
+/// A node that has been unreachable for this many election timeouts may be renewed, that is, rejoin
+/// with an empty data directory.
 const ABSENT_TIMEOUTS: u32 = 30;
 
-/// Replicas on their way to a node are taken back after its silence of this many election timeouts.
+/// Replica moves to a node are cancelled once it has been unreachable for this many election
+/// timeouts.
 const GONE_TIMEOUTS: u32 = 10;
 
-/// The cluster gets a newer version by itself after all nodes were up with it for this long. Until
-/// then each node can go back to its program of before.
+/// The cluster version is raised automatically once all nodes have been up and supported the new
+/// version for this long. Until then, any node can be rolled back to its previous release.
 const UPGRADE_AFTER: Duration = Duration::from_hours(1);
 
-/// Governs the cluster while this node leads the meta group.
+/// Runs the reconciliation loop while this node leads the meta group.
 pub(crate) async fn govern(node: Arc<Node>) {
     let mut watch = FailureDetector::default();
     loop {
@@ -42,7 +45,7 @@ pub(crate) async fn govern(node: Arc<Node>) {
         match (replica, node.meta().state()) {
             (Some(replica), Some(state)) => {
                 if let Err(error) = look(&node, &replica, &state, &mut watch).await {
-                    tracing::debug!(%error, "the cluster cannot be governed now");
+                    tracing::debug!(%error, "cluster reconciliation failed; will retry");
                 }
                 if !state.is_settled() {
                     pause = BUSY_INTERVAL;
@@ -54,20 +57,22 @@ pub(crate) async fn govern(node: Arc<Node>) {
     }
 }
 
-/// The nodes that this leader watches.
+/// The meta leader's in-memory view of node liveness.
 #[derive(Default)]
 struct FailureDetector {
     silent: BTreeMap<NodeName, Instant>,
-    /// Nodes that have given everything away, with the time since which they have.
+    /// Drained nodes, and when each was first seen without replicas.
     parting: BTreeMap<NodeName, Instant>,
-    /// Nodes that could not be given up, with the reason that was logged.
+    /// Nodes that could not be declared lost, with the reason that was last logged.
     told: BTreeMap<NodeName, String>,
-    /// The newer version that all nodes speak, and since when all of them were up with it.
+    /// The newer cluster version that all nodes support, and since when all of them have been up
+    /// with it.
     upgrade: Option<(u32, Instant)>,
 }
 
 impl FailureDetector {
-    /// Notes which nodes answer. The others stay silent since the first time.
+    /// Records which nodes respond. An unreachable node keeps the time at which it was first
+    /// missed.
     fn note(&mut self, state: &ClusterState, reached: &BTreeSet<NodeName>) {
         let now = Instant::now();
         self.silent.retain(|node, _| !reached.contains(node) && state.members.contains_key(node));
@@ -76,7 +81,7 @@ impl FailureDetector {
         }
     }
 
-    /// The nodes that have given everything away and still have some of `time` to leave.
+    /// Returns the drained nodes that are still within their grace period of `time`.
     fn parting(
         &mut self,
         state: &ClusterState,
@@ -88,14 +93,16 @@ impl FailureDetector {
             self.parting.entry(node.clone()).or_insert_with(Instant::now);
         }
         let stays = |(node, since): &(&NodeName, &Instant)| {
-            // A new leader has heard of no node yet, and no leader hears a former voter.
+            // A leaving node need not be reachable, because a new leader has had no responses yet,
+            // and no leader gets responses from a former voter.
             let leaves = state.members[*node].life == NodeLifecycle::Leaving;
             (leaves || reached.contains(*node)) && since.elapsed() < time
         };
         self.parting.iter().filter(stays).map(|(node, _)| node.clone()).collect()
     }
 
-    /// True if all nodes speak a newer version, and were up with it for long enough.
+    /// Returns true if all nodes have been up and supported a newer cluster version for long
+    /// enough.
     fn is_upgrade_due(&mut self, state: &ClusterState) -> bool {
         let next = state.next_version();
         let waits =
@@ -129,11 +136,11 @@ async fn look(
     if state.clone().note_absence(&reached, &absent) {
         node.meta().change(|state| Ok(state.note_absence(&reached, &absent))).await?;
     }
-    tracing::trace!(?reached, lag = ?replica.status().lag, "governs");
+    tracing::trace!(?reached, lag = ?replica.status().lag, "reconciling the cluster");
     give_up(node, state, &reached, watch).await?;
     if watch.is_upgrade_due(state) {
         let version = node.meta().change(ClusterState::upgrade).await?;
-        tracing::info!("all nodes speak cluster version {version}, which holds from now on");
+        tracing::info!("upgraded to cluster version {version}, which all nodes support");
     }
 
     let gone = watch.silent_for(election_timeout * GONE_TIMEOUTS);
@@ -151,7 +158,7 @@ async fn look(
     let goal = TargetMembership { voters, nodes };
     replica.step_towards(&goal).await?;
 
-    // A voter that leaves is outside the group for a moment, until it comes back as a learner.
+    // A departing voter is briefly outside the group, until it is added back as a learner.
     let present = members.nodes().map(|(replica, name)| (*replica, name.clone()));
     let members = present.chain(goal.nodes).collect();
     if state.clone().forget(&members) {
@@ -160,7 +167,8 @@ async fn look(
     Ok(())
 }
 
-/// Gives up nodes that were silent for too long, and takes back those that answer again.
+/// Declares nodes lost that have been unreachable for too long, and restores lost nodes that
+/// respond again.
 async fn give_up(
     node: &Node,
     state: &ClusterState,
@@ -171,7 +179,7 @@ async fn give_up(
         state.members.get(*name).is_some_and(|it| it.life == NodeLifecycle::Lost)
     };
     for name in reached.iter().filter(is_lost) {
-        tracing::info!("node {name} answers again");
+        tracing::info!("node {name} is reachable again");
         node.meta().change(|state| state.restore(name)).await?;
     }
     let patience = Duration::from_secs(state.settings.replace_after_seconds);
@@ -183,7 +191,7 @@ async fn give_up(
             Ok(()) if is_lost(&&name) => {}
             Ok(()) => {
                 tracing::warn!(
-                    "node {name} was silent for {patience:?}: its replicas are made anew on other nodes"
+                    "node {name} was unreachable for {patience:?}: rebuilding its replicas on other nodes"
                 );
                 node.meta().change(|state| state.give_up(&name)).await?;
             }
@@ -191,7 +199,7 @@ async fn give_up(
                 let before = watch.told.insert(name.clone(), refused.0.clone());
                 if before.as_ref() != Some(&refused.0) {
                     tracing::warn!(
-                        "node {name} was silent for {patience:?}, and is not replaced: {refused}"
+                        "node {name} was unreachable for {patience:?}, but is not replaced: {refused}"
                     );
                 }
             }
@@ -207,7 +215,7 @@ mod tests {
     use crate::node::sim::newcomer;
 
     #[tokio::test(start_paused = true)]
-    async fn leaving_node_gets_its_time_from_a_new_leader() {
+    async fn new_leader_grants_a_leaving_node_its_grace_period() {
         let names: [NodeName; 4] = ["n1", "n2", "n3", "n4"].map(Into::into);
         let founders = names.iter().map(newcomer).collect();
         let mut state = ClusterState::found(founders, 1, Settings::default());

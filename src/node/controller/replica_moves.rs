@@ -1,4 +1,5 @@
-//! Carries on the changes of the shards that this node leads.
+//! Executes the planned membership changes of the shards that this node leads, using Raft learners
+//! and joint consensus, and reports the results to the meta group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const STEP_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause between two rounds when no shard changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Carries on the changes of the shards that this node leads.
+/// Advances the membership changes of the shards that this node leads, until the task is cancelled.
 pub(crate) async fn move_replicas(node: Arc<Node>) {
     loop {
         let version = node.meta().version();
@@ -29,11 +30,11 @@ pub(crate) async fn move_replicas(node: Arc<Node>) {
             let led = node.replicas().into_iter().filter(|replica| replica.is_leader());
             let due: Vec<_> = led.filter(|replica| is_due(replica, &state)).collect();
             busy = !due.is_empty();
-            // Changes of the state come one after the other; the groups work at the same time.
+            // The groups advance concurrently, although their cluster state updates are serialized.
             let steps = due.iter().map(|replica| carry_on(node.meta(), replica));
             for (replica, outcome) in due.iter().zip(join_all(steps).await) {
                 if let Err(error) = outcome {
-                    tracing::debug!(group = %replica.group(), %error, "its members do not change now");
+                    tracing::debug!(group = %replica.group(), %error, "membership change failed; will retry");
                 }
             }
         }
@@ -45,14 +46,14 @@ pub(crate) async fn move_replicas(node: Arc<Node>) {
     }
 }
 
-/// True if the leader of a group has a change to carry on, or something to report.
+/// Returns true if the group's leader has a membership change to advance or to report.
 fn is_due(replica: &Replica, state: &ClusterState) -> bool {
     let Some(shard) = state.shard(ShardId(replica.group().0)) else { return false };
     let Some(membership) = replica.committed_membership() else { return true };
     shard.change.is_some() || index_of(&membership) > shard.as_of || has_strays(&membership)
 }
 
-/// True if the group has learners that no change names.
+/// Returns true if the group has learners, which are left over unless a change is in progress.
 fn has_strays(membership: &StoredMembership) -> bool {
     membership.membership().learner_ids().next().is_some()
 }
@@ -61,9 +62,9 @@ fn index_of(membership: &StoredMembership) -> u64 {
     membership.log_id().map_or(0, |log_id| log_id.index)
 }
 
-/// Does one step of a shard's change, then reports what its group has committed.
+/// Performs one step of a shard's membership change, then reports the committed membership.
 async fn carry_on(meta: &Meta, replica: &Replica) -> Result<()> {
-    // A copy may be old, and a change that is over must not begin again.
+    // Use a linearizable read, because a stale state could restart a completed change.
     let state = meta.confirmed().await?;
     let id = ShardId(replica.group().0);
     let Some(shard) = state.shard(id) else { return Ok(()) };
@@ -84,8 +85,8 @@ async fn carry_on(meta: &Meta, replica: &Replica) -> Result<()> {
     Ok(())
 }
 
-/// The members that the group should have with the change; `None` while its membership is about to
-/// change.
+/// Returns the membership that the group should have after the change, or `None` while a membership
+/// change is uncommitted.
 fn goal(replica: &Replica, shard: &Shard) -> Option<TargetMembership> {
     let membership = replica.committed_membership()?;
     let (voters, _) = replicas(&membership);
@@ -104,7 +105,7 @@ fn goal(replica: &Replica, shard: &Shard) -> Option<TargetMembership> {
     }
     if let Some(replica) = remove {
         goal.voters.remove(replica);
-        // The replica stays a member until the voters are exchanged.
+        // Keep the replica in `goal.nodes`: it stays a member until the voter set has changed.
     }
     Some(goal)
 }

@@ -1,31 +1,33 @@
-//! Copies the rows of a cluster's only shard to the shards that follow it, while it serves.
+//! Online shard split: copies the rows of a cluster's only shard to its child shards while the
+//! shard keeps serving, in the manner of a pre-copy live migration.
 //!
-//! The leader of the only shard, the **source**, does the work (`cluster/state/unsplit` has the
-//! plan). Rows go through the logs of the new shards, as ordinary writes do. So they are as safe,
-//! and neither a lagging replica nor a new leader matters there.
+//! The leader of the only shard, the **source**, drives the split (`cluster/state/unsplit` holds
+//! the plan). Rows go through the child shards' logs like ordinary writes, so they are equally
+//! durable, and lagging replicas or leader changes in the children need no special handling.
 //!
-//! # An attempt
+//! # Steps of an attempt
 //!
-//! 1. The meta group numbers it. From then on no earlier attempt can end.
-//! 2. The source opens, if an earlier attempt had closed it. The new shards forget what they have.
-//! 3. All rows are copied. The source notes what changes meanwhile, and that is copied again, until
-//!    little is left.
-//! 4. The source **closes**: it refuses writes, and fresh reads wait. The rest is copied, and the
-//!    new shards open.
-//! 5. The meta group ends the source. Each node that hears of it passes waiting commands on.
+//! 1. The meta group assigns an attempt number, which fences off all earlier attempts.
+//! 2. The source reopens if an earlier attempt closed it, and the children discard their rows.
+//! 3. All rows are copied. The source tracks the keys that change meanwhile, and these are copied
+//!    again until few remain.
+//! 4. The source **closes**: it rejects writes, and linearizable reads wait. The remaining rows are
+//!    copied, and the children open.
+//! 5. The meta group retires the source. Each node that learns of this redirects its queued
+//!    commands to the children.
 //!
-//! If a step fails, or the leader changes, the next attempt begins anew. Step 4 takes about as long
-//! as a few writes. It is bounded, so that callers do not wait in vain.
+//! If a step fails or the leader changes, a new attempt starts from the beginning. Step 4 takes
+//! about as long as a few writes, and has a timeout so that clients are not blocked indefinitely.
 //!
 //! # Expiry
 //!
-//! Each shard has its own clock, and rows may arrive late. So lifetimes count from one fixed
-//! moment, the origin, and before the new shards open their clocks advance as far as the source's
-//! clock has since then ([`Split::AlignClock`]). A key that has expired in the source has therefore
-//! expired in its new shard too.
+//! Each shard has its own clock, and rows may arrive late. TTLs are therefore measured from one
+//! fixed time, the origin, and before the children open, their clocks advance as far as the
+//! source's clock has since then ([`Split::AlignClock`]). A key that has expired in the source has
+//! therefore expired in its child shard too.
 //!
-//! A read of the source stays right: it sees that the source is closed if any write can have been
-//! acknowledged elsewhere (`raft/state`).
+//! Reads of the source remain linearizable: if a child can have acknowledged a write, the read sees
+//! that the source is closed (`raft/state`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +49,8 @@ use crate::state_machine::split::{RowDestination, copied, needed_by_key};
 use crate::storage::{Direction, KeyRange, StorageEngine};
 use crate::util::time::Timestamp;
 
-/// Pause between two looks, and after the first attempt that failed. It doubles each time.
+/// The polling interval, and the initial backoff after a failed attempt. The backoff doubles each
+/// time.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Longest pause between two attempts.
@@ -56,13 +59,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Bytes of rows that are read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Bytes of notes above which writes wait until the copy has caught up.
+/// Size of the tracked changes above which writes pause until the copy has caught up.
 const NOTES_BYTES_MAX: usize = 8 << 20;
 
-/// Bytes of notes that are few enough to close the source.
+/// Size of the tracked changes that is small enough to close the source.
 const FEW_BYTES: usize = 64 << 10;
 
-/// Most rounds in which changes are copied before the source closes anyway.
+/// Maximum number of catch-up rounds before the source closes anyway.
 const ROUNDS_MAX: usize = 20;
 
 /// Splits the only shard of the cluster when that is due and this node leads it.
@@ -79,14 +82,15 @@ pub(crate) async fn split(node: Arc<Node>) {
             if let (Some(source), Some(replica)) = (source, replica)
                 && state.is_splitting()
                 && replica.is_leader()
-                // A backup that is being restored comes first.
+                // A restore that is in progress must finish first.
                 && !replica.state().is_receiving()
             {
                 let shards = &node.routes()[..state.shards.len()];
                 tracing::info!("splitting the only shard into {}", shards.len());
                 if let Err(error) = Attempt::run(&node, &replica, source, shards).await {
-                    tracing::info!(%error, "the shard is not split yet; trying again");
-                    // Callers wait for the next attempt, which opens the source.
+                    tracing::info!(%error, "shard split failed; retrying");
+                    // Retry quickly if the source is closed, because clients wait until the next
+                    // attempt reopens it.
                     sleep(if replica.state().is_closed() { RETRY_PAUSE } else { pause }).await;
                     pause = PAUSE_MAX.min(pause * 2);
                     continue;
@@ -106,17 +110,17 @@ const fn millis_between(start: Timestamp, end: Timestamp) -> u64 {
 /// A row with the shards that need it.
 type NeededRow = (RowDestination, CopiedRow);
 
-/// One attempt. See the [module](self).
+/// One attempt to copy the source's rows to the child shards.
 struct Attempt<'a> {
     number: u64,
     replica: &'a Replica,
     source: &'a ShardRoute,
     shards: &'a [Arc<ShardRoute>],
-    /// The steps with rows that each shard got.
+    /// The number of `Split::Rows` steps sent to each child shard.
     parts: Vec<u64>,
-    /// The source's time from which lifetimes count; `None` below cluster version 3.
+    /// The source's time from which TTLs are measured; `None` below cluster version 3.
     origin: Option<Timestamp>,
-    /// Time for a step.
+    /// Timeout for one step.
     patience: Duration,
 }
 
@@ -131,7 +135,7 @@ impl<'a> Attempt<'a> {
         let patience = node.settings().patience();
         let parts = vec![0; shards.len()];
         let mut attempt = Self { number, replica, source, shards, parts, origin: None, patience };
-        // Keep notes from before the first row is read.
+        // Start tracking changes before the first row is read.
         let notes = replica.state().note_changes();
         attempt.step(source, Split::Begin { attempt: number }).await?;
         attempt.step_all(|| Split::Receive { attempt: number }).await?;
@@ -171,7 +175,7 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// Copies all rows, and what changes in those that were copied.
+    /// Copies all rows. Also recopies changed rows whenever too many changes have accumulated.
     async fn copy_all(&mut self, notes: &TrackingGuard) -> Result<()> {
         let mut start = Bytes::new();
         loop {
@@ -179,7 +183,7 @@ impl<'a> Attempt<'a> {
             let (rows, next) = blocking(|| self.read(&start))?;
             self.send(rows).await?;
             if notes.bytes() > NOTES_BYTES_MAX {
-                // Writers are faster than the copy.
+                // Writes outpace the copy, so pause them.
                 let _paused = timeout(self.patience, self.source.pause()).await;
                 self.copy_again(notes.take()?).await?;
             }
@@ -190,7 +194,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Copies the rows under `keys` as they are by now.
+    /// Copies the current values of `keys`.
     async fn copy_again(&mut self, keys: BTreeSet<Vec<u8>>) -> Result<()> {
         if injected_bugs::is(Bug::CopyOnce) {
             return Ok(());
@@ -214,7 +218,8 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// A replica that was deposed may lack the newest rows. Its last steps would be refused anyway.
+    /// Aborts early after a loss of leadership. A deposed replica may lack the newest rows, and its
+    /// final steps would be rejected anyway.
     fn check_leader(&self) -> Result<()> {
         if self.replica.is_leader() {
             return Ok(());
@@ -222,7 +227,7 @@ impl<'a> Attempt<'a> {
         Err(Error::new(Reason::NoLeader, "another node leads the shard now"))
     }
 
-    /// Reads rows from `start` on, and returns where the next ones begin.
+    /// Reads a chunk of rows starting at `start`, and returns the start key of the next chunk.
     fn read(&self, start: &[u8]) -> Result<(Vec<NeededRow>, Option<Bytes>)> {
         self.replica.state().with_engine(|engine: &dyn StorageEngine| {
             let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -239,7 +244,7 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// The row under `key`, or the news that it has gone.
+    /// Returns the row under `key`, or a deletion if the row no longer exists.
     fn look_up(&self, key: &[u8]) -> Result<Option<NeededRow>> {
         let found = self.replica.state().with_engine(|engine| engine.get(key))?;
         if let Some(entry) = found {
@@ -267,7 +272,7 @@ impl<'a> Attempt<'a> {
         Ok(Some((needed, CopiedRow { key, value: Some(value), lives_ms })))
     }
 
-    /// Sends rows to the shards that need them, and waits until those have them.
+    /// Sends rows to their destination shards, and waits until they are applied.
     async fn send(&mut self, rows: Vec<NeededRow>) -> Result<()> {
         let mut of_shards = vec![Vec::new(); self.shards.len()];
         let slices = u32::try_from(self.shards.len()).expect("the configuration allows few shards");

@@ -1,5 +1,5 @@
-//! The routes that follow the one to a shard that was split. Each command goes on to the shard of
-//! its key.
+//! The routes to the child shards of a split. Commands that were queued for the parent shard are
+//! redirected to the child that owns their keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::error::{Error, Reason};
 use crate::raft::queued::{Origin, QueuedCommands};
 use crate::types::Key;
 
-/// See the [module](self). Clones are the same routes.
+/// The routes to all child shards. Clones share the routes.
 #[derive(Clone)]
 pub(super) struct ChildRoutes(Arc<[Arc<ShardRoute>]>);
 
@@ -21,10 +21,10 @@ impl ChildRoutes {
         Self(routes.into())
     }
 
-    /// Queues commands that were meant for the shard that has ended.
+    /// Redirects commands that were queued for the parent shard.
     pub(super) fn queue(&self, queued: QueuedCommands) {
         let Origin::Caller { command, .. } = &queued.origin else {
-            // The other node will hear of the split, too.
+            // Reject forwarded commands. Their node redirects them once it learns of the split.
             return queued.refuse(ended());
         };
         let slices: BTreeSet<usize> = match &command.change {
@@ -34,7 +34,7 @@ impl ChildRoutes {
             | Change::Txn(_) => {
                 command.change.keys().into_iter().map(|key| self.slice(key)).collect()
             }
-            // The router begins anew with the shards that follow.
+            // The router retries these against the child shards.
             Change::DeleteMany { .. }
             | Change::Tick
             | Change::Check { .. }
@@ -45,7 +45,7 @@ impl ChildRoutes {
             }
         };
         if slices.len() > 1 {
-            // Only the router can keep it atomic, by two-phase commit.
+            // Only the router can keep a cross-shard write atomic, using two-phase commit.
             return queued.refuse(apart());
         }
         self.0[slices.first().copied().unwrap_or(0)].queue(queued);

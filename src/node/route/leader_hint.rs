@@ -1,28 +1,28 @@
-//! Remembers what other nodes said about the leader of a group.
+//! Caches what other nodes have reported about a group's leader.
 //!
-//! The local replica hears of every new leader. A hint of another node counts only until the local
-//! replica has heard something new. A node without a replica has only hints. It asks the last
-//! leader again, then the node that a refusal names. If there is no hint, it asks the nodes that
-//! hold the group in turn.
+//! The local replica learns of every new leader, so a hint from another node is valid only until
+//! the local replica's view changes. A node without a replica has only hints: it tries the last
+//! known leader, then the node that a rejection names. Without a hint, it tries the nodes that host
+//! the group in round-robin order.
 
 use crate::raft::types::NodeName;
 
-/// See the [module](self).
+/// The best guess at a group's leader.
 #[derive(Debug, Default)]
 pub(super) struct LeaderHint {
-    /// The leader that the local replica knew when the hint came.
+    /// The leader according to the local replica when the hint arrived.
     believed: Option<NodeName>,
     /// The leader, according to other nodes.
     leader: Option<NodeName>,
     /// True if that node has served as the leader; false if another node only named it.
     has_led: bool,
-    /// The position of the node to ask when the leader is unknown.
+    /// The round-robin position of the node to try when the leader is unknown.
     turn: usize,
 }
 
 impl LeaderHint {
-    /// The node to ask. The local replica takes `believed` for the leader, and `others` hold the
-    /// group.
+    /// Returns the node to try next. `believed` is the leader according to the local replica, and
+    /// `others` are the other nodes that host the group.
     pub(super) fn next_to_ask(
         &mut self,
         believed: Option<&NodeName>,
@@ -32,7 +32,7 @@ impl LeaderHint {
         leader.or_else(|| others.get(self.turn % others.len().max(1)).cloned())
     }
 
-    /// The leader, if it is known. The local replica takes `believed` for the leader.
+    /// Returns the leader, if known. `believed` is the leader according to the local replica.
     pub(super) fn leader(&mut self, believed: Option<&NodeName>) -> Option<NodeName> {
         if self.believed.as_ref() != believed {
             self.believed = believed.cloned();
@@ -41,7 +41,7 @@ impl LeaderHint {
         self.leader.as_ref().or(believed).cloned()
     }
 
-    /// Notes that `node` has served as the leader.
+    /// Records that `node` has served a request as the leader.
     pub(super) fn has_led(&mut self, node: &NodeName) {
         if self.leader.as_ref() != Some(node) {
             self.leader = Some(node.clone());
@@ -49,10 +49,12 @@ impl LeaderHint {
         self.has_led = true;
     }
 
-    /// Notes that `node` does not lead or does not answer. It may name the leader in `hint`.
+    /// Records that `node` is not the leader or does not respond. `hint` is the leader that it
+    /// named, if any.
     ///
-    /// Returns true if the node in the hint can be asked at once. It cannot if `node` was itself
-    /// only named: two nodes that name each other would be asked for ever.
+    /// Returns true if the hinted node can be tried without a backoff. That is not the case if
+    /// `node` was itself only a hint, because two nodes that name each other would cause a busy
+    /// loop.
     pub(super) fn not_leading(
         &mut self,
         node: &NodeName,
@@ -69,7 +71,7 @@ impl LeaderHint {
         if self.leader.as_ref() == Some(node) {
             self.leader = None;
         }
-        // Several requests to one node at the same time count once.
+        // Advance only once when several concurrent requests to the same node fail.
         if others.get(self.turn % others.len().max(1)) == Some(node) {
             self.turn = self.turn.wrapping_add(1);
         }
@@ -86,12 +88,12 @@ mod tests {
     }
 
     #[test]
-    fn holders_are_asked_in_turn_without_a_hint() {
+    fn nodes_are_tried_round_robin_without_a_hint() {
         let others = ["n1", "n2", "n3"].map(node);
         let mut leader_hint = LeaderHint::default();
         assert_eq!(leader_hint.next_to_ask(None, &[]), None);
         for expected in ["n1", "n2", "n3", "n1"] {
-            let asked = leader_hint.next_to_ask(None, &others).expect("there are some");
+            let asked = leader_hint.next_to_ask(None, &others).expect("the group has other nodes");
             assert_eq!(asked, node(expected));
             for _ in 0..3 {
                 leader_hint.not_leading(&asked, None, &others);
@@ -100,9 +102,9 @@ mod tests {
         leader_hint.has_led(&node("n2"));
         assert_eq!(leader_hint.next_to_ask(None, &others), Some(node("n2")), "it led last");
         leader_hint.not_leading(&node("n2"), Some(node("n4")), &others);
-        assert_eq!(leader_hint.next_to_ask(None, &others), Some(node("n4")), "that one named it");
+        assert_eq!(leader_hint.next_to_ask(None, &others), Some(node("n4")), "n2 named n4");
         leader_hint.not_leading(&node("n4"), Some(node("n4")), &others);
-        let next = leader_hint.next_to_ask(None, &others).expect("there are some");
+        let next = leader_hint.next_to_ask(None, &others).expect("the group has other nodes");
         assert!(others.contains(&next), "it names itself and does not lead");
     }
 

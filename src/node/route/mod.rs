@@ -1,28 +1,28 @@
-//! The way from this node to the replicas of a shard: the local one, if there is one, and those of
-//! other nodes.
+//! Routes requests from this node to a shard's replicas, whether local or remote.
 //!
-//! A route lives as long as its node, while replicas come and go. Commands of this node's callers
-//! wait in the route and not in a replica. So no command is lost when a replica is exchanged, and a
-//! node without a replica takes writes as well. Readers of a route take no lock.
+//! A route lives as long as its node, whereas replicas are created and erased. Commands from local
+//! clients queue in the route rather than in a replica, so no command is lost when a replica is
+//! replaced, and a node without a replica can accept writes too. Reading a route is lock-free.
 //!
 //! # Rules
 //!
-//! * A command of this node's callers goes to the leader: the local replica, or one other node,
-//!   **once**. The local replica serves or refuses what another node has forwarded. It never
-//!   forwards it again.
+//! * A command from a local client goes to the leader, which is the local replica or is **one hop**
+//!   away. The local replica serves or rejects forwarded commands, and never forwards them again.
 //! * A replica whose task has ended counts as missing.
-//! * The local replica answers a read if it belongs to its group and may do so
-//!   (`kvstore.raft.follower-reads`). Otherwise the caller asks one node, which asks no other.
-//! * A message for a shard without a local replica is refused with NotHere: certainly not done.
-//! * While the local replica is alone in its group, commands go straight to its committer.
-//! * Once the shard was split, commands go to the routes that follow it (`child_routes.rs`).
+//! * The local replica serves a read if it is a member of its group and is allowed to
+//!   (`kvstore.raft.follower-reads`). Otherwise the read is forwarded to one node, which does not
+//!   forward it again.
+//! * A message for a shard without a local replica is rejected with NotHere, which means that it
+//!   was definitely not applied.
+//! * While the local replica is standalone, commands go directly to its committer.
+//! * After a split, commands go to the child shards' routes (`child_routes.rs`).
 //!
 //! # Tasks
 //!
-//! One task takes commands to the leader (`writes.rs`), from [`ShardRoute::activate`] to
-//! [`ShardRoute::close`]. Reads (`reads.rs`) need none.
+//! One task sends commands to the leader (`writes.rs`), and runs from [`ShardRoute::activate`] to
+//! [`ShardRoute::close`]. Reads (`reads.rs`) need no task.
 //!
-//! Callers: `shard/` serves through a route; `node/replicas.rs` sets its local replica.
+//! `shard/` serves requests through a route, and `node/replicas.rs` sets the route's local replica.
 
 mod child_routes;
 mod leader_hint;
@@ -59,31 +59,31 @@ use crate::telemetry::ReplicaMetrics;
 use crate::ticket::Ticket;
 use crate::util::time::Timestamp;
 
-/// Longest time for which commands of other nodes, and steps of transactions, wait for a lock.
+/// How long forwarded commands and transaction steps may wait for a lock.
 const HELD_MAX: Duration = Duration::from_millis(100);
 
-/// See the [module](self).
+/// The route to one Raft group: queues commands, and tracks the group's replicas and leader.
 pub struct ShardRoute {
     id: GroupId,
     local_replica: ArcSwapOption<Replica>,
     replicas: ArcSwap<BTreeMap<ReplicaId, NodeName>>,
     active: OnceLock<Arc<ActiveRoute>>,
-    /// The refusal of calls while the local replica is damaged and no other node has one.
+    /// The error for requests while the only replica is local and corrupt.
     damage: ArcSwapOption<Error>,
     /// True once the shard was split.
     was_split: AtomicBool,
 }
 
-/// The parts of a route that exist once its node knows its cluster.
+/// The parts of a route that exist once the node has joined its cluster.
 struct ActiveRoute {
     settings: Settings,
     queue: CommandQueue,
-    /// Commands that wait for a transaction over several shards, while this node leads.
+    /// Commands that wait for the locks of a cross-shard transaction, while this node leads.
     holds: LockWaitQueue,
-    /// One permit for each entry that may be on its way to the leader.
+    /// One permit for each entry that may be in flight.
     slots: Arc<Semaphore>,
     leader_hint: Mutex<LeaderHint>,
-    /// No node is asked before this moment.
+    /// The end of the current backoff. No commands are sent before this time.
     rest_until: Mutex<Option<Instant>>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
@@ -95,7 +95,7 @@ enum Target {
 }
 
 impl ShardRoute {
-    /// The route to group `id`, which knows no replica yet.
+    /// Creates the route to group `id`, with no known replicas.
     pub fn new(id: GroupId) -> Arc<Self> {
         Arc::new(Self {
             id,
@@ -117,7 +117,7 @@ impl ShardRoute {
         self.local_replica.load_full()
     }
 
-    /// Sets the local replica, or notes that there is none.
+    /// Sets or clears the local replica.
     pub(super) fn set_local_replica(&self, replica: Option<Arc<Replica>>) {
         let alone = replica.clone().filter(|replica| replica.is_alone());
         if alone.is_none() {
@@ -129,19 +129,20 @@ impl ShardRoute {
         }
     }
 
-    /// Sends commands to the committer of `alone`. With `None` they wait in the queue.
+    /// Sends commands directly to the committer of the standalone replica `alone`. With `None`,
+    /// commands wait in the queue.
     pub(super) fn divert(&self, alone: Option<&Arc<Replica>>) {
         if let Some(active) = self.active.get() {
             active.queue.divert(alone);
         }
     }
 
-    /// True once the shard was split, and other routes have all its keys.
+    /// Returns true once the shard was split and its child shards own all keys.
     pub fn was_split(&self) -> bool {
         self.was_split.load(Ordering::Acquire)
     }
 
-    /// Leaves all keys to the shards behind `heirs`, and with them the commands that wait.
+    /// Redirects all queued and future commands to the child shards in `heirs`.
     pub(super) fn leave_to(&self, heirs: &[Arc<Self>]) {
         if !self.was_split.swap(true, Ordering::AcqRel)
             && let Some(active) = self.active.get()
@@ -150,7 +151,7 @@ impl ShardRoute {
         }
     }
 
-    /// Queues commands that waited for a shard that was split.
+    /// Queues commands that were redirected from the parent shard.
     fn queue(&self, queued: QueuedCommands) {
         match self.active() {
             Ok(active) => active.queue.inherit(queued),
@@ -158,34 +159,33 @@ impl ShardRoute {
         }
     }
 
-    /// Waits until no command is on its way to the leader. None sets out until the result is
-    /// dropped.
+    /// Waits until no command is in flight, and blocks new proposals until the permit is dropped.
     pub(super) async fn pause(&self) -> Option<OwnedSemaphorePermit> {
         let slots = Arc::clone(&self.active.get()?.slots);
         slots.acquire_many_owned(IN_FLIGHT_MAX).await.ok()
     }
 
-    /// The committers of this node, for groups that it has alone.
+    /// The node's committers, which standalone groups use.
     pub(super) fn committers(&self) -> Result<&Committers> {
         Ok(&self.active()?.settings.committers)
     }
 
-    /// The counts of this node's replicas.
+    /// The metrics of this node's replicas.
     pub(super) fn metrics(&self) -> Result<&ReplicaMetrics> {
         Ok(&self.active()?.settings.metrics)
     }
 
-    /// The nodes that hold the shard, by replica. Empty until this node has heard of them.
+    /// The nodes that host the shard, by replica id. Empty until this node has the cluster state.
     pub fn replicas(&self) -> Arc<BTreeMap<ReplicaId, NodeName>> {
         self.replicas.load_full()
     }
 
-    /// Sets the nodes that hold the shard.
+    /// Sets the nodes that host the shard.
     pub(super) fn set_replicas(&self, replicas: BTreeMap<ReplicaId, NodeName>) {
         self.replicas.store(Arc::new(replicas));
     }
 
-    /// Takes commands from now on, with or without a local replica.
+    /// Starts accepting commands, with or without a local replica.
     pub(super) fn activate(self: &Arc<Self>, settings: &Settings) {
         let active = Arc::new(ActiveRoute {
             queue: CommandQueue::new(settings.budget.clone(), settings.patience()),
@@ -202,7 +202,7 @@ impl ShardRoute {
         }
     }
 
-    /// Takes no more commands, and refuses those that wait.
+    /// Stops accepting commands, and rejects the queued commands.
     pub(super) async fn close(&self) {
         let Some(active) = self.active.get() else { return };
         active.queue.close();
@@ -219,29 +219,29 @@ impl ShardRoute {
         }
     }
 
-    /// The cluster of this node.
+    /// Returns the id of this node's cluster.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING before this node has met it.
+    /// NOT_SERVING before this node has joined its cluster.
     pub fn cluster(&self) -> Result<Uuid> {
         Ok(self.active()?.settings.cluster)
     }
 
-    /// The wall clock of this node.
+    /// Reads this node's wall clock.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING before this node has met its cluster.
+    /// NOT_SERVING before this node has joined its cluster.
     pub fn wall_clock(&self) -> Result<Timestamp> {
         Ok(self.active()?.settings.clock.now())
     }
 
-    /// Queues a command. The ticket tells its outcome.
+    /// Queues a command. The ticket resolves to the command's outcome.
     ///
     /// # Errors
     ///
-    /// OVERLOADED, NOT_SERVING, NO_QUORUM: certainly not applied.
+    /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
     pub fn propose(&self, command: Command) -> Result<Ticket> {
         let active = self.active()?;
         if !self.was_split() {
@@ -250,15 +250,15 @@ impl ShardRoute {
         active.queue.push(command)
     }
 
-    /// Has the leader hand its group to the replica on `node`.
+    /// Asks the leader to transfer leadership to the replica on `node`.
     ///
     /// # Errors
     ///
-    /// As [`Replica::hand_over_to`]; NO_LEADER if there is no leader, or it cannot be reached.
+    /// As [`Replica::hand_over_to`]; NO_LEADER if there is no reachable leader.
     pub async fn move_leader(&self, node: &NodeName) -> Result<()> {
         let active = self.active()?;
         let mut why = self.no_leader();
-        // Asks each node that may lead once, and the last one that was named.
+        // One attempt per candidate node, plus one for the last hint.
         for _ in 0..=self.others(active).len() {
             let leader = match self.target(active)? {
                 Target::Here(replica) => return replica.hand_over_to(node).await,
@@ -286,10 +286,11 @@ impl ShardRoute {
         Err(why)
     }
 
-    /// Answers another replica, or a node that forwards a caller's request.
+    /// Handles a Raft message from another replica, or a client request that another node
+    /// forwarded.
     pub(super) async fn handle(&self, envelope: &Envelope, request: Request) -> Reply {
         let Some(replica) = self.local_replica() else {
-            return Reply::Refused(Rejection::NotHere(format!("{} is not here any more", self.id)));
+            return Reply::Refused(Rejection::NotHere(format!("{} is no longer on this node", self.id)));
         };
         match request {
             Request::Propose(proposal) => self.serve_passed_on(&replica, &proposal).await,
@@ -297,7 +298,7 @@ impl ShardRoute {
         }
     }
 
-    /// Refuses at once if the local replica knows that there is no majority.
+    /// Fails fast if the local replica has detected that there is no quorum.
     fn check_majority(&self) -> Result<()> {
         match &*self.local_replica.load() {
             Some(replica) => replica.check_majority(),
@@ -305,7 +306,7 @@ impl ShardRoute {
         }
     }
 
-    /// Fails if the only replica of the shard is here, and is damaged.
+    /// Fails if the shard's only replica is local and corrupt.
     fn check_damage(&self) -> Result<()> {
         let damage = self.damage.load();
         let Some(damage) = damage.as_deref() else { return Ok(()) };
@@ -313,7 +314,7 @@ impl ShardRoute {
         if is_only { Err(damage.clone()) } else { Ok(()) }
     }
 
-    /// Sets the refusal of calls for a damaged replica.
+    /// Sets or clears the error for requests to a corrupt replica.
     pub(super) fn set_damage(&self, damage: Option<Error>) {
         self.damage.store(damage.map(Arc::new));
     }
@@ -331,8 +332,8 @@ impl ShardRoute {
                 (Err(error), _) => failed = Some(error),
                 (Ok(()), Some(Leader::Here)) => return Ok(Target::Here(replica)),
                 (Ok(()), Some(Leader::There(_, node))) => believed = Some(node),
-                // This replica may be on its way into its group. Its other members hear of the next
-                // leader first.
+                // Not for a new replica: it may still be joining its group, so the other members
+                // learn of the leader first and are tried instead.
                 (Ok(()), None) if !replica.is_new() => return Err(self.no_leader()),
                 (Ok(()), None) => {}
             }
@@ -342,15 +343,15 @@ impl ShardRoute {
         node.map(Target::There).ok_or_else(nobody)
     }
 
-    /// Notes that `node` does not lead the group; it may name the leader in `hint`. Returns true if
-    /// the node in the hint can be asked at once.
+    /// Records that `node` is not the leader; `hint` is the leader that it named, if any. Returns
+    /// true if the hinted node can be tried without a backoff.
     fn not_leading(&self, active: &ActiveRoute, node: &NodeName, hint: Option<NodeName>) -> bool {
         // Ignore hints that name this node.
         let hint = hint.filter(|hint| *hint != active.settings.node);
         active.leader_hint.lock().not_leading(node, hint, &self.others(active))
     }
 
-    /// The other nodes that hold the shard.
+    /// The other nodes that host the shard.
     fn others(&self, active: &ActiveRoute) -> Vec<NodeName> {
         let replicas = self.replicas.load();
         let others: BTreeSet<_> =
@@ -369,6 +370,6 @@ impl ShardRoute {
 }
 
 fn not_met() -> Error {
-    let message = "this node has not met its cluster yet; it was not applied";
+    let message = "this node has not joined its cluster yet; it was not applied";
     Error::new(Reason::NotServing, message)
 }

@@ -1,30 +1,30 @@
-//! The queue of a shard's commands on their way into its log. It exists with or without a local
-//! replica.
+//! A shard's proposal queue, which batches commands into log entries. It exists with or without a
+//! local replica.
 //!
-//! Commands come from callers of this node, one at a time, or from other nodes, which forward
-//! several that stay together. Those that wait become one entry, here or at the leader. They go
-//! into the log in the order of the queue, unless one has to be sent again.
+//! Local clients add single commands, and other nodes forward batches, which are never split. The
+//! queued commands become one entry, either here or on the leader. They enter the log in queue
+//! order, except for retries.
 //!
 //! # After a failure
 //!
-//! | a command | what happens |
+//! | Command | Handling |
 //! |---|---|
-//! | of this node's callers, certainly not applied | it goes back to the front of the queue; after [`CommandQueue`]'s patience its caller is told |
-//! | of this node's callers, maybe applied, repeatable | it is sent again: it has a request id, or is a step that is applied once |
-//! | of this node's callers, maybe applied, not repeatable | its caller is told that the outcome is unknown |
-//! | of another node | it is tried once; that node tries again, so nothing is forwarded twice |
+//! | local, definitely not applied | returns to the front of the queue; fails after the [`CommandQueue`]'s retry timeout |
+//! | local, possibly applied, idempotent | is retried, because it has a request id or is a step that applies only once |
+//! | local, possibly applied, not idempotent | fails with an unknown outcome |
+//! | forwarded | gets one attempt; the originating node retries, so nothing is forwarded twice |
 //!
 //! # Limits
 //!
-//! * At most [`IN_FLIGHT_MAX`] entries of a group wait for their outcome. Commands gather
+//! * At most [`IN_FLIGHT_MAX`] entries per group are in flight. Further commands accumulate
 //!   meanwhile.
-//! * An entry holds at most [`ENTRY_BYTES_MAX`]. A larger command, or what one node forwarded, goes
-//!   alone. So does a step of a transaction over several shards, on its way to another node.
-//! * All commands of a node take their bytes from one [`Budget`].
+//! * An entry holds at most [`ENTRY_BYTES_MAX`]. A larger command or forwarded batch gets its own
+//!   entry. A step of a cross-shard transaction is also forwarded on its own.
+//! * All commands on a node share one memory [`Budget`].
 //!
-//! While the local replica is alone in its group, commands do not wait here: they go straight to
-//! its committer, by [`CommandQueue::divert`]. Once the shard was split, they go to the shards that
-//! follow it, by [`CommandQueue::leave_to`].
+//! While the local replica is standalone, commands bypass the queue and go directly to its
+//! committer ([`CommandQueue::divert`]). After a split, they go to the child shards
+//! ([`CommandQueue::leave_to`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,21 +44,22 @@ use crate::raft::replica::{Replica, StandaloneWriter};
 use crate::ticket::{Ticket, ticket};
 use crate::util::time::Timestamp;
 
-/// Most entries of a group that this node has proposed and whose outcome is not known.
+/// Maximum number of in-flight entries that this node may have per group.
 pub(super) const IN_FLIGHT_MAX: u32 = 4;
 
-/// Most bytes of commands that gather in one entry.
+/// Maximum bytes of commands that are batched into one entry.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Most bytes of an encoded command. The rest of a peer message is for the entries before it.
+/// Maximum size of an encoded command. The rest of a peer message is reserved for preceding
+/// entries.
 const PROPOSAL_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX - 2 * ENTRY_BYTES_MAX;
 
-/// The commands of one group that wait.
+/// The queued commands of one group.
 pub(super) struct CommandQueue {
     waiting: Mutex<QueueState>,
     arrived: Notify,
     budget: Budget,
-    /// Time for which a command is tried again before its caller is told that there is no leader.
+    /// How long a command is retried before it fails for lack of a leader.
     patience: Duration,
 }
 
@@ -66,16 +67,16 @@ pub(super) struct CommandQueue {
 struct QueueState {
     queue: VecDeque<QueuedCommands>,
     closed: bool,
-    /// The local replica, while it is alone in its group.
+    /// The local replica's writer, while the replica is standalone.
     standalone: Option<Arc<StandaloneWriter>>,
-    /// The routes that take all commands, once the shard was split.
+    /// The child shards' routes, which receive all commands after a split.
     heirs: Option<ChildRoutes>,
-    /// True if commands that wait for a lock may go on.
+    /// True if commands that wait for a lock should be rechecked.
     is_roused: bool,
 }
 
 impl QueueState {
-    /// Passes all commands on, if they need not wait here.
+    /// Drains the queue into the child shards or the standalone writer, if either is set.
     fn pass_on(&mut self) {
         if let Some(heirs) = &self.heirs {
             self.queue.drain(..).for_each(|queued| heirs.queue(queued));
@@ -94,7 +95,7 @@ impl CommandQueue {
     ///
     /// # Errors
     ///
-    /// OVERLOADED, NOT_SERVING: certainly not applied.
+    /// OVERLOADED or NOT_SERVING. The command was definitely not applied.
     pub(super) fn push(&self, command: Command) -> Result<Ticket> {
         let bytes = self.budget.take(size_bytes(&command))?;
         let (caller, ticket) = ticket();
@@ -102,11 +103,11 @@ impl CommandQueue {
         Ok(ticket)
     }
 
-    /// Queues commands that another node forwarded. Their outcomes arrive together.
+    /// Queues commands that another node forwarded. Their outcomes arrive in one reply.
     ///
     /// # Errors
     ///
-    /// OVERLOADED, NOT_SERVING: certainly not applied.
+    /// OVERLOADED or NOT_SERVING. The commands were definitely not applied.
     pub(super) fn push_passed_on(
         &self,
         commands: Vec<Command>,
@@ -121,14 +122,14 @@ impl CommandQueue {
         self.add(QueuedCommands::new(origin, bytes)).map_or(Ok(()), |_refused| Err(stopping()))
     }
 
-    /// Queues commands that waited elsewhere.
+    /// Queues commands that were redirected from another queue.
     pub(super) fn inherit(&self, queued: QueuedCommands) {
         if let Some(queued) = self.add(queued) {
             queued.refuse(stopping());
         }
     }
 
-    /// Adds commands to the end of the queue. Returns them if it is closed.
+    /// Appends commands to the queue. Returns them if the queue is closed.
     fn add(&self, queued: QueuedCommands) -> Option<QueuedCommands> {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
@@ -149,15 +150,15 @@ impl CommandQueue {
         None
     }
 
-    /// Sends commands straight to the committer of `alone` from now on, beginning with those that
-    /// wait. With `None` they wait here again.
+    /// Sends all queued and future commands directly to the committer of the standalone replica
+    /// `alone`. With `None`, commands queue here again.
     pub(super) fn divert(&self, alone: Option<&Arc<Replica>>) {
         let mut waiting = self.waiting.lock();
         waiting.standalone = alone.and_then(StandaloneWriter::of);
         waiting.pass_on();
     }
 
-    /// Sends commands to `heirs` from now on, beginning with those that wait.
+    /// Redirects all queued and future commands to the child shards in `heirs`.
     pub(super) fn leave_to(&self, heirs: ChildRoutes) {
         let mut waiting = self.waiting.lock();
         waiting.heirs = Some(heirs);
@@ -181,14 +182,15 @@ impl CommandQueue {
         }
     }
 
-    /// Ends [`Self::wait`], also without a command: those that wait for a lock may go on.
+    /// Wakes [`Self::wait`] even if the queue is empty, so that commands that wait for a lock are
+    /// rechecked.
     pub(super) fn rouse(&self) {
         self.waiting.lock().is_roused = true;
         self.arrived.notify_one();
     }
 
-    /// Takes the commands of the next entry. There may be none if all callers have left. Where this
-    /// node does not lead, forwarded commands are refused.
+    /// Takes the batch for the next entry, which is empty if all its clients have cancelled. Unless
+    /// this node `leads`, forwarded commands are rejected.
     pub(super) fn take(&self, leads: bool) -> Vec<QueuedCommands> {
         let mut waiting = self.waiting.lock();
         let (mut taken, mut bytes) = (Vec::new(), 0);
@@ -202,7 +204,7 @@ impl CommandQueue {
             if taken.last().is_some_and(is_apart) {
                 break;
             }
-            let next = waiting.queue.pop_front().expect("it was just looked at");
+            let next = waiting.queue.pop_front().expect("the queue is not empty");
             if !leads && matches!(next.origin, Origin::Node { .. }) {
                 next.refuse(not_leading());
             } else if let Err(error) = check_message_size(&next) {
@@ -214,8 +216,8 @@ impl CommandQueue {
         taken
     }
 
-    /// Notes that there is no leader, because of `why`. Answers other nodes, and callers that have
-    /// waited for long enough.
+    /// Records that there is no leader, because of `why`. Rejects forwarded commands, and local
+    /// commands whose retry timeout has expired.
     pub(super) fn without_leader(&self, why: &Error) {
         let mut waiting = self.waiting.lock();
         let (late, rest): (VecDeque<_>, VecDeque<_>) =
@@ -238,7 +240,7 @@ impl CommandQueue {
         }
     }
 
-    /// Notes that there is a leader again.
+    /// Records that there is a leader again.
     pub(super) fn with_leader(&self) {
         for queued in &self.waiting.lock().queue {
             if let Origin::Caller { caller, .. } = &queued.origin {
@@ -247,8 +249,8 @@ impl CommandQueue {
         }
     }
 
-    /// Puts commands back that this attempt certainly did not apply. Callers that have waited for
-    /// long are told `why`. Other nodes are told too, and try again themselves.
+    /// Requeues commands that this attempt definitely did not apply. Commands past their retry
+    /// timeout fail with `why`. Forwarded commands are rejected, because their node retries them.
     pub(super) fn put_back(&self, commands: Vec<QueuedCommands>, why: &Error) {
         let mut waiting = self.waiting.lock();
         let mut late = Vec::new();
@@ -276,8 +278,8 @@ impl CommandQueue {
         self.arrived.notify_one();
     }
 
-    /// Handles commands that may have been applied. Those with a request id are sent again; the
-    /// callers of the others are told `why`.
+    /// Handles commands with an unknown outcome. Idempotent commands are retried, and the rest fail
+    /// with `why`.
     pub(super) fn lost(&self, commands: Vec<QueuedCommands>, why: &str) {
         let mut repeatable = Vec::new();
         for mut queued in commands {
@@ -296,7 +298,7 @@ impl CommandQueue {
         }
     }
 
-    /// Takes no more commands and refuses those that wait.
+    /// Stops accepting commands, and rejects the queued commands.
     pub(super) fn close(&self) {
         let mut waiting = self.waiting.lock();
         waiting.closed = true;
@@ -326,7 +328,7 @@ fn check_message_size(queued: &QueuedCommands) -> Result<()> {
     Err(Error::limit("size of a replicated write", "the write", PROPOSAL_BYTES_MAX, bytes, "bytes"))
 }
 
-/// The answer to a node that took this one for the leader.
+/// The error for a node that mistook this node for the leader.
 fn not_leading() -> Error {
     Error::new(Reason::NoLeader, "this node does not lead the group")
 }

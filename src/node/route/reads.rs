@@ -1,5 +1,5 @@
-//! The way of a read to a replica: the local one, or that of a node that is asked. The layers above
-//! know the questions and answers.
+//! Routes a read to the local replica or to another node. Forwarded requests and responses are
+//! opaque bytes here, because higher layers define their format.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::raft::types::{GroupId, NodeName};
 use crate::storage::StorageEngine;
 use crate::telemetry::traces::{TraceContext, current};
 
-/// Time for the first answer of a node, in election timeouts. A leader that was cut off has a
-/// successor within two.
+/// Timeout for a node's first response, in election timeouts. A partitioned leader is replaced
+/// within two election timeouts.
 const ASK_TIMEOUTS: u32 = 2;
 
 impl ShardRoute {
-    /// Reads with the local replica, if that is alone in its group. No other node has to be asked
-    /// then. The replica is not held on to, which other threads would notice.
+    /// Fast path: reads from the local replica if it is standalone, which needs no other node. The
+    /// replica's `Arc` is not cloned, to avoid contention on its reference count.
     #[inline]
     pub fn with_replica_alone<T>(
         &self,
@@ -32,12 +32,13 @@ impl ShardRoute {
         Some(read(replica, replica.engine_alone()?))
     }
 
-    /// The local replica, if it may serve this read. `stale`: the read need not be fresh.
+    /// Returns the local replica, if it may serve this read. `stale` means that the read need not
+    /// be linearizable.
     pub fn reader(&self, stale: bool) -> Option<Arc<Replica>> {
         self.local_replica().filter(|replica| replica.may_read(stale))
     }
 
-    /// The node that leads, if the local replica knows it and does not lead.
+    /// Returns the leader's node, if the local replica is a follower that knows its leader.
     pub fn leader_elsewhere(&self) -> Option<NodeName> {
         match self.local_replica()?.leader()? {
             Leader::There(_, node) => Some(node),
@@ -45,13 +46,13 @@ impl ShardRoute {
         }
     }
 
-    /// The other nodes that hold the shard, in the order in which to ask them: the leader first, if
-    /// it is known. The rest begin with another node for each shard.
+    /// Returns the other nodes that host the shard, in the order in which to try them. The leader
+    /// comes first, if known. The rest are rotated by shard id to spread the load.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING before this node has met its cluster; NO_QUORUM if the local replica knows that
-    /// no node can answer.
+    /// NOT_SERVING before this node has joined its cluster; NO_QUORUM if the local replica has
+    /// detected that there is no quorum.
     pub fn holders(&self) -> Result<Vec<NodeName>> {
         let active = self.active()?;
         self.check_majority()?;
@@ -69,28 +70,29 @@ impl ShardRoute {
         Ok(holders)
     }
 
-    /// Notes that `node` does not serve the shard; it may name the leader in `hint`.
+    /// Records that `node` does not serve the shard. `hint` is the leader that it named, if any.
     pub fn is_not_served_by(&self, node: &NodeName, hint: Option<NodeName>) {
         if let Ok(active) = self.active() {
             self.not_leading(active, node, hint);
         }
     }
 
-    /// Time for a node's answer before another one is asked.
+    /// Returns how long to wait for a node's response before trying another node.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING before this node has met its cluster.
+    /// NOT_SERVING before this node has joined its cluster.
     pub fn ask_timeout(&self) -> Result<Duration> {
         Ok(self.active()?.settings.election_timeout * ASK_TIMEOUTS)
     }
 
-    /// Asks another node, which answers from its own replicas only. The question may be about other
-    /// shards as well.
+    /// Sends a request to `node`, which responds from its own replicas only. The request may cover
+    /// other shards as well.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING before this node has met its cluster. The future fails if there is no answer.
+    /// NOT_SERVING before this node has joined its cluster. The future fails if there is no
+    /// response.
     pub fn ask(
         &self,
         node: &NodeName,

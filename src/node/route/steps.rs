@@ -1,4 +1,4 @@
-//! Steps that copy rows into a shard: for a split, and for a restored backup.
+//! Proposes the steps that copy rows into a shard during a split or a backup restore.
 
 use std::time::Duration;
 
@@ -10,11 +10,13 @@ use crate::error::{Error, Reason, Result};
 use crate::raft::replica::RETRY_PAUSE;
 
 impl ShardRoute {
-    /// Has the shard take a step. A step that may have been taken is repeated, for `patience`.
+    /// Commits a step in the shard. Steps are idempotent, so a failed proposal is retried until the
+    /// timeout `patience` expires.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if a later attempt to copy rows has begun; those of [`Self::propose`].
+    /// FAILED_PRECONDITION if a later attempt to copy rows has begun; the errors of
+    /// [`Self::propose`].
     pub async fn take_step(&self, step: Split, patience: Duration) -> Result<()> {
         let deadline = Instant::now() + patience;
         loop {

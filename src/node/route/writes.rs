@@ -1,5 +1,5 @@
-//! Takes commands from this node to the leader: into the log of the local replica, or to the
-//! leader's node. It also answers their callers.
+//! The write path of a route: proposes batches of commands to the local leader or forwards them to
+//! the leader's node, and returns the outcomes to the clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,23 +20,23 @@ use crate::raft::types::{NodeName, Outcomes, spawn};
 use crate::telemetry::EntryTimings;
 use crate::telemetry::traces::TraceContext;
 
-/// Longest time for which a leader gathers commands while an earlier entry is on its way.
+/// How long a leader batches commands while an earlier entry is in flight.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
-/// Pause before a leader without room is asked again.
+/// The retry delay suggested to clients when the leader is overloaded.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Pause before a shard that is being split is tried again. The shards that follow it take waiting
-/// commands earlier.
+/// Backoff before retrying a shard that is closed for a split. If the split completes earlier, the
+/// child shards take the queued commands immediately.
 const CLOSED_PAUSE: Duration = Duration::from_millis(50);
 
-/// Pause after which commands that wait for a lock are looked at again. An entry that was applied
-/// ends it earlier.
+/// Interval for rechecking commands that wait for a lock. An applied entry triggers an earlier
+/// recheck.
 const HELD_PAUSE: Duration = Duration::from_millis(10);
 
 impl ShardRoute {
-    /// Commits the commands that another node forwarded, together with those of this node's
-    /// callers. Only a leader does so.
+    /// Commits commands that another node forwarded, batched with those of local clients. Rejects
+    /// them unless the local replica leads.
     pub(super) async fn serve_passed_on(&self, replica: &Replica, proposal: &Proposal) -> Reply {
         if !replica.is_leader() {
             return match replica.check_majority() {
@@ -63,7 +63,7 @@ impl ShardRoute {
         }
     }
 
-    /// Takes commands to the leader, entry by entry, until the route is closed.
+    /// Sends queued commands to the leader, one entry at a time, until the route is closed.
     pub(super) async fn serve_queue(self: Arc<Self>, active: Arc<ActiveRoute>) {
         while active.wait().await {
             let rest = active.rest_until.lock().take();
@@ -107,8 +107,8 @@ impl ShardRoute {
 
     /// Waits until another entry may be proposed.
     ///
-    /// A leader lets commands gather while an earlier entry is on its way, but only briefly. Where
-    /// a commit takes long, several entries are on their way.
+    /// A leader briefly waits for its in-flight entries, so that batches grow. If commits take
+    /// longer than that, several entries are pipelined.
     async fn wait_slot(&self, slots: &Arc<Semaphore>) -> OwnedSemaphorePermit {
         if self.local_replica().is_some_and(|replica| replica.is_leader()) {
             let all = Arc::clone(slots).acquire_many_owned(IN_FLIGHT_MAX);
@@ -118,10 +118,10 @@ impl ShardRoute {
                 return slot;
             }
         }
-        Arc::clone(slots).acquire_owned().await.expect("it is never closed")
+        Arc::clone(slots).acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Waits until there is a leader, or a node to ask.
+    /// Waits until there is a leader, or a candidate node to try.
     async fn wait_leader(&self, active: &ActiveRoute) -> Target {
         let mut waited = false;
         loop {
@@ -200,7 +200,7 @@ impl ShardRoute {
         }
     }
 
-    /// Puts commands back that `node` certainly has not applied, for another leader.
+    /// Requeues commands that `node` definitely did not apply, to retry them on another node.
     fn try_another(
         &self,
         active: &ActiveRoute,
@@ -240,22 +240,22 @@ impl ActiveRoute {
                 }
             }
             Err(AppendFailure::NotAppended) => {
-                // The error's hint does not matter. A leader that hands over names the next one too
-                // early.
+                // Ignore the error's leader hint, because during a leadership transfer it names the
+                // successor too early.
                 self.put_back(commands, &replica.no_quorum());
             }
             Err(AppendFailure::Lost(why)) => self.lose(commands, &why),
         }
     }
 
-    /// Puts commands back that certainly were not applied, and pauses. Their callers may still
-    /// leave.
+    /// Requeues commands that were definitely not applied, and backs off. Their clients can still
+    /// cancel them.
     fn put_back(&self, commands: Vec<QueuedCommands>, why: &Error) {
         self.rest();
         self.queue.put_back(commands, why);
     }
 
-    /// Handles commands with an unknown outcome, and pauses. Those that can be repeated wait again.
+    /// Handles commands with an unknown outcome, and backs off. Idempotent commands are requeued.
     fn lose(&self, commands: Vec<QueuedCommands>, why: &str) {
         self.rest();
         self.queue.lost(commands, why);
@@ -273,7 +273,7 @@ impl ActiveRoute {
     ) {
         let expected: usize = commands.iter().map(|queued| queued.commands().len()).sum();
         if expected != outcomes.len() {
-            return self.lose(commands, "the outcomes do not fit");
+            return self.lose(commands, "the number of outcomes does not match the number of commands");
         }
         let had_no_effect =
             |outcome| matches!(outcome, &(Outcome::Closed | Outcome::Locked | Outcome::Deferred));
@@ -286,9 +286,9 @@ impl ActiveRoute {
         }
     }
 
-    /// Answers commands of which some changed nothing, because a split had closed the shard, a
-    /// transaction had locked their keys, or their entry was full. Those of this node's clients are
-    /// queued again.
+    /// Completes a batch in which some commands had no effect, because a split had closed the
+    /// shard, a transaction had locked their keys, or their entry was full. Such commands from
+    /// local clients are requeued.
     fn answer_refused(
         &self,
         commands: Vec<QueuedCommands>,
@@ -304,7 +304,7 @@ impl ActiveRoute {
             Error::overloaded(message, RETRY_AFTER)
         } else {
             let message =
-                "a transaction over several shards holds the key; the write was not applied";
+                "a cross-shard transaction holds the key; the write was not applied";
             Error::overloaded(message, RETRY_AFTER)
         };
         let mut outcomes = outcomes.into_iter().peekable();

@@ -1,4 +1,4 @@
-//! One request to one node, as the layer above would make it.
+//! Helpers that send one request to one simulated node, as the router would.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,10 +16,10 @@ use crate::state_machine::record::{StoredDocument, document_key};
 use crate::storage::StorageEngine;
 use crate::types::{Key, RequestId, Value, Version};
 
-/// Longest filling of a value, in bytes.
+/// Maximum padding of a value, in bytes.
 pub(super) const FILLING_BYTES_MAX: usize = 300;
 
-/// A number as a value, with this many filling bytes.
+/// Encodes a number as a value, with `filling` bytes of padding.
 pub(super) fn value(number: u64, filling: usize) -> Value {
     Value::Raw(format!("{number}.{}", "x".repeat(filling)).into())
 }
@@ -38,7 +38,8 @@ pub(super) fn put_for(name: &str, number: u64, seconds: u32) -> Change {
     Change::Put { key: key(name), value: value(number, 0), ttl, if_version: None }
 }
 
-/// Moves the group's clock if a key may have expired, as the server does a few times in a second.
+/// Advances the group's clock if a key may have expired, as the server does several times per
+/// second.
 pub(super) async fn tick(cluster: &Cluster, group: GroupId) {
     let Some((node, running)) =
         cluster.leader(group).and_then(|node| Some((node, cluster.running(node)?)))
@@ -46,12 +47,12 @@ pub(super) async fn tick(cluster: &Cluster, group: GroupId) {
         return;
     };
     if running.find_replica(group).is_some_and(|replica| replica.clock_is_due()) {
-        // Without a quorum the next call tries again.
+        // Ignore failures, such as a missing quorum, because the next call retries.
         let _ = cluster.propose(node, group, Change::Tick, None, Duration::from_secs(1)).await;
     }
 }
 
-/// The number of a value and its version, if the key is there.
+/// Returns the number stored under a key and its version, if the key exists.
 pub(super) fn read(engine: &dyn StorageEngine, name: &str) -> Result<Option<(u64, Version)>> {
     let mut found = Ok(None);
     engine.get_with(&document_key(name.as_bytes()), &mut |entry| {
@@ -68,7 +69,7 @@ pub(super) fn number_of(row: &[u8]) -> Result<(u64, Version)> {
         let text = std::str::from_utf8(value.bytes()).ok()?;
         text.split('.').next()?.parse().ok()
     });
-    let malformed = || Error::new(Reason::Corruption, "a document that nobody stored");
+    let malformed = || Error::new(Reason::Corruption, "a document that no client stored");
     Ok((number.ok_or_else(malformed)?, stored.ok_or_else(malformed)?.version))
 }
 
@@ -77,12 +78,12 @@ fn down() -> Error {
 }
 
 impl Cluster {
-    /// Takes the replica of `group` away from its route on the node.
+    /// Detaches the node's replica of `group` from its route.
     pub(crate) fn detach_replica(&self, node: NodeIndex, group: GroupId) {
         self.running(node).expect("up").route(group).set_local_replica(None);
     }
 
-    /// Gives the replica back to its route, as a new one would come.
+    /// Reattaches the replica to its route, as if it had just been created.
     pub(crate) fn attach_replica(&self, node: NodeIndex, group: GroupId) {
         let running = self.running(node).expect("up");
         running.route(group).set_local_replica(Some(running.replica(group)));
@@ -141,8 +142,8 @@ impl Cluster {
         found.map_err(|error| if running.fs.crashed() { down() } else { error })
     }
 
-    /// Confirms reads of `replica`. Where there are more groups, every other read asks for all of
-    /// them, as a range does.
+    /// Confirms a linearizable read of `replica`. With several groups, every second read confirms
+    /// all groups in one batch, as a range read does.
     async fn confirm(&self, running: &Incarnation, replica: &Arc<Replica>) -> Result<()> {
         let groups: Vec<_> = self.groups().collect();
         if groups.len() > 1 && self.reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) {
@@ -157,7 +158,8 @@ impl Cluster {
         replica.confirm().await
     }
 
-    /// Proposes on random nodes with one request id until there is an answer.
+    /// Retries a proposal with the same request id on each node in turn, until it has an outcome or
+    /// `limit` expires.
     pub(super) async fn settle(
         &self,
         group: GroupId,

@@ -1,4 +1,4 @@
-//! Reads of many groups share their messages, with any number of replicas.
+//! Tests that a read of many groups batches its ReadIndex messages, for any number of replicas.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::raft::confirm_all;
 
 const GROUPS: u32 = 40;
 
-/// Starts a cluster whose nodes all hold every group, and lets it come to rest.
+/// Starts a cluster in which every node hosts every group, and waits until it is idle.
 async fn at_rest(nodes: u8) -> Arc<Cluster> {
     let (founders, replication_factor) = (nodes.into(), nodes.into());
     let cluster =
@@ -21,7 +21,7 @@ async fn at_rest(nodes: u8) -> Arc<Cluster> {
     cluster
 }
 
-/// Confirms all groups at the first node, but those that `spared` leads.
+/// Confirms reads on the first node for all groups except those that `spared` leads.
 async fn confirm(cluster: &Cluster, spared: Option<usize>) -> Vec<bool> {
     let running = cluster.running(0).expect("up");
     let groups = cluster.groups().filter(|group| cluster.leader(*group) != spared);
@@ -36,7 +36,8 @@ fn read_of_all_groups_costs_a_message_for_a_pair_of_nodes() {
     for (nodes, most) in [(3, 2), (5, 4 + 4 * 3), (7, 6 + 6 * 5)] {
         simulate(0, async || {
             let cluster = at_rest(nodes).await;
-            // Pulses are messages too, but they do not meet every read.
+            // Take the minimum, because coalesced heartbeats are counted too but do not coincide
+            // with every read.
             let mut fewest = u64::MAX;
             for _ in 0..10 {
                 let before = cluster.network.traffic().delivered;
@@ -51,7 +52,7 @@ fn read_of_all_groups_costs_a_message_for_a_pair_of_nodes() {
 
 #[test]
 #[ignore = "long"]
-fn silent_voter_of_five_delays_no_read() {
+fn one_unreachable_voter_of_five_does_not_delay_reads() {
     simulate(0, async || {
         let cluster = at_rest(5).await;
         cluster.network.isolate(1);
@@ -64,7 +65,7 @@ fn silent_voter_of_five_delays_no_read() {
 
 #[test]
 #[ignore = "long"]
-fn two_voters_of_five_confirm_no_read() {
+fn two_of_five_voters_cannot_confirm_a_read() {
     simulate(0, async || {
         let cluster = at_rest(5).await;
         (2..5).for_each(|node| cluster.network.isolate(node));

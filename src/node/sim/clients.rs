@@ -1,13 +1,13 @@
-//! Simulated clients, each a task. They ask any node, know what they may rely on, and record what
-//! they saw.
+//! Simulated clients, each running as a task. They send requests to random nodes, check the
+//! guarantees that they rely on, and record their results.
 //!
-//! | kind | does | judged by |
+//! | Kind | Workload | Check |
 //! |---|---|---|
-//! | plain | gets, puts and deletes of shared keys, some on a condition; takes the outcome as it is | the history is linearizable |
-//! | repeating | the same with request ids; repeats operations without an answer on other nodes, and now and then answered ones | the history has one operation for each; a repeat gets the same answer |
-//! | batch | stores the next number under three keys of one group, or removes all three, with a request id until it is answered; others read all three | all three are equal, and are as before the change or as after it, and never go back; a removal finds all three |
-//! | fresh | stores keys that nobody else writes | they are there at the end |
-//! | expiry | stores keys that expire | they exist until their time by the group's clock, and are gone after it; by the simulation's clock no key lives shorter than its ttl, but for a hundredth |
+//! | plain | gets, puts and deletes of shared keys, some conditional; no retries | the history is linearizable |
+//! | repeating | the same with request ids; retries failed operations on other nodes, and occasionally resends completed operations | the history has one operation per request id; a retry gets the same response |
+//! | batch | stores the next number under three keys of one group, or deletes all three, retrying with a request id; concurrently reads all three | all three are equal, hold the old or the new number, and never regress; a delete finds all three |
+//! | fresh | stores unique keys | the keys exist at the end |
+//! | expiry | stores keys with a TTL | each key exists exactly until its expiry time by the group's clock; by the simulation's clock it lives for at least 99% of its TTL |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,27 +30,27 @@ use crate::raft::types::GroupId;
 use crate::storage::StorageEngine;
 use crate::types::Version;
 
-/// Keys that all share.
+/// The number of keys that all clients share.
 pub(super) const KEYS: usize = 5;
 
-/// Time for which a client repeats an operation.
+/// How long a client retries an operation.
 const REPEATS_FOR: Duration = Duration::from_secs(4);
 
-/// Keys of a batch.
+/// The number of keys in a batch.
 const BATCH: usize = 3;
 
 pub(super) fn shared_key(number: usize) -> String {
     format!("k{number}")
 }
 
-/// The number of clients of each kind, and the way they work.
+/// The workload: how many clients of each kind run, and their think time.
 #[derive(Debug, Clone)]
 pub(super) struct Load {
     pub(super) plain: u32,
     pub(super) repeating: u32,
     pub(super) batch: bool,
     pub(super) expiry: bool,
-    /// Most milliseconds between two operations of a client.
+    /// Maximum think time between two operations of a client, in milliseconds.
     pub(super) thinks_ms_max: u64,
 }
 
@@ -66,17 +66,17 @@ struct Client {
     operations: u64,
 }
 
-/// The time at which a key with a ttl was stored.
+/// The TTL of a key, and bounds on when it was stored.
 struct Life {
     /// In milliseconds.
     ttl: u64,
     called: Instant,
-    /// The group's clock before the call, and after the answer.
+    /// The group's clock before the request, and after the response.
     before: u64,
     after: u64,
 }
 
-/// Clients at work.
+/// The running client tasks.
 pub(super) struct Clients {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
@@ -116,7 +116,7 @@ impl Clients {
         Self { stop, tasks }
     }
 
-    /// Ends the work, and waits for operations on their way.
+    /// Stops the clients, and waits for their in-flight operations.
     pub(super) async fn stop(self) {
         self.stop.store(true, Ordering::SeqCst);
         for task in self.tasks {
@@ -125,7 +125,7 @@ impl Clients {
     }
 }
 
-/// The end of an operation, as the history has it.
+/// Converts an operation's result to the linearizability checker's form.
 fn seen(ended: &Result<Outcome>) -> Seen {
     match ended {
         Ok(Outcome::Put { version }) => Seen::Ok(Answer::Stored(linz::Version(version.0))),
@@ -205,7 +205,7 @@ impl Client {
         self.record.history.returns(call, outcome, self.cluster.now_ms());
     }
 
-    /// Counts the end of an operation. Damage is a violation.
+    /// Counts a completed operation. A corruption or internal error is a violation.
     fn ended(&self, key: &str, outcome: Seen, error: Option<Error>) {
         self.record.trace((self.cluster.now_ms(), self.name, key, format!("{outcome:?}")));
         if let Some(error) = error
@@ -256,8 +256,8 @@ impl Client {
         self.record.history.returns(call, outcome, self.cluster.now_ms());
     }
 
-    /// Proposes with a request id on random nodes until there is an answer or time is up. Sometimes
-    /// it repeats an answered operation, and expects the same answer.
+    /// Retries a proposal with one request id on random nodes, until it has an outcome or times
+    /// out. Sometimes resends a completed operation, and expects the same outcome.
     async fn propose_repeatedly(&mut self, group: GroupId, change: &Change) -> Result<Outcome> {
         let request_id = self.request_id();
         let deadline = Instant::now() + REPEATS_FOR;
@@ -327,8 +327,8 @@ impl Client {
         self.ended(&key, seen(&ended), ended.err());
     }
 
-    /// Stores one number after the other under all keys of a batch, or removes them. Others read
-    /// the keys meanwhile.
+    /// Repeatedly stores the next number under all keys of a batch, or deletes them, while reading
+    /// the keys concurrently.
     async fn store_batches(mut self) {
         let keys: Vec<_> = (0..BATCH).map(|number| format!("batch-{number}")).collect();
         let group = GroupId(self.random.random_range(0..self.cluster.shape.groups));
@@ -380,7 +380,8 @@ impl Client {
                     acknowledged = 0;
                 }
                 Ok(other) => self.record.violate(format!("a batch was answered {other:?}")),
-                // There was no majority for too long: two later numbers would be in doubt.
+                // Quorum was lost for too long. Stop, because another batch would leave two numbers
+                // in doubt.
                 Err(_) => return,
             }
             let node = self.some_node();
@@ -392,7 +393,8 @@ impl Client {
         }
     }
 
-    /// Checks that all keys of a batch have the same one of two numbers, and returns it.
+    /// Checks that all keys of a batch hold the same number, either `before` or `after`, and
+    /// returns it.
     fn judge_batch(&self, found: &[Option<(u64, Version)>], before: u64, after: u64) -> u64 {
         let numbers: Vec<_> = found.iter().map(|row| row.map_or(0, |(number, _)| number)).collect();
         let first = numbers.first().copied().unwrap_or(0);
@@ -403,8 +405,8 @@ impl Client {
         first
     }
 
-    /// Stores keys that expire, and checks that they exist until their time by the group's clock,
-    /// but not longer.
+    /// Stores keys with a TTL, and checks that they exist exactly until their expiry time by the
+    /// group's clock.
     async fn store_expiring(mut self) {
         while self.goes_on() {
             let id = self.request_id();

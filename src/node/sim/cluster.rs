@@ -1,5 +1,5 @@
-//! A simulated cluster: nodes that start, crash and start again from their disks, with clocks that
-//! go wrong.
+//! A simulated cluster, whose nodes start, crash and restart from their simulated disks, and have
+//! skewed clocks.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -32,34 +32,36 @@ use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::{Clock, Timestamp};
 use crate::wal::{Background, Level};
 
-/// Longest log that a new replica gets as entries. Some logs are longer, others are not.
+/// The largest log that a new replica receives as entries instead of a snapshot. It is small enough
+/// that simulations exercise both paths.
 const LOG_SENT_BYTES: u64 = 2 << 10;
 
-/// The time at which simulations begin: late enough to turn clocks back.
+/// The start time of a simulation, late enough that clocks can be set back.
 const NOON_MS: u64 = 1_000_000_000;
 
-/// Time without a leader after which a replica answers no stale reads.
+/// Time without a leader after which a replica rejects stale reads.
 pub(crate) const STALE_MAX: Duration = Duration::from_secs(5);
 
-/// The shape of a cluster.
+/// The configuration of a simulated cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Shape {
-    /// Nodes that found the cluster.
+    /// The number of initial members.
     pub(crate) founders: usize,
-    /// Nodes that may join it.
+    /// The number of nodes that may join later.
     pub(crate) spares: usize,
     pub(crate) replication_factor: u32,
     pub(crate) groups: u32,
-    /// True if one group has all keys until it is split into the others.
+    /// True if the cluster starts with one unsplit shard, which is later split into the other
+    /// groups.
     pub(crate) whole: bool,
     pub(crate) election_timeout: Duration,
     pub(crate) heartbeat_interval: Duration,
-    /// Entries that stay behind a snapshot.
+    /// Log entries retained after a snapshot.
     pub(crate) log_keep: u64,
     pub(crate) limits: LogLimits,
-    /// Bytes of a segment of the log.
+    /// Size of a log segment, in bytes.
     pub(crate) segment_bytes: u32,
-    /// Bytes of entries in memory.
+    /// Size of the log's entry cache, in bytes.
     pub(crate) cache_bytes: usize,
     /// True if engines flush only on request. Otherwise they flush every few writes.
     pub(crate) large_memtables: bool,
@@ -70,13 +72,13 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// The number of nodes, present or possible.
+    /// The number of initial members plus spares.
     pub(crate) const fn nodes(&self) -> usize {
         self.founders + self.spares
     }
 }
 
-/// The relation of a node to the cluster.
+/// A node's membership state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
     Founder,
@@ -84,13 +86,13 @@ enum Standing {
     Spare,
     /// The node was admitted, with this replica of the meta group.
     Joined(ReplicaId),
-    /// The node lost its disk, and waits with an empty one to get its name back.
+    /// The node lost its disk, and waits with an empty disk to rejoin under its old name.
     Wiped,
-    /// The node is or was leaving, and does not come back.
+    /// The node has left or was lost, and does not return.
     Gone,
 }
 
-/// A node's clock: virtual time, set wrong by an offset.
+/// A node's clock: virtual time plus an adjustable skew.
 pub(crate) struct SimClock {
     start: Instant,
     offset_ms: AtomicI64,
@@ -114,7 +116,7 @@ impl Clock for SimClock {
     }
 }
 
-/// A node's life between two crashes. Clones are handles to the same one.
+/// One run of a node, from start to crash. Clones refer to the same run.
 #[derive(Clone)]
 pub(crate) struct Incarnation {
     pub(crate) node: Arc<Node>,
@@ -128,7 +130,7 @@ pub(crate) struct Incarnation {
 
 impl Incarnation {
     pub(crate) fn route(&self, id: GroupId) -> &Arc<ShardRoute> {
-        self.node.route(id).expect("all groups have a place on all nodes")
+        self.node.route(id).expect("every node has a route to every group")
     }
 
     /// The replica of a group that the node has.
@@ -146,10 +148,10 @@ struct Member {
     standing: Standing,
     fs: SimFileSystem,
     clock: Arc<SimClock>,
-    /// Most milliseconds until the log is synced.
+    /// Maximum log sync latency, in milliseconds.
     sync_ms_max: Arc<std::sync::atomic::AtomicU64>,
     incarnations: u64,
-    /// The number of disks that it has lost.
+    /// The number of disks that the node has lost.
     lost_disks: u128,
     version_max: Option<u32>,
     running: Option<Incarnation>,
@@ -157,7 +159,7 @@ struct Member {
 
 type OnStart = Box<dyn Fn(NodeIndex, &Arc<Node>) + Send + Sync>;
 
-/// See the [module](self).
+/// The simulated nodes and their network.
 pub(crate) struct Cluster {
     pub(crate) shape: Shape,
     pub(crate) network: Arc<SimNetwork>,
@@ -165,11 +167,11 @@ pub(crate) struct Cluster {
     members: Mutex<Vec<Member>>,
     random: Mutex<StdRng>,
     start: Instant,
-    /// Reads so far.
+    /// The number of reads so far.
     pub(super) reads: AtomicU64,
-    /// Gets each node that has started.
+    /// Called for each node that starts.
     started: OnceLock<OnStart>,
-    /// The tasks that end crashed incarnations.
+    /// The tasks that shut down crashed incarnations.
     endings: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -208,17 +210,17 @@ impl Cluster {
         &self,
         started: impl Fn(NodeIndex, &Arc<Node>) + Send + Sync + 'static,
     ) {
-        assert!(self.started.set(Box::new(started)).is_ok(), "one listener is enough");
+        assert!(self.started.set(Box::new(started)).is_ok(), "a start listener is already set");
     }
 
-    /// Starts the founders, and waits until their cluster is founded.
+    /// Starts the initial members, and waits until the cluster is bootstrapped.
     pub(crate) async fn start_all(&self) -> Result<()> {
         for node in 0..self.shape.founders {
             self.start(node).await?;
         }
         let begun = Instant::now();
         while self.arrived().is_err() {
-            assert!(begun.elapsed() < Duration::from_secs(30), "the cluster is not founded");
+            assert!(begun.elapsed() < Duration::from_secs(30), "the cluster did not bootstrap");
             sleep(Duration::from_millis(10)).await;
         }
         Ok(())
@@ -234,7 +236,7 @@ impl Cluster {
         self.standing(|standing| standing == Standing::Spare)
     }
 
-    /// The nodes that lost their disk and wait to get their name back.
+    /// The nodes that lost their disk and are waiting to rejoin.
     pub(crate) fn wiped(&self) -> Vec<NodeIndex> {
         self.standing(|standing| standing == Standing::Wiped)
     }
@@ -245,19 +247,19 @@ impl Cluster {
         chosen.map(|(index, _)| index).collect()
     }
 
-    /// A spare or wiped node was let in with this replica of the meta group.
+    /// Records that a spare or wiped node was admitted with this replica of the meta group.
     pub(crate) fn joined(&self, index: NodeIndex, meta: ReplicaId) {
         self.members.lock()[index].standing = Standing::Joined(meta);
     }
 
-    /// The node loses its disk now. It waits with an empty one until it is let in.
+    /// Crashes the node and wipes its disk. The node stays down until it is readmitted.
     pub(crate) fn wipe(&self, index: NodeIndex) {
         self.crash(index, false);
         self.replace_disk(index);
         self.members.lock()[index].standing = Standing::Wiped;
     }
 
-    /// Gives a node that does not run an empty disk.
+    /// Gives a stopped node an empty disk.
     fn replace_disk(&self, index: NodeIndex) {
         let seed = self.random.lock().random();
         let member = &mut self.members.lock()[index];
@@ -266,7 +268,7 @@ impl Cluster {
         member.lost_disks += 1;
     }
 
-    /// The details that a node tells of itself, with its present disk.
+    /// Returns the node's join request, which identifies its current disk.
     pub(crate) fn newcomer(&self, index: NodeIndex) -> JoiningNode {
         let newcomer = newcomer(self.name(index));
         let directory = newcomer.incarnation.0.as_u128() + self.members.lock()[index].lost_disks;
@@ -280,7 +282,7 @@ impl Cluster {
         self.members.lock()[index].version_max = None;
     }
 
-    /// The node does not come back.
+    /// Marks the node as permanently gone.
     pub(crate) fn gone(&self, index: NodeIndex) {
         self.members.lock()[index].standing = Standing::Gone;
     }
@@ -294,18 +296,19 @@ impl Cluster {
         present.filter(holds).collect()
     }
 
-    /// The newest state that any node knows the cluster has agreed on.
+    /// The newest cluster state on any running node.
     pub(crate) fn state(&self) -> Option<Arc<ClusterState>> {
         let running = self.all_running().into_iter();
         let newest = running.max_by_key(|(_, running)| running.node.meta().version())?;
         newest.1.node.meta().state()
     }
 
-    /// Fails with a reason if a replica is not where the cluster wants it, or is elsewhere.
+    /// Checks that replica placement has converged to the cluster state. An error describes the
+    /// difference.
     pub(crate) fn arrived(&self) -> std::result::Result<(), String> {
-        let state = self.state().ok_or("nothing is agreed on")?;
+        let state = self.state().ok_or("no node has a cluster state")?;
         if !state.is_settled() {
-            return Err(format!("on its way: {state:?}"));
+            return Err(format!("changes are in progress: {state:?}"));
         }
         self.switch_off_removed(&state);
         for node in self.present() {
@@ -323,7 +326,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops nodes that were removed from the cluster. They do not hear of later states.
+    /// Stops nodes that were removed from the cluster, because they no longer receive state
+    /// updates.
     pub(crate) fn switch_off_removed(&self, state: &ClusterState) {
         for node in self.present() {
             if !state.members.contains_key(self.name(node)) {
@@ -364,7 +368,7 @@ impl Cluster {
         members.iter().enumerate().filter_map(running).collect()
     }
 
-    /// The node that leads `group`, according to itself.
+    /// The node that claims to lead `group` with the highest term.
     pub(crate) fn leader(&self, group: GroupId) -> Option<NodeIndex> {
         let leads = |(node, running): (NodeIndex, Incarnation)| {
             let replica = running.find_replica(group)?;
@@ -381,7 +385,7 @@ impl Cluster {
         self.members.lock()[node].fs.clone()
     }
 
-    /// Sets the longest time of a sync on the node's disk.
+    /// Sets the maximum sync latency of the node's disk.
     pub(crate) fn set_sync_ms_max(&self, node: NodeIndex, most: u64) {
         self.members.lock()[node].sync_ms_max.store(most, Ordering::SeqCst);
     }
@@ -416,8 +420,8 @@ impl Cluster {
         let log = LogStore::open(shared.clone(), "/node/log".into(), options);
         let log = Arc::new(log.map_err(super::io_error)?);
         let mut options = LsmOptions { log: false, threads: 0, ..LsmOptions::tiny(seed) };
-        // Writes stop when flushes or compactions are behind, or go on. A slowdown would take real
-        // time, which no seed decides.
+        // Let writes either stall or run at full speed when flushes or compactions lag. A slowdown
+        // would use real time, which is not deterministic.
         options.pacer.l0_hard = options.pacer.l0_stop;
         options.pacer.l0_soft = options.pacer.l0_stop - 1;
         options.pacer.sealed_stop = 2;
@@ -478,7 +482,7 @@ impl Cluster {
             ended.cancelled().await;
             sleep(Duration::from_secs(1)).await;
             disk.abort();
-            // Operations that wait for the disk learn that it is gone.
+            // Fail the operations that still wait for the crashed disk.
             log_of_ended.drive();
         });
         let running = Incarnation { node, log, number, crashed, fs, process, transport };
@@ -486,7 +490,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The way in which the node comes to the cluster.
+    /// Returns how the node becomes a member of the cluster.
     fn origin(&self, index: NodeIndex) -> Origin {
         if let Standing::Joined(meta) = self.members.lock()[index].standing {
             return Origin::Newcomer { meta };
@@ -501,7 +505,7 @@ impl Cluster {
         }
     }
 
-    /// The node loses power now. `killed`: only its process ends.
+    /// Cuts the node's power. If `killed`, only its process is killed, so unsynced writes survive.
     pub(crate) fn crash(&self, index: NodeIndex, killed: bool) {
         let seed = self.random.lock().random();
         let mut members = self.members.lock();
@@ -510,7 +514,8 @@ impl Cluster {
         self.network.disconnect(index);
         running.transport.kill();
         let next = if killed { member.fs.restart_killed() } else { member.fs.restart(seed) };
-        // No task of this life reaches the disk of the next one.
+        // Crash the old file system, so that leftover tasks cannot write to the next incarnation's
+        // disk.
         member.fs.crash_now();
         member.fs = next;
         running.crashed.cancel();
@@ -519,7 +524,7 @@ impl Cluster {
         self.endings.lock().push(ending);
     }
 
-    /// A node that is not up loses power.
+    /// Cuts the power of a node that is not running.
     pub(crate) fn lose_power(&self, index: NodeIndex) {
         let seed = self.random.lock().random();
         let member = &mut self.members.lock()[index];
@@ -528,7 +533,7 @@ impl Cluster {
         member.fs = next;
     }
 
-    /// Stops all nodes, and waits for everything that ran.
+    /// Stops all nodes, and waits until they have shut down.
     pub(crate) async fn end(&self) {
         for node in 0..self.shape.nodes() {
             self.crash(node, true);
@@ -540,8 +545,8 @@ impl Cluster {
     }
 }
 
-/// The nodes' names. Founders are in the order in which they should lead the first group, so
-/// stories begin with the first node as its leader.
+/// Returns the nodes' names. The initial members are sorted by leader preference for the first
+/// group, so that scenarios start with node 0 as its leader.
 fn names(shape: &Shape) -> Vec<NodeName> {
     let mut names: Vec<_> =
         (1..=shape.nodes()).map(|number| NodeName(format!("n{number}"))).collect();
@@ -552,7 +557,7 @@ fn names(shape: &Shape) -> Vec<NodeName> {
     names
 }
 
-/// The first state of the cluster.
+/// The initial cluster state.
 fn first_state(shape: &Shape, founders: &[NodeName]) -> ClusterState {
     let Shape { groups, replication_factor, .. } = *shape;
     let settings = Settings { replication_factor, replace_after_seconds: 0, ..Settings::default() };
@@ -562,7 +567,7 @@ fn first_state(shape: &Shape, founders: &[NodeName]) -> ClusterState {
     found(founders.iter().map(founder).collect(), groups, settings)
 }
 
-/// The details that a node tells of itself.
+/// Returns the default join request of the node `name`.
 pub(crate) fn newcomer(name: &NodeName) -> JoiningNode {
     JoiningNode {
         name: name.clone(),
@@ -586,7 +591,8 @@ fn remove_directories(fs: &SimFileSystem, directory: &std::path::Path) -> std::i
     Ok(())
 }
 
-/// Does the work of the disk's threads, after a delay like theirs.
+/// Performs the background work of the log and the engines, with random delays, in place of their
+/// threads.
 async fn work_disk(
     log: Arc<LogStore>,
     environment: Arc<LsmEnvironment>,
@@ -598,7 +604,7 @@ async fn work_disk(
         sleep(Duration::from_millis(random.random_range(1..=most.max(1)))).await;
         log.drive();
         match random.random_range(0..16) {
-            // A full disk or a broken one shows in the next append.
+            // Ignore errors, because a full or failed disk also fails the next append.
             0 => drop(log.maintain()),
             1..4 => _ = environment.drive(),
             _ => {}

@@ -1,4 +1,4 @@
-//! Stories of damaged files: the replica that has them is replaced, under a new number.
+//! Corruption scenarios: a replica with corrupt files is replaced by a replica with a new id.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const ENGINES: &str = "/node/data";
 async fn founded(seed: u64) -> Arc<Cluster> {
     let cluster = Cluster::new(Shape { groups: 4, ..shape() }, seed);
     cluster.start_all().await.expect("empty disks that work");
-    wait("somebody leads", || cluster.leader(GROUP).is_some()).await;
+    wait("a leader is elected", || cluster.leader(GROUP).is_some()).await;
     for number in 0..20 {
         put(&cluster, 0, number).await;
     }
@@ -36,12 +36,12 @@ fn replicas(cluster: &Cluster, node: usize) -> Vec<(GroupId, ReplicaId)> {
     running.node.replicas().iter().map(|replica| (replica.group(), replica.id())).collect()
 }
 
-/// Flips a bit in the file that names the manifest, in one engine of a shard on a stopped node.
+/// Flips a bit in the `CURRENT` file of one shard's engine on a stopped node.
 fn damage(cluster: &Cluster, node: usize, random: &mut StdRng) -> PathBuf {
     let fs = cluster.fs(node);
     let engines = fs.list(ENGINES.as_ref()).expect("a disk that works");
     let engines: Vec<_> = engines.iter().filter(|name| name.starts_with("engine-")).collect();
-    // The first engine is that of the meta group, which a node has before all others.
+    // Skip the first engine, which belongs to the meta group.
     let chosen = engines[random.random_range(1..engines.len())];
     let file = PathBuf::from(ENGINES).join(chosen).join("CURRENT");
     fs.corrupt(&file, random.random_range(0..8), 1 << random.random_range(0..8)).expect("in it");
@@ -50,7 +50,7 @@ fn damage(cluster: &Cluster, node: usize, random: &mut StdRng) -> PathBuf {
 
 #[test]
 #[ignore = "long"]
-fn damaged_replica_is_replaced_whatever_crashes_on_the_way() {
+fn corrupt_replica_is_replaced_despite_crashes() {
     for seed in 0..SEEDS {
         simulate(seed, async || {
             let cluster = founded(seed).await;
@@ -58,7 +58,7 @@ fn damaged_replica_is_replaced_whatever_crashes_on_the_way() {
             let before = replicas(&cluster, NODE);
             cluster.crash(NODE, true);
             let file = damage(&cluster, NODE, &mut random);
-            cluster.start(NODE).await.expect("the others are sound");
+            cluster.start(NODE).await.expect("the other replicas are intact");
             let others = replicas(&cluster, NODE);
             let gone: Vec<_> = before.iter().filter(|it| !others.contains(it)).collect();
             let [&(group, old)] = gone[..] else { panic!("{}: {gone:?}", file.display()) };
@@ -68,8 +68,8 @@ fn damaged_replica_is_replaced_whatever_crashes_on_the_way() {
             sleep(Duration::from_millis(random.random_range(0..3_000))).await;
             let victim = random.random_range(0..3);
             cluster.crash(victim, random.random());
-            cluster.start(victim).await.expect("what is damaged does not hinder it");
-            wait("all is where it is to be", || cluster.arrived().is_ok()).await;
+            cluster.start(victim).await.expect("corruption does not prevent the start");
+            wait("placement converges", || cluster.arrived().is_ok()).await;
 
             let now = replicas(&cluster, NODE);
             assert_eq!(now.len(), before.len(), "seed {seed}");
@@ -78,7 +78,8 @@ fn damaged_replica_is_replaced_whatever_crashes_on_the_way() {
             put(&cluster, NODE, 21).await;
             let is_aside = |name: &String| name.ends_with(".damaged");
             let names = cluster.fs(NODE).list(ENGINES.as_ref()).expect("a disk that works");
-            // A crash between the two steps leaves the files to the next start, which removes them.
+            // If the node crashed between the tombstone and the quarantine, its next start removed
+            // the files instead.
             assert!(victim == NODE || names.iter().any(is_aside), "seed {seed}: {names:?}");
             cluster.end().await;
         });
@@ -86,19 +87,19 @@ fn damaged_replica_is_replaced_whatever_crashes_on_the_way() {
 }
 
 #[test]
-fn damaged_replica_stays_while_others_are_no_majority() {
+fn corrupt_replica_is_kept_until_a_quorum_is_reachable() {
     simulate(1, async || {
         let cluster = founded(1).await;
         let mut random = StdRng::seed_from_u64(1);
         cluster.crash(NODE, true);
         let file = damage(&cluster, NODE, &mut random);
         cluster.network.isolate(NODE);
-        cluster.start(NODE).await.expect("the others are sound");
+        cluster.start(NODE).await.expect("the other replicas are intact");
         sleep(Duration::from_secs(20)).await;
         let fs = cluster.fs(NODE);
-        assert!(fs.exists(&file).expect("a disk that works"), "nobody has agreed to replace it");
+        assert!(fs.exists(&file).expect("a disk that works"), "no quorum has approved the replacement");
         cluster.network.heal();
-        wait("all is where it is to be", || cluster.arrived().is_ok()).await;
+        wait("placement converges", || cluster.arrived().is_ok()).await;
         assert!(!fs.exists(&file).expect("a disk that works"));
         cluster.end().await;
     });

@@ -1,17 +1,16 @@
-//! Checks conditions that must always hold, every few milliseconds of virtual time.
+//! Checks the safety invariants every few milliseconds of virtual time.
 //!
-//! * If two replicas take the entry at an index for committed, it is the same entry.
-//! * A replica's committed index does not go back while it lives. It applies only committed
-//!   entries.
-//! * Only applied entries are flushed, and the log is purged no further than they are.
-//! * Replicas that have applied up to the same entry have the same state, bookkeeping included.
-//! * Every value that can be read was proposed.
-//! * A replica ends by itself only if its disk has failed.
-//! * A replica's number is on one node. Where it was erased, it never runs again.
+//! * Replicas agree on the committed entry at each index.
+//! * A replica's commit index never decreases while it runs, and it applies only committed entries.
+//! * Only applied entries are flushed, and only flushed entries are purged from the log.
+//! * Replicas that have applied up to the same entry have the same state, including internal rows.
+//! * Every readable value was proposed.
+//! * A replica stops on its own only if its disk has failed.
+//! * A replica id exists on only one node, and never runs again once it was erased.
 //!
-//! A term may have several leaders. openraft compares votes by term and then by replica. So a
-//! candidate can win over a leader whose entries are not committed. Only committed entries have to
-//! be unique.
+//! Unlike in standard Raft, a term may have several leaders, because openraft orders votes by term
+//! and then by replica id. A candidate can therefore supersede a leader of the same term whose
+//! entries are not committed. Only committed entries have to be unique.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use crate::raft::types::{GroupId, LogId, ReplicaId};
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
 use crate::storage::{Direction, KeyRange, StorageEngine};
 
-/// See the [module](self).
+/// The invariant checker, with everything that it has observed so far.
 pub(crate) struct Invariants {
     cluster: Arc<Cluster>,
     record: Arc<Record>,
@@ -33,7 +32,7 @@ pub(crate) struct Invariants {
     leaders: BTreeSet<(GroupId, u64, ReplicaId)>,
     /// The committed entry at each index.
     committed: BTreeMap<(GroupId, u64), LogId>,
-    /// The progress of each replica in each of its lives.
+    /// The last committed log id of each replica, per node incarnation.
     progress: BTreeMap<(NodeIndex, u64, GroupId, ReplicaId), Option<LogId>>,
     /// The node of each replica that was seen.
     replicas: BTreeMap<(GroupId, ReplicaId), NodeIndex>,
@@ -56,7 +55,7 @@ impl Invariants {
         }
     }
 
-    /// The number of times that a group got a leader.
+    /// The number of leaders elected so far, over all groups.
     pub(super) fn leaders(&self) -> u64 {
         self.leaders.len() as u64
     }
@@ -66,7 +65,7 @@ impl Invariants {
         self.erased.len() as u64
     }
 
-    /// Makes the cheap checks.
+    /// Runs the cheap checks, which do not scan the replicas' data.
     pub(crate) fn look(&mut self) {
         for (node, running) in self.cluster.all_running() {
             self.look_at_seats(node, &running);
@@ -89,13 +88,14 @@ impl Invariants {
             let first = *self.replicas.entry(*replica).or_insert(node);
             if first != node || self.erased.contains(replica) {
                 let what = format!(
-                    "replica {} of {} is on node {node} again, or on two",
+                    "replica {} of {} is on node {node}, but was erased or is also on another node",
                     replica.1, replica.0
                 );
                 self.record.violate(what);
             }
         }
-        // A node opens its replicas before it counts as running.
+        // A missing replica was erased, because a node opens its replicas before it counts as
+        // running.
         let gone =
             self.replicas.iter().filter(|(replica, on)| **on == node && !here.contains(replica));
         self.erased.extend(gone.map(|(replica, _)| *replica));
@@ -114,7 +114,7 @@ impl Invariants {
             && fs.faults_struck() == 0
             && !fs.crashed()
         {
-            return Err(format!("it ended by itself: {fatal}"));
+            return Err(format!("the replica stopped unexpectedly: {fatal}"));
         }
         if metrics.vote.committed {
             let leader = metrics.vote.leader_id;
@@ -147,7 +147,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// Checks everything that can be read.
+    /// Runs the expensive checks, which scan every replica's data.
     pub(super) fn look_at_states(&mut self) {
         self.check_states(Self::check_documents);
     }
@@ -173,7 +173,7 @@ impl Invariants {
                         let known = *self.hashes.entry((group, applied)).or_insert(hash);
                         if known != hash {
                             let what = format!(
-                                "node {node}, {group}: its state at {applied} is not that of others"
+                                "node {node}, {group}: its state at {applied} differs from other replicas"
                             );
                             self.record.violate(what);
                         }
@@ -199,7 +199,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// Fails with the differences if replicas have not applied the same entries.
+    /// Checks that all replicas have applied the entire log. An error describes the differences.
     pub(crate) fn settled(&self) -> Result<(), String> {
         for group in self.cluster.groups() {
             let running = self.cluster.all_running();
@@ -211,7 +211,7 @@ impl Invariants {
             let last = last.max().flatten();
             let same = applied.iter().all(|log_id| log_id.map(|log_id| log_id.index) == last);
             if running.len() < self.cluster.present().len() || !same {
-                return Err(format!("{group} goes to {last:?}, applied are {applied:?}"));
+                return Err(format!("{group} has last index {last:?}, but its replicas applied {applied:?}"));
             }
         }
         Ok(())

@@ -1,9 +1,10 @@
-//! Simulates whole clusters in one thread, on a virtual clock, from a seed.
+//! Deterministic simulation testing: runs entire clusters in one thread, on a virtual clock,
+//! reproducibly from a seed.
 //!
-//! Simulated disks lose power. The simulated network loses and delays messages. Clocks are wrong.
-//! The histories of clients are checked.
+//! Simulated disks lose power, the simulated network drops and delays messages, and clocks are
+//! skewed. The clients' histories are checked for linearizability.
 //!
-//! The layers above use these nodes to test operations over several of them (`router/tests`).
+//! Higher layers use these nodes to test multi-node operations (`router/tests`).
 
 mod access;
 mod batched_reads;

@@ -1,9 +1,9 @@
-//! Stories of replicas that move, and of crashes that make a node forget it.
+//! Scenarios with replica moves, including crashes that leave a node with a stale cluster state.
 //!
-//! A node's log has every entry that the node knows to be committed. But a power cut may take the
-//! fact that it is committed. Then the node's copy of the cluster's state is older until it hears
-//! from others. In that time the node must not erase a replica that the old state does not name
-//! yet. It must not make one again that the old state still names either.
+//! A node's log has every entry that the node knows to be committed, but a power cut can lose the
+//! commit index. The node's copy of the cluster state is then stale until a leader contacts it.
+//! Meanwhile the node must neither erase a replica that the stale state does not list yet, nor
+//! recreate a replica that the stale state still lists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,14 @@ use crate::util::fs::FileSystem as _;
 /// The node that joins.
 const NEWCOMER: usize = 3;
 
-/// Seeds of a story that depends on what exactly the power cut takes.
+/// The number of seeds for scenarios that depend on exactly which writes a power cut loses.
 const SEEDS: u64 = 40;
 
-/// Three founders, and a fourth node that may join.
+/// Starts three initial members, with a fourth node as a spare.
 async fn founded(seed: u64) -> Arc<Cluster> {
     let cluster = Cluster::new(Shape { spares: 1, groups: 4, ..shape() }, seed);
     cluster.start_all().await.expect("empty disks that work");
-    wait("somebody leads", || cluster.leader(GROUP).is_some()).await;
+    wait("a leader is elected", || cluster.leader(GROUP).is_some()).await;
     put(&cluster, 0, 1).await;
     cluster
 }
@@ -41,7 +41,7 @@ async fn join(cluster: &Cluster) {
         state.admit(newcomer(&name))?;
         Ok(state.members[&name].meta)
     });
-    cluster.joined(NEWCOMER, meta.await.expect("there is room"));
+    cluster.joined(NEWCOMER, meta.await.expect("the node is admitted"));
     cluster.start(NEWCOMER).await.expect("a disk that works");
 }
 
@@ -50,7 +50,7 @@ fn held(cluster: &Cluster, node: usize) -> Vec<u64> {
     running.node.replicas().iter().map(|replica| replica.id()).collect()
 }
 
-/// Cuts the power of `node`, which comes back without hearing from others.
+/// Cuts the power of `node`, and restarts it isolated from the other nodes.
 async fn cut_power(cluster: &Cluster, node: usize) {
     cluster.crash(node, false);
     cluster.network.isolate(node);
@@ -100,28 +100,29 @@ fn joining_node_gets_its_share_and_leaving_node_returns_it() {
         asked.meta().change(|state| state.remove(&leaver)).await.expect("three are left");
         let left = || cluster.state().is_some_and(|state| !state.members.contains_key(&leaver));
         wait("it has left", left).await;
-        wait("all is where it is to be", || cluster.arrived().is_ok()).await;
+        wait("placement converges", || cluster.arrived().is_ok()).await;
         put(&cluster, NEWCOMER, 3).await;
         cluster.end().await;
     });
 }
 
-/// A long log is cut before a replica comes, so that it gets files. Short logs of other groups are
-/// not cut. The other replicas need no files, because the entries that they lack stay.
+/// A long log is compacted before a replica is added, so that the new replica receives a snapshot.
+/// The short logs of other groups are not compacted. Existing replicas need no snapshot, because
+/// the entries that they lack are retained.
 #[test]
-fn new_replica_gets_files_of_busy_group_and_entries_of_quiet() {
-    // There is no other reason to cut a log.
+fn new_replica_gets_a_snapshot_of_a_busy_group_and_entries_of_a_quiet_group() {
+    // Use high limits, so that nothing else triggers log compaction.
     let limits = LogLimits { snapshot_bytes: 1 << 20, log_bytes: 1 << 20 };
     let shape = Shape { spares: 1, groups: 4, log_keep: 1_000, limits, ..shape() };
     simulate(1, async || {
         let cluster = Cluster::new(shape, 1);
         cluster.start_all().await.expect("empty disks that work");
-        wait("somebody leads", || cluster.leader(GROUP).is_some()).await;
+        wait("a leader is elected", || cluster.leader(GROUP).is_some()).await;
         for number in 0..100 {
             put(&cluster, 0, number).await;
         }
         join(&cluster).await;
-        wait("all is where it is to be", || cluster.arrived().is_ok()).await;
+        wait("placement converges", || cluster.arrived().is_ok()).await;
         put(&cluster, NEWCOMER, 100).await;
         let begin_later = |group: GroupId| {
             let running = cluster.all_running().into_iter();
@@ -140,8 +141,8 @@ fn new_replica_gets_files_of_busy_group_and_entries_of_quiet() {
     });
 }
 
-/// A hand-over to the new replica is refused until it votes. The shard is served all the time, and
-/// arrives.
+/// A leadership transfer to the new replica is rejected until that replica votes. The shard stays
+/// available, and the move completes.
 #[test]
 fn leadership_is_not_handed_to_a_learner() {
     for seed in 0..5 {
@@ -150,7 +151,7 @@ fn leadership_is_not_handed_to_a_learner() {
             let cluster = Cluster::new(shape, seed);
             cluster.start_all().await.expect("empty disks that work");
             let all_led = || cluster.groups().all(|group| cluster.leader(group).is_some());
-            wait("all are led", all_led).await;
+            wait("every group has a leader", all_led).await;
             let drained = cluster.name(0).clone();
             let asked = cluster.running(0).expect("up").node;
             let target = cluster.name(1).clone();
@@ -165,13 +166,13 @@ fn leadership_is_not_handed_to_a_learner() {
                         continue;
                     };
                     if leader.status().lag.len() == 1 {
-                        // Another replica comes there, and may vote by now.
+                        // The target has a new replica, which may be a voter by now.
                         let handed = leader.hand_over_to(&target).await;
                         refused += usize::from(handed.is_err());
                     }
                 }
                 sleep(Duration::from_millis(1)).await;
-                assert!(cluster.now_ms() < 30_000, "the shards arrive");
+                assert!(cluster.now_ms() < 30_000, "the moves complete");
             }
             assert!(!groups.is_empty() && refused > 0, "seed {seed}");
             cluster.end().await;
@@ -179,11 +180,11 @@ fn leadership_is_not_handed_to_a_learner() {
     }
 }
 
-/// Cuts power at the moment when a replica comes. Returns true if it is still there.
+/// Cuts power just after a replica is created. Returns true if the replica survives.
 async fn lose_power_when_a_replica_comes(seed: u64) -> bool {
     let cluster = founded(seed).await;
     join(&cluster).await;
-    wait("a replica comes", || !held(&cluster, NEWCOMER).is_empty()).await;
+    wait("a replica is created", || !held(&cluster, NEWCOMER).is_empty()).await;
     let before = held(&cluster, NEWCOMER);
     cut_power(&cluster, NEWCOMER).await;
     let after = held(&cluster, NEWCOMER);
@@ -211,13 +212,13 @@ fn erasing_by_an_outdated_state_is_caught() {
     assert!((0..SEEDS).any(|seed| !survives(seed)));
 }
 
-/// Cuts power at the moment when a replica goes. Returns true if it has come back.
+/// Cuts power just after a replica is erased. Returns true if the replica reappears.
 async fn lose_power_when_a_replica_goes(seed: u64) -> bool {
     let cluster = founded(seed).await;
     let before: Vec<_> = (0..3).map(|node| held(&cluster, node)).collect();
     join(&cluster).await;
     let gone = |node: usize| held(&cluster, node).len() < before[node].len();
-    wait("a replica goes", || (0..3).any(gone)).await;
+    wait("a replica is erased", || (0..3).any(gone)).await;
     let node = (0..3).find(|node| gone(*node)).expect("it was waited for");
     let then = held(&cluster, node);
     let erased = before[node].iter().find(|replica| !then.contains(replica));
@@ -248,7 +249,7 @@ fn forgetting_erased_replicas_is_caught() {
     assert!((0..SEEDS).any(comes_back));
 }
 
-/// Without the table nobody knows what may be removed.
+/// Without the replica table, the node cannot determine which data is safe to remove.
 #[test]
 fn node_without_its_replica_table_refuses_to_start() {
     simulate(1, async || {
@@ -258,14 +259,14 @@ fn node_without_its_replica_table_refuses_to_start() {
         let table = std::path::Path::new("/node/replicas.json");
         let kept = crate::util::fs::read_file(&fs, table, 1 << 20).expect("it is there");
         fs.remove(table).expect("a disk that works");
-        let refused = cluster.start(1).await.expect_err("what is there is nobody's");
+        let refused = cluster.start(1).await.expect_err("the replica table is missing");
         assert!(refused.message().contains("no replicas.json"), "{refused}");
         cluster.lose_power(1);
         let fs = cluster.fs(1);
         crate::util::fs::replace_file(&fs, "/node".as_ref(), "replicas.json", &kept)
             .expect("a disk that works");
         cluster.start(1).await.expect("all is there as before");
-        wait("it takes part", || cluster.arrived().is_ok()).await;
+        wait("the node rejoins", || cluster.arrived().is_ok()).await;
         cluster.end().await;
     });
 }

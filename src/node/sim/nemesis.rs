@@ -1,8 +1,8 @@
-//! The faults of a run, which follow from its seed.
+//! The fault injector (a nemesis, as in Jepsen), which derives a run's faults from its seed.
 //!
-//! Nodes crash alone or together, at any call of the file system, even while they start. Links
-//! between two or many nodes fail in one direction or both. Messages are lost or late. Disks are
-//! slow or fail. Clocks are turned. Meanwhile operators make snapshots and move leaders.
+//! Nodes crash individually or together, at any file system call, even during startup. Links
+//! between nodes fail in one or both directions. Messages are dropped or delayed, disks are slow or
+//! fail, and clocks jump. Meanwhile operators take snapshots and transfer leadership.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,19 +22,19 @@ use crate::util::fs::sim::{Effect, Fault, Operation, Trigger};
 /// Pause between two checks of invariants.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The faults that a nemesis may cause.
+/// The kinds of fault that a nemesis may inject.
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "each kind of fault is on or off")]
 pub(crate) struct Appetite {
     /// Crashes and failing disks.
     pub(crate) disks: bool,
-    /// Cuts, loss and delay.
+    /// Partitions, message loss and delay.
     pub(crate) network: bool,
-    /// Changes of the list of members by operators.
+    /// Membership changes by operators.
     pub(crate) members: bool,
-    /// Disks that are lost, so that their nodes have to be renewed.
+    /// Disk loss, after which the node must rejoin with an empty disk.
     pub(crate) wipes: bool,
-    /// Largest error of a clock, in milliseconds.
+    /// Maximum clock skew, in milliseconds.
     pub(crate) clock_ms: i64,
 }
 
@@ -43,39 +43,39 @@ pub(crate) struct Appetite {
 pub(super) struct Deeds {
     /// Nodes that lost power or were killed.
     pub(super) crashes: u64,
-    /// Those that lost power during a call of the file system.
+    /// Power cuts during a file system call.
     pub(super) torn: u64,
     /// Crashes of a node that was starting.
     pub(super) crashed_starts: u64,
-    /// Links or groups of links that were cut.
+    /// Network partitions.
     pub(super) cuts: u64,
-    /// Calls of disks that failed.
+    /// Disk faults that caused an I/O error.
     pub(super) disk_errors: u64,
-    /// Nodes that were let in.
+    /// Nodes that joined.
     pub(super) joins: u64,
-    /// Nodes that were told to leave.
+    /// Nodes that were removed.
     pub(super) leaves: u64,
     /// Nodes that were drained.
     pub(super) drains: u64,
-    /// Nodes that were lost for good.
+    /// Nodes that were lost permanently.
     pub(super) losses: u64,
-    /// Nodes that got their name back after they had lost their disk.
+    /// Nodes that rejoined under their old name after losing their disk.
     pub(super) renewals: u64,
 }
 
-/// See the [module](self).
+/// Injects random faults into a simulated cluster.
 pub(crate) struct Nemesis {
     pub(super) cluster: Arc<Cluster>,
     record: Arc<Record>,
     appetite: Appetite,
     pub(super) random: StdRng,
     pub(super) deeds: Deeds,
-    /// Nodes that were lost for good and are not removed yet.
+    /// Nodes that were lost permanently and are not removed yet.
     pub(super) lost: Vec<NodeName>,
 }
 
-/// Causes faults for `duration` while nodes come and go, then repairs everything. Returns what was
-/// against the rules.
+/// Injects faults and membership changes for `duration`, then repairs everything. Returns the first
+/// invariant violation, if any.
 pub(crate) async fn disturb(
     cluster: &Arc<Cluster>,
     seed: u64,
@@ -198,7 +198,7 @@ impl Nemesis {
         self.cluster.clock(node).turn(offset);
     }
 
-    /// Crashes a node at some call of its file system, or between two, and starts it again.
+    /// Crashes a node during or between file system calls, and restarts it.
     pub(crate) async fn crash_one(&mut self) {
         let node = self.victim();
         self.crash_at_some_call(node).await;
@@ -224,7 +224,7 @@ impl Nemesis {
         self.cluster.crash(node, killed);
     }
 
-    /// Crashes several nodes at one moment, or all.
+    /// Crashes several or all nodes simultaneously.
     async fn crash_many(&mut self) {
         let mut nodes = self.cluster.present();
         let count = self.random.random_range(1..nodes.len().max(2)) + 1;
@@ -242,7 +242,7 @@ impl Nemesis {
         }
     }
 
-    /// Starts a node, which sometimes loses power meanwhile.
+    /// Starts a node, sometimes with a power cut during startup.
     pub(crate) async fn start(&mut self, node: NodeIndex) {
         if self.cluster.running(node).is_some() {
             return;
@@ -254,7 +254,7 @@ impl Nemesis {
             }
             match self.cluster.start(node).await {
                 Ok(()) if !fs.crashed() => {
-                    // The crash did not come in time, so it is cancelled.
+                    // Startup finished before the scheduled crash, so cancel the crash.
                     fs.crash_at(u64::MAX);
                     return;
                 }
@@ -269,7 +269,7 @@ impl Nemesis {
         }
     }
 
-    /// Makes calls of a disk fail. The node is restarted once that had its effect.
+    /// Injects I/O errors into a node's disk, and restarts the node if any of them occurred.
     async fn break_disk(&mut self) {
         let node = self.victim();
         let fs = self.cluster.fs(node);
@@ -305,7 +305,7 @@ impl Nemesis {
                 let (from, to) = (self.victim(), self.some_node());
                 network.cut(from, to);
             }
-            // Cuts the links between two nodes. All others reach both.
+            // Cuts both directions between two nodes. All other nodes still reach both.
             3 => {
                 let (one, other) = (self.victim(), self.some_node());
                 network.cut(one, other);

@@ -1,9 +1,9 @@
-//! The simulated network. Every message has a delay and may be lost in either direction. Links can
-//! be cut, each direction by itself.
+//! The simulated network. Every request and reply is delayed and may be dropped. Links can be cut
+//! separately in each direction.
 //!
-//! It keeps the contract of [`Transport`]: messages of a lane arrive in order, and none twice. A
-//! lost message ends as in a real program: its time runs out, or the connection breaks at once. A
-//! node that is down refuses at once.
+//! It upholds the contract of [`Transport`]: messages on one channel arrive in order and at most
+//! once. As on a real network, a lost message shows up as a timeout or a broken connection, and a
+//! node that is down refuses connections immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -30,21 +30,21 @@ use crate::raft::types::NodeName;
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::fs::{FileSystem as _, read_file};
 
-/// Most messages of a lane on their way.
+/// Maximum number of in-flight messages per channel.
 const LANE_MESSAGES_MAX: usize = 4096;
 
-/// Largest file of a snapshot.
+/// Maximum size of a snapshot file.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The index of a node in the cluster.
 pub(crate) type NodeIndex = usize;
 
-/// The state of the network.
+/// The network's latency and loss rate.
 #[derive(Debug, Clone)]
 pub(crate) struct Weather {
-    /// Milliseconds from one node to another.
+    /// One-way delay, in milliseconds.
     pub(crate) delay_ms: RangeInclusive<u64>,
-    /// Messages of a thousand that are lost, in each direction.
+    /// Messages lost per thousand, in each direction.
     pub(crate) lost_of_1000: u32,
 }
 
@@ -52,16 +52,16 @@ impl Weather {
     pub(crate) const FINE: Self = Self { delay_ms: 0..=2, lost_of_1000: 0 };
 }
 
-/// Counts for the coverage of a run.
+/// Message counts, for the coverage report of a run.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Traffic {
     /// Messages that arrived.
     pub(super) delivered: u64,
-    /// Messages without a delivery or a reply.
+    /// Requests or replies that were lost.
     pub(super) lost: u64,
-    /// Forwarded proposals that were answered.
+    /// Forwarded proposals that were applied and acknowledged.
     pub(super) forwarded: u64,
-    /// Snapshots that were taken over.
+    /// Snapshots that were installed.
     pub(super) snapshots: u64,
 }
 
@@ -83,19 +83,19 @@ struct State {
     trace: Xxh3,
 }
 
-/// See the [module](self).
+/// The network that connects all simulated nodes.
 pub(crate) struct SimNetwork {
     names: Vec<NodeName>,
     start: Instant,
     state: Mutex<State>,
 }
 
-/// The fate of a message.
+/// What happens to a message.
 enum Fate {
     Arrives(Endpoint),
-    /// The sender hears nothing.
+    /// The message is dropped silently.
     Vanishes,
-    /// The sender learns of it.
+    /// The sender gets an error.
     Fails(Failure),
 }
 
@@ -150,7 +150,7 @@ impl SimNetwork {
         state.trace.update(message);
     }
 
-    /// Notes that the node is up.
+    /// Registers a node that has started.
     pub(super) fn connect(
         &self,
         node: NodeIndex,
@@ -162,7 +162,7 @@ impl SimNetwork {
         self.state.lock().endpoints.insert(node, Endpoint { receiver, fs, process, incarnation });
     }
 
-    /// Notes that the node is down.
+    /// Unregisters a node that is down.
     pub(super) fn disconnect(&self, node: NodeIndex) {
         self.state.lock().endpoints.remove(&node);
     }
@@ -177,7 +177,7 @@ impl SimNetwork {
         self.names.iter().position(|known| known == name).expect("a node of the cluster")
     }
 
-    /// The fate of a message at the moment when it should arrive.
+    /// Decides what happens to a message when it is due for delivery.
     fn fate(&self, from: NodeIndex, to: NodeIndex) -> Fate {
         let mut state = self.state.lock();
         let lost = state.weather.lost_of_1000;
@@ -186,7 +186,7 @@ impl SimNetwork {
             state.traffic.lost += 1;
             return match state.random.random_range(0..4) {
                 0 => Fate::Fails(Failure::Lost("the connection broke".to_owned())),
-                1 => Fate::Fails(Failure::Unreachable("no way there".to_owned())),
+                1 => Fate::Fails(Failure::Unreachable("no route to the node".to_owned())),
                 _ => Fate::Vanishes,
             };
         }
@@ -199,8 +199,8 @@ impl SimNetwork {
         }
     }
 
-    /// Returns true if the reply of `from` in this incarnation reaches `to`. `Err`: the sender
-    /// learns that it does not.
+    /// Returns whether the reply from this `incarnation` of `from` reaches `to`. `Ok(false)` is a
+    /// silent drop, and `Err` is a failure that `to` observes.
     fn reply_fate(
         &self,
         from: NodeIndex,
@@ -221,7 +221,7 @@ impl SimNetwork {
     }
 }
 
-/// A message on its way.
+/// An in-flight message.
 struct Parcel {
     at: Instant,
     message: Bytes,
@@ -237,7 +237,7 @@ pub(super) struct SimTransport {
     alive: AtomicBool,
 }
 
-/// One lane to one node.
+/// One ordered channel to one node.
 struct Way {
     parcels: mpsc::Sender<Parcel>,
     /// When the last message arrives.
@@ -285,12 +285,12 @@ impl SimTransport {
         way.last = way.last.max(arrives);
         self.network.trace(self.own, to, way.last, &message);
         let parcel = Parcel { at: way.last, message, answer };
-        let full = |_| Failure::Unreachable("too many messages are on their way".to_owned());
+        let full = |_| Failure::Unreachable("too many messages are in flight".to_owned());
         way.parcels.try_send(parcel).map_err(full)
     }
 }
 
-/// Brings the messages of a lane to their node, in order.
+/// Delivers the messages of one channel, in order.
 async fn deliver_all(
     network: Arc<SimNetwork>,
     from: NodeIndex,
@@ -304,12 +304,12 @@ async fn deliver_all(
             Fate::Arrives(endpoint) => endpoint,
             Fate::Vanishes => continue,
             Fate::Fails(failure) => {
-                // The caller may have left, here and below.
+                // Ignore send errors here and below, because the caller may have given up.
                 let _ = answer.send(Err(failure));
                 continue;
             }
         };
-        // A paused node blocks the lane, as a socket that is not read does.
+        // A paused node blocks the channel, like a socket that is not being read.
         let process = &endpoint.process;
         process.run(async {}).await;
         let work = process.enter(|| endpoint.receiver.receive(&network.names[from], message));
@@ -358,7 +358,7 @@ impl Transport for SimTransport {
             match timeout(limit, answered).await {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(_)) => {
-                    // The message was lost, which the sender learns when its time is up.
+                    // The message was dropped silently, so the sender fails only at its timeout.
                     sleep_until(deadline).await;
                     Err(late())
                 }
@@ -431,7 +431,7 @@ impl SimNetwork {
         let received = || endpoint.receiver.received_files(&self.names[from], header, staging);
         let received = endpoint.process.run(endpoint.process.enter(received));
         drop(endpoint);
-        // The other node works on, even if nobody waits for its reply.
+        // Spawn a task, because the receiver continues even if the sender stops waiting.
         let reply = tokio::spawn(received).await.map_err(|error| lost(&error))?;
         sleep(self.delay()).await;
         if !self.reply_fate(to, from, incarnation)? {
@@ -443,13 +443,13 @@ impl SimNetwork {
         Ok(reply)
     }
 
-    /// Passes one more step of a transfer.
+    /// Simulates the delay and possible loss of one step of a file transfer.
     async fn pass(&self, from: NodeIndex, to: NodeIndex) -> Result<Endpoint, Failure> {
         sleep(self.delay()).await;
         match self.fate(from, to) {
             Fate::Arrives(endpoint) => Ok(endpoint.process.clone().run(async { endpoint }).await),
             Fate::Fails(failure) => Err(failure),
-            Fate::Vanishes => Err(Failure::Lost("nothing is heard of it".to_owned())),
+            Fate::Vanishes => Err(Failure::Lost("the transfer timed out".to_owned())),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The operators of a run. Nodes join, are drained, take part again, leave, are lost for good and
-//! replaced, or lose their disk and are renewed. Settings change.
+//! Simulated operator actions: nodes join, are drained and restored, leave, are lost permanently
+//! and replaced, or lose their disk and rejoin. Cluster settings change too.
 //!
-//! All of it happens at any moment and through any node. Requests that were refused or are in doubt
-//! are repeated at the end.
+//! Each action happens at a random time, through a random node. Requests that were rejected or have
+//! an unknown outcome are retried at the end of the run.
 
 use std::time::Duration;
 
@@ -17,18 +17,18 @@ use crate::cluster::{ClusterState, JoiningNode, NodeLifecycle, Settings, Transit
 use crate::error::{Error, Reason, Result};
 use crate::raft::types::{NodeName, ReplicaId};
 
-/// Time in which everything that was begun has to end.
+/// Timeout for completing all pending operations at the end of a run.
 const ENDED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Time for which an operator waits for an answer.
+/// How long an operator waits for a response.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 impl Nemesis {
-    /// Does one random operation.
+    /// Performs one random operation.
     pub(super) async fn operate(&mut self) {
         self.part().await;
         if !self.lost.is_empty() {
-            // Another drained node could leave too few.
+            // Remove lost nodes first, because draining another node could leave too few.
             return self.remove_lost().await;
         }
         match self.random.random_range(0..11) {
@@ -44,7 +44,7 @@ impl Nemesis {
         }
     }
 
-    /// Has the cluster agree on a transition, through any node.
+    /// Commits a cluster state transition through a random running node.
     async fn ask<T>(
         &mut self,
         transition: impl FnMut(&mut ClusterState) -> std::result::Result<T, TransitionError>,
@@ -119,7 +119,7 @@ impl Nemesis {
             .await;
     }
 
-    /// Waits until every replica is in its place and no disk is missing. False if that takes long.
+    /// Waits until placement has converged and no node is wiped. Returns false on timeout.
     async fn all_is_well(&self) -> bool {
         let patience = Instant::now() + PATIENCE;
         while self.cluster.arrived().is_err() || !self.cluster.wiped().is_empty() {
@@ -131,8 +131,7 @@ impl Nemesis {
         true
     }
 
-    /// Renews the node that has lost its disk. If there is none, a node loses its disk while
-    /// everything else works.
+    /// Renews a wiped node. If there is none and the cluster is healthy, wipes a node instead.
     pub(super) async fn wipe_or_renew(&mut self) {
         if !self.cluster.wiped().is_empty() {
             return self.renew_wiped().await;
@@ -147,8 +146,8 @@ impl Nemesis {
         }
     }
 
-    /// Gives nodes that have lost their disk their name back. The cluster refuses that until they
-    /// were silent for long.
+    /// Lets wiped nodes rejoin under their old names. The cluster rejects this until they have been
+    /// unreachable for long enough.
     async fn renew_wiped(&mut self) {
         for node in self.cluster.wiped() {
             let newcomer = self.cluster.newcomer(node);
@@ -161,7 +160,7 @@ impl Nemesis {
         }
     }
 
-    /// Loses a node with its disk for good, while everything else works, and removes it.
+    /// If the cluster is healthy, permanently loses a node with its disk, and removes it.
     async fn lose(&mut self) {
         if !self.all_is_well().await {
             return;
@@ -193,7 +192,7 @@ impl Nemesis {
         }
     }
 
-    /// Switches off nodes that the cluster has let go of.
+    /// Stops nodes that the cluster has removed.
     pub(super) async fn part(&mut self) {
         let running = self.cluster.all_running();
         let Some((_, node)) = running.choose(&mut self.random) else { return };
@@ -201,7 +200,7 @@ impl Nemesis {
         self.cluster.switch_off_removed(&state);
     }
 
-    /// Finishes everything that was begun. All nodes work by now.
+    /// Completes all pending operations. All faults must have been repaired.
     pub(super) async fn finish_operations(&mut self) {
         self.remove_lost().await;
         let deadline = Instant::now() + ENDED_WITHIN;
@@ -214,11 +213,12 @@ impl Nemesis {
         }
     }
 
-    /// Starts spares that were admitted without an answer to the operator. Returns true if none is
-    /// left, according to the cluster.
+    /// Starts spares that were admitted although the operator got no response. Returns true if no
+    /// such spare remains in the cluster state.
     async fn spares_are_in(&mut self) -> bool {
         let members = self.ask(|state| {
-            // A new state, so that a change that is still on its way comes too late.
+            // Write a new state as a fence, so that any change still in flight fails its
+            // compare-and-set.
             let moves_max = state.settings.moves_max % 8 + 1;
             state.set(Settings { moves_max, ..state.settings.clone() })?;
             Ok(state.members.keys().cloned().collect::<Vec<NodeName>>())
@@ -234,8 +234,8 @@ impl Nemesis {
     }
 }
 
-/// Gives `newcomer` the name of a node that has lost its disk, as the operator and the member that
-/// it asks do. Returns its replica of the meta group.
+/// Readmits `newcomer` under the name of a node that has lost its disk, combining the operator's
+/// renew request and the node's join request. Returns its new replica of the meta group.
 pub(crate) fn renew(
     state: &mut ClusterState,
     newcomer: &JoiningNode,

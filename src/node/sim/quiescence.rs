@@ -1,4 +1,5 @@
-//! Idle groups sleep, and wake for calls and faults. `router/tests/idle.rs` has random faults.
+//! Tests that idle groups quiesce, and wake on requests and faults. `router/tests/idle.rs` covers
+//! random faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,13 +22,13 @@ fn all_sleep(cluster: &Cluster) -> bool {
     })
 }
 
-/// Tells `story` of a group that has slept for a different time in each seed.
+/// Runs the scenario `story` on a group that has been quiesced for a different time in each seed.
 fn while_asleep(story: impl AsyncFn(&Cluster)) {
     for seed in 0..SEEDS {
         println!("seed {seed}");
         simulate(seed, async || {
             let cluster = led_by_first(seed).await;
-            wait("the group sleeps", || all_sleep(&cluster)).await;
+            wait("the group quiesces", || all_sleep(&cluster)).await;
             sleep(Duration::from_millis(1_300 * seed)).await;
             story(&cluster).await;
             cluster.end().await;
@@ -35,7 +36,7 @@ fn while_asleep(story: impl AsyncFn(&Cluster)) {
     }
 }
 
-/// True if a later leader is elected within `seconds`, without any call.
+/// Returns true if a new leader is elected within `seconds`, without any client request.
 async fn is_replaced(cluster: &Cluster, seconds: u64) -> bool {
     let before = replica(cluster, 1).status().term;
     sleep(Duration::from_secs(seconds)).await;
@@ -45,12 +46,12 @@ async fn is_replaced(cluster: &Cluster, seconds: u64) -> bool {
 
 #[test]
 #[ignore = "long"]
-fn messages_at_rest_do_not_grow_with_the_groups() {
+fn idle_traffic_does_not_grow_with_the_number_of_groups() {
     let [one, many] = [1, 12].map(|groups| {
         simulate(0, async || {
             let cluster = Cluster::new(Shape { groups, ..shape() }, 0);
             cluster.start_all().await.expect("empty disks that work");
-            wait("all groups sleep", || all_sleep(&cluster)).await;
+            wait("all groups quiesce", || all_sleep(&cluster)).await;
             let before = cluster.network.traffic().delivered;
             sleep(PATIENCE).await;
             let messages = cluster.network.traffic().delivered - before;
@@ -63,26 +64,26 @@ fn messages_at_rest_do_not_grow_with_the_groups() {
 
 #[test]
 #[ignore = "long"]
-fn reads_let_a_group_sleep_and_a_write_wakes_it_at_once() {
+fn reads_leave_a_group_quiesced_and_a_write_wakes_it_at_once() {
     while_asleep(async |cluster| {
         let term = replica(cluster, 0).status().term;
         for node in 0..3 {
-            replica(cluster, node).confirm().await.expect("logs confirm it");
-            replica(cluster, node).check_stale().expect("pulses count as heartbeats");
+            replica(cluster, node).confirm().await.expect("the read is confirmed");
+            replica(cluster, node).check_stale().expect("coalesced heartbeats count as leader contact");
         }
         assert!(all_sleep(cluster));
         let begun = Instant::now();
         put(cluster, 1, 2).await;
         assert!(begun.elapsed() < Duration::from_millis(50), "{:?}", begun.elapsed());
         assert!(!replica(cluster, 0).is_asleep());
-        wait("the group sleeps again", || all_sleep(cluster)).await;
+        wait("the group quiesces again", || all_sleep(cluster)).await;
         assert_eq!(replica(cluster, 0).status().term, term);
     });
 }
 
 #[test]
 #[ignore = "long"]
-fn leader_that_dies_asleep_is_replaced_without_a_call() {
+fn crashed_quiesced_leader_is_replaced_without_a_request() {
     let dies = |expected| {
         while_asleep(async |cluster| {
             cluster.crash(0, true);
@@ -95,7 +96,7 @@ fn leader_that_dies_asleep_is_replaced_without_a_call() {
 
 #[test]
 #[ignore = "long"]
-fn leader_that_restarts_at_once_is_missed() {
+fn quick_restart_of_a_quiesced_leader_triggers_an_election() {
     while_asleep(async |cluster| {
         cluster.crash(0, true);
         cluster.start(0).await.expect("its disk works");
@@ -105,7 +106,7 @@ fn leader_that_restarts_at_once_is_missed() {
 
 #[test]
 #[ignore = "long"]
-fn sleeping_leader_that_hears_nobody_is_replaced() {
+fn quiesced_leader_that_receives_no_messages_is_replaced() {
     while_asleep(async |cluster| {
         cluster.network.cut(1, 0);
         cluster.network.cut(2, 0);
@@ -115,17 +116,17 @@ fn sleeping_leader_that_hears_nobody_is_replaced() {
 
 #[test]
 #[ignore = "long"]
-fn follower_that_misses_pulses_deposes_nobody() {
+fn follower_that_misses_heartbeats_does_not_depose_the_leader() {
     while_asleep(async |cluster| {
         cluster.network.cut(0, 2);
         assert!(!is_replaced(cluster, 10).await);
         cluster.network.heal();
-        wait("the group sleeps again", || all_sleep(cluster)).await;
+        wait("the group quiesces again", || all_sleep(cluster)).await;
     });
 }
 
 #[test]
-fn sleeping_leader_hands_over() {
+fn quiesced_leader_transfers_leadership() {
     while_asleep(async |cluster| {
         let begun = Instant::now();
         replica(cluster, 0).hand_over_to(cluster.name(1)).await.expect("it takes over");

@@ -1,5 +1,5 @@
-//! The record of a run: the history of the registers, acknowledged promises, the first violation,
-//! and a hash of all events.
+//! What a simulation run records: the operation history for the linearizability checker,
+//! acknowledged writes, the first violation, and a hash of all events to verify determinism.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher as _};
@@ -10,10 +10,10 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::types::Version;
 
-/// Most operations of a run.
+/// Maximum number of operations in a run.
 const OPERATIONS_MAX: usize = 100_000;
 
-/// See the [module](self).
+/// The observations of one run, shared by its clients and checkers.
 pub(crate) struct Record {
     pub(crate) history: History,
     inner: Mutex<Inner>,
@@ -30,7 +30,7 @@ struct Inner {
     counts: Counts,
 }
 
-/// Counts of the answers that clients got.
+/// Counts of the responses that clients received.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counts {
     /// Operations that were answered.
@@ -39,11 +39,11 @@ pub(super) struct Counts {
     pub(super) failed: u64,
     /// Operations with an unknown outcome.
     pub(super) unknown: u64,
-    /// Writes in doubt that a repeat has settled.
+    /// Writes with an unknown outcome that a retry resolved.
     pub(super) settled: u64,
-    /// Answered writes that were repeated.
+    /// Completed writes that were resent.
     pub(super) repeated: u64,
-    /// Keys with a ttl that were seen to go.
+    /// Keys that were observed to expire.
     pub(super) expired: u64,
 }
 
@@ -60,7 +60,7 @@ impl Record {
         Self { history: History::new(OPERATIONS_MAX), inner: Mutex::new(inner) }
     }
 
-    /// A new value, noted as proposed.
+    /// Returns a unique value, and records it as proposed for `keys`.
     pub(super) fn propose(&self, keys: &[&str]) -> u64 {
         let mut inner = self.inner.lock();
         let value = inner.next_value;
@@ -76,7 +76,7 @@ impl Record {
         self.inner.lock().proposed.get(key).is_some_and(|values| values.contains(&value))
     }
 
-    /// Notes an acknowledged value of `key`, which is written only once.
+    /// Records an acknowledged value of `key`, which is written only once.
     pub(super) fn promise(&self, key: String, value: u64, version: Version) {
         self.inner.lock().promised.insert(key, (value, version));
     }
@@ -85,7 +85,7 @@ impl Record {
         self.inner.lock().promised.clone()
     }
 
-    /// Notes an event. Every run of a seed has the same ones.
+    /// Adds an event to the trace hash. Every run of a seed must produce the same events.
     pub(crate) fn trace(&self, event: impl Hash) {
         struct Feed<'a>(&'a mut Xxh3);
         impl std::hash::Hasher for Feed<'_> {
@@ -103,7 +103,7 @@ impl Record {
         self.inner.lock().trace.finish()
     }
 
-    /// Notes a violation. The first one counts.
+    /// Records a violation. Only the first is kept.
     pub(crate) fn violate(&self, what: String) {
         self.inner.lock().violation.get_or_insert(what);
     }

@@ -1,4 +1,5 @@
-//! Stories of routes: replicas come and go on a node while its callers write, and no write fails.
+//! Routing scenarios: a node's replicas are attached and detached while its clients write, and no
+//! write fails.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,11 +18,11 @@ use crate::raft::types::GroupId;
 use crate::types::Version;
 use crate::util::time::Timestamp;
 
-/// Puts of one story.
+/// The number of puts in a scenario.
 const PUTS: u64 = 300;
 
-/// Starts many puts of different keys at `node`, one every millisecond. Returns their versions,
-/// unless one failed.
+/// Starts many puts of different keys at `node`, one per millisecond. Returns their versions, and
+/// panics if a put fails.
 async fn put_many(cluster: &Arc<Cluster>, node: usize, with_ids: bool) -> Vec<Version> {
     let put = |number: u64| {
         let cluster = Arc::clone(cluster);
@@ -66,11 +67,11 @@ fn node_without_a_replica_finds_the_leader() {
             put(&cluster, 2, 3).await;
             assert!(
                 asked.elapsed() < Duration::from_millis(100),
-                "seed {seed}: one told the other"
+                "seed {seed}: the old leader's hint is followed at once"
             );
             cluster.crash(0, true);
             cluster.start(0).await.expect("a disk that works");
-            wait("the leader leads on", || cluster.leader(GROUP) == Some(1)).await;
+            wait("the leader is unchanged", || cluster.leader(GROUP) == Some(1)).await;
             put(&cluster, 2, 4).await;
             cluster.running(1).expect("up").node.hand_over().await;
             cluster.crash(1, true);
@@ -82,8 +83,8 @@ fn node_without_a_replica_finds_the_leader() {
     }
 }
 
-/// A replica comes and goes every few milliseconds, while writes without request ids are queued.
-/// None fails, and none is applied twice.
+/// A replica is detached and reattached every few milliseconds, while writes without request ids
+/// are queued. No write fails or is applied twice.
 #[test]
 fn writes_succeed_while_a_replica_comes_and_goes() {
     for seed in 0..SEEDS {
@@ -137,8 +138,8 @@ fn writes_follow_replica_and_leader_to_other_nodes() {
     }
 }
 
-/// The leading replica stops with entries on their way. Their outcome is unknown, but each has a
-/// request id.
+/// The leader stops with entries in flight. Their outcome is unknown, but they can be retried
+/// because each has a request id.
 #[test]
 fn writes_with_request_ids_survive_the_loss_of_their_leader() {
     for seed in 0..SEEDS {
@@ -159,7 +160,7 @@ fn writes_with_request_ids_survive_the_loss_of_their_leader() {
     }
 }
 
-/// Two of five nodes have no replica. One of them is the first that a node asks.
+/// Two of five nodes have no replica, and one of the two is the first node that the other tries.
 #[test]
 fn other_node_without_a_replica_is_skipped() {
     simulate(1, async || {
@@ -191,7 +192,7 @@ async fn pass_on(cluster: &Cluster, to: usize, group: GroupId) -> Reply {
     running.route(group).handle(&envelope, Request::Propose(proposal)).await
 }
 
-/// A node that does not lead names the leader, but does not ask it.
+/// A follower rejects a forwarded write with a leader hint, instead of forwarding it again.
 #[test]
 fn forwarded_write_is_not_forwarded_again() {
     simulate(1, async || {
@@ -200,8 +201,8 @@ fn forwarded_write_is_not_forwarded_again() {
         let reply = pass_on(&cluster, 1, GROUP).await;
         let leader = Some(cluster.name(0).clone());
         assert_eq!(reply, Reply::Refused(Rejection::NotLeader(leader)));
-        // A leader that was cut off learns that it leads no more. It refuses writes that others
-        // forwarded to it before.
+        // A partitioned leader that learns of its successor rejects the writes that were forwarded
+        // to it earlier.
         cluster.network.isolate(0);
         let reply = tokio::spawn({
             let cluster = Arc::clone(&cluster);
@@ -213,12 +214,13 @@ fn forwarded_write_is_not_forwarded_again() {
         assert!(matches!(reply, Reply::Refused(_)), "{reply:?}");
         sleep(PATIENCE).await;
         let after = (applied(&cluster, 0).await, cluster.network.traffic().forwarded);
-        assert_eq!(after, before, "nobody applied it, nobody sent it on");
+        assert_eq!(after, before, "the write was neither applied nor forwarded");
         cluster.end().await;
     });
 }
 
-/// No node that holds the shard is up. The caller learns that its write was not applied.
+/// All nodes that host the shard are down. The client gets an error that says that the write was
+/// not applied.
 #[test]
 fn write_without_any_replica_is_refused() {
     simulate(1, async || {
@@ -229,9 +231,9 @@ fn write_without_any_replica_is_refused() {
         let change = access::put("k", 2, 0, None);
         let begun = Instant::now();
         let error = cluster.propose(2, GROUP, change, None, PATIENCE).await;
-        let error = error.expect_err("nobody is there");
+        let error = error.expect_err("no replica is up");
         assert_eq!(error.reason(), crate::error::Reason::NoLeader, "{error}");
-        assert!(begun.elapsed() < PATIENCE, "within its patience");
+        assert!(begun.elapsed() < PATIENCE, "the queue's retry timeout fires first");
         cluster.end().await;
     });
 }

@@ -1,9 +1,10 @@
-//! One run: a seed makes a cluster, its load and its faults. There are three phases and a verdict.
+//! One simulation run. A seed determines the cluster, its workload and its faults. The run has
+//! three phases:
 //!
-//! 1. **Safety**: clients and faults.
-//! 2. **Liveness**: all faults end. Every shared key takes a write and answers a read within
-//!    [`LIVELY_WITHIN`], and the replicas become equal.
-//! 3. **Scan**: acknowledged values are there, and the history is linearizable.
+//! 1. **Safety**: clients run while faults are injected.
+//! 2. **Liveness**: all faults are repaired. Every shared key must accept a write and serve a read
+//!    within [`LIVELY_WITHIN`], and the replicas must converge.
+//! 3. **Scan**: all acknowledged values must exist, and the history must be linearizable.
 
 use std::cell::Cell;
 use std::sync::{Arc, Once};
@@ -30,14 +31,14 @@ use crate::types::Version;
 /// Time after the last fault in which everything must work again.
 const LIVELY_WITHIN: Duration = Duration::from_secs(20);
 
-/// Time after that in which every replica must be where the cluster wants it.
+/// Timeout for replica placement to converge after the last fault.
 const ARRIVED_WITHIN: Duration = Duration::from_mins(1);
 
-/// Pauses between checks of invariants, and between checks of states.
+/// The interval between invariant checks, and the number of checks per full state comparison.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 const LOOKS_PER_STATE: u32 = 50;
 
-/// The ttl of keys that must expire in time once nothing goes wrong.
+/// The TTL of the keys that must expire on time once the faults are repaired.
 const TTL_SECONDS: u32 = 2;
 const GONE_WITHIN: Duration = Duration::from_secs(1);
 
@@ -91,7 +92,7 @@ impl Plan {
         Self { shape, load, appetite, duration }
     }
 
-    /// Adds members that come and go.
+    /// Adds membership changes to the plan.
     fn with_members(mut self, random: &mut StdRng) -> Self {
         self.appetite.members = true;
         self.shape.founders = random.random_range(1..=4);
@@ -113,8 +114,7 @@ pub(super) struct Report {
     pub(super) counts: Counts,
     /// Replicas that had moved away and were erased.
     pub(super) erased: u64,
-    /// Hashes of everything that happened, and of every message. All runs of a seed have the same
-    /// ones.
+    /// Hashes of all events and of all messages. They are identical for every run of a seed.
     pub(super) trace: (u64, u64),
     /// Virtual time, in milliseconds.
     pub(super) took_ms: u64,
@@ -170,7 +170,7 @@ struct Run {
     record: Arc<Record>,
     invariants: Invariants,
     looks: u32,
-    /// The panics of this thread before the run.
+    /// This thread's panic count before the run.
     panics: u64,
 }
 
@@ -178,7 +178,8 @@ thread_local! {
     static PANICS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The number of panics on this thread. One in a task would go unnoticed otherwise.
+/// Returns the number of panics on this thread. A panic in a spawned task would otherwise go
+/// unnoticed.
 pub(crate) fn panics() -> u64 {
     static COUNT: Once = Once::new();
     COUNT.call_once(|| {
@@ -270,7 +271,7 @@ impl Run {
             if Instant::now() > deadline {
                 return self
                     .record
-                    .violate(format!("replicas do not come to where they are to be: {how}"));
+                    .violate(format!("replica placement does not converge: {how}"));
             }
             self.watch(sleep(LOOK_INTERVAL)).await;
         }
@@ -286,7 +287,7 @@ impl Run {
         let deadline = Instant::now() + LIVELY_WITHIN;
         while let Err(how) = self.invariants.settled() {
             if Instant::now() > deadline {
-                return self.record.violate(format!("replicas do not become equal: {how}"));
+                return self.record.violate(format!("replicas do not converge: {how}"));
             }
             self.watch(sleep(LOOK_INTERVAL)).await;
         }
@@ -320,7 +321,7 @@ async fn write_and_read_all(cluster: &Cluster, record: &Record) {
         let value = record.propose(&[&key]);
         let action = Action::put(linz::Value(value));
         let call = record.history.call(1_000, &key, action, cluster.now_ms());
-        let call = call.expect("there is room");
+        let call = call.expect("the history is not full");
         let change = access::put(&key, value, 0, None);
         let version = loop {
             let id = format!("last-{number}");
@@ -337,7 +338,7 @@ async fn write_and_read_all(cluster: &Cluster, record: &Record) {
     }
 }
 
-/// Checks that a key with a ttl expires in time in every group, although clocks were turned.
+/// Checks that a key with a TTL expires on time in every group, despite the earlier clock jumps.
 async fn expire_in_all(cluster: &Cluster, record: &Record) {
     for group in cluster.groups() {
         let key = format!("last-ttl-{}", group.0);
@@ -361,7 +362,7 @@ async fn expire_in_all(cluster: &Cluster, record: &Record) {
                 }
                 Ok(None) => break,
                 _ if stored.elapsed() > ttl + GONE_WITHIN => {
-                    let what = format!("{key} is there {:?} after, for {ttl:?}", stored.elapsed());
+                    let what = format!("{key} still exists after {:?}, with a ttl of {ttl:?}", stored.elapsed());
                     return record.violate(what);
                 }
                 _ => sleep(LOOK_INTERVAL * 20).await,
@@ -374,7 +375,7 @@ async fn expire_in_all(cluster: &Cluster, record: &Record) {
 async fn read_once(cluster: &Cluster, record: &Record, node: usize, key: &str, group: GroupId) {
     let found: Option<(u64, Version)> = loop {
         let call = record.history.call(1_000, key, Action::Get, cluster.now_ms());
-        let call = call.expect("there is room");
+        let call = call.expect("the history is not full");
         let limit = Duration::from_secs(2);
         let found = cluster.get(node, group, limit, |engine| access::read(engine, key)).await;
         let outcome = match &found {

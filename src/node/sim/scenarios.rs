@@ -1,4 +1,5 @@
-//! Stories that random runs seldom tell: one fault each, in virtual time.
+//! Scripted scenarios that random runs rarely produce. Each has one fault, and runs in virtual
+//! time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::storage::StorageEngine;
 
 pub(super) const GROUP: GroupId = GroupId(0);
 
-/// Virtual time in which everything has to happen.
+/// Timeout, in virtual time, for any expected event.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(super) const SEEDS: u64 = 5;
@@ -60,7 +61,8 @@ pub(super) async fn put(cluster: &Cluster, node: usize, number: u64) {
     assert!(matches!(outcome, Ok(Outcome::Put { .. })), "{number} at node {node}: {outcome:?}");
 }
 
-/// Fails if a story does not end, because it repeats something for ever in no virtual time.
+/// Runs a scenario with a real-time limit, to catch busy loops that keep virtual time from
+/// advancing.
 fn ends(story: impl FnOnce() + Send + 'static) {
     let (over, ended) = std::sync::mpsc::sync_channel(1);
     let thread = std::thread::spawn(move || {
@@ -70,11 +72,11 @@ fn ends(story: impl FnOnce() + Send + 'static) {
     });
     match ended.recv_timeout(Duration::from_mins(1)) {
         Err(std::sync::mpsc::RecvTimeoutError::Timeout) => panic!("virtual time stands still"),
-        _ => thread.join().expect("the story holds"),
+        _ => thread.join().expect("the scenario passes"),
     }
 }
 
-/// A cluster led by its first node, with a first write.
+/// Starts a cluster that node 0 leads, and commits one write.
 pub(super) async fn led_by_first(seed: u64) -> Arc<Cluster> {
     let cluster = Cluster::new(shape(), seed);
     cluster.start_all().await.expect("empty disks that work");
@@ -83,10 +85,10 @@ pub(super) async fn led_by_first(seed: u64) -> Arc<Cluster> {
     cluster
 }
 
-/// Heartbeats of the leader arrive, but no answer comes back. It must not keep the others from
-/// electing another leader.
+/// The leader's heartbeats arrive, but the responses are lost. The leader must not prevent the
+/// other nodes from electing a new leader.
 #[test]
-fn leader_that_hears_nobody_is_replaced() {
+fn leader_that_receives_no_messages_is_replaced() {
     for seed in 0..SEEDS {
         simulate(seed, async || {
             let cluster = led_by_first(seed).await;
@@ -119,7 +121,7 @@ fn slow_network_commits() {
     }
 }
 
-/// A hand-over takes a few messages and no timeout, even while callers write.
+/// A leadership transfer takes a few messages and no timeout, even while clients write.
 #[test]
 #[ignore = "long"]
 fn hand_over_takes_a_few_round_trips() {
@@ -149,11 +151,11 @@ fn hand_over_takes_a_few_round_trips() {
     }
 }
 
-/// The next leader asks the old one which entries its readers have to see, and the other way round.
-/// Neither waits for the other.
+/// During a leadership transfer, the old and the new leader may each send the other a ReadIndex
+/// request. This must not deadlock.
 #[test]
 #[ignore = "long"]
-fn reads_go_on_while_leadership_moves() {
+fn reads_continue_during_leadership_transfers() {
     for seed in 0..SEEDS {
         simulate(seed, async || {
             let cluster = led_by_first(seed).await;
@@ -194,7 +196,7 @@ fn reads_go_on_while_leadership_moves() {
     }
 }
 
-/// In a rolling restart, restarted nodes vote only for the node to which the leader hands over.
+/// In a rolling restart, freshly restarted nodes vote only for the target of a leadership transfer.
 #[test]
 fn leader_hands_over_to_restarted_nodes() {
     for seed in 0..SEEDS {
@@ -210,11 +212,11 @@ fn leader_hands_over_to_restarted_nodes() {
             }
             let begun = Instant::now();
             cluster.running(0).expect("up").node.hand_over().await;
-            let second = cluster.leader(GROUP).expect("somebody leads");
+            let second = cluster.leader(GROUP).expect("a leader is elected");
             assert!(second != 0, "seed {seed}: the first has handed over");
             cluster.crash(0, true);
             put(&cluster, second, 3).await;
-            // Both votes are of restarted nodes from here on.
+            // From here on, both remaining voters are freshly restarted.
             cluster.running(second).expect("up").node.hand_over().await;
             assert_eq!(cluster.leader(GROUP), Some(3 - second), "seed {seed}");
             assert!(begun.elapsed() < ELECTION_TIMEOUT / 2, "seed {seed}: {:?}", begun.elapsed());
@@ -223,8 +225,8 @@ fn leader_hands_over_to_restarted_nodes() {
     }
 }
 
-/// Nobody writes for minutes, then every node restarts. The group's time was stored for a key that
-/// will expire.
+/// A group is idle for minutes, and then every node restarts. Its clock survives, because ticks
+/// persist the clock while a key has a TTL.
 #[test]
 #[ignore = "long"]
 fn idle_group_keeps_its_time_when_all_nodes_restart() {
@@ -251,11 +253,11 @@ fn idle_group_keeps_its_time_when_all_nodes_restart() {
     });
 }
 
-/// An idle group holds the oldest entries of the shared log, but fewer than stay behind its
-/// snapshot. They go once the log has grown too long.
+/// An idle group owns the oldest entries of the shared log, but fewer than `log_keep`. They are
+/// purged anyway once the log is too large.
 #[test]
 #[ignore = "long"]
-fn idle_group_does_not_hold_up_the_log() {
+fn idle_group_does_not_block_log_compaction() {
     const LOG_BYTES: u64 = 64 << 10;
     let limits = LogLimits { snapshot_bytes: 8 << 10, log_bytes: LOG_BYTES };
     let shape = Shape { groups: 2, log_keep: 50, limits, ..shape() };
@@ -263,7 +265,7 @@ fn idle_group_does_not_hold_up_the_log() {
         let cluster = Cluster::new(shape, 1);
         cluster.start_all().await.expect("empty disks that work");
         let busy = GroupId(1);
-        wait("both groups are led", || {
+        wait("both groups have a leader", || {
             [GROUP, busy].iter().all(|id| cluster.leader(*id).is_some())
         })
         .await;
@@ -276,15 +278,16 @@ fn idle_group_does_not_hold_up_the_log() {
             assert!(outcome.is_ok(), "{number}: {outcome:?}");
         }
         let bytes = |node: usize| cluster.running(node).expect("up").log.status().wal.disk_bytes;
-        // The segment in use, one made ahead, and the entries since the last check.
+        // Allow for the active segment, one preallocated segment, and the entries since the last
+        // check.
         let most = LOG_BYTES + (32 << 10);
-        wait("the log is cut on all nodes", || (0..3).all(|node| bytes(node) <= most)).await;
+        wait("the log is compacted on all nodes", || (0..3).all(|node| bytes(node) <= most)).await;
         cluster.end().await;
     });
 }
 
-/// The limit of stale reads holds on a leader that was cut off and does not know it. It ends when
-/// the leader is back.
+/// The staleness limit also applies to a partitioned leader that has not noticed the partition.
+/// Stale reads resume once the partition heals.
 #[test]
 fn stale_reads_end_without_a_leader() {
     simulate(1, async || {
@@ -292,27 +295,27 @@ fn stale_reads_end_without_a_leader() {
         let allowed =
             |node: usize| cluster.running(node).expect("up").replica(GROUP).check_stale().is_ok();
         sleep(STALE_MAX * 2).await;
-        assert!((0..3).all(allowed), "all hear of a leader, the leader of a quorum");
+        assert!((0..3).all(allowed), "every node has recent contact with a leader or a quorum");
         cluster.network.isolate(0);
         sleep(STALE_MAX / 2).await;
         assert!(allowed(0), "not that long yet");
         sleep(STALE_MAX).await;
         assert!(!allowed(0) && allowed(1) && allowed(2));
         cluster.network.heal();
-        wait("it hears of the new leader", || allowed(0)).await;
+        wait("it learns of the new leader", || allowed(0)).await;
         cluster.end().await;
     });
 }
 
-/// Cuts a leader off from one follower. The other follower answers it, restarts, and is asked for
-/// its vote by the first one.
+/// Partitions a leader from one follower. The other follower acknowledges the leader, restarts, and
+/// then receives a vote request from the first follower.
 ///
 /// Returns the time of the last successful lease read, and the time at which the new leader had
 /// committed an entry.
 async fn restart_the_follower_that_answered(seed: u64) -> (Instant, Instant) {
     let cluster = led_by_first(seed).await;
     cluster.network.isolate(1);
-    // The isolated node has time to stand for election as soon as it can.
+    // Wait long enough that the isolated node campaigns as soon as it is reconnected.
     sleep(ELECTION_TIMEOUT * 3).await;
     cluster.crash(2, true);
     cluster.start(2).await.expect("a disk that works");
@@ -323,7 +326,7 @@ async fn restart_the_follower_that_answered(seed: u64) -> (Instant, Instant) {
     let mut last_read = None;
     let mut replaced_at = None;
     while replaced_at.is_none_or(|at: Instant| at.elapsed() < ELECTION_TIMEOUT * 3) {
-        assert!(Instant::now() < deadline, "seed {seed}: nobody takes over");
+        assert!(Instant::now() < deadline, "seed {seed}: no new leader is elected");
         // No node answers, so only a lease can confirm this fast.
         let read = timeout(Duration::from_millis(1), old.replica(GROUP).confirm_by_lease()).await;
         if read.is_ok_and(|read| read.is_ok()) {
@@ -372,8 +375,8 @@ fn deposed_leader_is_confirmed_by_no_voter() {
     }
 }
 
-/// The boot quarantine: a follower that answered the leader just before its restart does not vote
-/// for another one while the leader trusts its lease.
+/// The boot quarantine: a follower that acknowledged the leader just before restarting must not
+/// vote for another candidate while the leader's lease is valid.
 #[test]
 #[ignore = "long"]
 fn lease_read_fails_after_a_new_leader_has_committed() {
@@ -395,8 +398,8 @@ fn missing_quarantine_is_caught_by_lease_reads() {
     assert!((0..SEEDS * 4).any(|seed| is_old(&seed)));
 }
 
-/// A leader that hands over refuses commands until the next one is elected. Meanwhile it still
-/// thinks that it leads.
+/// During a leadership transfer, the old leader rejects commands until a successor is elected,
+/// although it still considers itself the leader.
 #[test]
 fn writes_wait_while_leadership_goes_to_an_isolated_node() {
     ends(|| {
@@ -407,7 +410,7 @@ fn writes_wait_while_leadership_goes_to_an_isolated_node() {
                 let old = cluster.running(0).expect("it is up");
                 let name = cluster.name(1).clone();
                 let moving = tokio::spawn(async move {
-                    // The other node does not take over.
+                    // The transfer fails, because the target is isolated.
                     let _ = old.replica(GROUP).hand_over_to(&name).await;
                 });
                 put(&cluster, 0, 2).await;
@@ -418,10 +421,11 @@ fn writes_wait_while_leadership_goes_to_an_isolated_node() {
     });
 }
 
-/// The second node elects the third one, then loses power while the third is cut off. It must not
-/// elect another leader in the same term, whose entries would be overwritten.
+/// Node 1 votes for node 2, then loses power while node 2 is isolated. Node 1 must not vote for
+/// another leader in the same term, because that leader's entries would be overwritten.
 ///
-/// Returns true if everything works at the end and the acknowledged write is there.
+/// Returns whether the acknowledged write is readable at the end, or `None` if the seed does not
+/// elect node 2.
 async fn restart_the_follower_that_voted(seed: u64) -> Option<bool> {
     let cluster = led_by_first(seed).await;
     cluster.set_sync_ms_max(1, 2_000);
@@ -434,7 +438,7 @@ async fn restart_the_follower_that_voted(seed: u64) -> Option<bool> {
     let deadline = Instant::now() + PATIENCE;
     while !leads(2) {
         if leads(1) || Instant::now() > deadline {
-            // This seed tells another story.
+            // This seed does not produce the scenario.
             cluster.end().await;
             return None;
         }
@@ -449,7 +453,7 @@ async fn restart_the_follower_that_voted(seed: u64) -> Option<bool> {
     wait("another node leads", || leads(0) || leads(1)).await;
     put(&cluster, 0, 2).await;
     cluster.network.heal();
-    // The belief of the third node is settled by then.
+    // Wait until node 2's stale leadership is resolved.
     sleep(PATIENCE).await;
     let look = |engine: &dyn StorageEngine| access::read(engine, "k");
     let found = cluster.get(0, GROUP, PATIENCE, look).await;
@@ -461,7 +465,7 @@ async fn restart_the_follower_that_voted(seed: u64) -> Option<bool> {
 #[ignore = "long"]
 fn vote_survives_a_power_cut() {
     let told = |seed| simulate(seed, async || restart_the_follower_that_voted(seed).await);
-    // One seed of thirty elects the third node.
+    // About one seed in thirty elects node 2.
     let there: Vec<_> = (0..SEEDS * 60).filter_map(told).take(3).collect();
     assert!(!there.is_empty() && there.iter().all(|there| *there), "{there:?}");
 }

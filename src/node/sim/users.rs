@@ -1,4 +1,4 @@
-//! Users reach every node, in virtual time.
+//! Tests that changes to the users propagate to every node, in virtual time.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::run::simulate;
 use super::scenarios::{SEEDS, led_by_first, wait};
 use crate::access::{ChangeRecord, UserChange};
 
-/// Time after which no node may let in a revoked user.
+/// Time within which every node must reject a revoked user.
 const REVOKED_WITHIN: Duration = Duration::from_millis(100);
 
 #[test]
@@ -26,7 +26,7 @@ fn change_of_users_reaches_every_node_at_once() {
                 let began = Instant::now();
                 let ((), pending) = changed.await.expect("all nodes are up");
                 let has = |node| users(node).is_some_and(|it| it.users.contains_key(name));
-                assert!(pending.is_empty() && (0..3).all(has), "seed {seed}: all follow it");
+                assert!(pending.is_empty() && (0..3).all(has), "seed {seed}: all nodes applied it");
                 let took = began.elapsed();
                 assert!(took <= REVOKED_WITHIN, "seed {seed}: it took {took:?}");
             }

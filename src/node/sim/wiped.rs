@@ -1,4 +1,4 @@
-//! Nodes that lose their disk and come back with an empty one (`cluster/state/wiped`).
+//! Scenarios in which nodes lose their disk and rejoin with an empty disk (`cluster/state/wiped`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::run::{Plan, run, simulate};
 use super::scenarios::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
 use crate::storage::StorageEngine;
 
-/// Time in which a wiped node is silent for long enough, and is let in.
+/// Timeout for a wiped node to be declared absent and readmitted.
 const RENEWED_WITHIN: Duration = Duration::from_mins(1);
 
-/// Waits until the cluster lets a wiped node in, and starts it.
+/// Waits until the cluster readmits a wiped node, and starts it.
 async fn let_in(cluster: &Cluster, node: usize) {
     let newcomer = cluster.newcomer(node);
     let deadline = Instant::now() + RENEWED_WITHIN;
@@ -43,7 +43,7 @@ async fn value(cluster: &Cluster, node: usize) -> Option<u64> {
     cluster.get(node, GROUP, PATIENCE, look).await.ok().flatten().map(|(number, _)| number)
 }
 
-/// Each node of three loses its disk, one after the other.
+/// Each of three nodes loses its disk in turn.
 #[test]
 #[ignore = "long"]
 fn wiped_nodes_get_their_data_from_the_others() {
@@ -51,20 +51,20 @@ fn wiped_nodes_get_their_data_from_the_others() {
         simulate(seed, async || {
             let cluster = Cluster::new(Shape { groups: 3, ..shape() }, seed);
             cluster.start_all().await.expect("empty disks that work");
-            wait("somebody leads", || cluster.leader(GROUP).is_some()).await;
+            wait("a leader is elected", || cluster.leader(GROUP).is_some()).await;
             for node in 0..3 {
                 put(&cluster, node, node as u64).await;
-                let before = cluster.state().expect("it is founded").placement.clone();
+                let before = cluster.state().expect("the cluster is bootstrapped").placement.clone();
                 cluster.wipe(node);
                 let_in(&cluster, node).await;
                 if seed % 2 == 1 {
-                    // The node dies on the way, and goes on with what it has.
+                    // The node crashes while catching up, and resumes from its partial data.
                     sleep(Duration::from_millis(20 * seed)).await;
                     cluster.crash(node, false);
                     cluster.start(node).await.expect("a disk that works");
                 }
-                wait("all is where it was", || cluster.arrived().is_ok()).await;
-                assert_eq!(cluster.state().expect("it is founded").placement, before);
+                wait("placement converges", || cluster.arrived().is_ok()).await;
+                assert_eq!(cluster.state().expect("the cluster is bootstrapped").placement, before);
                 assert_eq!(value(&cluster, node).await, Some(node as u64), "seed {seed}");
             }
             cluster.end().await;
@@ -72,8 +72,8 @@ fn wiped_nodes_get_their_data_from_the_others() {
     }
 }
 
-/// A write is on two nodes of three, one of which loses its disk. Returns the cluster, in which
-/// only the first node has the write.
+/// Commits a write on two of three nodes, then wipes one of the two. Returns the cluster, in which
+/// only node 0 has the write.
 async fn wipe_one_that_acknowledged(seed: u64) -> Arc<Cluster> {
     let cluster = led_by_first(seed).await;
     cluster.network.isolate(1);
@@ -86,7 +86,7 @@ async fn wipe_one_that_acknowledged(seed: u64) -> Arc<Cluster> {
 
 #[test]
 #[ignore = "long"]
-fn write_survives_that_a_node_which_had_it_is_wiped() {
+fn write_survives_wiping_a_node_that_acknowledged_it() {
     for seed in 0..SEEDS {
         simulate(seed, async || {
             let cluster = wipe_one_that_acknowledged(seed).await;
@@ -95,7 +95,7 @@ fn write_survives_that_a_node_which_had_it_is_wiped() {
             assert!(!leads, "seed {seed}: it has one vote of three");
             cluster.network.heal();
             let_in(&cluster, 2).await;
-            wait("all is where it was", || cluster.arrived().is_ok()).await;
+            wait("placement converges", || cluster.arrived().is_ok()).await;
             cluster.crash(0, false);
             assert_eq!(value(&cluster, 2).await, Some(2), "seed {seed}");
             cluster.end().await;
@@ -103,10 +103,10 @@ fn write_survives_that_a_node_which_had_it_is_wiped() {
     }
 }
 
-/// Disks are lost while nodes crash, messages are lost and clocks are wrong.
+/// Disks are lost while nodes crash, messages are dropped and clocks are skewed.
 #[test]
 #[ignore = "long"]
-fn clusters_keep_their_promises_while_disks_are_lost() {
+fn clusters_keep_their_guarantees_while_disks_are_lost() {
     let mut renewals = 0;
     for seed in 0..2 {
         let mut plan = Plan::random(&mut StdRng::seed_from_u64(seed));

@@ -1,5 +1,5 @@
-//! Tells stories of commands between their callers and the log. No caller may hear "not applied" of
-//! a command that may have been applied, or still will be.
+//! Tests of the proposal queue. The key property is that a client never gets "not applied" for a
+//! command that may have been applied, or may still be.
 
 use std::future::Future;
 use std::pin::pin;
@@ -16,10 +16,10 @@ use crate::types::{Key, RequestId, Value, Version};
 
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// One millisecond less.
+/// One millisecond less than the retry timeout.
 const ALMOST: Duration = Duration::from_millis(3_999);
 
-/// Longest wait of a test for something that must happen.
+/// How long a test waits for an expected event.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 fn queue() -> CommandQueue {
@@ -46,7 +46,7 @@ fn delete(name: &str) -> Command {
     Command { change: Change::Delete { key, if_version: None }, request_id: None }
 }
 
-/// A command that counts as this many bytes.
+/// Returns a command whose accounted size is `bytes`.
 fn of_bytes(bytes: usize) -> Command {
     let command = put_bytes("k", bytes - COMMAND_OVERHEAD_BYTES - 1);
     assert_eq!(size_bytes(&command), bytes);
@@ -68,7 +68,7 @@ fn keys(entry: &[QueuedCommands]) -> Vec<&str> {
     entry.iter().flat_map(QueuedCommands::commands).map(key).collect()
 }
 
-/// The result of a future that is ready.
+/// Polls a future once, and returns its output if it is ready.
 fn now<F: Future>(future: F) -> Option<F::Output> {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Some(output),
@@ -99,8 +99,8 @@ fn no_quorum() -> Error {
 #[test]
 fn command_that_no_peer_message_can_carry_is_rejected() {
     let queue = queue();
-    let mut too_large = queue.push(put_bytes("large", PROPOSAL_BYTES_MAX)).expect("room");
-    let mut fitting = queue.push(put_bytes("fits", PROPOSAL_BYTES_MAX - 100)).expect("room");
+    let mut too_large = queue.push(put_bytes("large", PROPOSAL_BYTES_MAX)).expect("queued");
+    let mut fitting = queue.push(put_bytes("fits", PROPOSAL_BYTES_MAX - 100)).expect("queued");
     let entry = queue.take(true);
     assert_eq!(keys(&entry), ["fits"]);
     assert_eq!(refused(&mut too_large), Reason::LimitExceeded);
@@ -110,9 +110,9 @@ fn command_that_no_peer_message_can_carry_is_rejected() {
 #[test]
 fn waiting_commands_become_one_entry_in_order() {
     let queue = queue();
-    let mut a = queue.push(put("a")).expect("room");
-    let mut b = queue.push_passed_on(vec![put("b1"), put("b2")]).expect("room");
-    let mut c = queue.push(put("c")).expect("room");
+    let mut a = queue.push(put("a")).expect("queued");
+    let mut b = queue.push_passed_on(vec![put("b1"), put("b2")]).expect("queued");
+    let mut c = queue.push(put("c")).expect("queued");
     let entry = queue.take(true);
     assert_eq!(keys(&entry), ["a", "b1", "b2", "c"]);
     assert!(queue.take(true).is_empty(), "nothing is taken twice");
@@ -129,7 +129,7 @@ fn waiting_commands_become_one_entry_in_order() {
 #[test]
 fn missing_outcome_is_answered_as_unknown() {
     let queue = queue();
-    let mut a = queue.push(put("a")).expect("room");
+    let mut a = queue.push(put("a")).expect("queued");
     for queued in queue.take(true) {
         queued.answer(&mut std::iter::empty(), None);
     }
@@ -142,7 +142,7 @@ fn entry_is_limited_by_bytes_and_large_command_goes_alone() {
     let half = ENTRY_BYTES_MAX / 2;
     let sizes = [half, half, half, half + 1, 3 * ENTRY_BYTES_MAX, 1000];
     let _tickets: Vec<_> =
-        sizes.iter().map(|bytes| queue.push(of_bytes(*bytes)).expect("room")).collect();
+        sizes.iter().map(|bytes| queue.push(of_bytes(*bytes)).expect("queued")).collect();
     let mut entries = Vec::new();
     loop {
         let entry = queue.take(true);
@@ -163,8 +163,8 @@ fn forwarded_commands_stay_together_in_a_shared_entry() {
     let queue = queue();
     let half = || vec![of_bytes(ENTRY_BYTES_MAX / 4); 2];
     let _answers = [half(), vec![put("small")], half(), [half(), half(), half()].concat()]
-        .map(|commands| queue.push_passed_on(commands).expect("room"));
-    let _own = queue.push(put("own")).expect("room");
+        .map(|commands| queue.push_passed_on(commands).expect("queued"));
+    let _own = queue.push(put("own")).expect("queued");
     let counts = || -> Vec<usize> {
         queue.take(true).iter().map(|queued| queued.commands().len()).collect()
     };
@@ -172,23 +172,23 @@ fn forwarded_commands_stay_together_in_a_shared_entry() {
 }
 
 #[test]
-fn spent_budget_refuses_commands_for_good() {
+fn exhausted_budget_rejects_commands() {
     let budget = Budget::new(4096);
     let queue = CommandQueue::new(budget.clone(), PATIENCE);
     let other_group = CommandQueue::new(budget, PATIENCE);
-    // 2 KiB, and 1 KiB and a bit, which counts for 2.
-    let mut first = queue.push(of_bytes(2048)).expect("room");
-    let mut passed_on = other_group.push_passed_on(vec![put("n1"), of_bytes(1000)]).expect("room");
+    // The budget counts whole KiB: 2 KiB, and just over 1 KiB, which rounds up to 2.
+    let mut first = queue.push(of_bytes(2048)).expect("queued");
+    let mut passed_on = other_group.push_passed_on(vec![put("n1"), of_bytes(1000)]).expect("queued");
 
     let error = queue.push(put("late")).expect_err("the budget is spent");
     assert_eq!((error.reason(), error.retry_after()), (Reason::Overloaded, Some(RETRY_AFTER)));
     let fact = |name| error.metadata().iter().find(|(known, _)| *known == name).map(|(_, v)| &**v);
     let facts = ["limit", "max", "got", "unit"].map(|name| fact(name).expect("a fact"));
     assert_eq!(facts, ["writes in flight", "4096", "4096", "bytes"]);
-    let error = other_group.push_passed_on(vec![put("late")]).expect_err("for nodes alike");
+    let error = other_group.push_passed_on(vec![put("late")]).expect_err("forwarded commands are rejected too");
     assert_eq!(error.reason(), Reason::Overloaded);
 
-    // The command counts while it is on its way, too.
+    // In-flight commands count against the budget too.
     let (entry, others) = (queue.take(true), other_group.take(true));
     assert_eq!((keys(&entry), keys(&others)), (vec!["k"], vec!["n1", "k"]));
     assert!(queue.push(put("late")).is_err());
@@ -196,17 +196,17 @@ fn spent_budget_refuses_commands_for_good() {
         queued.answer(&mut std::iter::once(stored(1)), None);
     }
     assert!(now(&mut first).expect("answered").is_ok());
-    queue.push(of_bytes(2048)).expect("room again");
-    assert!(passed_on.try_recv().is_err(), "it is still on its way");
+    queue.push(of_bytes(2048)).expect("the budget is free again");
+    assert!(passed_on.try_recv().is_err(), "it is still in flight");
 }
 
 #[test]
 fn command_above_the_budget_is_taken_when_queue_is_empty() {
     let queue = CommandQueue::new(Budget::new(4096), PATIENCE);
-    let small = queue.push(put("small")).expect("room");
+    let small = queue.push(put("small")).expect("queued");
     assert_eq!(refusal_of(queue.push(of_bytes(5000))), Reason::Overloaded);
     drop((small, queue.take(true)));
-    let _large = queue.push(of_bytes(5000)).expect("it counts as all there is");
+    let _large = queue.push(of_bytes(5000)).expect("it takes the entire budget");
     assert_eq!(refusal_of(queue.push(put("small"))), Reason::Overloaded);
 }
 
@@ -217,24 +217,24 @@ fn refusal_of(pushed: Result<Ticket>) -> Reason {
 #[test]
 fn abandoned_command_is_dropped_and_returns_its_bytes() {
     let queue = CommandQueue::new(Budget::new(4096), PATIENCE);
-    let left = queue.push(put("left")).expect("room");
-    let given_up = queue.push(put("given up")).expect("room");
-    let gone = queue.push_passed_on(vec![put("gone")]).expect("room");
-    let _here = queue.push(put("here")).expect("room");
+    let left = queue.push(put("left")).expect("queued");
+    let given_up = queue.push(put("given up")).expect("queued");
+    let gone = queue.push_passed_on(vec![put("gone")]).expect("queued");
+    let _here = queue.push(put("here")).expect("queued");
     drop((left, gone));
     assert_eq!(given_up.give_up().reason(), Reason::Overloaded);
     let entry = queue.take(true);
     assert_eq!(keys(&entry), ["here"]);
     for _ in 0..3 {
-        std::mem::forget(queue.push(put("k")).expect("the room of those who left"));
+        std::mem::forget(queue.push(put("k")).expect("cancelled commands freed their budget"));
     }
 }
 
 #[test]
-fn forwarded_command_goes_back_if_another_node_leads() {
+fn forwarded_command_is_rejected_if_another_node_leads() {
     let queue = queue();
-    let mut passed_on = queue.push_passed_on(vec![repeatable("theirs")]).expect("room");
-    let _own = queue.push(put("own")).expect("room");
+    let mut passed_on = queue.push_passed_on(vec![repeatable("theirs")]).expect("queued");
+    let _own = queue.push(put("own")).expect("queued");
     assert_eq!(keys(&queue.take(false)), ["own"]);
     assert_eq!(reply(&mut passed_on), Reply::Refused(Rejection::NotLeader(None)));
 }
@@ -242,26 +242,26 @@ fn forwarded_command_goes_back_if_another_node_leads() {
 #[test]
 fn commands_put_back_stay_in_front_in_order() {
     let queue = queue();
-    let tickets = ["a", "b", "c"].map(|name| queue.push(put(name)).expect("room"));
+    let tickets = ["a", "b", "c"].map(|name| queue.push(put(name)).expect("queued"));
     let entry = queue.take(true);
-    let _d = queue.push(put("d")).expect("room");
+    let _d = queue.push(put("d")).expect("queued");
     let later = queue.take(true);
-    let _e = queue.push(put("e")).expect("room");
+    let _e = queue.push(put("e")).expect("queued");
     // The later entry fails first.
     queue.put_back(later, &no_quorum());
     queue.put_back(entry, &no_quorum());
     assert!(now(pin!(queue.wait())).expect("there is something to propose"));
     assert_eq!(tickets[1].give_up().reason(), Reason::Overloaded, "certainly not applied");
     assert_eq!(keys(&queue.take(true)), ["a", "c", "d", "e"]);
-    assert_eq!(tickets[0].give_up().reason(), Reason::OutcomeUnknown, "it is on its way");
+    assert_eq!(tickets[0].give_up().reason(), Reason::OutcomeUnknown, "it is in flight");
 }
 
 #[tokio::test(start_paused = true)]
-async fn command_is_tried_again_until_patience_ends() {
+async fn command_is_retried_until_the_timeout() {
     let queue = queue();
-    let mut early = queue.push(put("early")).expect("room");
+    let mut early = queue.push(put("early")).expect("queued");
     advance(Duration::from_millis(1)).await;
-    let mut late = queue.push(put("late")).expect("room");
+    let mut late = queue.push(put("late")).expect("queued");
     advance(ALMOST).await;
     queue.put_back(queue.take(true), &no_quorum());
     assert_eq!(refused(&mut early), Reason::NoQuorum);
@@ -272,7 +272,7 @@ async fn command_is_tried_again_until_patience_ends() {
 #[test]
 fn forwarded_command_is_refused_at_once_after_a_failure() {
     let queue = queue();
-    let mut passed_on = queue.push_passed_on(vec![repeatable("theirs")]).expect("room");
+    let mut passed_on = queue.push_passed_on(vec![repeatable("theirs")]).expect("queued");
     queue.put_back(queue.take(true), &no_quorum());
     assert_eq!(reply(&mut passed_on), Reply::Refused(Rejection::NotLeader(None)));
     assert!(queue.take(true).is_empty());
@@ -281,11 +281,11 @@ fn forwarded_command_is_refused_at_once_after_a_failure() {
 #[test]
 fn only_commands_with_request_id_are_sent_again_when_unknown() {
     let queue = queue();
-    let mut once = queue.push(put("once")).expect("room");
-    let mut again = queue.push(repeatable("again")).expect("room");
-    let mut theirs = queue.push_passed_on(vec![repeatable("theirs")]).expect("room");
+    let mut once = queue.push(put("once")).expect("queued");
+    let mut again = queue.push(repeatable("again")).expect("queued");
+    let mut theirs = queue.push_passed_on(vec![repeatable("theirs")]).expect("queued");
     let entry = queue.take(true);
-    let _next = queue.push(put("next")).expect("room");
+    let _next = queue.push(put("next")).expect("queued");
     queue.lost(entry, "the connection broke");
     assert_eq!(refused(&mut once), Reason::OutcomeUnknown);
     let unknown = Rejection::Unknown("the connection broke".to_owned());
@@ -303,11 +303,11 @@ fn only_commands_with_request_id_are_sent_again_when_unknown() {
 async fn maybe_applied_command_is_never_answered_as_not_applied() {
     let queue = queue();
     let lost = |name| {
-        let ticket = queue.push(repeatable(name)).expect("room");
+        let ticket = queue.push(repeatable(name)).expect("queued");
         queue.lost(queue.take(true), "the connection broke");
         ticket
     };
-    // The caller gives up while the command waits to be sent again. Sending it does no harm.
+    // The client cancels while the command awaits its retry. Retrying it anyway is harmless.
     let gave_up = lost("gave up");
     queue.without_leader(&no_leader());
     assert_eq!(gave_up.give_up().reason(), Reason::OutcomeUnknown);
@@ -329,7 +329,7 @@ async fn maybe_applied_command_is_never_answered_as_not_applied() {
     queue.without_leader(&no_leader());
     assert_eq!(refused(&mut leaderless), Reason::OutcomeUnknown);
 
-    let mut lost_late = queue.push(repeatable("lost late")).expect("room");
+    let mut lost_late = queue.push(repeatable("lost late")).expect("queued");
     advance(PATIENCE).await;
     queue.lost(queue.take(true), "the connection broke");
     assert_eq!(refused(&mut lost_late), Reason::OutcomeUnknown);
@@ -342,11 +342,11 @@ async fn maybe_applied_command_is_never_answered_as_not_applied() {
 #[tokio::test(start_paused = true)]
 async fn only_local_callers_wait_without_a_leader() {
     let queue = queue();
-    let mut early = queue.push(put("early")).expect("room");
-    let left = queue.push(put("left")).expect("room");
+    let mut early = queue.push(put("early")).expect("queued");
+    let left = queue.push(put("left")).expect("queued");
     advance(Duration::from_millis(1)).await;
-    let mut late = queue.push(put("late")).expect("room");
-    let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("room");
+    let mut late = queue.push(put("late")).expect("queued");
+    let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("queued");
     drop(left);
     advance(ALMOST).await;
 
@@ -360,16 +360,16 @@ async fn only_local_callers_wait_without_a_leader() {
 }
 
 #[test]
-fn late_caller_learns_if_there_was_a_leader() {
+fn timeout_error_distinguishes_no_leader_from_overload() {
     let queue = queue();
-    let tickets = ["a", "b", "c"].map(|name| queue.push(put(name)).expect("room"));
+    let tickets = ["a", "b", "c"].map(|name| queue.push(put(name)).expect("queued"));
     queue.without_leader(&no_leader());
     assert_eq!(tickets[0].give_up().reason(), Reason::NoLeader);
     queue.with_leader();
     assert_eq!(tickets[1].give_up().reason(), Reason::Overloaded);
     let entry = queue.take(true);
     assert_eq!(keys(&entry), ["c"]);
-    // The leader had gone before the entry was written.
+    // The leader was lost before the entry was written.
     queue.put_back(entry, &no_leader());
     assert_eq!(tickets[2].give_up().reason(), Reason::NoLeader);
 }
@@ -377,24 +377,24 @@ fn late_caller_learns_if_there_was_a_leader() {
 #[test]
 fn close_refuses_waiting_commands_but_not_those_in_flight() {
     let queue = queue();
-    let mut on_its_way = queue.push(put("on its way")).expect("room");
-    let mut sent_back = queue.push(put("sent back")).expect("room");
+    let mut on_its_way = queue.push(put("on its way")).expect("queued");
+    let mut sent_back = queue.push(put("sent back")).expect("queued");
     let mut entry = queue.take(true);
-    let mut waiting = queue.push(put("waiting")).expect("room");
-    let left = queue.push(put("left")).expect("room");
-    let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("room");
+    let mut waiting = queue.push(put("waiting")).expect("queued");
+    let left = queue.push(put("left")).expect("queued");
+    let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("queued");
     drop(left);
 
     queue.close();
     assert_eq!(refused(&mut waiting), Reason::NotServing);
     let Reply::Refused(Rejection::NotHere(why)) = reply(&mut theirs) else {
-        panic!("another node is told to look elsewhere")
+        panic!("a forwarded command must be rejected with NotHere")
     };
     assert_eq!(why, "the node is stopping");
     assert_eq!(refusal_of(queue.push(put("late"))), Reason::NotServing);
     let late = queue.push_passed_on(vec![put("late")]).expect_err("closed");
     assert_eq!(late.reason(), Reason::NotServing);
-    assert_eq!(now(pin!(queue.wait())), Some(false), "there is nothing to come");
+    assert_eq!(now(pin!(queue.wait())), Some(false), "the queue is closed and empty");
 
     let back = entry.pop().into_iter().collect();
     queue.put_back(back, &no_quorum());
@@ -418,7 +418,7 @@ async fn proposer_wakes_for_new_and_returned_commands_and_close() {
         timeout(DEADLINE, waiting).await.expect("it is woken").expect("no panic")
     };
     let mut tickets = Vec::new();
-    assert!(woken(&mut || tickets.push(queue.push(put("a")).expect("room"))).await);
+    assert!(woken(&mut || tickets.push(queue.push(put("a")).expect("queued"))).await);
     let mut entry = queue.take(true);
     assert!(woken(&mut || queue.put_back(std::mem::take(&mut entry), &no_quorum())).await);
     queue.take(true);
@@ -428,16 +428,16 @@ async fn proposer_wakes_for_new_and_returned_commands_and_close() {
 #[test]
 fn only_deletes_make_room_on_a_full_disk() {
     let queue = queue();
-    let _own = [delete("a"), put("b")].map(|command| queue.push(command).expect("room"));
+    let _own = [delete("a"), put("b")].map(|command| queue.push(command).expect("queued"));
     let _theirs = [vec![delete("c"), delete("d")], vec![delete("e"), put("f")]]
-        .map(|commands| queue.push_passed_on(commands).expect("room"));
+        .map(|commands| queue.push_passed_on(commands).expect("queued"));
     let entry = queue.take(true);
     let deletes: Vec<_> = entry.iter().map(QueuedCommands::is_delete).collect();
     assert_eq!(deletes, [true, false, true, false]);
 }
 
 #[test]
-fn each_error_has_its_refusal_for_other_nodes() {
+fn each_error_maps_to_a_rejection_for_the_forwarding_node() {
     let why = || "why".to_owned();
     for (reason, expected) in [
         (Reason::NoLeader, Rejection::NotLeader(None)),
@@ -448,7 +448,7 @@ fn each_error_has_its_refusal_for_other_nodes() {
         (Reason::NotServing, Rejection::NotHere(why())),
     ] {
         let queue = queue();
-        let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("room");
+        let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("queued");
         for queued in queue.take(true) {
             queued.refuse(Error::new(reason, why()));
         }

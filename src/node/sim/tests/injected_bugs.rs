@@ -1,10 +1,10 @@
-//! Every injected bug is caught within a few seeds. So the clients, faults and invariants of a run
-//! can find bugs.
+//! Checks that every injected bug is caught within a few seeds, which shows that the simulation's
+//! clients, faults and invariants are effective.
 //!
-//! Each bug has a seed that found it, which is tried first. A change of the runs may need another
-//! seed, so a search follows. Two bugs need more luck: a vote that is not durable, and a vote at
-//! once after a restart (`stories.rs`). The same holds for nodes that erase or make a replica by an
-//! old state (`moves.rs`).
+//! Each bug has a known seed, which is tried first. A search follows, because changing the
+//! simulation may invalidate that seed. Random runs rarely expose a non-durable vote or a vote
+//! right after a restart, so `scenarios.rs` covers those bugs. Likewise, `moves.rs` covers nodes
+//! that erase or create a replica based on a stale state.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -15,7 +15,7 @@ use crate::injected_bugs::{self, Bug};
 /// Seeds within which a bug must be caught.
 const SEEDS: u64 = 60;
 
-/// A plan that gives a bug its chance: a random one with more of what matters to it.
+/// Returns a random plan that is biased towards the faults that expose `bug`.
 fn plan(bug: Bug, random: &mut StdRng) -> Plan {
     let mut plan = Plan::random(random);
     plan.shape.founders = 3;
@@ -50,7 +50,7 @@ fn find(bug: Bug, known: u64) -> Option<(u64, usize, String)> {
     })
 }
 
-/// Injects `bug`, which the seed `known` is known to find.
+/// Asserts that the simulation catches `bug`, trying the seed `known` first.
 fn is_caught(bug: Bug, known: u64) {
     let began = std::time::Instant::now();
     let Some((seed, tried, how)) = find(bug, known) else {
@@ -75,12 +75,12 @@ fn acknowledgement_without_a_majority_is_caught() {
 
 #[test]
 #[ignore = "long"]
-fn repeat_without_request_id_is_caught() {
+fn retry_without_request_id_is_caught() {
     is_caught(Bug::BlindRepeat, 25);
 }
 
 #[test]
-fn repeat_that_is_applied_twice_is_caught() {
+fn retry_that_is_applied_twice_is_caught() {
     is_caught(Bug::NoDedup, 1);
 }
 

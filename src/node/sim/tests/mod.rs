@@ -1,12 +1,14 @@
-//! Runs many seeds of clusters under faults, and injected bugs that must be found.
+//! Runs the cluster simulation under faults with many seeds, and checks that it catches injected
+//! bugs.
 //!
-//! `cargo test -- --include-ignored` runs a few seeds. For more, on all processors:
+//! `cargo test -- --include-ignored` runs a few seeds. To run more, on all cores:
 //!
 //! ```text
 //! KVSTORE_SIM_SEEDS=2000 cargo test --lib -- --include-ignored --nocapture sim::tests::clusters
 //! ```
 //!
-//! `seeds` lists the variables. A seed that fails is printed with the command that repeats it.
+//! `seeds` lists the environment variables. A failing seed is printed with the command that replays
+//! it.
 
 mod injected_bugs;
 
@@ -21,18 +23,19 @@ use super::seeds::{replay_command, run_all, selected};
 
 const TEST: &str = "sim::tests::clusters";
 
-/// Seeds by default, beside [`FOUND`].
+/// The default number of seeds, in addition to [`FOUND`].
 const SEEDS: u64 = 2;
 
-/// Seeds that found bugs: the time of an isolated leader came back; a write was applied after its
-/// repeat had been refused; a leader changed a group to which it did not belong. The first two also
-/// have tests of their own, because a changed run shows something else.
+/// Regression seeds that found bugs: an isolated leader's clock value resurfaced; a write was
+/// applied after its retry had been rejected; a leader changed a group of which it was not a
+/// member. The first two also have dedicated tests, because a seed's behavior changes whenever the
+/// simulation does.
 const FOUND: [u64; 3] = [197, 2945, 5575];
 
-/// From this many seeds on, every kind of fault has happened somewhere.
+/// With at least this many seeds, every kind of event must occur at least once.
 const SEEDS_THAT_SHOW_ALL: u64 = 100;
 
-/// The events of all runs together.
+/// Sums the event counts of all runs.
 fn coverage(reports: &[Report]) -> Vec<(&'static str, u64)> {
     let sum = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
     vec![
@@ -61,7 +64,7 @@ fn coverage(reports: &[Report]) -> Vec<(&'static str, u64)> {
 
 #[test]
 #[ignore = "long"]
-fn clusters_keep_their_promises_whatever_goes_wrong() {
+fn clusters_keep_their_guarantees_with_random_faults() {
     let seeds = selected(SEEDS, &FOUND);
     let count = seeds.len() as u64;
     let began = Instant::now();
@@ -86,7 +89,7 @@ fn clusters_keep_their_promises_whatever_goes_wrong() {
     );
     for (what, times) in coverage(&reports) {
         println!("{times:>8} {what}");
-        // A run without this event would prove little.
+        // Fail on missing coverage, because runs without this event would prove little.
         assert!(times > 0 || count < SEEDS_THAT_SHOW_ALL, "{what}: none in {count} seeds");
     }
     let violations = violations.into_inner();
