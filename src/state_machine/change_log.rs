@@ -1,15 +1,18 @@
-//! The history of a shard: a row for each change, in the same batch as the change.
+//! A shard's change log, which watches read: one row per change, written atomically with the
+//! change.
 //!
-//! A shard has none until its log says so ([`ChangeLogUpdate`]). So all replicas begin it with the same
-//! entry. Changes are numbered from 1, without a gap. The leader has old ones removed through the
-//! log.
+//! A shard has no change log until a Raft entry starts it ([`ChangeLogUpdate`]), so all replicas
+//! start it at the same index. Changes are numbered consecutively from 1. The leader trims old
+//! changes through the Raft log too.
 //!
-//! Keys that expire are changes, too. An index by time tells which are due when an entry moves the
-//! clock. Many that are due together are spread over several entries, and the clock goes no further
-//! than they do. So they hold up nobody.
+//! Key expiry also produces changes. An expiry index, ordered by time, gives the keys that are due
+//! when an entry advances the clock. If many keys are due at once, their expiry is spread over
+//! several entries so that it does not delay other commands, and the clock advances only as far as
+//! expiry has progressed.
 //!
-//! The row `00 68` keeps [`ChangeLogBounds`]: next number (8), number of the oldest row (8), bytes of all
-//! rows that were ever written (8), whole (1): the index knows keys from before the history.
+//! The row `00 68` stores the [`ChangeLogBounds`]: next change number (8), oldest retained change
+//! number (8), total bytes of all rows ever written (8), and a flag (1) that is set once the expiry
+//! index includes the keys from before the change log started.
 
 use std::collections::BTreeMap;
 
@@ -25,42 +28,43 @@ use crate::types::{Key, Value, Version};
 use crate::util::coding::Cursor;
 use crate::util::time::Timestamp;
 
-/// Keys that expire with one entry. Those that are due at the same millisecond stay together.
+/// Maximum number of keys that expire in one entry. Keys due in the same millisecond are never
+/// split across entries.
 const EXPIRED_MAX: usize = 2_000;
 
-/// Most bytes of events in a row. Of larger changes the row says only that there was one.
+/// Maximum bytes of events in a row. A larger change is recorded as a row without events.
 const ROW_BYTES_MAX: usize = 24 << 20;
 
-/// The extent of a shard's history.
+/// The range of changes that a shard's change log retains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeLogBounds {
-    /// The number that the next change gets.
+    /// The number of the next change.
     pub next: u64,
-    /// The number of the oldest change that is kept.
+    /// The number of the oldest retained change.
     pub first: u64,
-    /// True if every key that will expire is in the index.
+    /// True if every key with a TTL is in the expiry index.
     pub is_whole: bool,
-    /// Bytes of all changes so far, also of those that were removed.
+    /// Total bytes of all changes so far, including trimmed changes.
     bytes: u64,
     /// The time at which the next key expires.
     due: Timestamp,
 }
 
-/// The history that a batch writes.
+/// The change log state of a batch under construction.
 pub(super) struct ChangeLogWriter {
-    /// The events of the present command.
+    /// The encoded events of the current command.
     events: Vec<u8>,
-    /// Keys that will expire, as rows of the index: those of the batch, and those that were read.
+    /// Expiry index rows that this batch has written or has read from the engine.
     expiring: BTreeMap<RowKey, Version>,
-    /// Rows of the engine from this time on were not read.
+    /// The engine's expiry index has not been read at or after this time.
     unread: Timestamp,
 }
 
 impl ChangeLogBounds {
-    /// Reads the extent of the history in `engine`; `None`: there is none.
+    /// Reads the bounds from `engine`. Returns `None` if the shard has no change log.
     pub(crate) fn read(engine: &dyn Reader) -> Result<Option<Self>> {
         let Some(row) = engine.get(&HISTORY)? else { return Ok(None) };
-        let malformed = || Error::new(Reason::Corruption, "the row of the history is malformed");
+        let malformed = || Error::new(Reason::Corruption, "the change log's bounds row is malformed");
         let mut marks = Self::decode(&row.value).ok_or_else(malformed)?;
         let mut expiries =
             engine.scan(KeyRange::new(&EXPIRY, Some(&EXPIRIES_END)), Direction::Forward)?;
@@ -91,11 +95,11 @@ impl ChangeLogBounds {
         cursor.is_empty().then_some(Self { next, first, is_whole, bytes, due })
     }
 
-    /// True if the change `number` stays under the limits of [`Self::cut`].
+    /// Returns true if the change `number` is within the retention limits of [`Self::cut`].
     ///
     /// # Errors
     ///
-    /// Those of the engine's reads.
+    /// Engine read errors.
     pub fn keeps(
         &self,
         engine: &dyn Reader,
@@ -105,18 +109,18 @@ impl ChangeLogBounds {
     ) -> Result<bool> {
         let mut header = None;
         engine.get_with(&change_key(number), &mut |row| header = Header::decode(row.value))?;
-        // A row that has gone meanwhile is an old one.
+        // A missing row was trimmed concurrently, so it is outside the limits.
         Ok(header.is_some_and(|Header { clock, bytes_before }| {
             clock >= oldest && self.bytes.saturating_sub(bytes_before) <= bytes_max
         }))
     }
 
-    /// Returns the number of the oldest change to keep, if changes from before `oldest` go, and so
-    /// many that at most `bytes_max` bytes stay.
+    /// Finds, by binary search, the oldest change to retain so that no change predates `oldest` and
+    /// at most `bytes_max` bytes remain. Returns its number.
     ///
     /// # Errors
     ///
-    /// Those of the engine's reads.
+    /// Engine read errors.
     pub fn cut(&self, engine: &dyn Reader, oldest: Timestamp, bytes_max: u64) -> Result<u64> {
         let (mut from, mut upto) = (self.first, self.next);
         while from < upto {
@@ -139,7 +143,7 @@ impl ChangeLogWriter {
 }
 
 impl CommandBatch<'_> {
-    /// Notes a stored value, and when it expires.
+    /// Records a put event, and indexes the value's expiry time.
     pub(super) fn note_stored(
         &mut self,
         key: &Key,
@@ -158,21 +162,21 @@ impl CommandBatch<'_> {
         }
     }
 
-    /// Notes a key that was deleted by the write `version`.
+    /// Records a delete event for the write `version`.
     pub(super) fn note_deleted(&mut self, key: &Key, version: Version) {
         if self.head.history.is_some() {
             put_gone(&mut self.writing.events, key.as_bytes(), version, false);
         }
     }
 
-    /// Notes a key whose time was over.
+    /// Records an expiry event.
     pub(super) fn note_expired(&mut self, key: &Key, version: Version) {
         if self.head.history.is_some() {
             put_gone(&mut self.writing.events, key.as_bytes(), version, true);
         }
     }
 
-    /// Notes when a key expires.
+    /// Adds a key to the expiry index.
     pub(super) fn note_expiry(&mut self, key: &[u8], version: Version, expires_at: Timestamp) {
         let Some(marks) = &mut self.head.history else { return };
         if expires_at > self.clock {
@@ -183,14 +187,14 @@ impl CommandBatch<'_> {
         }
     }
 
-    /// Ends the change of a command, which gets a row if it has changed anything.
+    /// Writes the current command's change row, if the command produced any events.
     pub(super) fn end_change(&mut self) {
         if !self.writing.events.is_empty() {
             self.write_change();
         }
     }
 
-    /// Notes that the shard has changed in a way that no events tell.
+    /// Writes a row without events, which makes watchers reread the shard's state.
     pub(super) fn break_history(&mut self) {
         self.writing.events.clear();
         self.write_change();
@@ -210,7 +214,7 @@ impl CommandBatch<'_> {
         events.clear();
     }
 
-    /// Forgets when keys expire, because all of them go.
+    /// Clears the expiry index, for use when all keys are removed.
     pub(super) fn forget_expiries(&mut self) {
         let Some(marks) = &mut self.head.history else { return };
         marks.due = Timestamp::NEVER;
@@ -219,8 +223,9 @@ impl CommandBatch<'_> {
         self.writing.unread = Timestamp::NEVER;
     }
 
-    /// Advances the clock to `time` at once. Keys that expire on the way leave no events, so this
-    /// is only for a shard that is receiving rows: its watchers read the state again when it opens.
+    /// Advances the clock directly to `time`. Keys that expire in between produce no events, so
+    /// this is only for a shard that is receiving rows: its watchers reread the state when it
+    /// opens.
     pub(super) fn skip_to(&mut self, time: Timestamp) {
         if time <= self.clock {
             return;
@@ -235,7 +240,8 @@ impl CommandBatch<'_> {
         marks.due = marks.due.max(after(time));
     }
 
-    /// Changes what is kept of the past. Begins the history if there is none.
+    /// Trims the change log and backfills the expiry index, as `step` specifies. Starts the change
+    /// log if there is none.
     pub(super) fn keep(&mut self, step: &ChangeLogUpdate) -> Result<()> {
         let marks = self.head.history.get_or_insert_with(ChangeLogBounds::new);
         marks.is_whole |= step.is_whole;
@@ -252,7 +258,8 @@ impl CommandBatch<'_> {
         Ok(())
     }
 
-    /// Lets keys expire that are due until `upto`. Returns the time up to which all have.
+    /// Expires keys that are due at or before `upto`. Returns the time up to which expiry is
+    /// complete.
     pub(super) fn expire(&mut self, upto: Timestamp) -> Result<Timestamp> {
         if self.head.history.is_none_or(|marks| marks.due > upto) {
             return Ok(upto);
@@ -267,8 +274,8 @@ impl CommandBatch<'_> {
             let (row, version) = row.remove_entry();
             let name = row.get(EXPIRY.len() + 8..).unwrap_or_default();
             let key = std::str::from_utf8(name).ok().and_then(|name| Key::new(name.into()).ok());
-            // Another write may have replaced the value, and may have its own row. A transaction
-            // may have kept the value from expiring.
+            // The index row may be stale: a later write, with its own index row, may have replaced
+            // the value, or a transaction's lock may have suspended its expiry.
             if self.life_of(&key.ok_or_else(malformed)?)? == Some((version, Some(time))) {
                 put_gone(&mut self.writing.events, name, version, true);
             }
@@ -289,7 +296,7 @@ impl CommandBatch<'_> {
         Ok(self.clock)
     }
 
-    /// Reads rows of keys that expire until `upto`, as many as may expire now.
+    /// Loads the expiry index rows that are due at or before `upto`, up to the limit per entry.
     fn read_expiries(&mut self, upto: Timestamp) -> Result<()> {
         let ChangeLogWriter { expiring, unread, .. } = &mut self.writing;
         if *unread > upto {
@@ -318,21 +325,22 @@ impl CommandBatch<'_> {
     }
 }
 
-/// Changes of a shard as they are stored.
+/// Consecutive change log rows, in their stored encoding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changes {
-    /// The number of the first one.
+    /// The number of the first change.
     pub from: u64,
-    /// The rows, one after the other without a gap; see `decode_events`.
+    /// The encoded rows; see `decode_events`.
     pub rows: Vec<Bytes>,
 }
 
-/// Reads the changes from number `from` on, at least one if there is any, and about `bytes_max`
-/// bytes. `None` if the change `from` is not kept, or was never made.
+/// Reads about `bytes_max` bytes of changes starting at number `from`, and at least one change if
+/// any exists. Returns `None` if the change `from` was trimmed or is beyond the end of the change
+/// log.
 ///
 /// # Errors
 ///
-/// Those of the engine's reads; CORRUPTION if a row is missing.
+/// Engine read errors; CORRUPTION if a row is missing.
 pub(crate) fn read_changes(
     engine: &dyn Reader,
     from: u64,
@@ -349,7 +357,7 @@ pub(crate) fn read_changes(
         && let Some(row) = scan.next()?
     {
         if row.key != change_key(from + rows.len() as u64) {
-            // The rows up to here were removed since the marks were read.
+            // A gap at the start means that the rows were trimmed after the bounds were read.
             return if rows.is_empty() { Ok(None) } else { Err(malformed()) };
         }
         bytes += row.value.len();
@@ -358,7 +366,7 @@ pub(crate) fn read_changes(
     Ok(Some(Changes { from, rows }))
 }
 
-/// Adds the extent of a history to a batch.
+/// Adds the change log's bounds to a batch.
 pub(super) fn put_marks(batch: &mut crate::storage::WriteBatch, marks: &ChangeLogBounds) {
     batch.put(&[&HISTORY], &[&marks.encode()], None);
 }
@@ -377,7 +385,7 @@ fn expiry_key(time: Timestamp, key: &[u8]) -> RowKey {
     row
 }
 
-/// Returns the time in the key of an expiry's row.
+/// Returns the time in the key of an expiry index row.
 fn time_of(row: &[u8]) -> Option<Timestamp> {
     let time = row.get(EXPIRY.len()..)?.first_chunk()?;
     Some(Timestamp::from_millis(u64::from_be_bytes(*time)))
@@ -388,5 +396,5 @@ const fn after(time: Timestamp) -> Timestamp {
 }
 
 fn malformed() -> Error {
-    Error::new(Reason::Corruption, "a row of the history is malformed")
+    Error::new(Reason::Corruption, "a change log row is malformed")
 }

@@ -1,7 +1,7 @@
-//! Removes many keys with one command, but for those that were written later.
+//! Applies the bulk delete command, which skips keys that were written after a given version.
 //!
-//! A row has to be read before it is removed, with its value. A command stops once it has read
-//! [`READ_BYTES_MAX`] of values, so that large ones do not hold up the commands behind it.
+//! Checking a key's version reads its entire row, including the value. A command therefore stops
+//! once it has read [`READ_BYTES_MAX`] of values, so that large values do not delay later commands.
 
 use super::{CommandBatch, record};
 use crate::command::Outcome;
@@ -9,12 +9,13 @@ use crate::error::Result;
 use crate::injected_bugs;
 use crate::types::{Key, Version};
 
-/// Bytes of values after which a command stops. All replicas have to stop at the same key, so this
-/// changes with a new cluster version only.
+/// Bytes of values after which a command stops. All replicas must stop at the same key, so changing
+/// this needs a new cluster version.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl CommandBatch<'_> {
-    /// Removes `keys` with versions up to `upto`, or up to the last one that was given out.
+    /// Deletes those of `keys` whose version is at most `upto`, which defaults to the last assigned
+    /// version.
     pub(super) fn delete_many(&mut self, keys: &[Key], upto: Option<Version>) -> Result<Outcome> {
         let upto = upto.unwrap_or(self.head.last_version);
         let (mut done, mut deleted, mut read) = (0, 0, 0);

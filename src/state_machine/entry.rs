@@ -28,7 +28,7 @@ pub(crate) const ENTRY_WRITE_BYTES_MAX: usize = BATCH_BYTES_MAX;
 /// The effect of an entry. The caller writes the batch to the engine.
 pub(crate) struct EntryEffect {
     pub(crate) batch: WriteBatch,
-    /// The shard's head after the entry.
+    /// The shard's header after the entry.
     pub(crate) head: ShardHeader,
     /// One outcome for each command.
     pub(crate) outcomes: Vec<Outcome>,
@@ -55,7 +55,8 @@ impl EntryEffect {
     }
 }
 
-/// Computes the effect of the entry with `stamp` and `commands` on `engine`, whose head is `head`.
+/// Computes the effect of the entry with `stamp` and `commands` on `engine`, whose current header
+/// is `head`.
 pub(crate) fn apply_entry<'c>(
     engine: &dyn Reader,
     head: ShardHeader,

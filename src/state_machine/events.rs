@@ -1,19 +1,19 @@
-//! The encoding of a change row: all that one command has changed, or the keys that have expired
-//! together. Pure: values in, bytes out.
+//! The encoding of a change log row, which holds the events of one command or of keys that expired
+//! together. No I/O.
 //!
-//! | bytes | what |
+//! | Bytes | Content |
 //! |---|---|
 //! | 0..8 | the shard's clock at the change, in milliseconds since 1970 |
-//! | 8..16 | bytes of all change rows before this one |
-//! | rest | the events, one after the other |
+//! | 8..16 | total bytes of all earlier change rows |
+//! | rest | the events, concatenated |
 //!
-//! | event | bytes |
+//! | Event | Fields |
 //! |---|---|
-//! | `1` put of JSON text, `2` put of raw bytes | key (slice), version (varint), milliseconds that it lives (varint, 0: for ever), value (slice) |
+//! | `1` put of JSON text, `2` put of raw bytes | key (slice), version (varint), TTL in milliseconds (varint, 0 for none), value (slice) |
 //! | `3` deleted, `4` expired | key (slice), version (varint) |
 //!
-//! A row without events says that the shard changed in a way that no events tell: watchers read the
-//! state again. Fixed-width numbers are little-endian. Tags are never renumbered.
+//! A row without events marks a change that events do not describe, after which watchers must
+//! reread the state. Fixed-width numbers are little-endian. Tags are never renumbered.
 
 use bytes::Bytes;
 
@@ -29,30 +29,31 @@ const EXPIRED: u8 = 4;
 /// Bytes before the events.
 pub(super) const HEADER_BYTES: usize = 16;
 
-/// A change of one key.
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     /// The key.
     pub key: Key,
-    /// The version of the write. An expired key has the version that has expired.
+    /// The version of the write. For an expiry, the version of the expired value.
     pub version: Version,
     /// The kind of the change, with the new value.
     pub kind: EventKind,
 }
 
-/// The kind of a change of one key.
+/// The kind of change to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EventKind {
     /// A value was stored.
     Put {
         /// The value.
         value: Value,
-        /// Milliseconds that it lives from then on; `None`: it does not expire.
+        /// The TTL in milliseconds from the time of the change; `None` if the value does not
+        /// expire.
         lives_ms: Option<u64>,
     },
     /// The key was removed.
     Deleted,
-    /// The time of the key was over.
+    /// The key expired.
     Expired,
 }
 
@@ -78,7 +79,7 @@ impl Header {
     }
 }
 
-/// Adds the event of a stored value.
+/// Appends a put event.
 pub(super) fn put_stored(
     events: &mut Vec<u8>,
     key: &Key,
@@ -96,14 +97,15 @@ pub(super) fn put_stored(
     put_slice(events, value.bytes());
 }
 
-/// Adds the event of a key that has gone.
+/// Appends a delete or expiry event.
 pub(super) fn put_gone(events: &mut Vec<u8>, key: &[u8], version: Version, has_expired: bool) {
     events.push(if has_expired { EXPIRED } else { DELETED });
     put_slice(events, key);
     put_varint(events, version.0);
 }
 
-/// Reads the events of a change row, in order. Values share its memory. `None` if it is malformed.
+/// Decodes the events of a change row, in order, without copying the values. Returns `None` if the
+/// row is malformed.
 pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
     let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
     let mut events = Vec::new();
@@ -132,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_read_back_and_cut_ones_are_refused() {
+    fn events_round_trip_and_truncated_events_are_rejected() {
         let key = |text: &str| Key::new(text.to_owned()).expect("a key");
         let header = Header { clock: Timestamp::from_millis(7), bytes_before: 300 };
         let mut row = header.encode().to_vec();

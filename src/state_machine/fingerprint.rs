@@ -1,9 +1,10 @@
-//! A short number for a change, by which a shard tells a repeat from another write.
+//! A 128-bit XXH3 fingerprint of a change, with which a shard distinguishes an idempotent retry
+//! from a different write that reuses the request id.
 //!
-//! Two changes have the same fingerprint if kind, keys, values, ttl and condition are the same.
-//! Rows keep fingerprints, so their making must never change. A test pins some of them.
+//! Two changes have the same fingerprint if their kind, keys, values, TTL and condition are equal.
+//! Fingerprints are stored on disk, so the computation must never change. A test pins some values.
 //!
-//! The hash protects callers from their own mistakes. It is no protection against forged writes.
+//! The hash is not cryptographic: it catches client mistakes, but not deliberate collisions.
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -26,7 +27,7 @@ const TXN_STEP: u8 = 8;
 const JSON: u8 = 1;
 const RAW: u8 = 2;
 
-/// See the [module](self).
+/// The hash of a change, stored with its request id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fingerprint(pub(super) [u8; FINGERPRINT_BYTES]);
 
@@ -42,16 +43,17 @@ impl Fingerprint {
             }
             Change::PutMany { entries, ttl } => return Self::of_many(entries, *ttl),
             Change::Tick | Change::Check { .. } => (TICK, 0, None, None),
-            // Its repeats are told apart by their numbers.
+            // Retries of split steps are detected by their attempt and part numbers instead.
             Change::Split(_) => (SPLIT, 0, None, None),
-            // It has no request id.
+            // Change log updates have no request id.
             Change::History(_) => (HISTORY, 0, None, None),
             Change::Txn(txn) => return Self::of_txn(txn),
             Change::DeleteMany { keys, upto } => {
                 let hashes = keys.iter().map(|key| xxh3_128(key.as_bytes()));
                 (DELETE_MANY, hashes.fold(0, u128::wrapping_add), None, *upto)
             }
-            // It is that of the whole transaction, which may have had one shard before.
+            // Use the fingerprint of the entire transaction, because an earlier attempt may have
+            // run on a single shard.
             Change::TxnStep(step) => match &**step {
                 TxnStep::Commit(commit) => return Self(commit.fingerprint),
                 _ => (TXN_STEP, 0, None, None),
@@ -60,7 +62,7 @@ impl Fingerprint {
         Self::new(kind, content, ttl, if_version)
     }
 
-    /// The bytes that travel with a transaction over several shards.
+    /// The raw bytes, which the commit step of a cross-shard transaction carries.
     pub(crate) const fn bytes(self) -> [u8; FINGERPRINT_BYTES] {
         self.0
     }
@@ -72,7 +74,8 @@ impl Fingerprint {
 
     /// The fingerprint of [`Change::PutMany`].
     pub(crate) fn of_many(entries: &[(Key, Value)], ttl: Option<TtlSeconds>) -> Self {
-        // Batches arrive as maps: each try has another order, and the sum has none.
+        // Sum the hashes to be independent of order, because batches arrive as maps and each retry
+        // may have a different order.
         let entries = entries.iter().map(|(key, value)| entry(key, value));
         Self::new(PUT_MANY, entries.fold(0, u128::wrapping_add), ttl, None)
     }
@@ -132,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_differ_anywhere_have_other_fingerprints() {
+    fn different_changes_have_different_fingerprints() {
         let changes = [
             put("a", json("1"), 0, None),
             put("b", json("1"), 0, None),
@@ -141,7 +144,7 @@ mod tests {
             put("a", json("1"), 1, None),
             put("a", json("1"), 0, Some(0)),
             put("a", json("1"), 0, Some(1)),
-            // The same bytes, cut elsewhere.
+            // The same bytes, with a different boundary between key and value.
             put("ab", json("1"), 0, None),
             put("a", json("b1"), 0, None),
             delete("a", None),
@@ -173,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn fingerprints_are_those_that_rows_hold() {
+    fn fingerprints_match_the_values_stored_on_disk() {
         let number = |change| u128::from_be_bytes(Fingerprint::of(&change).0);
         assert_eq!(
             [

@@ -1,15 +1,17 @@
-//! The rows of transactions over several shards. `txn_step.rs` writes them.
+//! The stored state of two-phase commit: prepared transactions, key locks and commit decisions.
+//! `txn_step.rs` writes these rows.
 //!
-//! | row | key | value |
+//! | Row | Key | Value |
 //! |---|---|---|
-//! | held | `00 6c`, id (16) | vote, clock when it was prepared, latest commit (8 each), home (4), keys (number, slices), writes of both lists (each: number, writes) |
-//! | lock | `00 6b`, key | id (16), vote, age, latest commit (8 each), home (4), written (1), the time when the document was to expire (8, 0: never) |
-//! | decision | `00 64`, id | `0` aborted; or `1` committed, its clock, latest commit (8 each), votes, outcome |
+//! | prepared transaction | `00 6c`, id (16) | prepare number, prepare time, commit deadline (8 each), primary shard (4), keys (count, slices), writes of both branches (each: count, writes) |
+//! | lock | `00 6b`, key | id (16), prepare number, age, commit deadline (8 each), primary shard (4), written (1), the document's suspended expiry time (8, 0 for none) |
+//! | decision | `00 64`, id | `0` aborted; or `1` committed, commit time, commit deadline (8 each), prepare numbers, outcome |
 //!
-//! A write is key (slice), version, expiry (varints, 0: never), and the document's row (slice,
-//! empty: deleted). The id is big-endian, other numbers are little-endian, and counts are varints.
+//! A write consists of key (slice), version, expiry (varints, 0 for none), and the document's row
+//! (slice, empty for a delete). The id is big-endian, other numbers are little-endian, and counts
+//! are varints.
 //!
-//! Shards without such rows pay one comparison for each command.
+//! In a shard without such rows, the overhead is one comparison per command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,31 +23,33 @@ use crate::types::{Key, ShardId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
-/// The first bytes of decisions, and the first bytes beyond them.
+/// The key prefix of decision rows, and the exclusive end of their range.
 pub(super) const DECISION: [u8; 2] = [RESERVED_PREFIX, b'd'];
 pub(super) const DECISIONS_END: [u8; 2] = [RESERVED_PREFIX, b'd' + 1];
 
-/// The first bytes of locks. Those of held transactions follow them.
+/// The key prefix of lock rows. The rows of prepared transactions sort directly after them.
 pub(super) const LOCK: [u8; 2] = [RESERVED_PREFIX, b'k'];
 pub(super) const HELD: [u8; 2] = [RESERVED_PREFIX, b'l'];
 pub(super) const HELD_END: [u8; 2] = [RESERVED_PREFIX, b'l' + 1];
 
-/// The age of a transaction is the millisecond of its first try, followed by this many random bits.
+/// A transaction's wait-die age is the time of its first attempt in milliseconds, followed by this
+/// many random bits.
 pub(crate) const AGE_RANDOM_BITS: u32 = 16;
 
 const ABORTED: u8 = 0;
 const COMMITTED: u8 = 1;
 
-/// The number of transactions over several shards that are not over in this one.
+/// The numbers of unresolved cross-shard transactions in this shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct UnresolvedCounts {
-    /// Those that hold locks.
+    /// Prepared transactions, which hold locks.
     pub(crate) held: u64,
-    /// Those that were committed here, and that other shards may have yet to follow.
+    /// Transactions that committed with this shard as primary, and whose participants may not have
+    /// applied the decision yet.
     pub(crate) decided: u64,
 }
 
-/// The lock of a key.
+/// A prepared transaction's lock on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Lock {
     pub(crate) id: TxnId,
@@ -55,11 +59,11 @@ pub(crate) struct Lock {
     pub(crate) home: ShardId,
     /// True if the transaction may write the key.
     pub(crate) is_written: bool,
-    /// The time when the document was to expire. It does not while it is locked.
+    /// The document's original expiry time. Expiry is suspended while the key is locked.
     pub(super) expires_at: Option<Timestamp>,
 }
 
-/// A transaction that holds locks here.
+/// A transaction that is prepared in this shard and holds locks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PreparedTxn {
     pub(crate) vote: PrepareNumber,
@@ -67,27 +71,27 @@ pub(crate) struct PreparedTxn {
     pub(crate) not_after: Timestamp,
     pub(crate) home: ShardId,
     pub(crate) keys: Vec<Key>,
-    /// The writes of both lists, with the versions that they were given.
+    /// The writes of both branches (`operations` and `otherwise`), with their assigned versions.
     pub(super) writes: [Vec<Write>; 2],
 }
 
-/// A write that waits for the decision.
+/// A write intent, which is applied if the transaction commits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Write {
     pub(super) key: Key,
     pub(super) version: Version,
     pub(super) expires_at: Option<Timestamp>,
-    /// `None`: the key is removed.
+    /// `None` for a delete.
     pub(super) value: Option<Value>,
 }
 
-/// A transaction that was committed here.
+/// The commit record of a transaction, which its primary shard stores.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Decision {
     pub(crate) since: Timestamp,
     pub(super) not_after: Timestamp,
     pub(crate) votes: PrepareNumbers,
-    /// The outcome without documents that were read.
+    /// The outcome, without the documents that gets returned.
     pub(crate) outcome: TxnOutcome,
 }
 
@@ -102,7 +106,7 @@ impl UnresolvedCounts {
         let decisions = KeyRange::new(&DECISION, Some(&DECISIONS_END));
         let mut rows = engine.scan(decisions, Direction::Forward)?;
         while let Some(row) = rows.next()? {
-            // A decision that expires is forgotten, or is none.
+            // Decision rows with an expiry time are aborted or already forgotten, so skip them.
             decided += u64::from(row.expires_at.is_none());
         }
         Ok(Self { held, decided })
@@ -110,7 +114,7 @@ impl UnresolvedCounts {
 }
 
 impl Lock {
-    /// The time of the transaction's first try, by the wall clock of its coordinator.
+    /// The time of the transaction's first attempt, by its coordinator's wall clock.
     pub(crate) const fn first_try(&self) -> Timestamp {
         Timestamp::from_millis(self.age >> AGE_RANDOM_BITS)
     }
@@ -207,7 +211,7 @@ impl Decision {
         row
     }
 
-    /// Reads a decision; `None`: the transaction was aborted.
+    /// Decodes a decision row. Returns `None` if the transaction was aborted.
     pub(super) fn read(row: &[u8]) -> Result<Option<Self>> {
         if row == Self::ABORTED {
             return Ok(None);
@@ -229,7 +233,7 @@ impl Decision {
         cursor.is_empty().then_some(decision)
     }
 
-    /// Reads a row of [`decided_rows`]; `None`: the transaction was aborted.
+    /// Decodes a row of [`decided_rows`]. Returns `None` if the transaction was aborted.
     ///
     /// # Errors
     ///
@@ -245,21 +249,21 @@ impl Decision {
     }
 }
 
-/// The fate of a document under a lock, in a copy of its shard.
+/// The effective state of a locked document in a snapshot or backup of its shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ResolvedIntent {
-    /// A transaction that has committed stores it.
+    /// A committed transaction stores this value.
     Stored { value: Value, version: Version, expires_at: Option<Timestamp> },
-    /// Such a transaction removes it.
+    /// A committed transaction deletes the document.
     Removed,
-    /// It stays, and expires then.
+    /// The document is unchanged, and has this original expiry time.
     Expires(Timestamp),
 }
 
 impl ResolvedIntent {
-    /// Adds the fates that a row of [`locked_rows`] tells to those of the rows before it. `decide`
-    /// returns the list that was picked, if the home of a transaction has committed it with this
-    /// vote.
+    /// Resolves one row of [`locked_rows`] into `fates`. Rows must be passed in key order. If the
+    /// primary shard has committed the transaction with the given prepare number, `decide` returns
+    /// whether its conditions held; otherwise it returns `None`.
     ///
     /// # Errors
     ///
@@ -291,21 +295,21 @@ impl ResolvedIntent {
     }
 }
 
-/// The rows of locks, and then of the transactions that hold them.
+/// The key range of the lock rows, followed by the rows of prepared transactions.
 pub(crate) const fn locked_rows() -> KeyRange<'static> {
     KeyRange::new(&LOCK, Some(&HELD_END))
 }
 
-/// The rows of decisions.
+/// The key range of the decision rows.
 pub(crate) const fn decided_rows() -> KeyRange<'static> {
     KeyRange::new(&DECISION, Some(&DECISIONS_END))
 }
 
-/// Returns the lock of `key`.
+/// Returns the lock on `key`.
 ///
 /// # Errors
 ///
-/// Those of the engine's reads; CORRUPTION if the row is malformed.
+/// Engine read errors; CORRUPTION if the row is malformed.
 pub(crate) fn lock_of(engine: &dyn Reader, key: &[u8]) -> Result<Option<Lock>> {
     let mut lock = Ok(None);
     engine.get_with(&lock_key(key), &mut |row| {
@@ -333,7 +337,7 @@ pub(crate) fn locks_in(engine: &dyn Reader, range: KeyRange<'_>) -> Result<Vec<L
     Ok(found)
 }
 
-/// Returns the transactions that hold locks here since before `upto`, at most `count`.
+/// Returns up to `count` transactions that were prepared in this shard at or before `upto`.
 ///
 /// # Errors
 ///
@@ -357,8 +361,8 @@ pub(crate) fn held_before(
     Ok(found)
 }
 
-/// Returns the transactions that were committed here before `upto` and are not forgotten, at most
-/// `count`.
+/// Returns up to `count` transactions that committed in this shard at or before `upto`, and are not
+/// yet forgotten.
 ///
 /// # Errors
 ///
@@ -385,7 +389,7 @@ pub(crate) fn decided_before(
     Ok(found)
 }
 
-/// Returns the decision about `id`, if it was committed here and is not forgotten.
+/// Returns the commit record of `id`, if this shard has one.
 ///
 /// # Errors
 ///
@@ -429,7 +433,7 @@ fn read_key(cursor: &mut Cursor<'_>) -> Option<Key> {
 }
 
 pub(super) fn malformed() -> Error {
-    Error::new(Reason::Corruption, "a row of a transaction over several shards is malformed")
+    Error::new(Reason::Corruption, "a cross-shard transaction row is malformed")
 }
 
 #[cfg(test)]
@@ -439,7 +443,7 @@ mod tests {
 
     const TIME: Timestamp = Timestamp::from_millis(1_000);
 
-    /// Checks that a row reads back, and that no part of it does.
+    /// Checks that a row round-trips, and that truncated or extended rows are rejected.
     fn check<T: PartialEq + std::fmt::Debug>(
         value: T,
         row: &[u8],
@@ -492,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_of_a_shard_tells_what_transactions_left() {
+    fn intents_in_a_shard_copy_resolve_by_the_decision() {
         let key = |text: &str| Key::new(text.to_owned()).expect("a key");
         let (id, vote, home, version) = (TxnId(7), 9, ShardId(3), Version(5));
         let value = Value::Json("1".into());

@@ -1,11 +1,11 @@
-//! The state machine of a shard: turns commands into one engine batch, and defines the shard's rows
-//! (`record.rs`).
+//! The replicated state machine of a shard: turns the commands of a log entry into one engine
+//! batch, and defines the shard's rows (`record.rs`).
 //!
-//! It is deterministic: the same log entry on the same rows gives the same batch and outcomes on
-//! every node (`entry.rs`). The commands of an entry see each other's effects before the engine
-//! has any of them.
+//! It is deterministic: the same log entry on the same rows produces the same batch and outcomes on
+//! every node (`entry.rs`). Each command sees the effects of earlier commands in its entry,
+//! although the engine has not applied them yet.
 //!
-//! Callers: `raft/state` applies committed entries. `shard/` reads the rows of documents.
+//! `raft/state` uses it to apply committed entries, and `shard/` to decode document rows.
 
 mod change_log;
 mod delete_many;
@@ -43,11 +43,11 @@ use crate::storage::{Reader, WriteBatch};
 use crate::types::{Key, REQUEST_ID_KEPT, RequestId, Value, Version};
 use crate::util::time::Timestamp;
 
-/// The last version that was given out, according to `engine`.
+/// Returns the last version that the shard has assigned, according to `engine`.
 ///
 /// # Errors
 ///
-/// Those of its reads; CORRUPTION if the row is malformed.
+/// Engine read errors; CORRUPTION if the row is malformed.
 pub(crate) fn last_version(engine: &dyn Reader) -> Result<Version> {
     let Some(row) = engine.get(&record::LAST_VERSION)? else { return Ok(Version::ABSENT) };
     let bytes =
@@ -57,7 +57,7 @@ pub(crate) fn last_version(engine: &dyn Reader) -> Result<Version> {
     Ok(Version(u64::from_le_bytes(bytes)))
 }
 
-/// A row that the commands so far have changed, over that of the engine.
+/// A row that an earlier command in the batch has changed. It shadows the engine's row.
 struct RowOverlay {
     /// `None` if the row was removed.
     row: Option<PendingRow>,
@@ -71,25 +71,25 @@ struct PendingRow {
     expires_at: Option<Timestamp>,
 }
 
-/// Applies the commands of one log entry, which become one batch of the engine. It writes nothing:
-/// [`apply_entry`] returns the batch of [`Self::finish`].
+/// Builds one engine batch from the commands of one log entry. It does not write to the engine:
+/// [`apply_entry`] returns the batch from [`Self::finish`].
 struct CommandBatch<'a> {
     engine: &'a dyn Reader,
     batch: WriteBatch,
     pending: HashMap<RowKey, RowOverlay>,
-    /// Rows of transactions over several shards that the batch has changed, with their expiry.
+    /// Two-phase commit rows that the batch has changed, with their expiry times.
     rows: HashMap<RowKey, Option<(Bytes, Option<Timestamp>)>>,
     clock: Timestamp,
-    /// The stamp of the present entry, or the clock if that is later.
+    /// The current entry's timestamp, or the shard's clock if that is later.
     now: Timestamp,
     head: ShardHeader,
     writing: ChangeLogWriter,
-    /// True if the batch removes all documents and answers that `engine` has.
+    /// True if the batch clears all documents and request rows, so that reads must ignore `engine`.
     forgets: bool,
 }
 
 impl<'a> CommandBatch<'a> {
-    /// An empty batch on the rows of `engine`, which say `head`.
+    /// Creates an empty batch on top of `engine`, whose current header is `head`.
     fn new(engine: &'a dyn Reader, head: ShardHeader) -> Self {
         Self {
             engine,
@@ -104,12 +104,12 @@ impl<'a> CommandBatch<'a> {
         }
     }
 
-    /// Begins an entry, stamped `stamp`. The shard's clock moves there, never backwards. It stops
-    /// earlier if too many keys expire at once.
+    /// Begins an entry with the timestamp `stamp`, and advances the shard's clock to it. The clock
+    /// never moves backwards, and stops short if too many keys expire at once.
     ///
     /// # Errors
     ///
-    /// Those of the engine's reads. The batch is void then.
+    /// Engine read errors, after which the batch must be discarded.
     fn begin(&mut self, stamp: Timestamp) -> Result<()> {
         self.now = self.clock.max(stamp);
         self.clock = self.expire(self.now)?;
@@ -117,11 +117,11 @@ impl<'a> CommandBatch<'a> {
         Ok(())
     }
 
-    /// Applies `command` of the present entry.
+    /// Applies a command of the current entry.
     ///
     /// # Errors
     ///
-    /// Those of the engine's reads. The batch is void then.
+    /// Engine read errors, after which the batch must be discarded.
     fn apply(&mut self, command: &Command) -> Result<Outcome> {
         match &command.change {
             Change::Split(step) => return Ok(Outcome::Split { done: self.split(step) }),
@@ -138,7 +138,8 @@ impl<'a> CommandBatch<'a> {
         Ok(outcome)
     }
 
-    /// Does the change of `command`, or answers a repeat.
+    /// Applies the change of `command`, or returns the recorded outcome if it is an idempotent
+    /// retry.
     fn answer(&mut self, command: &Command) -> Result<Outcome> {
         let Some(id) = &command.request_id else { return self.change(&command.change) };
         if let Some(earlier) = self.earlier_answer(id)? {
@@ -149,7 +150,7 @@ impl<'a> CommandBatch<'a> {
                 (Change::Txn(txn), Outcome::Txn(outcome)) => self
                     .repeat(txn, *outcome)?
                     .map_or(Outcome::RetryTooLarge, |outcome| Outcome::Txn(Box::new(outcome))),
-                // The repeat may be a part of the batch: a split has distributed the others.
+                // After a split, the retry may hold only this shard's part of the original batch.
                 (Change::PutMany { entries, .. }, _) => Outcome::put_many(entries.len()),
                 (_, outcome) => outcome,
             });
@@ -159,7 +160,7 @@ impl<'a> CommandBatch<'a> {
         Ok(outcome)
     }
 
-    /// Keeps an answer for repeats.
+    /// Records an outcome under its request id, for idempotent retries.
     fn note_answer(&mut self, id: &RequestId, answered: RecordedOutcome) {
         if let Some(row) = answered.encode() {
             let key = record::request_key(id);
@@ -171,7 +172,8 @@ impl<'a> CommandBatch<'a> {
         }
     }
 
-    /// The batch of all commands, and the facts after them. `before` has those of [`Self::new`].
+    /// Returns the engine batch and the new header. `before` is the header that was passed to
+    /// [`Self::new`].
     fn finish(mut self, before: ShardHeader) -> (WriteBatch, ShardHeader) {
         let ShardHeader { last_version, mark, history, .. } = self.head;
         if last_version > before.last_version {
@@ -186,7 +188,7 @@ impl<'a> CommandBatch<'a> {
         (self.batch, self.head)
     }
 
-    /// Takes a step of a split. Returns false if a later attempt has begun.
+    /// Applies a split step. Returns false if a later attempt has begun.
     fn split(&mut self, step: &Split) -> bool {
         let Some(mut mark) = SplitState::after(self.head.mark, step) else { return false };
         if let Split::AlignClock { elapsed_ms, .. } = step {
@@ -224,7 +226,7 @@ impl<'a> CommandBatch<'a> {
         true
     }
 
-    /// Stores a row as the source of a split has it. Its lifetime counts from `origin`.
+    /// Stores a row copied from the source of a split. Its TTL is measured from `origin`.
     fn copy(&mut self, row: &CopiedRow, origin: Timestamp) {
         let key = RowKey::from_slice(&row.key);
         let row = if let Some(value) = &row.value {
@@ -295,7 +297,7 @@ impl<'a> CommandBatch<'a> {
         version
     }
 
-    /// Stores a value as the write `version`.
+    /// Stores a value with an already assigned `version`.
     fn store_as(
         &mut self,
         key: &Key,
@@ -327,7 +329,7 @@ impl<'a> CommandBatch<'a> {
         self.head.last_version
     }
 
-    /// Removes a key. Returns true if it was there.
+    /// Deletes a key. Returns true if it existed.
     fn delete_if_there(&mut self, key: &Key) -> Result<bool> {
         let deleted = self.version_of(key)? != Version::ABSENT;
         if deleted {
@@ -337,13 +339,12 @@ impl<'a> CommandBatch<'a> {
     }
 
     fn delete(&mut self, key: &Key) {
-        // A delete is a write and takes a version. So the versions of a key grow even over its
-        // absence.
+        // A delete consumes a version too, so a key's versions keep increasing across deletes.
         let version = self.next_version();
         self.delete_as(key, version);
     }
 
-    /// Removes a key as the write `version`.
+    /// Deletes a key with an already assigned `version`.
     fn delete_as(&mut self, key: &Key, version: Version) {
         let row_key = record::document_key(key.as_bytes());
         self.batch.delete(&[&row_key]);
@@ -414,8 +415,8 @@ impl<'a> CommandBatch<'a> {
         pending.row.as_ref().filter(|row| self.is_live(row.expires_at))
     }
 
-    /// True if a row that expires then is alive at the batch's clock, which may be ahead of the
-    /// engine's.
+    /// Returns true if a row with this expiry time is live at the batch's clock, which may be ahead
+    /// of the engine's clock.
     fn is_live(&self, expires_at: Option<Timestamp>) -> bool {
         expires_at.is_none_or(|expires_at| expires_at > self.clock)
     }

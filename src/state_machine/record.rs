@@ -1,25 +1,25 @@
-//! The rows of a shard in its engine.
+//! The layout of a shard's rows in its storage engine. Sizes in parentheses are in bytes.
 //!
-//! | row | key | value |
+//! | Row | Key | Value |
 //! |---|---|---|
-//! | document | `01`, key of the document | kind (1), version (8), content |
+//! | document | `01`, document key | kind (1), version (8), content |
 //! | last version | `00 76` | version (8) |
-//! | request | `00 72`, request id | outcome tag (1), fields of the outcome, fingerprint of the change (16), hash of its key (8) |
-//! | split | `00 73` | see `split.rs` |
-//! | history | `00 68` | see `change_log.rs` |
-//! | change | `00 68`, its number (8, big-endian) | see `events.rs` |
-//! | expiry | `00 65`, time (8, big-endian milliseconds), key of the document | version (8) |
-//! | transactions over several shards | `00 64`, `00 6b`, `00 6c` | see `locks.rs` |
-//! | applied log id, membership | `00 61`, `00 6d` | those of replication, see `raft/state/rows.rs` |
+//! | request | `00 72`, request id | outcome tag (1), outcome fields, fingerprint of the change (16), key hash (8) |
+//! | split state | `00 73` | see `split.rs` |
+//! | change log bounds | `00 68` | see `change_log.rs` |
+//! | change | `00 68`, change number (8, big-endian) | see `events.rs` |
+//! | expiry index | `00 65`, time (8, big-endian milliseconds), document key | version (8) |
+//! | cross-shard transactions | `00 64`, `00 6b`, `00 6c` | see `locks.rs` |
+//! | applied log id, membership | `00 61`, `00 6d` | Raft state, see `raft/state/rows.rs` |
 //!
 //! Kinds: `1` JSON text, `2` raw bytes. Outcome tags: `1` put, version (8); `2` delete, deleted
 //! (1); `3` put many, count (4); `4` mismatch, expected and actual version (8 each); `5`
-//! transaction, its outcome (slice) without documents that it has read; `6` delete many, keys done
-//! and keys deleted (4 each), newest version that goes (8).
+//! transaction, its outcome (slice) without the documents that it read; `6` delete many, keys
+//! processed and keys deleted (4 each), newest version to delete (8).
 //!
-//! Numbers are little-endian, and tags are never renumbered. Older request rows end without the
-//! fingerprint or the hash; those of batches have no hash. The engine handles expiry
-//! ([`storage`](crate::storage)). Rows under `00` do not count as keys.
+//! Numbers are little-endian, and tags are never renumbered. Older request rows lack the
+//! fingerprint or the key hash, and the request rows of batches have no key hash. The engine
+//! handles expiry ([`storage`](crate::storage)). Rows with the prefix `00` are not counted as keys.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -34,24 +34,24 @@ use crate::util::coding::{Cursor, put_slice};
 /// First byte of document rows.
 pub(crate) const DOCUMENT: u8 = 1;
 
-/// First byte beyond the document rows.
+/// The exclusive end of the document rows.
 pub(crate) const DOCUMENTS_END: [u8; 1] = [DOCUMENT + 1];
 
-/// The row with the last version given out.
+/// The key of the row with the last assigned version.
 pub(crate) const LAST_VERSION: [u8; 2] = [RESERVED_PREFIX, b'v'];
 
-/// The row with the shard's part in a split.
+/// The key of the row with the shard's split state.
 pub(super) const SPLIT: [u8; 2] = [RESERVED_PREFIX, b's'];
 
-/// The first bytes of request rows, and the first bytes beyond them.
+/// The key prefix of request rows, and the exclusive end of their range.
 pub(crate) const REQUEST: [u8; 2] = [RESERVED_PREFIX, b'r'];
 pub(super) const REQUESTS_END: [u8; 2] = [RESERVED_PREFIX, b'r' + 1];
 
-/// The row with the extent of the history. Rows of changes begin with it, too.
+/// The key of the change log's bounds, which is also the key prefix of the change rows.
 pub(super) const HISTORY: [u8; 2] = [RESERVED_PREFIX, b'h'];
 pub(super) const CHANGES_END: [u8; 2] = [RESERVED_PREFIX, b'h' + 1];
 
-/// The first bytes of rows that tell when keys expire, and the first bytes beyond them.
+/// The key prefix of the expiry index, and the exclusive end of its range.
 pub(super) const EXPIRY: [u8; 2] = [RESERVED_PREFIX, b'e'];
 pub(super) const EXPIRIES_END: [u8; 2] = [RESERVED_PREFIX, b'e' + 1];
 
@@ -67,7 +67,7 @@ const OUTCOME_DELETE_MANY: u8 = 6;
 /// Bytes of the hash of a key.
 const KEY_HASH_BYTES: usize = 8;
 
-/// Bytes of the longest row of a request that is no transaction: that of a mismatch.
+/// Size of the largest request row other than a transaction's, which is a version mismatch.
 const REQUEST_BYTES_MAX: usize = 17 + FINGERPRINT_BYTES + KEY_HASH_BYTES;
 
 /// Bytes before a document's content.
@@ -103,7 +103,7 @@ pub(crate) fn document_header(value: &Value, version: Version) -> [u8; HEADER_BY
     header
 }
 
-/// A document as it lies in the engine.
+/// A document in its stored encoding, borrowed from the engine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoredDocument<'a> {
     pub(crate) version: Version,
@@ -112,7 +112,7 @@ pub(crate) struct StoredDocument<'a> {
 }
 
 impl<'a> StoredDocument<'a> {
-    /// Reads a document's row; `None` if it is not one.
+    /// Decodes a document row. Returns `None` if it is malformed.
     pub(crate) fn decode(value: &'a [u8]) -> Option<Self> {
         let mut cursor = Cursor::new(value);
         let json = match cursor.u8()? {
@@ -137,7 +137,7 @@ impl<'a> StoredDocument<'a> {
     }
 }
 
-/// A row of a shard's engine, for tools that look into its files.
+/// A decoded row of a shard's engine, for offline inspection tools.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoredRow<'a> {
     /// A document.
@@ -149,12 +149,12 @@ pub enum StoredRow<'a> {
         /// The version of the write that stored it.
         version: Version,
     },
-    /// A row of the shard's own.
+    /// An internal metadata row.
     Bookkeeping,
 }
 
 impl<'a> StoredRow<'a> {
-    /// Reads a row; `None` if it is not one.
+    /// Decodes a row. Returns `None` if it is malformed.
     pub fn read(key: &'a [u8], value: &[u8]) -> Option<Self> {
         match key.split_first()? {
             (&RESERVED_PREFIX, _) => Some(Self::Bookkeeping),
@@ -168,18 +168,20 @@ impl<'a> StoredRow<'a> {
     }
 }
 
-/// The answer to a write with a request id. A row keeps it for repeats.
+/// The outcome of a write with a request id, stored in a request row for idempotent retries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RecordedOutcome {
     pub(crate) outcome: Outcome,
-    /// The fingerprint of the write; `None` in rows of programs that did not keep it.
+    /// The fingerprint of the write; `None` in rows written by older releases, and for a batch that
+    /// was copied by a split.
     pub(crate) fingerprint: Option<Fingerprint>,
-    /// The place of the written key in the hash space. `None` for a batch, and in older rows.
+    /// The hash of the written key, by which a split routes the row. `None` for a batch, and in
+    /// older rows.
     pub(crate) key_hash: Option<u64>,
 }
 
 impl RecordedOutcome {
-    /// The answer `outcome` to `change`.
+    /// Creates the record that `change` had `outcome`.
     pub(crate) fn new(outcome: Outcome, change: &Change) -> Self {
         let key_hash = match change {
             Change::Put { key, .. } | Change::Delete { key, .. } => Some(key_hash(key.as_bytes())),
@@ -195,7 +197,8 @@ impl RecordedOutcome {
         Self { outcome, fingerprint: Some(Fingerprint::of(change)), key_hash }
     }
 
-    /// True if `change` is the write that was answered, as far as the row tells.
+    /// Returns true if `change` is the recorded write. Without a fingerprint, only the kind of
+    /// write is compared.
     pub(crate) fn is_of(&self, change: &Change) -> bool {
         let Some(fingerprint) = self.fingerprint else { return same_kind(change, &self.outcome) };
         match (change, &self.outcome) {
@@ -207,15 +210,16 @@ impl RecordedOutcome {
         }
     }
 
-    /// True if the row is that of a batch whose keys a split has distributed over several shards.
+    /// Returns true if the row belongs to a batch whose keys a split has distributed over several
+    /// shards.
     pub(crate) const fn is_of_split_batch(&self) -> bool {
         self.fingerprint.is_none() && matches!(self.outcome, Outcome::PutMany { .. })
     }
 
-    /// The value of the request's row; `None` for outcomes that leave none.
+    /// Encodes the request row's value. Returns `None` for outcomes that are not recorded.
     ///
-    /// A condition that did not hold leaves a row, too. An earlier try of the same request may
-    /// still be on its way. It must not be applied after its caller was told that it was not.
+    /// A failed condition is recorded too, because an earlier attempt of the same request may still
+    /// be in flight and must not be applied after the client has received a failure.
     pub(crate) fn encode(&self) -> Option<SmallVec<[u8; REQUEST_BYTES_MAX]>> {
         let mut row = SmallVec::new();
         match &self.outcome {
@@ -267,7 +271,7 @@ impl RecordedOutcome {
         Some(row)
     }
 
-    /// Reads a request's row; `None` if it is not one.
+    /// Decodes a request row. Returns `None` if it is malformed.
     pub(crate) fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
         let outcome = match cursor.u8()? {
@@ -303,7 +307,7 @@ impl RecordedOutcome {
     }
 }
 
-/// True if `change` may have had `outcome`.
+/// Returns true if `outcome` is a possible outcome of `change`.
 fn same_kind(change: &Change, outcome: &Outcome) -> bool {
     matches!(
         (change, outcome),
@@ -321,7 +325,7 @@ mod tests {
     use crate::types::Key;
 
     #[test]
-    fn documents_read_back_in_their_kind() {
+    fn json_and_raw_documents_round_trip() {
         for value in [Value::Json("{}".into()), Value::Raw(Bytes::new())] {
             let header = document_header(&value, Version(7));
             let row = [&header[..], value.bytes()].concat();
@@ -338,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn request_rows_of_every_age_read_back() {
+    fn request_rows_round_trip_in_old_and_new_formats() {
         let change =
             Change::Delete { key: Key::new("k".to_owned()).expect("a key"), if_version: None };
         for outcome in [

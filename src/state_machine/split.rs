@@ -1,8 +1,8 @@
-//! The part of a shard in a split, and the rows that go to other shards.
+//! A shard's state during a split, and the rules for which rows are copied to which child shard.
 //!
-//! A row under `00 73` keeps the [`SplitState`]: stage (1), attempt (8), parts received (8), and the
-//! clock origin (8) if there is one. Stages: `1` open, `2` closed, `3` receiving. A shard without
-//! the row was in no split, and is open.
+//! The row `00 73` stores the [`SplitState`]: stage (1), attempt (8), parts received (8), and
+//! optionally the clock origin (8). Stages: `1` open, `2` closed, `3` receiving. A shard without
+//! this row was never part of a split, and is open.
 
 use bytes::Bytes;
 
@@ -21,45 +21,45 @@ const OPEN: u8 = 1;
 const CLOSED: u8 = 2;
 const RECEIVING: u8 = 3;
 
-/// The facts of a shard on which every command depends.
+/// The shard metadata that every command depends on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ShardHeader {
-    /// The last version that was given out.
+    /// The last assigned version.
     pub(crate) last_version: Version,
-    /// The part in a split; `None`: there was none.
+    /// The split state; `None` if the shard was never part of a split.
     pub(super) mark: Option<SplitState>,
-    /// The extent of the history; `None`: there is none.
+    /// The change log's bounds; `None` if there is no change log.
     pub(crate) history: Option<ChangeLogBounds>,
-    /// Transactions over several shards that are not over.
+    /// The numbers of unresolved cross-shard transactions.
     pub(crate) unfinished: UnresolvedCounts,
 }
 
-/// The last step of a split.
+/// A shard's state after the last split step that it applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SplitState {
     stage: u8,
     attempt: u64,
-    /// Parts that a new shard has received.
+    /// The number of `Split::Rows` steps that a child shard has received.
     parts: u64,
-    /// The time from which the lifetimes of received rows count; see [`Split::AlignClock`].
+    /// The time from which the TTLs of received rows are measured; see [`Split::AlignClock`].
     pub(super) origin: Option<Timestamp>,
 }
 
-/// The last step that copied rows from or to a shard.
+/// The progress of the latest attempt to copy rows from or to a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CopyProgress {
-    /// The attempt.
+    /// The attempt number.
     pub(crate) attempt: u64,
-    /// The parts that the shard has, if it waits for more.
+    /// The number of parts received, if the shard is still receiving.
     pub(crate) parts: Option<u64>,
 }
 
 impl ShardHeader {
-    /// Reads the facts from the rows of `engine`.
+    /// Reads the header from the rows of `engine`.
     ///
     /// # Errors
     ///
-    /// Those of its reads; CORRUPTION if a row is malformed.
+    /// Engine read errors; CORRUPTION if a row is malformed.
     pub(crate) fn read(engine: &dyn Reader) -> Result<Self> {
         let last_version = super::last_version(engine)?;
         let (history, unfinished) =
@@ -72,25 +72,24 @@ impl ShardHeader {
         Ok(Self { last_version, mark: Some(mark), history, unfinished })
     }
 
-    /// Returns the attempt that has closed the shard, if it takes no writes as the source of a
-    /// split.
+    /// Returns the split attempt that closed the shard for writes, if the shard is closed.
     pub(crate) fn closed_by(&self) -> Option<u64> {
         self.mark.filter(|mark| mark.stage == CLOSED).map(|mark| mark.attempt)
     }
 
-    /// Returns the last step that copied rows; `None`: there was none.
+    /// Returns the progress of the latest copy attempt, if there was one.
     pub(crate) fn copying(&self) -> Option<CopyProgress> {
         let SplitState { stage, attempt, parts, .. } = self.mark?;
         Some(CopyProgress { attempt, parts: (stage == RECEIVING).then_some(parts) })
     }
 
-    /// True if the shard takes writes and answers reads.
+    /// Returns true if the shard serves reads and writes.
     pub(crate) fn is_open(&self) -> bool {
         self.mark.is_none_or(|mark| mark.stage == OPEN)
     }
 }
 
-/// Adds to `batch` that the shard was in no split.
+/// Adds the deletion of the shard's split state to `batch`.
 pub(crate) fn forget(batch: &mut WriteBatch) {
     batch.delete(&[&SPLIT]);
 }
@@ -111,8 +110,8 @@ impl SplitState {
         (cursor.is_empty() && (OPEN..=RECEIVING).contains(&mark.stage)).then_some(mark)
     }
 
-    /// Returns the mark after `step`, which is `known` if the step was taken before. Returns `None`
-    /// if the step must not be taken, because a later attempt has begun.
+    /// Returns the state after `step`, which equals `known` if the step is a duplicate. Returns
+    /// `None` if the step must be rejected because a later attempt has begun.
     pub(super) fn after(known: Option<Self>, step: &Split) -> Option<Self> {
         let is_newer = |attempt: u64| known.is_none_or(|known| attempt > known.attempt);
         let in_stage = |stage: u8, attempt: u64| {
@@ -141,18 +140,18 @@ impl SplitState {
     }
 }
 
-/// The shards that need a row of the source.
+/// The child shards to which a row of the source is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RowDestination {
-    /// The shard that has this place in the hash space.
+    /// The shard that owns this key hash.
     At(u64),
     /// Every shard.
     Everywhere,
-    /// None: the row is about the source itself.
+    /// No shard, because the row is the source's own metadata.
     Nowhere,
 }
 
-/// Returns the shards that need the row, and its value there.
+/// Returns the destination of a row, and the value to store there.
 ///
 /// # Errors
 ///
@@ -172,7 +171,8 @@ pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(RowDestination, Bytes)
             } else if matches!(answered.outcome, Outcome::Txn(_)) {
                 RowDestination::Everywhere
             } else {
-                // A repeat of a batch comes in parts, which have other fingerprints.
+                // Drop the fingerprint, because a retried batch arrives in per-shard parts, which
+                // have different fingerprints.
                 let plain = RecordedOutcome { fingerprint: None, ..answered };
                 value = Bytes::copy_from_slice(&plain.encode().ok_or_else(malformed)?);
                 RowDestination::Everywhere
@@ -183,7 +183,7 @@ pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(RowDestination, Bytes)
     Ok((needed, value))
 }
 
-/// Returns the shard that needs to know that the source has no row under `key`.
+/// Returns the destination that follows from `key` alone, as needed to copy a deletion.
 pub(crate) fn needed_by_key(key: &[u8]) -> RowDestination {
     match key.split_first() {
         Some((&DOCUMENT, name)) => RowDestination::At(key_hash(name)),

@@ -1,8 +1,8 @@
-//! Applies transactions: checks the conditions, does one of the two lists, and tells what was
-//! found.
+//! Applies single-shard transactions: evaluates the conditions, executes one of the two branches
+//! (`operations` or `otherwise`), and returns the results.
 //!
-//! Everything that can be refused is checked before the first write. So a transaction is done whole
-//! or not at all.
+//! Every operation is validated before the first write, because a batch cannot be rolled back. This
+//! makes a transaction atomic.
 
 use super::{CommandBatch, record};
 use crate::command::{
@@ -12,18 +12,18 @@ use crate::error::Result;
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
 
-/// Bytes that the gets of a retried transaction may always find. It is above the default page size,
-/// so that a retry does not fail just because a document has grown a little.
+/// Minimum size limit for the gets of a retried transaction. It exceeds the default page size, so
+/// that a retry does not fail just because a document has grown a little.
 const RETRY_FOUND_BYTES: u64 = 16 << 20;
 
-/// A live document, as the commands before have left it.
+/// A live document, including the effects of earlier commands in the batch.
 pub(super) struct LiveDocument {
     pub(super) value: Value,
     pub(super) version: Version,
     pub(super) expires_at: Option<Timestamp>,
 }
 
-/// An operation that is certain to work.
+/// An operation that has been validated and can no longer fail.
 pub(super) enum ValidatedOperation<'t> {
     Write(&'t Operation),
     Get(Option<FoundValue>),
@@ -59,9 +59,9 @@ impl CommandBatch<'_> {
         self.read_again(operations.iter().map(Some), txn.found_bytes_max, outcome)
     }
 
-    /// Fills in the gets of `outcome`, because request rows do not keep documents. `operations`
-    /// has `None` for those of other shards. Returns `None` if the documents have grown far beyond
-    /// `found_bytes_max` since the first attempt.
+    /// Fills in the gets of `outcome`, because request rows do not store documents. `operations`
+    /// yields `None` for operations of other shards. Returns `None` if the documents have grown far
+    /// beyond `found_bytes_max` since the first attempt.
     pub(super) fn read_again<'t>(
         &self,
         operations: impl Iterator<Item = Option<&'t Operation>>,
@@ -107,7 +107,7 @@ impl CommandBatch<'_> {
         })
     }
 
-    /// Reads what `operation` needs. `room` has the bytes that gets may still find.
+    /// Validates `operation` and performs its reads. `room` is the remaining byte budget for gets.
     pub(super) fn ready<'t>(
         &self,
         operation: &'t Operation,
@@ -141,7 +141,7 @@ impl CommandBatch<'_> {
         })
     }
 
-    /// Does an operation.
+    /// Executes a validated operation.
     pub(super) fn carry_out(
         &mut self,
         operation: ValidatedOperation<'_>,
@@ -161,7 +161,7 @@ impl CommandBatch<'_> {
         })
     }
 
-    /// Returns the document under `key` as a get finds it.
+    /// Returns the result of a get of `key`.
     pub(super) fn found(&self, key: &Key) -> Result<Option<FoundValue>> {
         let found = |LiveDocument { value, version, expires_at }| {
             let lives = expires_at.map(|at| at.saturating_since(self.clock).as_millis());

@@ -1,12 +1,14 @@
-//! Applies the steps of a transaction over several shards (`command/txn_step.rs`).
+//! Applies the two-phase commit steps of a cross-shard transaction (`command/txn_step.rs`). The
+//! transaction's primary shard stores the commit decision.
 //!
-//! * No command changes a document under the lock of a transaction, and no document expires there.
-//!   So all that a transaction has seen holds until it is decided, and its writes are certain to
-//!   work.
-//! * The first entry about a transaction at its home decides it. A decision stays for as long as
-//!   the transaction could be committed. One that was committed stays until it is forgotten.
-//! * A lock ends by the decision. If that does not name the vote of the lock, its writes are
-//!   dropped.
+//! * A locked document cannot be changed by other commands and does not expire. Everything that a
+//!   prepared transaction has read therefore stays valid until the decision, and its writes cannot
+//!   fail.
+//! * The first log entry about a transaction in its primary shard decides it. A decision is
+//!   retained for as long as a commit could still be accepted. A commit record is also retained
+//!   until a `Forget` step releases it.
+//! * Applying the decision releases the locks. If the decision does not list the locks' prepare
+//!   number, the prepared writes are discarded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,12 +30,13 @@ use crate::injected_bugs::{self, Bug};
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
 
-/// Longest time that a home promises to keep a decision. A coordinator with a wrong idea of the
-/// home's clock is told of it.
+/// How far ahead of the primary shard's clock a commit deadline may be, which bounds how long
+/// decisions must be retained. A commit beyond it is rejected, and the response carries the shard's
+/// clock so that the coordinator can correct its estimate.
 const AHEAD_MAX: Duration = Duration::from_mins(1);
 
 impl CommandBatch<'_> {
-    /// Applies `step`, which is that of `command`.
+    /// Applies `step`, which `command` contains.
     pub(super) fn txn_step(&mut self, command: &Command, step: &TxnStep) -> Result<Outcome> {
         let answer = match step {
             TxnStep::Prepare(_) if self.is_locked(&command.change)? => return Ok(Outcome::Locked),
@@ -46,7 +49,7 @@ impl CommandBatch<'_> {
         Ok(answered(answer))
     }
 
-    /// True if a transaction over several shards has locked a key of `change`.
+    /// Returns true if a cross-shard transaction has locked a key of `change`.
     pub(super) fn is_locked(&self, change: &Change) -> Result<bool> {
         if self.head.unfinished.held == 0 || injected_bugs::is(Bug::TrustedLeader) {
             return Ok(false);
@@ -59,7 +62,7 @@ impl CommandBatch<'_> {
         Ok(false)
     }
 
-    /// True if a transaction over several shards has locked `key`.
+    /// Returns true if a cross-shard transaction has locked `key`.
     fn is_key_locked(&self, key: &[u8]) -> Result<bool> {
         Ok(self.head.unfinished.held > 0 && self.row(&lock_key(key))?.is_some())
     }
@@ -106,7 +109,8 @@ impl CommandBatch<'_> {
         Ok(answered(TxnStepResult::Prepared { vote, failed, lists }))
     }
 
-    /// Gives an operation its result before it is done. Returns the write that is left to do.
+    /// Computes an operation's result without applying it. Also returns the write intent to apply
+    /// on commit.
     fn plan(
         &mut self,
         operation: ValidatedOperation<'_>,
@@ -150,7 +154,8 @@ impl CommandBatch<'_> {
                 let Write { key, version, expires_at, value } = write;
                 match value {
                     Some(value) => {
-                        // Its time may be over already. Watchers hear of it first.
+                        // The TTL may already have elapsed. Keep the value for 1 ms, so that
+                        // watchers see the put before the expiry.
                         let soon = self.clock.saturating_add(Duration::from_millis(1));
                         let expires_at = expires_at.map(|at| at.max(soon));
                         self.store_as(key, value, expires_at, *version);
@@ -178,7 +183,7 @@ impl CommandBatch<'_> {
     fn commit_txn(&mut self, command: &Command, commit: &Commit) -> Result<Outcome> {
         if let Some(row) = self.row(&decision_key(commit.id))? {
             return Ok(match Decision::read(&row)? {
-                // The coordinator did not hear the first answer.
+                // A retry: the coordinator did not receive the first response.
                 Some(decision) => self.repeat_commit(commit, true, decision.outcome)?,
                 None => answered(TxnStepResult::Over),
             });
@@ -186,7 +191,8 @@ impl CommandBatch<'_> {
         if let Some(id) = &command.request_id
             && let Some(earlier) = self.earlier_answer(id)?
         {
-            // Only the coordinator knows whether the transaction stands for such a batch.
+            // Return the batch's outcome, because only the coordinator can determine whether this
+            // transaction is a retry of that batch.
             if earlier.is_of_split_batch() && !injected_bugs::is(Bug::BatchRetryAfterSplit) {
                 return Ok(earlier.outcome);
             }
@@ -221,7 +227,8 @@ impl CommandBatch<'_> {
         Ok(answered(TxnStepResult::Answered { committed, outcome }))
     }
 
-    /// Picks a list, and does the home's part of it if the whole list is possible.
+    /// Chooses the branch, and executes the primary shard's operations if every operation of that
+    /// branch, in all shards, can succeed.
     fn decide(&mut self, commit: &Commit) -> Result<TxnOutcome> {
         let Commit { part, rest, .. } = commit;
         let mut failed = rest.failed.clone();
@@ -282,7 +289,8 @@ impl CommandBatch<'_> {
         let decision = if let Some(row) = self.row(&key)? {
             Decision::read(&row)?
         } else {
-            // After that time nobody can commit it.
+            // The abort record is needed only until the commit deadline, after which commits are
+            // rejected anyway.
             if self.clock <= not_after {
                 let over = not_after.saturating_add(Duration::from_millis(1));
                 self.put_row(key, Decision::ABORTED.to_vec(), Some(over));
@@ -300,7 +308,8 @@ impl CommandBatch<'_> {
             if let Some((row, None)) = self.row_with_expiry(&key)?
                 && let Some(decision) = Decision::read(&row)?
             {
-                // Until then a commit that is late could come again.
+                // Keep the record until the commit deadline, because a delayed duplicate commit
+                // could still arrive.
                 let over = decision.not_after.saturating_add(Duration::from_millis(1));
                 if over > self.clock {
                     self.put_row(key, row.to_vec(), Some(over));
@@ -314,7 +323,7 @@ impl CommandBatch<'_> {
         Ok(TxnStepResult::Done)
     }
 
-    /// Keeps the document under `key` from expiring. Returns the time when it was to expire.
+    /// Suspends the expiry of the document under `key`. Returns its original expiry time.
     fn suspend_expiry(&mut self, key: &Key) -> Result<Option<Timestamp>> {
         let Some((version, Some(expires_at))) = self.life_of(key)? else { return Ok(None) };
         if let Some(LiveDocument { value, .. }) = self.current(key)?
@@ -325,7 +334,8 @@ impl CommandBatch<'_> {
         Ok(Some(expires_at))
     }
 
-    /// Lets the document under `key` expire at that time, or at once.
+    /// Restores the expiry time of the document under `key`, or expires it now if that time has
+    /// passed.
     fn resume_expiry(&mut self, key: &Key, at: Timestamp) -> Result<()> {
         let Some(LiveDocument { value, version, .. }) = self.current(key)? else { return Ok(()) };
         if at > self.clock {
@@ -340,7 +350,7 @@ impl CommandBatch<'_> {
         Ok(())
     }
 
-    /// Returns a row of transactions, as the commands before have left it.
+    /// Reads a two-phase commit row, including the effects of earlier commands in the batch.
     fn row(&self, key: &RowKey) -> Result<Option<Bytes>> {
         Ok(self.row_with_expiry(key)?.map(|(row, _)| row))
     }
