@@ -1,6 +1,6 @@
-//! Looks after the changes that a shard keeps: its leader begins the history, names the keys from
-//! before that will expire, and has old changes removed. All of it goes through the log, so
-//! replicas stay equal.
+//! Maintains a shard's change log. The leader starts the change log, backfills the expiry index
+//! with existing keys that have a TTL, and trims old changes. Every step goes through the Raft log,
+//! so that the replicas stay identical.
 
 use std::time::Duration;
 
@@ -15,31 +15,30 @@ use crate::storage::{Direction, KeyRange, StorageEngine};
 use crate::types::Key;
 use crate::util::time::Timestamp;
 
-/// Most keys in one command.
+/// Maximum number of keys in one backfill command.
 const KEYS_MAX: usize = 1_000;
 
-/// Most documents that are looked at for one command.
+/// Maximum number of documents scanned for one backfill command.
 const DOCUMENTS_MAX: usize = 20_000;
 
-/// A history may be longer than its limits by one part in this many. So old changes go in few
-/// steps.
+/// The change log may exceed its limits by 1/SLACK, so that it is trimmed in batches.
 const SLACK: u32 = 8;
 
-/// The changes that a shard keeps.
+/// The retention limits of a shard's change log.
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeLogLimits {
-    /// Older ones go. With zero no history begins.
+    /// Maximum age of a change. With zero, no change log is started.
     pub time: Duration,
-    /// Most bytes of them.
+    /// Maximum total size of the retained changes.
     pub bytes: u64,
 }
 
 impl Shard {
-    /// Takes the steps that are due, if the shard is led here.
+    /// Starts, backfills or trims the change log as needed, if this node leads the shard.
     ///
     /// # Errors
     ///
-    /// Those of reads and writes. The next call goes on.
+    /// Read and write errors. The next call retries.
     pub async fn keep_history(&self, limits: ChangeLogLimits) -> Result<()> {
         let replica = self.route.local_replica().filter(|replica| replica.is_leader());
         let Some(replica) = replica else { return Ok(()) };
@@ -70,7 +69,7 @@ impl Shard {
         self.propose(command)?.await.map(drop)
     }
 
-    /// Names all keys that will expire, so that they leave events.
+    /// Adds all existing keys with a TTL to the expiry index, so that their expiry produces events.
     async fn name_expiring_keys(&self, replica: &Replica) -> Result<()> {
         // A deposed leader may not have applied the entry that began the change log yet, and its
         // scan would miss keys written before that entry. The new leader does the scan instead.
@@ -96,7 +95,7 @@ impl Shard {
     }
 }
 
-/// Returns the number of the oldest change to keep, if it is time to remove some.
+/// Returns the number of the oldest change to retain, if the change log is due for trimming.
 fn cut(
     engine: &dyn StorageEngine,
     marks: &ChangeLogBounds,
@@ -115,7 +114,7 @@ fn cut(
     marks.cut(engine, before(time), bytes).map(Some)
 }
 
-/// Returns keys that will expire, from the row `start` on, and the row where to go on.
+/// Scans from the row `start` for keys with a TTL. Also returns the row at which to resume.
 fn expiring_keys(engine: &dyn StorageEngine, start: &[u8]) -> Result<(Vec<Key>, Option<Vec<u8>>)> {
     let mut rows = engine.scan(KeyRange::new(start, Some(&DOCUMENTS_END)), Direction::Forward)?;
     let mut expiring = Vec::new();

@@ -1,5 +1,5 @@
-//! Transactions over several shards, as one of their shards knows them: the locks that a read
-//! meets, and those that are left over when a coordinator has died.
+//! One shard's view of cross-shard transactions: the locks that a read runs into, and the
+//! transactions that a failed coordinator has orphaned.
 
 use std::time::Duration;
 
@@ -13,23 +13,24 @@ use crate::state_machine::locks::{
 use crate::storage::{KeyRange, Reader};
 use crate::util::time::Timestamp;
 
-/// Most transactions that are looked at together.
+/// Maximum number of transactions examined per scan.
 const LEFT_MAX: usize = 1_000;
 
-/// Shortest and longest time for which a transaction may hold keys, see [`patience`].
+/// Lower and upper bound of the time for which a transaction may hold locks; see [`patience`].
 const PATIENCE_MIN: Duration = Duration::from_millis(500);
 const PATIENCE_MAX: Duration = Duration::from_secs(5);
 
-/// No coordinator tries for longer. A transaction that seems older comes from a wrong clock.
+/// No coordinator retries for longer, so a transaction that appears older indicates clock skew.
 const TRIED_MAX: Duration = Duration::from_mins(1);
 
 impl ReadHandle {
-    /// Returns the locks of transactions that may write one of `keys`. A read looks at them before
-    /// it looks at documents: otherwise it would miss a transaction that ends in between.
+    /// Returns the locks of transactions that may write one of `keys`. A read must check the locks
+    /// before it reads the documents, because it would otherwise miss a transaction that finishes
+    /// in between.
     ///
     /// # Errors
     ///
-    /// CORRUPTION or INTERNAL, when the engine cannot read them.
+    /// CORRUPTION or INTERNAL if the engine cannot read the locks.
     pub(crate) fn locks_on<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Result<Vec<Lock>> {
         let state = self.0.state();
         if !state.has_locks() {
@@ -44,7 +45,7 @@ impl ReadHandle {
         })
     }
 
-    /// Does the same for all keys of `range`.
+    /// Returns the locks of transactions that may write a key in `range`.
     ///
     /// # Errors
     ///
@@ -57,7 +58,7 @@ impl ReadHandle {
         state.with_engine(|engine| locks_in(engine, range))
     }
 
-    /// Returns the decision about a transaction, if it has committed here.
+    /// Returns a transaction's commit record, if this shard has one.
     ///
     /// # Errors
     ///
@@ -73,7 +74,8 @@ impl ReadHandle {
 }
 
 impl Shard {
-    /// True if the replica here may lead, and has locks or decisions.
+    /// Returns true if the local replica has unresolved transactions and is not a quiesced
+    /// follower.
     pub(crate) fn has_unfinished(&self) -> bool {
         let unfinished = self
             .route
@@ -83,7 +85,8 @@ impl Shard {
         unfinished.is_some_and(|it| it.held + it.decided > 0)
     }
 
-    /// Returns the transactions whose coordinators seem to have died, if the shard is led here.
+    /// Returns the prepared transactions whose coordinators appear to have failed, if this node
+    /// leads the shard.
     ///
     /// # Errors
     ///
@@ -95,8 +98,8 @@ impl Shard {
         })
     }
 
-    /// Returns the transactions that were committed here more than `age` ago and are not forgotten,
-    /// if the shard is led here.
+    /// Returns the transactions that committed in this shard more than `age` ago and are not yet
+    /// forgotten, if this node leads the shard.
     ///
     /// # Errors
     ///
@@ -132,10 +135,11 @@ fn overdue(replica: &Replica, wall: Timestamp) -> Result<Vec<(TxnId, PreparedTxn
     Ok(overdue)
 }
 
-/// Returns the time for which a transaction may hold `keys` before the leader has it aborted.
+/// Returns how long a transaction may hold locks on `keys` keys before the leader tries to abort
+/// it.
 ///
-/// The time grows with the keys, and with the time of all earlier tries. With a fixed time a large
-/// transaction, or one on a slow network, would be aborted in every try.
+/// The timeout grows with the number of keys and the duration of earlier attempts. With a fixed
+/// timeout, a large transaction or one on a slow network would be aborted on every attempt.
 fn patience(keys: usize, tried_for: Duration) -> Duration {
     let tried_for = if tried_for > TRIED_MAX { Duration::ZERO } else { tried_for };
     PATIENCE_MIN.max(Duration::from_millis(2 * keys as u64) + 2 * tried_for).min(PATIENCE_MAX)

@@ -1,18 +1,18 @@
-//! One shard, as this node reaches it: proposes changes, and reads the local replica.
+//! This node's interface to one shard: proposes changes, and reads from the local replica.
 //!
-//! A shard knows keys, values and versions. It knows no protobuf, no other shard and no network.
-//! Its group (`raft/`) makes writes safe. The route to the group (`node/route/`) leads to a replica
-//! on this node or another one.
+//! A shard deals only with keys, values and versions, and is independent of protobuf, other shards
+//! and the network. Its Raft group (`raft/`) makes writes durable. The group's route
+//! (`node/route/`) leads to a local or remote replica.
 //!
-//! A read begins with [`Shard::read_handle`], which tells if the local replica can serve it.
-//! [`Shard::prepare`] asks a quorum if that replica is fresh, where that is needed. Then the
-//! caller's thread reads the engine.
+//! A read starts with [`Shard::read_handle`], which returns a handle if the local replica can serve
+//! the read. Where necessary, [`Shard::prepare`] then confirms with a quorum that the replica is up
+//! to date (ReadIndex). Finally, the calling thread reads the engine.
 //!
-//! Promises: a [`Ticket`] that answers `Ok` stands for a write that is as safe as configured, and
-//! visible to every later read. A command is applied whole or not at all. Commands apply in the
-//! order in which [`Shard::propose`] was called.
+//! Guarantees: if a [`Ticket`] resolves to `Ok`, the write is as durable as configured and visible
+//! to every later read. Commands are atomic, and apply in the order of the [`Shard::propose`]
+//! calls.
 //!
-//! Callers: `router/`; `server` makes shards and moves their clocks.
+//! Used by `router/`, and by `server`, which creates the shards and advances their clocks.
 
 mod change_log;
 mod locks;
@@ -41,14 +41,15 @@ use crate::ticket::Ticket;
 use crate::types::{Key, ShardId, Value, Version};
 use crate::util::time::Timestamp;
 
-/// A document, as a read finds it.
+/// A document, as a read returns it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
-    /// Its value.
+    /// The value.
     pub value: Value,
     /// The version of the write that stored it.
     pub version: Version,
-    /// Whole seconds left until it expires, rounded up, at least 1; `None`: it does not expire.
+    /// The remaining TTL in seconds, rounded up and at least 1; `None` if the document does not
+    /// expire.
     pub ttl_seconds: Option<u32>,
 }
 
@@ -58,18 +59,18 @@ pub enum Freshness {
     /// Sees every write acknowledged before the read began, and nothing that could still be lost.
     #[default]
     Linearizable,
-    /// As linearizable, as long as the clocks of the nodes run at nearly one rate.
+    /// A lease read: linearizable as long as the nodes' clocks run at nearly the same rate.
     Lease,
-    /// Sees the state of the local replica, whatever it is.
+    /// Sees the current state of the local replica, which may be out of date.
     Stale,
 }
 
-/// Figures of one shard.
+/// Statistics of one shard.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShardStatus {
     /// The shard.
     pub id: ShardId,
-    /// The newest version given out.
+    /// The last assigned version.
     pub last_version: Version,
     /// Commands applied since it was opened.
     pub writes: u64,
@@ -81,25 +82,24 @@ pub struct ShardStatus {
     pub group: raft::Status,
 }
 
-/// A replica that a read keeps from its first step to its last, even if another one replaces it
-/// meanwhile.
+/// Pins a replica for the duration of a read, even if the replica is replaced meanwhile.
 #[derive(Clone)]
 pub struct ReadHandle(Arc<Replica>);
 
 impl ReadHandle {
-    /// The number that the next change gets; 0 if the shard does not keep all changes.
+    /// The number of the next change; 0 if the shard has no complete change log.
     pub fn next_change(&self) -> u64 {
         *self.0.state().next_change().borrow()
     }
 
-    /// Returns once the change `number` is there, or the shard keeps no changes.
+    /// Waits until the change `number` exists, or the shard has no change log.
     pub async fn changed(&self, number: u64) {
-        // The replica keeps the sender.
+        // Cannot fail, because the replica owns the sender.
         let _ = self.0.state().next_change().wait_for(|next| *next == 0 || *next > number).await;
     }
 
-    /// Fails a fresh read of a shard that a split or restore has closed. Readers call it again
-    /// after the read, because the clock of a closed shard runs ahead of the shards that follow it.
+    /// Rejects a non-stale read of a shard that a split or restore has closed. Readers call this
+    /// again after the read, because a closed shard's clock runs ahead of its child shards' clocks.
     ///
     /// # Errors
     ///
@@ -112,7 +112,8 @@ impl ReadHandle {
         Ok(())
     }
 
-    /// Fails if this replica knows that it has no majority. Others may have later changes then.
+    /// Fails if this replica has detected that it has no quorum, in which case other replicas may
+    /// have newer changes.
     ///
     /// # Errors
     ///
@@ -121,18 +122,18 @@ impl ReadHandle {
         self.0.check_majority()
     }
 
-    /// The changes from number `from` on, and about `bytes_max` bytes. `None` if that one is not
-    /// kept, or was never made.
+    /// Reads about `bytes_max` bytes of changes starting at number `from`. Returns `None` if that
+    /// change was trimmed or is beyond the end of the change log.
     ///
     /// # Errors
     ///
-    /// CORRUPTION or INTERNAL, when the engine cannot read them.
+    /// CORRUPTION or INTERNAL if the engine cannot read the changes.
     pub fn changes(&self, from: u64, bytes_max: usize) -> Result<Option<Changes>> {
         self.0.state().with_engine(|engine| read_changes(engine, from, bytes_max))
     }
 }
 
-/// One shard, open for reads and writes. Cheap to clone; clones are the same shard.
+/// A handle for reading and writing one shard. Clones are cheap and refer to the same shard.
 #[derive(Clone)]
 pub struct Shard {
     id: ShardId,
@@ -141,7 +142,7 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Shard `id`, which `route` leads to.
+    /// Creates a handle to shard `id`, reached through `route`.
     pub fn new(id: ShardId, route: Arc<ShardRoute>) -> Self {
         Self { id, route, reads: Arc::default() }
     }
@@ -156,18 +157,18 @@ impl Shard {
         &self.route
     }
 
-    /// Queues a command. The ticket tells its outcome. Commands apply in the order of the calls.
+    /// Queues a command. The ticket resolves to its outcome. Commands apply in call order.
     ///
     /// # Errors
     ///
-    /// OVERLOADED, NOT_SERVING or NO_QUORUM: certainly not applied.
+    /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
     pub fn propose(&self, command: Command) -> Result<Ticket> {
         self.route.propose(command)
     }
 
-    /// Moves the shard's clock to now if a key may have expired, so that it disappears although
-    /// nobody writes. It also keeps the stored clock young while keys wait to expire. Only the
-    /// leader does so.
+    /// Proposes a tick that advances the shard's clock if a key may have expired, so that keys
+    /// expire without any writes. Ticks also keep the persisted clock recent while keys have a TTL.
+    /// Only the leader ticks.
     ///
     /// # Errors
     ///
@@ -180,35 +181,37 @@ impl Shard {
         }
     }
 
-    /// The local replica, if it may serve this read; `None`: another node has to be asked.
+    /// Returns a handle to the local replica if it may serve this read. `None` means that the read
+    /// must be forwarded.
     pub fn read_handle(&self, freshness: Freshness) -> Option<ReadHandle> {
         self.route.reader(freshness == Freshness::Stale).map(ReadHandle)
     }
 
-    /// True if `handle` still is that of the local replica.
+    /// Returns true if `handle` still refers to the current local replica.
     pub fn holds(&self, handle: &ReadHandle) -> bool {
         self.route.local_replica().is_some_and(|replica| Arc::ptr_eq(&replica, &handle.0))
     }
 
-    /// True if a read may begin now; otherwise [`Self::prepare`] it.
+    /// Returns true if a read may start immediately; otherwise call [`Self::prepare`] first.
     ///
     /// # Errors
     ///
-    /// NO_LEADER for a stale read that would be too stale.
+    /// NO_LEADER for a stale read that would exceed the staleness limit.
     pub fn is_prepared(&self, handle: &ReadHandle, freshness: Freshness) -> Result<bool> {
         match freshness {
-            // It applies only what its log has on disk, and no other replica has more.
+            // A standalone replica applies only what its log has on disk, and no other replica can
+            // be ahead of it.
             _ if handle.0.is_alone() && !handle.0.state().is_closed() => Ok(true),
             Freshness::Stale => handle.0.check_stale().map(|()| true),
             Freshness::Linearizable | Freshness::Lease => Ok(false),
         }
     }
 
-    /// Returns once a read may begin, and is as fresh as asked for.
+    /// Waits until the replica is up to date enough for a read with `freshness`.
     ///
     /// # Errors
     ///
-    /// NO_LEADER, NO_QUORUM; NOT_SERVING if another node may know better.
+    /// NO_LEADER or NO_QUORUM; NOT_SERVING if the read should be retried on another node.
     pub async fn prepare(&self, handle: &ReadHandle, freshness: Freshness) -> Result<()> {
         match freshness {
             Freshness::Linearizable => handle.0.confirm().await?,
@@ -218,20 +221,20 @@ impl Shard {
         handle.check_open(freshness)
     }
 
-    /// True for each of `handles` of which linearizable reads may begin. The others need
-    /// [`Self::prepare`]. It costs one message to each node, however many shards there are.
+    /// Confirms linearizable reads for several shards, with only one message per node. Returns true
+    /// for each handle that is ready; the rest need [`Self::prepare`].
     pub async fn prepare_all(handles: &[&ReadHandle]) -> Vec<bool> {
         let replicas: Vec<_> = handles.iter().map(|handle| Arc::clone(&handle.0)).collect();
         let confirmed = raft::confirm_all(&replicas).await.into_iter().zip(&replicas);
         confirmed.map(|(confirmed, replica)| confirmed && !replica.state().is_closed()).collect()
     }
 
-    /// The document under `key`, if the replica here is alone in its group and can read it. `None`:
-    /// [`Self::read_handle`] tells more.
+    /// Fast path for reading `key` from a standalone replica. The outer `None` means that the fast
+    /// path does not apply, and the caller must use [`Self::read_handle`].
     #[inline]
     pub fn get_alone(&self, key: &[u8]) -> Option<Option<Document>> {
         let read = |replica: &Replica, engine: &dyn StorageEngine| {
-            // A read that may meet a transaction over several shards takes longer.
+            // If the shard has locks, take the slow path, which handles cross-shard transactions.
             let is_free = !replica.state().has_locks();
             is_free.then(|| find(replica, engine, key).ok()).flatten()
         };
@@ -240,21 +243,21 @@ impl Shard {
         found
     }
 
-    /// The document under `key`.
+    /// Returns the document under `key`.
     ///
     /// # Errors
     ///
-    /// CORRUPTION or INTERNAL, when the engine cannot read it.
+    /// CORRUPTION or INTERNAL if the engine cannot read it.
     pub fn get(&self, handle: &ReadHandle, key: &[u8]) -> Result<Option<Document>> {
         self.read(handle, |engine| find(&handle.0, engine, key))
     }
 
-    /// The documents under `keys`, all of one moment; `visit` gets the position of each key that is
-    /// there.
+    /// Reads `keys` at one point in time, and calls `visit` with the position and document of each
+    /// key that exists.
     ///
     /// # Errors
     ///
-    /// As [`Self::get`]; and the first that `visit` returns.
+    /// As [`Self::get`], or the first error that `visit` returns.
     pub fn get_many(
         &self,
         handle: &ReadHandle,
@@ -275,7 +278,8 @@ impl Shard {
         })
     }
 
-    /// The current shard, for short scans. Each one holds back the engine's garbage collection.
+    /// Returns a reader of the shard's current state. Keep scans short, because each scan delays
+    /// the engine's garbage collection.
     pub fn reader(&self, handle: &ReadHandle) -> ShardReader {
         self.count_read();
         ShardReader { source: Source::Engine(handle.0.state().engine()), now: handle.0.now() }
@@ -285,11 +289,11 @@ impl Shard {
         self.reads.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Figures for operators.
+    /// Returns the shard's statistics.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING when it is not on this node.
+    /// NOT_SERVING if this node has no replica of the shard.
     pub fn status(&self) -> Result<ShardStatus> {
         let replica = self.replica()?;
         let state = replica.state();
@@ -308,11 +312,11 @@ impl Shard {
         self.route.local_replica().is_some()
     }
 
-    /// The current engine, for flush, compaction and checkpoints.
+    /// The current engine, for flushes, compactions and checkpoints.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING if it is not on this node.
+    /// NOT_SERVING if this node has no replica of the shard.
     pub fn engine(&self) -> Result<Arc<dyn StorageEngine>> {
         Ok(self.replica()?.state().engine())
     }
@@ -350,21 +354,21 @@ fn document(replica: &Replica, entry: EntryRef<'_>) -> Result<Document> {
     Ok(Document { value: stored.value(), version: stored.version, ttl_seconds })
 }
 
-/// The source of a shard's scans.
+/// Scans a shard's current state, or a point-in-time view of it.
 pub struct ShardReader {
     source: Source,
     now: Timestamp,
 }
 
 enum Source {
-    /// The present state.
+    /// The current state.
     Engine(Arc<dyn StorageEngine>),
-    /// An earlier one.
+    /// A point-in-time view.
     View(Arc<View>),
 }
 
 impl ShardReader {
-    /// The documents of `range` in order, all of one moment.
+    /// Starts an ordered, point-in-time scan of the documents in `range`.
     ///
     /// # Errors
     ///
@@ -390,13 +394,14 @@ pub struct DocumentScan<'a> {
     fates: Option<&'a BTreeMap<String, ResolvedIntent>>,
 }
 
-/// A document of a scan, borrowed from it.
+/// A document that is borrowed from a scan.
 pub struct ScannedDocument<'a> {
     /// Its key.
     pub key: &'a [u8],
-    /// Whole seconds left until it expires, as in [`Document`].
+    /// The remaining TTL in seconds, as in [`Document`].
     pub ttl_seconds: Option<u32>,
-    /// True if it has gone, and only its row is there still.
+    /// True if the row is obsolete, because a committed transaction has overwritten or deleted the
+    /// document.
     pub is_gone: bool,
     stored: StoredDocument<'a>,
 }
@@ -419,12 +424,12 @@ impl ScannedDocument<'_> {
 }
 
 impl DocumentScan<'_> {
-    /// The next document; `None` at the end.
+    /// Returns the next document, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// As [`Shard::get`]; the scan is over then.
-    #[expect(clippy::should_implement_trait, reason = "what it gives out borrows from the scan")]
+    /// As [`Shard::get`]. An error ends the scan.
+    #[expect(clippy::should_implement_trait, reason = "items borrow from the scan")]
     pub fn next(&mut self) -> Result<Option<ScannedDocument<'_>>> {
         let Some(entry) = self.rows.next()? else { return Ok(None) };
         let stored = decode(entry)?;
@@ -453,7 +458,8 @@ fn seconds_left(expires_at: Timestamp, now: Timestamp) -> u32 {
     u32::try_from(left).unwrap_or(u32::MAX).max(1)
 }
 
-/// The key of a scanned document as text; `None` when it is not one, which is damage.
+/// Converts a scanned key to a `Key`. `None` means that the key is invalid, which indicates
+/// corruption.
 pub fn key_text(key: &[u8]) -> Option<Key> {
     Key::new(std::str::from_utf8(key).ok()?.to_owned()).ok()
 }

@@ -1,4 +1,4 @@
-//! Views: the state of a shard at one moment, for reads that come back to it.
+//! Point-in-time views of a shard, retained so that a snapshot read can span several requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use crate::storage::{Direction, EntryRef, KeyRange};
 use crate::types::{Key, ShardId};
 use crate::util::time::Timestamp;
 
-/// Facts about a view.
+/// Metadata of a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ViewInfo {
-    /// The number that the next change gets; 0 if the shard does not keep all changes.
+    /// The number of the next change; 0 if the shard has no complete change log.
     pub(crate) next_change: u64,
-    /// The transactions over several shards that hold keys, each with its home.
+    /// The prepared cross-shard transactions, each with its primary shard and prepare number.
     pub(crate) held: Vec<(TxnId, ShardId, PrepareNumber)>,
 }
 
 impl ReadHandle {
-    /// Keeps the present state for the snapshot `id`.
+    /// Retains a view of the current state for the snapshot `id`.
     ///
     /// # Errors
     ///
-    /// Those of the engine's reads.
+    /// Engine read errors.
     pub(crate) fn keep_view(&self, id: Uuid) -> Result<ViewInfo> {
         let state = self.0.state();
         let view = View::new(state.engine().view()?, self.0.now());
@@ -43,38 +43,38 @@ impl ReadHandle {
 }
 
 impl Shard {
-    /// The view of the snapshot `id`, if it is kept here.
+    /// Returns the view of the snapshot `id`, if this node retains it.
     pub(crate) fn view(&self, id: Uuid) -> Option<Arc<View>> {
         self.route.local_replica()?.state().views().get(id)
     }
 
-    /// Ends the view of the snapshot `id` after some time in which nobody reads it.
+    /// Releases the view of the snapshot `id` once it has been idle for `after`.
     pub(crate) fn end_view(&self, id: Uuid, after: Duration) {
         if let Some(replica) = self.route.local_replica() {
             replica.state().views().end(id, after);
         }
     }
 
-    /// Ends the views whose time is over.
+    /// Releases expired views.
     pub(crate) fn end_old_views(&self) {
         if let Some(replica) = self.route.local_replica() {
             replica.state().views().end_old();
         }
     }
 
-    /// The documents of a view, for scans.
+    /// Returns a reader that scans `view`.
     pub(crate) fn reader_of(&self, view: Arc<View>) -> ShardReader {
         self.count_read();
         ShardReader { now: view.now(), source: Source::View(view) }
     }
 }
 
-/// Gives `view` the writes of transactions that have committed elsewhere. `committed` has them,
-/// with the list that was picked.
+/// Resolves the write intents in `view`. `committed` lists the transactions that their primary
+/// shards have committed, and whether their conditions held.
 ///
 /// # Errors
 ///
-/// Those of the engine's reads.
+/// Engine read errors.
 pub(crate) fn decide(view: &View, committed: &[(TxnId, bool)]) -> Result<()> {
     let mut fates = BTreeMap::new();
     let mut rows = view.reader().scan(locked_rows(), Direction::Forward)?;
@@ -90,12 +90,12 @@ pub(crate) fn decide(view: &View, committed: &[(TxnId, bool)]) -> Result<()> {
 }
 
 fn malformed() -> Error {
-    Error::new(Reason::Corruption, "a transaction has stored a key that is none")
+    Error::new(Reason::Corruption, "corrupt transaction write: invalid key")
 }
 
 impl ShardReader {
-    /// The documents of `range`, in order, that transactions have stored and whose rows are not
-    /// there yet.
+    /// Returns, in order, the documents in `range` that committed transactions have written but
+    /// that the view holds only as write intents.
     ///
     /// # Errors
     ///
@@ -108,7 +108,8 @@ impl ShardReader {
         let mut found = Vec::new();
         for (key, fate) in self.fates().into_iter().flatten() {
             let ResolvedIntent::Stored { value, version, expires_at } = fate else { continue };
-            // Even a value whose ttl is over appears once the shard applies the decision.
+            // Include values whose TTL has elapsed, because they too appear when the shard applies
+            // the decision.
             if !range.contains(key.as_bytes()) {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Tests of the changes that a shard keeps.
+//! Tests of a shard's change log.
 
 use super::*;
 use crate::command::ChangeLogUpdate;
@@ -11,10 +11,10 @@ fn begin() -> Change {
     Change::History(ChangeLogUpdate { is_whole: true, ..ChangeLogUpdate::default() })
 }
 
-/// Returns the changes from number `from` on, each with its events as text.
+/// Returns the changes starting at number `from`, each with its events as text.
 fn changes(bench: &Bench, from: u64) -> Option<Vec<String>> {
     let changes = bench.read_handle().changes(from, 1 << 20).expect("reads")?;
-    let tell = |Event { key, version, kind }: Event| match kind {
+    let describe = |Event { key, version, kind }: Event| match kind {
         EventKind::Put { value, lives_ms } => {
             let value = String::from_utf8_lossy(value.bytes()).into_owned();
             let lives = lives_ms.map(|lives| format!(" for {lives}")).unwrap_or_default();
@@ -23,11 +23,11 @@ fn changes(bench: &Bench, from: u64) -> Option<Vec<String>> {
         EventKind::Deleted => format!("{} deleted @{version}", key.as_str()),
         EventKind::Expired => format!("{} expired @{version}", key.as_str()),
     };
-    let tell = |row: &Bytes| {
-        let events = decode_events(row).expect("events").into_iter().map(tell);
+    let describe = |row: &Bytes| {
+        let events = decode_events(row).expect("events").into_iter().map(describe);
         events.collect::<Vec<_>>().join(", ")
     };
-    Some(changes.rows.iter().map(tell).collect())
+    Some(changes.rows.iter().map(describe).collect())
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn keys_that_expire_leave_events_unless_replaced() {
     bench.run(put_for("old", "0", 4));
     bench.run(Change::History(ChangeLogUpdate::default()));
     assert_eq!(bench.read_handle().next_change(), 0, "the old key could expire without an event");
-    wait(bench.shard().keep_history(LIMITS)).expect("names the key from before");
+    wait(bench.shard().keep_history(LIMITS)).expect("backfills the expiry index");
     for name in ["a", "b", "c", "d"] {
         bench.run(put_for(name, "1", 5));
     }
@@ -101,7 +101,7 @@ fn keys_that_expire_together_take_several_entries() {
 }
 
 #[test]
-fn old_changes_go_by_time_and_by_size() {
+fn change_log_is_trimmed_by_age_and_by_size() {
     let bench = Bench::new();
     let keep = |limits| wait(bench.shard().keep_history(limits)).expect("is done");
     keep(LIMITS);
@@ -110,7 +110,7 @@ fn old_changes_go_by_time_and_by_size() {
     bench.clock.advance(Duration::from_mins(11));
     bench.put("a", "2");
     keep(LIMITS);
-    assert!(changes(&bench, 1).is_some(), "a little more is kept");
+    assert!(changes(&bench, 1).is_some(), "the change is within the slack");
     bench.clock.advance(Duration::from_mins(1));
     keep(LIMITS);
     assert_eq!((changes(&bench, 1), changes(&bench, 2).map(|rows| rows.len())), (None, Some(1)));

@@ -1,4 +1,4 @@
-//! Tests of commands, one at a time and in groups.
+//! Tests of commands, applied individually and in group commits.
 
 use super::*;
 use crate::storage::Durability;
@@ -15,7 +15,7 @@ fn versions_grow_with_every_write_of_the_shard() {
     assert_eq!(bench.run(put("a", "2")), stored(3));
     assert_eq!(bench.run(put_many(&[("c", "1"), ("d", "1")])), Outcome::PutMany { count: 2 });
     assert_eq!((bench.version("c"), bench.version("d")), (Some(Version(4)), Some(Version(5))));
-    // A delete is a write; one that finds nothing, and one that is refused, are none.
+    // A delete consumes a version. A delete of a missing key and a rejected write do not.
     assert_eq!(bench.run(delete("b")), Outcome::Delete { deleted: true });
     assert_eq!(bench.run(delete("b")), Outcome::Delete { deleted: false });
     assert!(matches!(bench.run(put_if("a", "3", Version(1))), Outcome::Mismatch { .. }));
@@ -25,12 +25,12 @@ fn versions_grow_with_every_write_of_the_shard() {
 }
 
 #[test]
-fn versions_go_on_after_the_shard_is_opened_again() {
+fn versions_continue_after_reopening() {
     let mut bench = Bench::new();
     bench.put("a", "1");
     bench.run(delete("a"));
     bench.reopen();
-    assert_eq!(bench.run(put("a", "2")), stored(3), "also when nothing carries the last one");
+    assert_eq!(bench.run(put("a", "2")), stored(3), "even if no key has the last version");
     bench.reopen();
     assert_eq!(bench.run(put("b", "1")), stored(4));
 }
@@ -54,7 +54,7 @@ fn if_version_decides_whether_a_write_happens() {
     assert_eq!(bench.run(delete_if("k", Version(2))), mismatch(2, 0));
     assert_eq!(bench.run(delete_if("k", Version::ABSENT)), Outcome::Delete { deleted: false });
     assert_eq!(bench.run(put_if("k", "3", Version::ABSENT)), stored(4), "absent again");
-    // An expired key is absent, by the clock of the write that asks.
+    // An expired key counts as absent, judged by the timestamp of the conditional write.
     bench.run(put_for("t", "1", 5));
     bench.clock.advance(Duration::from_millis(4_999));
     assert_eq!(bench.run(put_if("t", "2", Version::ABSENT)), mismatch(0, 5));
@@ -95,13 +95,13 @@ fn commands_of_one_group_see_each_other() {
     for (ticket, (command, outcome)) in tickets.into_iter().zip(commands) {
         assert_eq!(wait(ticket).expect("is applied"), outcome, "{command:?}");
     }
-    assert_eq!(bench.files.syncs(), syncs + 2, "they were one group behind the first");
+    assert_eq!(bench.files.syncs(), syncs + 2, "one group commit after the first");
     let texts = ["k", "old", "m", "n"].map(|key| bench.text(key).expect("is there"));
     assert_eq!(texts, ["5", "1", "3", "1"]);
 }
 
 #[test]
-fn repeat_answers_as_the_first_did_and_changes_nothing() {
+fn retry_returns_the_first_outcome_and_changes_nothing() {
     let mut bench = Bench::new();
     bench.put("b", "1");
     let commands = [
@@ -148,7 +148,7 @@ fn repeated_write_is_refused_again_although_its_condition_holds() {
 }
 
 #[test]
-fn request_id_of_another_write_is_refused_and_nothing_changes() {
+fn reused_request_id_is_rejected_and_changes_nothing() {
     let bench = Bench::new();
     let raw =
         Change::Put { key: key("k"), value: Value::Raw("1".into()), ttl: None, if_version: None };
@@ -198,10 +198,11 @@ fn repeated_batch_may_come_in_another_order() {
 }
 
 #[test]
-fn request_row_without_a_fingerprint_answers_its_kind_of_write() {
+fn request_row_without_a_fingerprint_matches_any_write_of_its_kind() {
     let bench = Bench::new();
     bench.put("k", "1");
-    // As programs wrote them that kept no fingerprints: put with version 7, mismatch of 5 and 6.
+    // Rows as older releases wrote them, without fingerprints: a put with version 7, and a mismatch
+    // of 5 and 6.
     let rows: [(&str, &[u8]); 2] = [
         ("put", b"\x01\x07\0\0\0\0\0\0\0"),
         ("mismatch", b"\x04\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0"),
@@ -228,11 +229,11 @@ fn request_id_is_kept_for_ten_minutes_by_the_clock_of_the_shard() {
     let command = || with_id("id", put("k", "1"));
     assert_eq!(bench.run(command()), stored(1));
     bench.clock.advance(REQUEST_ID_KEPT.saturating_sub(Duration::from_millis(1)));
-    assert_eq!(bench.run(command()), stored(1), "a repeat does not prolong it");
+    assert_eq!(bench.run(command()), stored(1), "a retry does not extend the retention");
     bench.reopen();
     assert_eq!(bench.run(command()), stored(1));
     bench.clock.advance(Duration::from_millis(1));
-    assert_eq!(bench.run(command()), stored(2), "after that it is a new one");
+    assert_eq!(bench.run(command()), stored(2), "an expired request id is a new request");
     assert_eq!(bench.run(command()), stored(2));
 }
 
@@ -251,25 +252,25 @@ fn key_expires_by_the_stamp_of_later_writes() {
 }
 
 #[test]
-fn key_expires_by_a_tick_although_nobody_writes() {
+fn tick_expires_a_key_without_any_write() {
     let bench = Bench::new();
-    assert!(bench.shard().tick().expect("nothing to refuse").is_none(), "nothing can expire");
+    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "nothing can expire");
     bench.run(put_for("t", "1", 1));
-    assert!(bench.shard().tick().expect("nothing to refuse").is_none(), "not yet");
+    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "not yet");
     bench.clock.advance(Duration::from_millis(999));
-    assert!(bench.shard().tick().expect("nothing to refuse").is_none(), "not yet");
+    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "not yet");
     bench.clock.advance(Duration::from_millis(1));
-    let ticket = bench.shard().tick().expect("there is room").expect("it is time");
+    let ticket = bench.shard().tick().expect("tick succeeds").expect("a tick is due");
     assert_eq!(wait(ticket).expect("is applied"), Outcome::Tick);
     assert_eq!(bench.text("t"), None);
-    assert!(bench.shard().tick().expect("nothing to refuse").is_none(), "it is done");
+    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "it is done");
     assert_eq!(bench.run(put("t", "2")), stored(2), "a tick takes no version");
 }
 
-/// Milliseconds until `key` is gone: looks each 10 ms, for a minute at most.
+/// Returns the milliseconds until `key` expires. Polls every 10 ms, for at most a minute.
 fn life_of(bench: &Bench, key: &str) -> u64 {
     for passed in (0..60_000).step_by(10) {
-        if let Some(tick) = bench.shard().tick().expect("there is room") {
+        if let Some(tick) = bench.shard().tick().expect("tick succeeds") {
             wait(tick).expect("is applied");
         }
         if bench.text(key).is_none() {
@@ -297,7 +298,7 @@ fn key_lives_for_its_ttl_when_the_wall_clock_is_set() {
         bench.run(put_for("after", "1", 2));
         assert_eq!(life_of(&bench, "after"), 2_000, "{direction}");
         assert_eq!(life_of(&bench, "before"), 8_000, "{direction}");
-        // Request ids are kept by the same clock.
+        // Request ids expire by the same clock.
         assert_eq!(bench.run(with_id("id", put("k", "1"))), stored(3));
         bench.clock.set(wrong_clocks(&bench)[direction]);
         assert_eq!(bench.run(with_id("id", put("k", "1"))), stored(3), "{direction}");
@@ -318,7 +319,7 @@ fn restart_with_a_wrong_wall_clock_changes_no_ttl() {
 }
 
 #[test]
-fn time_without_the_node_does_not_count() {
+fn downtime_does_not_count_towards_a_ttl() {
     let mut bench = Bench::new();
     bench.run(put_for("k", "1", 10));
     bench.clock.advance(Duration::from_secs(4));
@@ -330,11 +331,11 @@ fn time_without_the_node_does_not_count() {
 }
 
 #[test]
-fn restart_forgets_at_most_a_minute_of_an_idle_shard() {
+fn restart_sets_an_idle_shards_clock_back_by_at_most_a_minute() {
     let mut bench = Bench::new();
     bench.run(put_for("k", "1", 3_600));
     for _ in 0..3_570 {
-        if let Some(tick) = bench.shard().tick().expect("there is room") {
+        if let Some(tick) = bench.shard().tick().expect("tick succeeds") {
             wait(tick).expect("is applied");
         }
         bench.clock.advance(Duration::from_secs(1));
@@ -343,7 +344,7 @@ fn restart_forgets_at_most_a_minute_of_an_idle_shard() {
     bench.clock.advance(Duration::from_secs(30));
     assert!(bench.text("k").is_some());
     assert!(life_of(&bench, "k") <= 60_000);
-    assert!(bench.shard().tick().expect("there is room").is_none(), "nothing else can expire");
+    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "nothing else can expire");
 }
 
 #[test]
@@ -357,11 +358,11 @@ fn clock_far_ahead_does_not_wrap() {
     bench.put("x", "1");
     assert_eq!(bench.text("t"), None, "at the end of time everything with a time expires");
     assert!(bench.text("k").is_some());
-    assert!(bench.shard().tick().expect("nothing to refuse").is_none());
+    assert!(bench.shard().tick().expect("tick succeeds").is_none());
 }
 
 #[test]
-fn put_without_ttl_keeps_the_key_and_one_with_ttl_says_how_long() {
+fn get_reports_the_remaining_ttl_and_put_without_ttl_clears_it() {
     let bench = Bench::new();
     let ttl = |key: &str| {
         bench
@@ -378,7 +379,7 @@ fn put_without_ttl_keeps_the_key_and_one_with_ttl_says_how_long() {
     bench.clock.advance(Duration::from_millis(9_998));
     assert_eq!(ttl("k"), Some(1));
     bench.clock.advance(Duration::from_secs(5));
-    assert_eq!(ttl("k"), Some(1), "there until the clock of the shard says otherwise, so not zero");
+    assert_eq!(ttl("k"), Some(1), "at least 1 until the shard's clock expires the key");
     bench.run(put("k", "2"));
     assert_eq!(ttl("k"), None);
     bench.clock.advance(Duration::from_secs(20));
@@ -387,7 +388,7 @@ fn put_without_ttl_keeps_the_key_and_one_with_ttl_says_how_long() {
 }
 
 #[test]
-fn values_come_back_in_their_kind_byte_for_byte() {
+fn json_and_raw_values_round_trip_byte_for_byte() {
     let mut bench = Bench::new();
     let values =
         [json(" {\"a\" : 1.0}\n"), Value::Raw(vec![0, 0xff, 1].into()), Value::Raw(Bytes::new())];
@@ -404,7 +405,7 @@ fn values_come_back_in_their_kind_byte_for_byte() {
 }
 
 #[test]
-fn reads_meet_documents_only() {
+fn reads_never_return_internal_rows() {
     let bench = Bench::new();
     for name in ["a", "b", "\u{0}", "\u{10ffff}"] {
         bench.run(with_id(name, put(name, name)));
@@ -425,7 +426,7 @@ fn reads_meet_documents_only() {
     assert_eq!(scanned(KeyRange::new(b"a", Some(b"b")), Direction::Forward), ["a"]);
     assert_eq!(scanned(KeyRange::new(b"b", None), Direction::Reverse), ["\u{10ffff}", "b"]);
     assert_eq!(bench.shard().status().expect("is open").engine.keys, 4);
-    // The rows beside them are out of reach by their names.
+    // Internal rows cannot be reached through document keys.
     for name in [&b"v"[..], b"\0v", b"\0ra", b"ra"] {
         assert_eq!(bench.shard().get(&bench.read_handle(), name).expect("reads"), None);
     }
@@ -443,7 +444,7 @@ fn reads_meet_documents_only() {
 }
 
 #[test]
-fn error_of_a_visitor_ends_a_read_of_many() {
+fn visitor_error_ends_get_many() {
     let bench = Bench::new();
     bench.run(put_many(&[("a", "1"), ("b", "1"), ("c", "1")]));
     let mut visited = 0;
@@ -459,7 +460,7 @@ fn error_of_a_visitor_ends_a_read_of_many() {
 }
 
 #[test]
-fn damaged_rows_are_corruption_and_nothing_else_suffers() {
+fn malformed_rows_report_corruption_without_affecting_other_rows() {
     let bench = Bench::new();
     bench.put("a", "1");
     bench.put("b", "1");
@@ -470,12 +471,12 @@ fn damaged_rows_are_corruption_and_nothing_else_suffers() {
     batch.put(&[&record::request_key(&RequestId::new("id").expect("an id"))], &[b"\x09"], None);
     engine.write(&batch, Durability::None).expect("writes");
     let corrupt = |error: Error| assert_eq!(error.reason(), Reason::Corruption, "{error}");
-    corrupt(bench.shard().get(&bench.read_handle(), b"a").expect_err("damaged"));
+    corrupt(bench.shard().get(&bench.read_handle(), b"a").expect_err("corrupt"));
     corrupt(
         bench
             .shard()
             .get_many(&bench.read_handle(), &[b"b", b"a"], &mut |_, _| Ok(()))
-            .expect_err("damaged"),
+            .expect_err("corrupt"),
     );
     corrupt(
         bench
@@ -485,12 +486,12 @@ fn damaged_rows_are_corruption_and_nothing_else_suffers() {
             .expect("scans")
             .next()
             .err()
-            .expect("damaged"),
+            .expect("corrupt"),
     );
-    corrupt(wait(bench.propose(put_if("a", "2", Version(1)))).expect_err("damaged"));
-    corrupt(wait(bench.propose(with_id("id", put("c", "1")))).expect_err("damaged"));
+    corrupt(wait(bench.propose(put_if("a", "2", Version(1)))).expect_err("corrupt"));
+    corrupt(wait(bench.propose(with_id("id", put("c", "1")))).expect_err("corrupt"));
     assert_eq!(bench.text("b").as_deref(), Some("1"));
-    assert_eq!(bench.run(put("a", "2")), stored(4), "what does not read it repairs it");
+    assert_eq!(bench.run(put("a", "2")), stored(4), "a blind write repairs the row");
     assert_eq!(bench.text("a").as_deref(), Some("2"));
 
     batch.clear();

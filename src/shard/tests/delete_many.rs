@@ -1,4 +1,4 @@
-//! Tests of the command that removes many keys.
+//! Tests of the bulk delete command.
 
 use super::*;
 use crate::command::ChangeLogUpdate;
@@ -13,7 +13,7 @@ fn deleted(done: u32, deleted: u32, upto: Version) -> Outcome {
 }
 
 #[test]
-fn later_values_stay_and_each_delete_has_a_version() {
+fn newer_values_survive_and_each_delete_has_a_version() {
     let bench = Bench::new();
     bench.run(Change::History(ChangeLogUpdate { is_whole: true, ..ChangeLogUpdate::default() }));
     let old = bench.run(put_many(&[("a", "1"), ("b", "1"), ("c", "1")]));
@@ -33,7 +33,7 @@ fn later_values_stay_and_each_delete_has_a_version() {
 }
 
 #[test]
-fn repeat_with_the_same_id_has_the_first_outcome() {
+fn retry_with_the_same_id_returns_the_first_outcome() {
     let mut bench = Bench::new();
     bench.put("a", "1");
     let command = with_id("x", delete_many(&["a", "b"], None));

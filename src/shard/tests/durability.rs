@@ -1,17 +1,18 @@
-//! Tests of durability on a node by itself: answers, reads, full queues, callers who do not wait,
-//! disks that are full or fail. Some tests hold a sync, and look at the shard before it ends.
+//! Tests of durability on a standalone node: acknowledgements, reads, full queues, clients that
+//! cancel, and full or failing disks. Some tests block a sync and inspect the shard before it
+//! completes.
 
 use std::task::{Context, Waker};
 
 use super::*;
 
-/// True if the future has an answer already; it is not asked again.
+/// Polls the future once, and returns true if it is ready.
 fn is_ready<F: Future>(future: F) -> bool {
     let mut future = std::pin::pin!(future);
     future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready()
 }
 
-/// A value of a mebibyte; copies share it.
+/// A 1 MiB value. All copies share one buffer.
 fn mebibyte() -> Value {
     static BYTES: LazyLock<Bytes> = LazyLock::new(|| vec![7; 1 << 20].into());
     Value::Raw(BYTES.clone())
@@ -21,7 +22,7 @@ fn put_mebibyte(name: &str) -> Change {
     Change::Put { key: key(name), value: mebibyte(), ttl: None, if_version: None }
 }
 
-/// Proposes a put whose sync the disk holds. All later commands wait as well.
+/// Proposes a put and blocks its sync, which also blocks all later commands.
 fn park(bench: &Bench, name: &str) -> Ticket {
     bench.files.hold();
     let ticket = bench.propose(put(name, "1"));
@@ -30,10 +31,10 @@ fn park(bench: &Bench, name: &str) -> Ticket {
 }
 
 #[test]
-fn write_is_seen_and_answered_after_its_sync() {
+fn write_is_visible_and_acknowledged_only_after_its_sync() {
     let bench = Bench::new();
     let mut ticket = park(&bench, "k");
-    assert_eq!(bench.text("k"), None, "a power cut could take it");
+    assert_eq!(bench.text("k"), None, "an unsynced write is not visible");
     assert!(!is_ready(&mut ticket));
     bench.files.release();
     assert_eq!(wait(ticket).expect("is applied"), Outcome::Put { version: Version(1) });
@@ -49,7 +50,7 @@ fn unsynced_write_is_answered_without_a_sync() {
 }
 
 #[test]
-fn commands_that_wait_for_the_disk_become_one_round_in_order() {
+fn commands_queued_during_a_sync_form_one_ordered_group_commit() {
     let bench = Bench::new();
     let syncs = bench.files.syncs();
     let mut tickets = vec![park(&bench, "first")];
@@ -64,7 +65,7 @@ fn commands_that_wait_for_the_disk_become_one_round_in_order() {
 }
 
 #[test]
-fn full_queue_refuses_and_applies_nothing_of_what_it_refused() {
+fn full_queue_rejects_commands_without_applying_them() {
     let bench = Bench::new();
     let parked = park(&bench, "parked");
     let mut tickets = Vec::new();
@@ -80,19 +81,19 @@ fn full_queue_refuses_and_applies_nothing_of_what_it_refused() {
     assert!(refused.retry_after().is_some());
     assert!(refused.message().contains(&BUDGET_BYTES.to_string()), "{refused}");
     assert_eq!(tickets.len(), 63, "mebibytes with their overhead");
-    assert!(bench.shard().propose(delete("small").into()).is_ok(), "what is small has room still");
+    assert!(bench.shard().propose(delete("small").into()).is_ok(), "a small command still fits");
     bench.files.release();
     wait(parked).expect("is applied");
     let accepted = tickets.len();
     for ticket in tickets {
-        wait(ticket).expect("what was accepted is applied");
+        wait(ticket).expect("accepted commands are applied");
     }
-    assert_eq!(bench.text(&accepted.to_string()), None, "what was refused is not");
+    assert_eq!(bench.text(&accepted.to_string()), None, "the rejected command is not applied");
     bench.run(put_mebibyte("again"));
 }
 
 #[test]
-fn command_larger_than_the_budget_goes_when_nothing_else_waits() {
+fn command_larger_than_the_budget_is_accepted_by_an_empty_queue() {
     let bench = Bench::new();
     let entries = (0..65).map(|number| (key(&number.to_string()), mebibyte())).collect();
     let outcome = bench.run(Change::PutMany { entries, ttl: None });
@@ -100,12 +101,12 @@ fn command_larger_than_the_budget_goes_when_nothing_else_waits() {
 }
 
 #[test]
-fn caller_who_gives_up_in_time_knows_that_nothing_was_applied() {
+fn command_cancelled_while_queued_is_reported_as_not_applied() {
     let bench = Bench::new();
     let running = park(&bench, "running");
     let queued = bench.propose(put("queued", "1"));
     assert_eq!(queued.give_up().reason(), Reason::Overloaded);
-    assert_eq!(queued.give_up().reason(), Reason::OutcomeUnknown, "a claim is made once");
+    assert_eq!(queued.give_up().reason(), Reason::OutcomeUnknown, "only one cancel succeeds");
     assert_eq!(running.give_up().reason(), Reason::OutcomeUnknown);
     bench.files.release();
     assert_eq!(wait(running).expect("it was too late"), Outcome::Put { version: Version(1) });
@@ -114,7 +115,7 @@ fn caller_who_gives_up_in_time_knows_that_nothing_was_applied() {
 }
 
 #[test]
-fn dropped_ticket_gives_up() {
+fn dropping_a_ticket_cancels_a_queued_command() {
     let bench = Bench::new();
     let running = park(&bench, "running");
     let queued = bench.propose(put("queued", "1"));
@@ -133,15 +134,15 @@ fn failed_sync_leaves_outcome_unknown_and_shard_read_only() {
     let queued = bench.propose(put("queued", "1"));
     bench.files.break_disk();
     bench.files.release();
-    assert_eq!(wait(lost).expect_err("nobody knows").reason(), Reason::OutcomeUnknown);
+    assert_eq!(wait(lost).expect_err("the sync failed").reason(), Reason::OutcomeUnknown);
     assert_eq!(wait(queued).expect_err("refused").reason(), Reason::ReadOnly);
     let refused = wait(bench.propose(put("later", "1"))).expect_err("refused");
     assert_eq!(refused.reason(), Reason::ReadOnly);
-    // No read ever saw what the disk may not have.
+    // Reads never see writes that may not be on disk.
     assert_eq!(["lost", "queued", "later"].map(|key| bench.text(key)), [None, None, None]);
-    assert_eq!(bench.text("safe").as_deref(), Some("1"), "reads go on");
+    assert_eq!(bench.text("safe").as_deref(), Some("1"), "reads still work");
     let failed = bench.shard().status().expect("it is here").group.failed;
-    assert!(failed.is_some_and(|why| why.contains("broken")), "operators are told");
+    assert!(failed.is_some_and(|why| why.contains("broken")), "the status reports the failure");
 }
 
 #[test]
@@ -150,7 +151,7 @@ fn full_disk_still_takes_deletes() {
     bench.put("k", "1");
     bench.put("l", "1");
     bench.files.fill(true);
-    // The free space is looked at twice a second.
+    // Free space is sampled twice a second.
     let deadline = std::time::Instant::now() + DEADLINE;
     while wait(bench.propose(put("k", "2"))).is_ok() {
         assert!(std::time::Instant::now() < deadline, "puts are refused");
@@ -161,7 +162,7 @@ fn full_disk_still_takes_deletes() {
         bench.files.wait_for_sync();
         parked
     };
-    // The commands become one round.
+    // These commands form one group commit.
     let commands = [put("a", "1"), delete("k"), put_many(&[("b", "1")]), delete("none")];
     let tickets = commands.map(|change| bench.propose(change));
     bench.files.release();
@@ -173,7 +174,7 @@ fn full_disk_still_takes_deletes() {
     assert_eq!(["a", "b", "k", "l"].map(|key| bench.text(key)), [const { None }; 4]);
     bench.files.fill(false);
     while wait(bench.propose(put("a", "1"))).is_err() {
-        assert!(std::time::Instant::now() < deadline, "there is room again");
+        assert!(std::time::Instant::now() < deadline, "puts succeed again");
     }
 }
 
@@ -186,7 +187,7 @@ fn stopped_shard_commits_what_is_queued_and_takes_no_more() {
     let stopping = std::thread::spawn(move || drop(replica));
     let deadline = std::time::Instant::now() + DEADLINE;
     let refused = loop {
-        // It is closed before anything else happens; until then there is room.
+        // Stopping closes the queue first. Until then, proposals are accepted.
         match bench.shard().propose(put("late", "1").into()) {
             Err(error) => break error,
             Ok(ticket) => drop(ticket),

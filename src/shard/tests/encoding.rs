@@ -1,4 +1,5 @@
-//! The bytes that ARCHITECTURE.md shows of a Put: what is written here stands there.
+//! Pins the bytes of a Put's engine batch and WAL record, so that the documented format stays
+//! accurate.
 
 use std::path::Path;
 
@@ -27,7 +28,7 @@ fn batch(engine: &dyn StorageEngine) -> WriteBatch {
 }
 
 #[test]
-fn batch_and_record_of_a_put_are_as_architecture_md_shows() {
+fn batch_and_wal_record_of_a_put_have_the_documented_bytes() {
     let fs = SimFileSystem::new(1);
     let options = LsmOptions { threads: 0, log_segment_bytes: 4096, ..LsmOptions::new(1) };
     let environment = LsmEnvironment::open(Arc::new(fs.clone()), "/lsm", options).expect("opens");
@@ -51,12 +52,12 @@ fn batch_and_record_of_a_put_are_as_architecture_md_shows() {
     engine.write(&batch, Durability::Sync).expect("writes");
     let segment = fs.open(Path::new("/lsm/wal/0000000001.wal")).expect("the first one");
     let mut record = [0; 96];
-    // Behind the header and the record that begins the segment.
+    // Skip the segment header and the segment's opening record.
     segment.read_exact_at(&mut record, 72).expect("it is there");
     let mut fields = Vec::new();
     fields.extend_from_slice(&64u32.to_le_bytes());
     fields.extend_from_slice(&1u32.to_le_bytes());
-    // The beginning of the segment was not synced by itself.
+    // Copied from the record, because the start of the segment was not synced separately.
     fields.extend_from_slice(&record[12..16]);
     fields.extend_from_slice(&1u64.to_le_bytes());
     fields.push(0x10);

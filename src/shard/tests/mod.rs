@@ -1,7 +1,6 @@
 //! Tests of a shard on the reference engine: commands (`commands`, `delete_many`), durability
-//! (`durability`), the changes that it keeps (`change_log`), steps of transactions over several shards
-//! (`txn_steps`), and random commands against a plain model (`model`). `encoding` checks the bytes
-//! that ARCHITECTURE.md shows.
+//! (`durability`), the change log (`change_log`), two-phase commit steps (`txn_steps`), and random
+//! commands against a reference model (`model`). `encoding` pins the stored bytes of a Put.
 
 mod change_log;
 mod commands;
@@ -27,10 +26,10 @@ use crate::types::{REQUEST_ID_KEPT, RequestId};
 use crate::util::time::{Clock, ManualClock};
 use crate::wal::Level;
 
-/// When tests begin: late enough to turn the clock back.
+/// The tests' start time, late enough that a test can set the clock back.
 const NOON: Timestamp = Timestamp::from_millis(1_000_000_000);
 
-/// A shard of a node by itself, with its engine, its log and its clock.
+/// Test fixture: a standalone shard with its engine, log and clock.
 struct Bench {
     clock: ManualClock,
     environment: Arc<MemoryEnvironment>,
@@ -58,7 +57,7 @@ impl Bench {
         bench
     }
 
-    /// Closes the shard and all below it, and opens it again.
+    /// Closes and reopens the shard and its replica.
     fn reopen(&mut self) {
         self.shard = None;
         self.replica = None;
@@ -74,10 +73,10 @@ impl Bench {
     }
 
     fn propose(&self, command: impl Into<Command>) -> Ticket {
-        self.shard().propose(command.into()).expect("there is room")
+        self.shard().propose(command.into()).expect("the queue accepts the command")
     }
 
-    /// Proposes and waits for the answer.
+    /// Proposes a command and waits for its outcome.
     fn run(&self, command: impl Into<Command>) -> Outcome {
         wait(self.propose(command)).expect("is applied")
     }
@@ -91,7 +90,7 @@ impl Bench {
     }
 
     fn read_handle(&self) -> ReadHandle {
-        self.shard().read_handle(Freshness::Stale).expect("it is here")
+        self.shard().read_handle(Freshness::Stale).expect("the replica is local")
     }
 
     /// Returns the value under `key`, as text.
@@ -108,14 +107,14 @@ impl Bench {
     }
 }
 
-/// Lets held syncs go, also after a test that fails.
+/// Releases blocked syncs, even if the test has failed.
 impl Drop for Bench {
     fn drop(&mut self) {
         self.files.release();
     }
 }
 
-/// Waits for a future, but not for ever.
+/// Blocks on a future, with a timeout.
 fn wait<F: Future>(future: F) -> F::Output {
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         Builder::new_current_thread().enable_time().build().expect("a runtime starts")
@@ -166,7 +165,7 @@ fn put_many(entries: &[(&str, &str)]) -> Change {
     Change::PutMany { entries, ttl: None }
 }
 
-/// `change` under the caller's id.
+/// Wraps `change` in a command with the request id `id`.
 fn with_id(id: &str, change: Change) -> Command {
     Command { change, request_id: Some(RequestId::new(id).expect("an id")) }
 }

@@ -1,7 +1,8 @@
-//! Random commands on a shard, and on a plain model that answers as a shard should.
+//! Model-based property test: runs random commands on a shard and on a simple reference model, and
+//! compares the results.
 //!
-//! Rounds of commands go in one after the other or as one group. In between time passes, the wall
-//! clock is set back, and the shard is closed and opened.
+//! The commands of a round are committed either individually or as one group. Between rounds, time
+//! passes, the wall clock is set back, and the shard is reopened.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +22,9 @@ const COMMANDS_EACH: u32 = 60;
 enum Condition {
     None,
     Absent,
-    /// The version that the key has.
+    /// The key's current version.
     Holds,
-    /// One more than that.
+    /// The key's current version plus one.
     Fails,
 }
 
@@ -37,14 +38,14 @@ enum Action {
 
 #[derive(Debug, Clone)]
 struct Round {
-    /// Milliseconds that pass before.
+    /// Milliseconds that pass before the round.
     passes: u64,
-    /// The wall clock is set to this before.
+    /// The time to which the wall clock is set before the round.
     wall: Option<u64>,
     reopen: bool,
     grouped: bool,
-    /// Each action with the number of its request id, if it has one. True: it repeats the write
-    /// that the id stands for.
+    /// Each action, its optional request id, and whether it retries the write that first used that
+    /// id.
     actions: Vec<(Action, Option<u8>, bool)>,
 }
 
@@ -68,7 +69,8 @@ fn round() -> impl Strategy<Value = Round> {
     let actions =
         vec((action, prop::option::weighted(0.4, 0..6u8), any::<bool>()), 1..COMMANDS_MAX);
     let passes = prop_oneof![8 => 0..1_500u64, 1 => 590_000..610_000u64];
-    // A wall clock that is ahead makes time go a little faster (`raft/clock.rs`).
+    // Only set the clock back, because a wall clock that is ahead speeds up the shard's clock
+    // slightly (`raft/clock.rs`).
     let wall = prop::option::weighted(0.2, 0..NOON.as_millis());
     (passes, wall, prop::bool::weighted(0.1), any::<bool>(), actions).prop_map(
         |(passes, wall, reopen, grouped, actions)| Round { passes, wall, reopen, grouped, actions },
@@ -163,7 +165,7 @@ impl Model {
             | Change::TxnStep(_)
             | Change::Split(_)
             | Change::History(_) => {
-                unreachable!("this model knows none of them")
+                unreachable!("the model does not generate these commands")
             }
         }
     }
@@ -202,7 +204,7 @@ fn command(action: &Action, request: Option<u8>, serial: usize, model: &Model) -
         Condition::Holds => Some(Version(model.version(key))),
         Condition::Fails => Some(Version(model.version(key) + 1)),
     };
-    // No two values are alike.
+    // Every value is unique.
     let value = |part: usize| json(&format!("{serial}.{part}"));
     let change = match action {
         Action::Put { key, ttl, condition: holds } => Change::Put {
@@ -221,7 +223,7 @@ fn command(action: &Action, request: Option<u8>, serial: usize, model: &Model) -
         Action::Tick => Change::Tick,
     };
     match (request, &change) {
-        // Ticks are the shard's own and have no id.
+        // Ticks are internal and have no request id.
         (Some(id), Change::Put { .. } | Change::Delete { .. } | Change::PutMany { .. }) => {
             with_id(&id.to_string(), change)
         }
@@ -262,7 +264,7 @@ fn play(rounds: &[Round]) {
             {
                 command.change = earlier.change.clone();
             }
-            // The model is ahead of the shard here; conditions that hold are told from it.
+            // The model runs ahead of the shard here, so it supplies the versions for conditions.
             let request = request.filter(|_| command.request_id.is_some());
             let wanted = model.apply(&command, request);
             let ticket = bench.propose(command.clone());
@@ -287,7 +289,7 @@ fn play(rounds: &[Round]) {
 
 #[test]
 #[ignore = "long"]
-fn shard_answers_as_a_plain_model() {
+fn shard_matches_the_reference_model() {
     property::check(file!(), (20_000, COMMANDS_EACH), &vec(round(), 1..ROUNDS_MAX), |rounds| {
         play(&rounds);
     });

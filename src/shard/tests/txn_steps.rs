@@ -1,4 +1,4 @@
-//! Tests of the steps of transactions over several shards, on one of them.
+//! Tests of the two-phase commit steps on a single shard.
 
 use super::*;
 use crate::command::{
@@ -11,7 +11,7 @@ use crate::state_machine::{EventKind, decode_events};
 const ID: TxnId = TxnId(7);
 const HOME: ShardId = ShardId(0);
 
-/// The latest commit of the tests' transactions.
+/// The commit deadline of the tests' transactions.
 const NOT_AFTER: Timestamp = Timestamp::from_millis(NOON.as_millis() + 10_000);
 
 fn step(step: TxnStep) -> Command {
@@ -55,7 +55,8 @@ fn aborted() -> Outcome {
 }
 
 impl Bench {
-    /// Prepares a part. Returns its vote, the conditions that do not hold, and the lists.
+    /// Prepares a sub-transaction. Returns its prepare number, the failed conditions, and the
+    /// results of both branches.
     fn prepare(&self, id: TxnId, part: Txn) -> (PrepareNumber, Vec<u32>, [Vec<PreparedResult>; 2]) {
         let prepare = Prepare { id, age: 1, home: HOME, not_after: NOT_AFTER, part };
         match self.run(step(TxnStep::Prepare(prepare))) {
@@ -72,7 +73,7 @@ impl Bench {
     }
 }
 
-/// Returns the command of a home that puts `text` under `name`, with the vote of another shard.
+/// Returns a primary shard's commit step that puts `text` under `name`, with one participant.
 fn commit(id: TxnId, name: &str, text: &str) -> Commit {
     Commit {
         id,
@@ -132,12 +133,12 @@ fn prepared_writes_appear_only_with_the_decision() {
             assert_eq!(texts(&bench), expected.map(|text| text.map(str::to_owned)));
         }
         assert!(!bench.has_locks());
-        assert_eq!(bench.put("a", "5"), Version(7), "versions go on");
+        assert_eq!(bench.put("a", "5"), Version(7), "versions continue");
     }
 }
 
 #[test]
-fn decision_with_another_vote_drops_the_writes() {
+fn decision_with_a_different_prepare_number_drops_the_writes() {
     let bench = Bench::new();
     let (vote, ..) = bench.prepare(ID, txn(vec![], vec![put_text("a", "1")], vec![]));
     bench.run(finish(ID, Some(decided(true, vote + 1))));
@@ -230,7 +231,7 @@ fn first_entry_about_a_transaction_decides_it() {
     assert_eq!(bench.run(settle(id)), expected);
     assert_eq!(bench.version("a"), Some(Version(2)));
 
-    // It stays for as long as somebody could commit it again.
+    // The commit record is retained for as long as a duplicate commit could be accepted.
     bench.run(step(TxnStep::Forget { ids: vec![id, ID] }));
     assert_eq!(bench.run(settle(id)), expected);
     bench.clock.advance(Duration::from_millis(10_001));
@@ -243,7 +244,7 @@ fn first_entry_about_a_transaction_decides_it() {
 }
 
 #[test]
-fn home_refuses_a_commit_far_from_its_time() {
+fn primary_rejects_commit_outside_its_time_window() {
     let bench = Bench::new();
     bench.put("a", "1");
     for not_after in [NOON.as_millis() - 1, NOON.as_millis() + 60_001] {
@@ -256,7 +257,7 @@ fn home_refuses_a_commit_far_from_its_time() {
 }
 
 #[test]
-fn home_picks_the_list_by_the_conditions_of_all_shards() {
+fn primary_picks_the_branch_by_the_conditions_of_all_shards() {
     let bench = Bench::new();
     let missing = bench.run(step(TxnStep::Commit(commit(ID, "a", "2"))));
     let get = || OperationResult::Get(None);
@@ -279,7 +280,7 @@ fn home_picks_the_list_by_the_conditions_of_all_shards() {
 }
 
 #[test]
-fn repeat_of_a_transaction_gets_its_first_outcome() {
+fn retried_transaction_returns_its_first_outcome() {
     let bench = Bench::new();
     bench.put("a", "1");
     let request = |id, fingerprint| {
