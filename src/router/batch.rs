@@ -1,8 +1,9 @@
-//! Batches of values. A batch over several shards is a transaction, unless its caller lets each
-//! shard store its part by itself.
+//! Batch writes. A cross-shard batch runs as a transaction, unless the client allows each shard to
+//! store its part independently.
 //!
-//! When not all of these parts were stored, the error says which keys were not. `unknown_keys` and
-//! `not_applied_keys` are JSON lists of the first of them. `unknown` and `not_applied` are counts.
+//! If only some of those parts are stored, the error reports the remaining keys: `unknown` and
+//! `not_applied` are counts, and `unknown_keys` and `not_applied_keys` are JSON lists of the first
+//! few keys.
 
 use std::future::Future;
 
@@ -18,10 +19,10 @@ use crate::injected_bugs::{self, Bug};
 use crate::state_machine::Fingerprint;
 use crate::types::{Key, RequestId, Value};
 
-/// Most keys that an error names.
+/// Maximum number of keys in each list of an error.
 const KEYS_NAMED_MAX: usize = 20;
 
-/// Most bytes of keys that an error names in one list: errors travel in headers.
+/// Maximum key bytes in each list of an error, because error metadata is sent in headers.
 const KEYS_NAMED_BYTES_MAX: usize = 1024;
 
 /// Values to store with one request.
@@ -43,7 +44,7 @@ pub(crate) enum Atomicity {
 }
 
 impl Router {
-    /// Stores many values at one moment, or none of them. Returns their number.
+    /// Stores all values atomically. Returns the number of values.
     ///
     /// # Errors
     ///
@@ -58,13 +59,13 @@ impl Router {
         self.put_batch(Batch { entries, ttl, request_id }, Atomicity::Required, deadline)
     }
 
-    /// Stores many values, each shard's part whole or not at all. Returns their number.
+    /// Stores values atomically per shard, but not across shards. Returns the number of values.
     ///
     /// # Errors
     ///
     /// As [`Self::put`] if no shard has applied its part. OUTCOME_UNKNOWN if only some shards have
-    /// applied theirs, or a shard may have. INVALID_REQUEST_ID if the id belongs to another write
-    /// in any shard: no repeat can store the batch whole.
+    /// applied theirs, or a shard may have. INVALID_REQUEST_ID if any shard has recorded the id for
+    /// a different write, because then no retry can complete the batch.
     pub fn batch_put(
         &self,
         entries: Vec<(Key, Value)>,
@@ -75,7 +76,7 @@ impl Router {
         self.put_batch(Batch { entries, ttl, request_id }, Atomicity::PerShard, deadline)
     }
 
-    /// Proposes a batch. If a split overtakes it, it is proposed again to the new shards.
+    /// Proposes a batch. If a concurrent split rejects the batch, retries it on the child shards.
     pub(crate) fn put_batch(
         &self,
         batch: Batch,
@@ -181,7 +182,7 @@ impl Router {
     }
 }
 
-/// The keys of some parts: how many, and the first of them.
+/// The number of keys in some parts of a batch, and the first few of those keys.
 #[derive(Debug, Default)]
 struct Keys {
     count: usize,
@@ -199,22 +200,22 @@ impl Keys {
         self.first.extend(other.first);
     }
 
-    /// The first keys, as a list in JSON.
+    /// Returns the first few keys as a JSON list.
     fn named(&self) -> String {
         let mut bytes = 0;
         let few = self.first.iter().take(KEYS_NAMED_MAX).map(Key::as_str).take_while(|key| {
             bytes += key.len();
             bytes <= KEYS_NAMED_BYTES_MAX
         });
-        serde_json::to_string(&few.collect::<Vec<_>>()).expect("texts are JSON")
+        serde_json::to_string(&few.collect::<Vec<_>>()).expect("strings serialize to JSON")
     }
 }
 
-/// Joins the answers of the shards. Returns the number of stored values if all shards have applied
-/// their parts.
+/// Combines the shards' responses. Returns the number of stored values if every shard applied its
+/// part.
 ///
-/// Fails with a shard's error if certainly no shard has applied its part. Otherwise the error names
-/// the keys (`torn`).
+/// Fails with a shard's own error if it is certain that no part was applied. Otherwise fails with a
+/// partial-write error that lists the keys (`torn`).
 fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Result<u32> {
     let mut stored = 0;
     let (mut unknown, mut not_applied) = (Keys::default(), Keys::default());
@@ -245,7 +246,7 @@ fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Res
     }
 }
 
-/// The error of a batch that is not stored as a whole, or may not be.
+/// Builds the error for a batch that was, or may have been, only partially stored.
 fn torn(stored: u32, unknown: &Keys, not_applied: &Keys, error: &Error) -> Error {
     let message = format!(
         "some shards stored their part of the batch, not all: {stored} keys are stored, {} may be, {} are not: {}",

@@ -1,10 +1,11 @@
-//! Removes the keys of a range, however many there are, while others write.
+//! Range deletion of any size, concurrent with other writes.
 //!
-//! All shards are worked on at the same time, each page by page. A read finds the next keys, and
-//! one command removes them. So commands stay small, and other writes go in between.
+//! Shards are processed in parallel, page by page: a read finds the next keys, and one command
+//! deletes them. This keeps commands small and lets other writes interleave.
 //!
-//! The first command of a shard tells the newest version that it has given out. Later values stay.
-//! Shards that follow a split one go on with its versions. So they also go on where it was.
+//! A shard's first command returns the latest version that the shard has assigned, and values with
+//! later versions are not deleted. The child shards of a split continue their parent's version
+//! sequence, so deletion resumes on them with the parent's position and version bound.
 
 use std::collections::BTreeSet;
 
@@ -18,10 +19,10 @@ use crate::error::{Error, Kind, Reason, Result};
 use crate::raft::types::random_id;
 use crate::types::{Key, RequestId, ShardId, Version};
 
-/// Limits of the keys of a command.
+/// Limits on the keys of one delete command.
 const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 512 << 10 };
 
-/// Most single-key commands that one shard has in flight.
+/// Maximum single-key commands in flight per shard.
 const PIPELINED_MAX: usize = 64;
 
 /// The size of the commands that delete a range.
@@ -34,26 +35,26 @@ pub(crate) enum DeleteCommands {
     OneKey,
 }
 
-/// The work in one shard.
+/// Deletion progress in one shard.
 #[derive(Clone)]
 struct Part {
     shard: ShardId,
     commands: DeleteCommands,
-    /// The keys that were not looked at yet.
+    /// The range that remains to be scanned.
     left: Query,
-    /// The newest version that goes, once the shard has told it.
+    /// The latest version to delete. `None` until the shard's first command returns it.
     upto: Option<Version>,
     /// The number of keys that were removed.
     deleted: u64,
 }
 
 impl Router {
-    /// Removes the keys of `range` that are there now. Returns their number.
+    /// Deletes the keys that currently exist in `range`. Returns the number of deleted keys.
     ///
     /// # Errors
     ///
-    /// Those of reads and [`Self::put`] if nothing was removed; otherwise OUTCOME_UNKNOWN, with the
-    /// number of keys that were removed as `deleted`. A repeat goes on with the others.
+    /// The errors of reads and of [`Self::put`] if nothing was deleted. Otherwise OUTCOME_UNKNOWN,
+    /// with the count so far in `deleted`; a retry deletes the remaining keys.
     pub async fn delete_range(&self, range: Query, deadline: Instant) -> Result<u64> {
         self.delete_range_with(range, DeleteCommands::ManyKeys, deadline).await
     }
@@ -68,7 +69,7 @@ impl Router {
         let fresh = Freshness::Linearizable;
         let Page { items, more } = self.page(range.clone(), PAGE, fresh, deadline).await?;
         let mut slices = self.slices();
-        // Few keys are in few shards.
+        // If the range fits in one page, skip the shards that have none of its keys.
         let found: BTreeSet<ShardId> =
             items.iter().map(|item| slices.shard_of(item.key.as_bytes())).collect();
         let has_keys = |shard: &ShardId| more || found.contains(shard);
@@ -129,8 +130,8 @@ impl Router {
         }
     }
 
-    /// Removes some keys with one command. Returns the last key that it has removed, if it has
-    /// stopped before the end.
+    /// Deletes `keys` with one command. If the command stopped early, returns the last key that it
+    /// processed.
     async fn delete_keys(
         &self,
         part: &mut Part,
@@ -149,7 +150,7 @@ impl Router {
     async fn delete_each(&self, part: &mut Part, keys: Vec<Key>, deadline: Instant) -> Result<()> {
         let mut keys = keys.into_iter().peekable();
         while keys.peek().is_some() {
-            // The first command goes alone, because the others need the version that it returns.
+            // Send the first command by itself, because the rest need the version that it returns.
             let count = if part.upto.is_some() { PIPELINED_MAX } else { 1 };
             let propose = |key| self.propose_delete(part, vec![key], deadline);
             let outcomes = join_all(keys.by_ref().take(count).map(propose)).await;
@@ -173,7 +174,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<Outcome> {
         let change = Change::DeleteMany { keys, upto: part.upto };
-        // With an id the command is repeated when its leader is lost, and its outcome is the first.
+        // A request id makes the command idempotent, so it can be retried after a leader change.
         let request_id = RequestId::new(&random_id());
         wait(self.shard_of_id(part.shard)?.propose(Command { change, request_id })?, deadline).await
     }
@@ -191,10 +192,10 @@ impl Part {
     }
 }
 
-/// The failure of a call that has removed `deleted` keys, and perhaps more.
+/// Builds the error for a call that failed after deleting at least `deleted` keys.
 fn in_part(deleted: u64, error: Error) -> Error {
     let message = format!(
-        "{deleted} keys are deleted, and others may be left; a repeat goes on with them: {}",
+        "{deleted} keys are deleted, but some may remain; retry to delete the rest: {}",
         error.message()
     );
     Error::new(Reason::OutcomeUnknown, message).with("deleted", deleted)

@@ -1,21 +1,22 @@
-//! Reads over several nodes. This node reads the shards that it holds, and asks other nodes for the
-//! rest.
+//! Scatter-gather reads. This node reads the shards that it hosts, and forwards the read to other
+//! nodes for the rest.
 //!
-//! A round asks the nodes at the same time, each with one question, and waits for all. If a node
-//! does not serve a shard, the next round asks the next node that holds it. A leader that was named
-//! comes first. A node does not serve a shard if:
+//! Each round sends one request to each chosen node in parallel and waits for all responses. If a
+//! node does not serve a shard, the next round tries the shard's next replica, starting with the
+//! leader if a response named one. A node does not serve a shard if:
 //!
-//! * Its replica has gone, or does not lead and followers may not read.
-//! * It does not answer, or cannot read its disk.
-//! * Its answer does not fit the question (`validate_response.rs`).
+//! * Its replica was removed, or is a follower and the read requires the leader.
+//! * It does not respond, or cannot read its disk.
+//! * Its response does not match the request (`validate_response.rs`).
 //!
-//! If the shard was split meanwhile, the read ends with NOT_SERVING, and its caller begins anew.
+//! If the shard is split during the read, the read fails with NOT_SERVING and the caller retries.
 //!
-//! When all have been asked, the rounds begin anew after [`ASK_AGAIN`], with the nodes that hold
-//! the shard by then. A node that is asked answers from its own shards and asks nobody: one hop.
+//! Once every replica has been tried, the rounds restart after [`ASK_AGAIN`] with the shard's
+//! current replicas. A remote node reads only its local shards and never forwards, so a read takes
+//! at most one hop.
 //!
-//! Memory: an answer has at most [`ANSWER_BYTES_MAX`]. A page of a node has at most the bytes that
-//! the caller's page may have. A read holds all answers until it ends.
+//! Memory use: a response is limited to [`ANSWER_BYTES_MAX`], and each node's page to the size of
+//! the client's page. A read keeps all responses in memory until it completes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,33 +42,33 @@ use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::shard::Freshness;
 use crate::types::ShardId;
 
-/// Pause before the nodes that have not served a shard are asked again.
+/// Pause before retrying the nodes that failed to serve a shard.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
 
-/// Most bytes of an answer: what peers take as one message, less what is around it.
+/// Maximum response size: the peer message limit, minus an allowance for framing.
 pub(super) const ANSWER_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX - (64 << 10);
 
-/// Most bytes of keys and values that a node is asked for in one page; one value may be larger.
+/// Maximum key and value bytes requested from a node per page. A single value may exceed it.
 pub(super) const PAGE_BYTES_MAX: usize = ANSWER_BYTES_MAX / 2;
 
 /// The outcome of a read over several nodes.
 pub(super) struct GatherResult<T> {
-    /// The results. Each shard is in one of them, except those in `left`.
+    /// The results. Each shard is covered by one result, except the shards in `left`.
     pub(super) result: Vec<T>,
-    /// Shards for which no node answered.
+    /// Shards that no node has served.
     pub(super) left: BTreeSet<ShardId>,
-    /// Locks that the reads have met.
+    /// Transaction locks that the reads encountered.
     pub(super) locks: BTreeSet<EncounteredLock>,
     /// The last error about each shard.
     why: BTreeMap<ShardId, Error>,
 }
 
 impl<T> GatherResult<T> {
-    /// The results, if they are of all shards.
+    /// Returns the results if they cover all shards.
     ///
     /// # Errors
     ///
-    /// The last error about a shard that is left, or NO_LEADER if there was none.
+    /// The last error for an unserved shard, or NO_LEADER if there was none.
     pub(super) fn whole(mut self) -> Result<Vec<T>> {
         let Some(shard) = self.left.first() else { return Ok(self.result) };
         Err(self.why.remove(shard).unwrap_or_else(|| {
@@ -78,16 +79,16 @@ impl<T> GatherResult<T> {
     }
 }
 
-/// True if a node cannot read its data: the data is damaged, the disk does not answer, or the node
-/// has a defect. Another copy may be whole.
+/// True if a node cannot read its data because of corruption, a disk failure or a bug. Another
+/// replica may be intact.
 pub(super) const fn is_damage(error: &Error) -> bool {
     matches!(error.kind(), Kind::Corruption | Kind::Internal)
 }
 
-/// The node to ask; `None`: this node.
+/// The node to read from, or `None` for this node.
 type ReadTarget = Option<NodeName>;
 
-/// A read under way.
+/// The state of a read in progress.
 struct ScatterGather<'a> {
     router: &'a Router,
     slices: ShardMap,
@@ -95,20 +96,20 @@ struct ScatterGather<'a> {
     freshness: Freshness,
     deadline: Instant,
     found: GatherResult<ReadResult>,
-    /// The nodes that have not served a shard since the last pause. True if the node cannot read
-    /// its data, or does not have the view.
+    /// The nodes that failed to serve a shard since the last pause. The value is true if retrying
+    /// is pointless, because the node cannot read its data or lacks the snapshot view.
     tried: BTreeMap<(ShardId, ReadTarget), bool>,
     round: u32,
 }
 
 impl Router {
-    /// Sends `read` about `shards` until all have answered or the deadline passes. The shards
-    /// are some of `slices`.
+    /// Runs `read` on `shards`, a subset of `slices`, until every shard is served or the deadline
+    /// passes.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING before this node has met its cluster, or when `slices` are of the past. An error
-    /// that another node could not avoid is returned as it came.
+    /// NOT_SERVING before this node has joined its cluster, or if `slices` is outdated. An error
+    /// that would also occur on any other node is returned unchanged.
     pub(super) async fn gather<T>(
         &self,
         read: &Read<T>,
@@ -143,7 +144,7 @@ impl ScatterGather<'_> {
     async fn run(mut self) -> Result<GatherResult<ReadResult>> {
         while !self.found.left.is_empty() {
             if self.slices != self.router.slices() {
-                return Err(Error::new(Reason::NotServing, "the shard was split meanwhile"));
+                return Err(Error::new(Reason::NotServing, "the shard was split during the read"));
             }
             let round = self.plan()?;
             if round.is_empty() {
@@ -168,8 +169,8 @@ impl ScatterGather<'_> {
         Ok(self.found)
     }
 
-    /// True if no node that was asked for the remaining shards can read its data, or has the view
-    /// that is asked for. Then there is nothing to wait for.
+    /// True if, for every remaining shard, all nodes tried cannot read their data or lack the
+    /// requested view. Retrying cannot help in that case.
     fn is_lost(&self) -> bool {
         self.found.left.iter().all(|shard| {
             let of_shard = self.tried.range((*shard, None)..);
@@ -178,7 +179,7 @@ impl ScatterGather<'_> {
         })
     }
 
-    /// The nodes to ask next, each with its shards. Empty if all have been asked.
+    /// Returns the nodes for the next round, each with its shards. Empty if all were tried.
     fn plan(&self) -> Result<BTreeMap<ReadTarget, Vec<ShardId>>> {
         let mut round = BTreeMap::<ReadTarget, Vec<ShardId>>::new();
         for id in &self.found.left {
@@ -208,15 +209,15 @@ impl ScatterGather<'_> {
             Error::new(Reason::NoLeader, message)
         };
         let route = self.router.shard_of_id(shards[0])?.route();
-        // Each round gives more time, in case the answer takes long at every node.
+        // The timeout grows with each round, in case the read is slow on every node.
         let left = self.deadline.saturating_duration_since(Instant::now());
         let limit = left.min(route.ask_timeout()? * self.round);
         let question = self.question(shards, limit);
         let answer = route.ask(node, question, limit)?.await;
         let answer = answer.map_err(|failure| silent(&failure.to_string()))?;
-        let answer = decode_answer(&answer).ok_or_else(|| silent("its answer is malformed"))??;
+        let answer = decode_answer(&answer).ok_or_else(|| silent("its response is malformed"))??;
         check_answer(answer, &self.request, shards, self.slices)
-            .map_err(|why| silent(&format!("it told {why}")))
+            .map_err(|why| silent(&format!("its response contains {why}")))
     }
 
     fn question(&self, shards: &[ShardId], left: Duration) -> Bytes {
@@ -232,7 +233,7 @@ impl ScatterGather<'_> {
         }
     }
 
-    /// Takes the answer of a node, or its error.
+    /// Records a node's response or error.
     fn take(
         &mut self,
         whom: &ReadTarget,
@@ -250,7 +251,7 @@ impl ScatterGather<'_> {
                 self.found.result.push(result);
                 for UnservedShard { shard, leader } in missing {
                     if self.is_of_view() {
-                        // Only the node that has taken a view can have it.
+                        // A view exists only on the node that created it.
                         self.tried.insert((shard, whom.clone()), true);
                         self.found.why.entry(shard).or_insert_with(view_has_gone);
                     } else {
@@ -258,7 +259,7 @@ impl ScatterGather<'_> {
                     }
                 }
             }
-            // Another node may know a leader, lead itself, or have a disk that can be read.
+            // Another node may know the leader, be the leader, or have a readable disk.
             Err(error)
                 if is_damage(&error) || whom.is_some() && error.kind() == Kind::Unavailable =>
             {
@@ -272,7 +273,7 @@ impl ScatterGather<'_> {
         Ok(())
     }
 
-    /// True if the request is about views that were taken before.
+    /// True if the request refers to existing snapshot views.
     fn is_of_view(&self) -> bool {
         use Step::{Decide, Decisions, Page};
         let ReadRequest::Snapshot { step, .. } = &*self.request else { return false };

@@ -11,24 +11,24 @@ use super::Router;
 use crate::cluster::Feature;
 use crate::shard::ChangeLogLimits;
 
-/// How often shards look for expired keys. A key is gone well within a second of its time.
+/// Interval between checks for expired keys. A key is removed well within a second of expiring.
 const TICK: Duration = Duration::from_millis(200);
 
-/// How often shards look whether they keep too many changes.
+/// Interval between checks of the change log retention limits.
 const HISTORY_TICK: Duration = Duration::from_secs(1);
 
-/// How often shards look for transactions whose coordinator has died.
+/// Interval between checks for transactions whose coordinator has died.
 const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
 
-/// Keeps the changes of all shards that are led here, once all nodes understand them. Also ends
-/// snapshots that nobody reads.
+/// Maintains the change log of each shard that this node leads, once all nodes support watches.
+/// Also releases idle snapshots.
 pub(crate) async fn keep_histories(
     router: Router,
     allows: impl Fn(Feature) -> bool,
     limits: ChangeLogLimits,
     stopping: CancellationToken,
 ) {
-    // A young node begins as soon as it may: its first callers want to watch.
+    // Poll at the shorter interval, because a new node's first clients may want to watch.
     while !allows(Feature::Watch) {
         if stopping.run_until_cancelled(sleep(TICK)).await.is_none() {
             return;
@@ -42,16 +42,16 @@ pub(crate) async fn keep_histories(
             shard.route().local_replica().is_some_and(|replica| replica.is_leader())
         });
         let kept = join_all(led.map(|shard| shard.keep_history(limits)));
-        // Writers are told of a full queue or a failed disk. The next tick tries again.
+        // Writers already see a full queue or a failed disk as errors. The next tick retries.
         for error in stopping.run_until_cancelled(kept).await.into_iter().flatten() {
             if let Err(error) = error {
-                tracing::debug!(%error, "the history of a shard is not changed yet");
+                tracing::debug!(%error, "change log maintenance failed; will retry");
             }
         }
     }
 }
 
-/// Ends transactions over several shards that are left over.
+/// Periodically resolves orphaned cross-shard transactions.
 pub(crate) async fn end_transactions(router: Router, stopping: CancellationToken) {
     let mut ticks = interval(TRANSACTIONS_TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -65,7 +65,7 @@ pub(crate) async fn move_clocks(router: Router, stopping: CancellationToken) {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-        // Writers are told of a full queue or a failed disk. The next tick tries again.
+        // Writers already see a full queue or a failed disk as errors. The next tick retries.
         let moved = router.shards().iter().filter_map(|shard| shard.tick().ok().flatten());
         join_all(moved).await;
     }

@@ -1,9 +1,8 @@
-//! Merges many shards into one page: the scans of the shards that are here, and the pages of
-//! several nodes.
+//! K-way merge of local shard scans into one page, and the merge of pages from several nodes.
 //!
-//! Each scan shows its shard at the moment when the page began it. So each shard's part of a page
-//! is of one moment. A page continues after the last key of the page before. Only snapshots are
-//! kept in between (`snapshot.rs`).
+//! Each scan is a point-in-time view of its shard, so a page is consistent per shard. The next page
+//! resumes after the previous page's last key. No state is kept between pages, except for snapshot
+//! reads (`snapshot.rs`).
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -21,16 +20,16 @@ use crate::types::{Key, Value, Version};
 pub struct Item {
     /// The key.
     pub key: Key,
-    /// The value; `None` when only keys were asked for.
+    /// The value, or `None` in a keys-only read.
     pub value: Option<Value>,
     /// The version of the write that stored it.
     pub version: Version,
-    /// Whole seconds left until it expires, rounded up; `None`: it does not expire.
+    /// Seconds until the key expires, rounded up, or `None` if it has no TTL.
     pub ttl_seconds: Option<u32>,
 }
 
 impl Item {
-    /// A document that a transaction has found.
+    /// Builds an item from a document that a transaction read.
     pub fn found(key: Key, found: FoundValue) -> Self {
         let FoundValue { value, version, lives_ms } = found;
         let seconds = |ms: u64| u32::try_from(ms.div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
@@ -78,11 +77,10 @@ pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -
     Ok(page)
 }
 
-/// Joins pages of different shards, which have no key in common. Returns the first page over all
-/// these shards.
+/// Merges pages that cover disjoint sets of shards. Returns the first page across all of them.
 ///
-/// If a page has more to follow, the keys after its last one are not known. So the joined page ends
-/// there at the latest.
+/// If an input page has `more` set, its shards' keys after its last item are unknown, so the merged
+/// page cannot extend past that item.
 pub(super) fn join(mut pages: Vec<Page>, direction: Direction, limits: PageLimits) -> Page {
     if pages.len() == 1
         && let Some(page) = pages.pop()
@@ -95,7 +93,7 @@ pub(super) fn join(mut pages: Vec<Page>, direction: Direction, limits: PageLimit
     };
     let ends = pages.iter().filter(|page| page.more).filter_map(|page| page.items.last());
     let end = ends.map(|item| item.key.clone()).min_by(order);
-    // Each page is in order already, which a stable sort makes use of.
+    // Each page is already sorted, and a stable sort exploits sorted runs.
     let mut items: Vec<_> = pages.into_iter().flat_map(|page| page.items).collect();
     items.sort_by(|a, b| order(&a.key, &b.key));
     let known = end.as_ref().map_or(items.len(), |end| {
@@ -117,11 +115,11 @@ pub(super) fn join(mut pages: Vec<Page>, direction: Direction, limits: PageLimit
 enum Rows<'a> {
     /// The rows of a shard.
     Scanned(DocumentScan<'a>),
-    /// The documents that are not among its rows yet.
+    /// Documents written by committed transactions that are not in the shard's rows yet.
     Written(std::vec::IntoIter<(Key, Document)>),
 }
 
-/// Documents with the item that comes next.
+/// One input of the merge, with its current item.
 struct Source<'a> {
     rows: Rows<'a>,
     direction: Direction,
@@ -134,7 +132,7 @@ struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Stands on the first item; `None` when there is none.
+    /// Positions a source at its first item. Returns `None` if there are no items.
     fn open(rows: Rows<'a>, query: &Query) -> Result<Option<Self>> {
         let mut source = Self {
             rows,
@@ -178,13 +176,14 @@ impl<'a> Source<'a> {
 
     fn item(&mut self) -> Result<Item> {
         let key = key_text(&self.key)
-            .ok_or_else(|| Error::new(Reason::Corruption, "a stored key is not a key"))?;
+            .ok_or_else(|| Error::new(Reason::Corruption, "a stored key is invalid"))?;
         let Self { version, ttl_seconds, .. } = *self;
         Ok(Item { key, value: self.value.take(), version, ttl_seconds })
     }
 }
 
-/// The greatest in the heap is the next in order. Keys differ: a key lives in one shard.
+/// Orders the max-heap so that the next item in scan order is on top. There are no ties, because
+/// each key belongs to one shard.
 impl Ord for Source<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         match self.direction {

@@ -1,19 +1,20 @@
-//! Sends each key's operation to the shard that owns it, and merges operations over many shards.
+//! Routes each key's operation to the shard that owns it, and merges multi-shard operations.
 //!
-//! `xxh64(key)` picks one of equal slices of the hash space, so every node and client computes the
-//! same. The router knows no protobuf. It touches engines only to flush and compact them.
+//! Keys are hash-partitioned: `xxh64(key)` selects one of several equal slices of the hash space,
+//! so every node and client computes the same shard. The router is independent of protobuf, and
+//! accesses storage engines directly only to flush and compact them.
 //!
-//! Each shard's part of an operation is atomic and linearizable. Over several shards, writes are
-//! atomic as transactions (`txn/`), and reads as snapshots (`snapshot.rs`). A cluster with no more
-//! nodes than replicas has one shard (`shard_map.rs`). A read that the split of that shard has
-//! overtaken begins anew.
+//! An operation is atomic and linearizable within each shard. Across shards, transactions (`txn/`)
+//! make writes atomic and snapshots (`snapshot.rs`) make reads consistent. A cluster with no more
+//! nodes than replicas has a single shard (`shard_map.rs`). A read that races with the split of
+//! that shard is retried.
 //!
-//! Any node takes any operation, whichever shards it holds. Writes go through the shard's route
-//! (`node/route`). Reads are answered here, or by a node that is asked once (`gather.rs`,
-//! `validate_response.rs`, `remote.rs`; `remote_server.rs` on its side). Flush and compaction concern the
-//! shards of this node only.
+//! Any node accepts any operation, whichever shards it hosts. Writes go through the shard's route
+//! (`node/route`). Reads are served locally or forwarded by one hop (`gather.rs`,
+//! `validate_response.rs` and `remote.rs`, with `remote_server.rs` on the receiving node). Flush
+//! and compaction affect only this node's replicas.
 //!
-//! Callers: `api/`.
+//! Used by `api/`.
 
 mod batch;
 mod delete_range;
@@ -66,7 +67,7 @@ use crate::types::{Key, RequestId, ShardId, Value, Version};
 /// All shards of this node, by slice of the hash space. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
-    /// The shards of all slices. Behind them may be the one with all keys.
+    /// One shard per slice, optionally followed by the unsplit shard that owns all keys.
     all: Arc<[Shard]>,
     slices: u32,
     request_ids: Arc<RequestIds>,
@@ -89,32 +90,32 @@ pub struct Put {
     pub value: Value,
     /// Time until it expires.
     pub ttl: Option<TtlSeconds>,
-    /// Stores it only if the key has this version.
+    /// If set, the value is stored only if the key has this version.
     pub if_version: Option<Version>,
-    /// Makes a repeat answer as the first did.
+    /// Makes retries idempotent: a retry returns the original result.
     pub request_id: Option<RequestId>,
 }
 
 impl Router {
-    /// Routes to `shards`, which are all slices in order of id.
+    /// Creates a router over `shards`, one per slice, in id order.
     ///
     /// # Panics
     ///
-    /// When there is none, or one stands in the wrong place: a defect of the caller.
+    /// If `shards` is empty or not in id order.
     pub fn new(shards: Vec<Shard>) -> Self {
         let slices = u32::try_from(shards.len()).expect("the configuration allows few shards");
         Self::with_slices(shards, slices)
     }
 
-    /// Routes to shards in order of id. The first `slices` have a slice each. One more has all keys
-    /// until it is split.
+    /// Creates a router over `shards`, in id order. The first `slices` shards own one slice each.
+    /// An optional extra shard owns all keys until it is split.
     ///
     /// # Panics
     ///
     /// As [`Self::new`].
     pub fn with_slices(shards: Vec<Shard>, slices: u32) -> Self {
         assert!(slices > 0, "a node has at least one shard");
-        assert!((0..=1).contains(&(shards.len() - slices as usize)), "one shard may have all keys");
+        assert!((0..=1).contains(&(shards.len() - slices as usize)), "at most one shard is unsplit");
         for (position, shard) in shards.iter().enumerate() {
             assert_eq!(shard.id().0 as usize, position, "shards are given in order of id");
         }
@@ -128,7 +129,7 @@ impl Router {
         }
     }
 
-    /// The shards that have keys, in order of id.
+    /// The shards that currently own keys, in id order.
     pub fn shards(&self) -> &[Shard] {
         let ShardMap { first, count } = self.slices();
         &self.all[first as usize..][..count as usize]
@@ -145,8 +146,8 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// VERSION_MISMATCH, OVERLOADED and the like: not applied. OUTCOME_UNKNOWN after `deadline` or
-    /// a failed disk.
+    /// VERSION_MISMATCH, OVERLOADED and similar errors mean that the write was not applied.
+    /// OUTCOME_UNKNOWN if `deadline` passes or a disk fails.
     pub fn put(
         &self,
         put: Put,
@@ -166,7 +167,7 @@ impl Router {
         })
     }
 
-    /// Removes one key. Returns true if it was there.
+    /// Deletes one key. Returns true if it existed.
     ///
     /// # Errors
     ///
@@ -191,13 +192,12 @@ impl Router {
         })
     }
 
-    /// Gives back the space of deleted and expired keys, in one shard or in all that are here.
-    /// `only` is its position in [`Self::shards`]. Returns how many shards were compacted. Blocks.
+    /// Reclaims the space of deleted and expired keys in all local shards, or in the shard at
+    /// position `only` in [`Self::shards`]. Blocks, and returns the number of compacted shards.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION when there is no such shard, or it is not on this node; what the engine
-    /// fails with.
+    /// FAILED_PRECONDITION if the shard does not exist or is not on this node, or an engine error.
     pub fn compact(&self, only: Option<ShardId>) -> Result<u32> {
         let mut compacted = 0;
         for shard in self.chosen(only)?.iter().filter(|shard| shard.is_here()) {
@@ -206,25 +206,25 @@ impl Router {
         }
         match only {
             Some(id) if compacted == 0 => {
-                let message = format!("{id} is not on this node; ask one that holds it");
+                let message = format!("{id} is not on this node; send the request to a node that hosts it");
                 Err(Error::new(Reason::FailedPrecondition, message))
             }
             _ => Ok(compacted),
         }
     }
 
-    /// Makes all that was written here durable in the engines' tables. Blocks.
+    /// Flushes the memtables of all local shards to SSTables. Blocks.
     ///
     /// # Errors
     ///
-    /// The engine's errors; the other shards are flushed all the same.
+    /// An engine error. The other shards are still flushed.
     pub fn flush(&self) -> Result<()> {
         let flush = |shard: &Shard| shard.engine()?.flush().map_err(Error::from);
         let flushed: Vec<_> = self.all.iter().filter(|shard| shard.is_here()).map(flush).collect();
         flushed.into_iter().collect()
     }
 
-    /// Fails if this node knows another write with the request id `id`.
+    /// Records the request id `id`. Fails if this node has seen it with a different write.
     fn claim_id(&self, id: Option<&RequestId>, write: impl FnOnce() -> Fingerprint) -> Result<()> {
         match id {
             Some(id) if !self.request_ids.claim(id, write()) => {
@@ -255,13 +255,13 @@ impl Router {
         &self.all[self.slices().shard_of(key).0 as usize]
     }
 
-    /// How many shards have keys.
+    /// The number of shards that currently own keys.
     pub fn shard_count(&self) -> u32 {
         self.slices().count
     }
 }
 
-/// Waits for an answer, but not beyond the deadline.
+/// Waits for a command's outcome until the deadline.
 async fn wait(mut ticket: Ticket, deadline: Instant) -> Result<Outcome> {
     match timeout_at(deadline, &mut ticket).await {
         Ok(answer) => answer,
@@ -269,7 +269,7 @@ async fn wait(mut ticket: Ticket, deadline: Instant) -> Result<Outcome> {
     }
 }
 
-/// The error for a command with the request id `id` that did nothing.
+/// Converts the outcome of a rejected command with request id `id` into an error.
 fn refusal(outcome: Outcome, id: Option<&RequestId>) -> Error {
     match outcome {
         Outcome::Mismatch { expected, actual } => {
@@ -289,10 +289,10 @@ fn refusal(outcome: Outcome, id: Option<&RequestId>) -> Error {
         Outcome::RequestIdReused => {
             let id = id.map(RequestId::as_str).unwrap_or_default();
             let message = format!(
-                "the request id {id:?} belongs to another write of the last 10 minutes; give each write an id of its own"
+                "the request id {id:?} belongs to another write of the last 10 minutes; use a unique id for each write"
             );
             Error::new(Reason::InvalidRequestId, message)
         }
-        other => Error::new(Reason::Internal, format!("the shard answered {other:?}")),
+        other => Error::new(Reason::Internal, format!("unexpected outcome from the shard: {other:?}")),
     }
 }

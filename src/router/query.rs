@@ -1,17 +1,17 @@
-//! The query for a range of keys, and the token that continues it.
+//! Range queries and their page tokens.
 //!
 //! A token is base64 (URL alphabet, no padding) of:
 //!
-//! | field | bytes | |
+//! | field | bytes | contents |
 //! |---|---|---|
-//! | version | 1 | `1`; `2` in a snapshot |
+//! | version | 1 | `1`, or `2` for a snapshot read |
 //! | query | 8 | xxh64 of the query's fields, little-endian |
-//! | snapshot | 16 | its id; only in version 2 |
-//! | last | 1 to 4096 | key of the last item given out |
-//! | check | 4 | crc32c of all before, little-endian |
+//! | snapshot | 16 | the snapshot id; only in version 2 |
+//! | last | 1 to 4096 | key of the last item returned |
+//! | check | 4 | crc32c of the preceding bytes, little-endian |
 //!
-//! A token works only with the query that it came from. It holds nothing but a position. So it
-//! outlives restarts and never expires, unless it is of a snapshot.
+//! A token is valid only for the query that produced it. Because it holds only a position, it
+//! survives restarts and never expires, unless it refers to a snapshot.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -25,19 +25,19 @@ use crate::util::coding::Cursor;
 const TOKEN_VERSION: u8 = 1;
 const TOKEN_OF_SNAPSHOT: u8 = 2;
 
-/// Longest token that can be one: more is not even decoded.
+/// Maximum length of a valid token. Longer input is rejected without decoding.
 const TOKEN_TEXT_MAX: usize = (1 + 8 + 16 + KEY_BYTES_MAX + 4).div_ceil(3) * 4;
 
 /// Bounds of one page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PageLimits {
-    /// Most items, at least 1.
+    /// Maximum number of items, at least 1.
     pub items: usize,
-    /// Most bytes of keys and values; the first item is given out in any case.
+    /// Maximum key and value bytes. The first item is returned even if it is larger.
     pub bytes: usize,
 }
 
-/// A range of keys, in one direction, from its beginning or from where a page ended.
+/// A scan of a key range in one direction, from its start or from the end of a previous page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
     start: Vec<u8>,
@@ -49,7 +49,8 @@ pub struct Query {
 }
 
 impl Query {
-    /// The keys in `[start, end)` that begin with `prefix`; empty texts are no bound.
+    /// Selects the keys in `[start, end)` that begin with `prefix`. An empty string means
+    /// unbounded.
     ///
     /// # Errors
     ///
@@ -63,7 +64,7 @@ impl Query {
     ) -> Result<Self> {
         if !end.is_empty() && end < start {
             let message = format!(
-                "end_key {end:?} is below start_key {start:?}; a range goes upwards, reverse turns the order of the items"
+                "end_key {end:?} is below start_key {start:?}; swap them, and set reverse for descending order"
             );
             return Err(Error::new(Reason::InvalidRange, message));
         }
@@ -92,7 +93,8 @@ impl Query {
         })
     }
 
-    /// The keys in `[start, end)`, for another node. Its tokens are worth nothing.
+    /// Selects the keys in `[start, end)`, for internal reads. The query has no fingerprint, so its
+    /// tokens are not usable.
     pub(super) const fn of_bounds(
         start: Vec<u8>,
         end: Option<Vec<u8>>,
@@ -102,7 +104,7 @@ impl Query {
         Self { start, end, direction, keys_only, fingerprint: 0, snapshot: None }
     }
 
-    /// The keys that are left to give out.
+    /// The range that remains to be returned.
     pub fn range(&self) -> KeyRange<'_> {
         KeyRange::new(&self.start, self.end.as_deref())
     }
@@ -117,19 +119,19 @@ impl Query {
         self.keys_only
     }
 
-    /// The snapshot in which it is read, if there is one.
+    /// The snapshot that the query reads from, if any.
     pub const fn snapshot(&self) -> Option<Uuid> {
         self.snapshot
     }
 
-    /// This query in the snapshot `id`.
+    /// Makes the query read from the snapshot `id`.
     #[must_use]
     pub const fn within(mut self, id: Uuid) -> Self {
         self.snapshot = Some(id);
         self
     }
 
-    /// The token that continues after `last`.
+    /// Returns the token that resumes after the key `last`.
     pub fn token(&self, last: &[u8]) -> String {
         let mut bytes = Vec::with_capacity(29 + last.len());
         bytes.push(if self.snapshot.is_some() { TOKEN_OF_SNAPSHOT } else { TOKEN_VERSION });
@@ -141,32 +143,32 @@ impl Query {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// This query, continued where the page that gave out `token` ended, and in its snapshot.
+    /// Resumes this query after the page that returned `token`, in the same snapshot if any.
     ///
     /// # Errors
     ///
-    /// INVALID_PAGE_TOKEN when it is no token, or one of another query.
+    /// INVALID_PAGE_TOKEN if the token is malformed or belongs to a different query.
     pub fn resume(self, token: &str) -> Result<Self> {
         let invalid = |why: &str| {
             Error::new(
                 Reason::InvalidPageToken,
-                format!("page_token {why}; use next_page_token of the page before, as it was"),
+                format!("page_token {why}; pass the previous page's next_page_token unchanged"),
             )
         };
         if token.len() > TOKEN_TEXT_MAX {
             return Err(invalid("is too long"));
         }
         let bytes =
-            URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid("is not one of this server's"))?;
+            URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid("is malformed"))?;
         let TokenFields { fingerprint, snapshot, last } =
-            decode(&bytes).ok_or_else(|| invalid("is not one of this server's"))?;
+            decode(&bytes).ok_or_else(|| invalid("is malformed"))?;
         if fingerprint != self.fingerprint {
             return Err(invalid("belongs to a query with other bounds or another order"));
         }
         Ok(Self { snapshot, ..self.after(last) })
     }
 
-    /// This query without what comes before and at `last`, in its order.
+    /// Narrows the query to the keys after `last` in scan order.
     #[must_use]
     pub fn after(mut self, last: &[u8]) -> Self {
         match self.direction {
@@ -215,7 +217,7 @@ mod tests {
     use super::*;
 
     fn query(start: &str, end: &str, prefix: &str, direction: Direction) -> Query {
-        Query::new(start, end, prefix, direction, false).expect("the range goes upwards")
+        Query::new(start, end, prefix, direction, false).expect("the range is valid")
     }
 
     #[test]
@@ -237,8 +239,8 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_goes_down_is_refused() {
-        let error = Query::new("b", "a", "", Direction::Forward, false).expect_err("goes down");
+    fn range_with_end_below_start_is_rejected() {
+        let error = Query::new("b", "a", "", Direction::Forward, false).expect_err("end is below start");
         assert_eq!(error.reason(), Reason::InvalidRange);
     }
 
@@ -264,7 +266,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_passes_for_a_token(text in "\\PC{0,40}") {
+        fn arbitrary_text_is_not_a_valid_token(text in "\\PC{0,40}") {
             prop_assert!(query("", "", "", Direction::Forward).resume(&text).is_err());
         }
 

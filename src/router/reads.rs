@@ -1,5 +1,5 @@
-//! Reads of one key, of many keys, of ranges and of figures. The replicas of this node answer if
-//! they may. For the rest see `gather.rs`.
+//! Point, batch and range reads, and shard statistics. Local replicas serve a read if the requested
+//! freshness allows it. Otherwise `gather.rs` forwards the read to other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,19 +23,20 @@ use crate::error::{Error, Reason, Result};
 use crate::shard::{Document, Freshness, ReadHandle, Shard, key_text};
 use crate::types::{Key, ShardId};
 
-/// Most documents that are read on the thread of the call.
+/// Reads of up to this many documents run inline instead of on the blocking thread pool.
 pub(super) const SHORT_MAX: usize = 16;
 
-/// Longest wait for the figures of shards on other nodes.
+/// Timeout for collecting shard statistics from other nodes.
 const FIGURES_WITHIN: Duration = Duration::from_secs(2);
 
 impl Router {
-    /// The document under `key`; `None` when there is none.
+    /// Returns the document under `key`, or `None` if there is none.
     ///
     /// # Errors
     ///
-    /// CORRUPTION or INTERNAL if the document cannot be read. READ_ONLY if it may be lost after a
-    /// failed disk. NO_LEADER, NO_QUORUM or NOT_SERVING if no node can read it before the deadline.
+    /// CORRUPTION or INTERNAL if the document cannot be read. READ_ONLY if it may have been lost in
+    /// a disk failure. NO_LEADER, NO_QUORUM or NOT_SERVING if no node can read it before the
+    /// deadline.
     pub async fn get(
         &self,
         key: &[u8],
@@ -69,31 +70,31 @@ impl Router {
             };
             match read.await {
                 Ok(Some(found)) => return Ok(found),
-                // A transaction over several shards may have changed it.
+                // The key is locked, so a cross-shard transaction may have changed it.
                 Ok(None) => {}
                 Err(error) if is_elsewhere(shard, &handle, &error) => {}
                 Err(error) => return Err(error),
             }
         }
         let Some(key) = key_text(key) else {
-            return Err(Error::new(Reason::Internal, "a key that was not checked"));
+            return Err(Error::new(Reason::Internal, "an invalid key reached the router without validation"));
         };
         let positions = vec![(shard.id(), vec![0])];
         let wanted = KeyBatch { keys: vec![key], positions, bytes_max: usize::MAX };
         let request = Read::documents(wanted);
         let shards = (slices, BTreeSet::from([shard.id()]));
-        // Most reads end above, so they do without its large state.
+        // Boxed, so that the fast path above does not pay for this large future.
         let found = Box::pin(self.gather_settled(&request, &shards, freshness, deadline)).await?;
         Ok(found.into_iter().flatten().next().map(|(_, document)| document))
     }
 
-    /// True if a read has failed because its `slices` are of the past. They change once in the life
-    /// of a cluster, and the read then begins anew.
+    /// True if a read failed and its shard map `slices` is outdated, so it should be retried. The
+    /// map changes only once in a cluster's life, at the split.
     pub(super) fn is_overtaken<T>(&self, slices: ShardMap, outcome: &Result<T>) -> bool {
         outcome.is_err() && slices != self.slices()
     }
 
-    /// As [`Self::get`] when nothing has to be waited for; `None` otherwise.
+    /// Non-waiting fast path of [`Self::get`]. Returns `None` if the read would have to wait.
     ///
     /// # Errors
     ///
@@ -117,12 +118,12 @@ impl Router {
         }
     }
 
-    /// Returns the documents under `keys`, in their order and without missing ones. Each shard's
-    /// part is of one moment.
+    /// Returns the documents under `keys` in request order, omitting missing keys. The read is
+    /// consistent per shard, but not across shards.
     ///
     /// # Errors
     ///
-    /// As [`Self::get`]; LIMIT_EXCEEDED when keys and values are more than `bytes_max` bytes.
+    /// As [`Self::get`]; LIMIT_EXCEEDED if the keys and values exceed `bytes_max` bytes.
     pub async fn batch_get(
         &self,
         keys: Vec<Key>,
@@ -174,12 +175,12 @@ impl Router {
         Ok(items.collect())
     }
 
-    /// Returns one page of `query`, in order. Each shard's part is of one moment. The page may have
-    /// less than `limits` allow although more follows.
+    /// Returns one page of `query`, in order and consistent per shard. The page may be smaller than
+    /// `limits` even if more items follow.
     ///
     /// # Errors
     ///
-    /// As [`Self::get`]; SNAPSHOT_GONE if the query is in a snapshot that is over.
+    /// As [`Self::get`]; SNAPSHOT_GONE if the query's snapshot has expired.
     pub async fn page(
         &self,
         query: Query,
@@ -200,7 +201,7 @@ impl Router {
         }
     }
 
-    /// As [`Self::page`], of some of the shards.
+    /// As [`Self::page`], restricted to the given shards.
     pub(super) async fn page_of(
         &self,
         shards: (ShardMap, BTreeSet<ShardId>),
@@ -215,20 +216,20 @@ impl Router {
         Ok(merge::join(pages, direction, limits))
     }
 
-    /// Returns the figures of the shards in order. They are of the replica here, or of one on
-    /// another node. Shards for which no node answers within two seconds are left out. Each has its
-    /// position in [`Self::shards`] as its number.
+    /// Returns each shard's statistics, in order, from a local or remote replica. Shards that no
+    /// node serves within two seconds are omitted. Shards are numbered by their position in
+    /// [`Self::shards`].
     ///
     /// # Errors
     ///
-    /// NOT_SERVING before this node has met its cluster.
+    /// NOT_SERVING before this node has joined its cluster.
     pub async fn figures(&self) -> Result<Vec<ShardStatistics>> {
         let deadline = Instant::now() + FIGURES_WITHIN;
         let slices = self.slices();
         let shards = (slices, slices.shards().collect());
         let gathered = self.gather(&Read::statistics(), shards, Freshness::Stale, deadline).await?;
         for shard in &gathered.left {
-            tracing::warn!(%shard, "no node tells figures of it");
+            tracing::warn!(%shard, "no node returned statistics for the shard");
         }
         let mut figures: Vec<_> = gathered.result.into_iter().flatten().collect();
         figures.sort_by_key(|figures| figures.shard);
@@ -238,7 +239,7 @@ impl Router {
         Ok(figures)
     }
 
-    /// Reads `shards` from the replicas here. The answer names the shards that this node does not
+    /// Reads `shards` from local replicas. The response lists the shards that this node does not
     /// serve.
     ///
     /// # Errors
@@ -264,7 +265,7 @@ impl Router {
                 None => missing.push(self.missing(*id)),
             }
         }
-        // Figures come from the replica as it is.
+        // Statistics need no read barrier.
         if !matches!(**request, ReadRequest::Figures) {
             let confirmed = if freshness == Freshness::Linearizable && handles.len() > 1 {
                 let handles: Vec<_> = handles.iter().map(|(_, handle)| handle).collect();
@@ -290,11 +291,11 @@ impl Router {
             handles = serving.into_iter().map(|(handle, _)| handle).collect();
         }
         if let ReadRequest::Changes { from: Some(from), .. } = **request {
-            // The rest of the time is for the answer.
+            // Long-poll for half of the remaining time, leaving the rest for the response.
             let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
             for (_, handle) in &handles {
                 if timeout_at(until, handle.changed(from)).await.is_err() {
-                    // The answer tells that there is no change yet.
+                    // Report "no changes yet" only if the replica is in contact with a quorum.
                     handle.check_majority()?;
                 }
             }
@@ -302,7 +303,7 @@ impl Router {
         let read = async {
             let mut locks = met_locks(request, &handles, freshness)?;
             let result = self.read_handles(request, &handles).await?;
-            // A long read may have met more.
+            // Check again, because more locks may have appeared during a long read.
             locks.extend(met_locks(request, &handles, freshness)?);
             Ok::<_, Error>((result, locks))
         };
@@ -316,9 +317,10 @@ impl Router {
                 (request.nothing(), Vec::new())
             }
             Err(error) => {
-                // The caller may read another copy and never hear of the error.
+                // Log it here, because the caller may succeed on another replica and drop the
+                // error.
                 if is_damage(&error) {
-                    tracing::error!(%error, "what is stored here cannot be read");
+                    tracing::error!(%error, "cannot read the local replica's data");
                 }
                 return Err(error);
             }
@@ -327,7 +329,7 @@ impl Router {
         Ok(ReadResponse { result, missing, locks })
     }
 
-    /// True unless another node has to take a view, because it holds back the writes.
+    /// False if the request takes a view under a write barrier that this node does not hold.
     fn may_serve(&self, request: &ReadRequest, shard: ShardId) -> bool {
         match request {
             ReadRequest::Snapshot { id, step: Step::Take { held: true } } => {
@@ -431,18 +433,18 @@ impl Router {
 }
 
 impl ReadRequest {
-    /// True if reading takes less time than waking another thread.
+    /// True if the read is cheaper than handing it to another thread.
     fn is_short(&self) -> bool {
         match self {
             Self::Documents(wanted) => wanted.keys.len() <= SHORT_MAX,
             Self::Page { limits, .. } => limits.items <= SHORT_MAX,
             Self::Figures => false,
-            // New changes and decisions are in memory. A view is taken without reading its data.
+            // Recent changes and decisions are in memory, and taking a view reads no data.
             Self::Changes { .. } | Self::Decisions(_) | Self::Snapshot { .. } => true,
         }
     }
 
-    /// The results for no shard.
+    /// Returns the empty result for this kind of request.
     fn nothing(&self) -> ReadResult {
         match self {
             Self::Documents(_) => ReadResult::Documents(Vec::new()),
@@ -455,8 +457,8 @@ impl ReadRequest {
     }
 }
 
-/// True if another node may have what a read did not get here: the replica has gone, is no good any
-/// more, or cannot read its data.
+/// True if a failed local read should be retried on another node, because the local replica was
+/// removed, no longer serves reads, or cannot read its data.
 fn is_elsewhere(shard: &Shard, handle: &ReadHandle, error: &Error) -> bool {
     error.reason() == Reason::NotServing || is_damage(error) || !shard.holds(handle)
 }
@@ -482,7 +484,7 @@ fn check_bytes(bytes: usize, bytes_max: usize) -> Result<()> {
     Err(Error::limit("kvstore.limits.page-size", "the answer", bytes_max, bytes, "bytes"))
 }
 
-/// Waits until a read of `shard` may begin.
+/// Waits until the replica of `shard` can serve a read with `freshness` (the read barrier).
 async fn prepared(
     shard: &Shard,
     handle: &ReadHandle,
@@ -498,7 +500,7 @@ async fn prepared(
     })
 }
 
-/// Runs a page's worth of engine work where it may block.
+/// Runs up to a page of engine work on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {

@@ -1,41 +1,40 @@
-//! Encodes the questions that nodes ask each other for their callers, and the answers. Pure: values
-//! in, bytes out.
+//! Wire format of the read requests that nodes forward to each other, and of the responses. This
+//! module does no I/O.
 //!
-//! # A question
+//! # Request
 //!
-//! | bytes | what |
+//! | bytes | contents |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1 | kind: `1` documents, `2` page, `3` figures, `4` changes, `5` decisions, `6` step of a snapshot |
+//! | 1 | kind: `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot step |
 //! | 2 | freshness: `0` linearizable, `1` lease, `2` stale |
-//! | varint | milliseconds that the answer may take |
-//! | varint | how many shards it is about |
-//! | each | the shard (varint); documents: also the number of its keys (varint), each a slice |
-//! | documents | most bytes of keys and values (varint) |
-//! | page | flags (1): bit 0 reverse, bit 1 keys only, bit 2 there is an end; start (slice), end (slice), most items (varint), most bytes (varint) |
-//! | changes | number of the first (varint, 0: only tell the next one), most bytes (varint) |
+//! | varint | timeout in milliseconds |
+//! | varint | number of shards |
+//! | each shard | shard id (varint); for documents also the number of its keys (varint), each a slice |
+//! | documents | maximum key and value bytes (varint) |
+//! | page | flags (1): bit 0 reverse, bit 1 keys only, bit 2 has an end; start (slice), end (slice), maximum items (varint), maximum bytes (varint) |
+//! | changes | first sequence number (varint, 0: only return the next sequence number), maximum bytes (varint) |
 //! | decisions | number of transactions (varint), each an id (16) |
-//! | step of a snapshot | see `snapshots.rs` |
+//! | snapshot step | see `snapshots.rs` |
 //!
-//! # An answer
+//! # Response
 //!
-//! | bytes | what |
+//! | bytes | contents |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1 | kind: `0` error, `1` documents, `2` page, `3` figures, `4` changes, `5` decisions, `6` views that were taken; plus 128 if the read has met locks |
-//! | error | reason, message (slices), milliseconds after which to come back (varint, 0: does not say), number of facts (varint), each name and value (slices) |
-//! | others | how many of the shards are not served there (varint), each: the shard (varint), the node that leads it (slice, empty: not known); the locks, if it has met some (`locks.rs`); then how many results (varint), each as below |
-//! | document | the position of its key in the question (varint), version (varint), ttl in seconds (varint, 0: none), value |
-//! | page | more (1), then its number of items (varint), each: key (slice), version (varint), ttl (varint), value |
-//! | figures | shard, last version, writes, reads, keys, bytes (varints), leader (slice, empty: none), number of replicas (varint), each a node (slice) |
-//! | changes | shard, number of the next one (varint, 0: no history), number of the first here (varint, 0: that one is not kept), number of rows (varint), each a slice |
+//! | 1 | kind: `0` error, `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot views; plus 128 if the read encountered locks |
+//! | error | reason, message (slices), retry delay in milliseconds (varint, 0: none), number of metadata entries (varint), each name and value (slices) |
+//! | other kinds | number of unserved shards (varint), each: shard id (varint), its leader (slice, empty: unknown); the encountered locks, if any (`locks.rs`); number of results (varint), each as below |
+//! | document | position of its key in the request (varint), version (varint), ttl in seconds (varint, 0: none), value |
+//! | page | more (1), number of items (varint), each: key (slice), version (varint), ttl (varint), value |
+//! | statistics | shard, last version, writes, reads, keys, bytes (varints), leader (slice, empty: none), number of replicas (varint), each a node (slice) |
+//! | changes | shard, next sequence number (varint, 0: no change log), first sequence number returned (varint, 0: not retained), number of rows (varint), each a slice |
 //! | decisions | see `locks.rs` |
 //! | views | see `snapshots.rs` |
-//! | a value | kind (1): `0` left out, `1` JSON text, `2` raw; bytes (slice), unless left out |
+//! | value | kind (1): `0` omitted, `1` JSON text, `2` raw; bytes (slice), unless omitted |
 //!
-//! Varints are LEB128. Only ids have a fixed width. Tags and versions are never used again
-//! for something else. Bytes are decoded or refused, never with a panic. Decoding reserves no
-//! memory for items that are not there.
+//! Varints are LEB128. Only ids have a fixed width. Tags and versions are never reused. Decoding
+//! rejects malformed input without panicking, and never preallocates from an untrusted count.
 
 mod locks;
 mod snapshots;
@@ -70,7 +69,7 @@ const CHANGES: u8 = 4;
 const DECISIONS: u8 = 5;
 const SNAPSHOT: u8 = 6;
 
-/// Added to the kind of an answer that names locks.
+/// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
 
 const REVERSE: u8 = 1;
@@ -81,83 +80,84 @@ const NO_VALUE: u8 = 0;
 const JSON: u8 = 1;
 const RAW: u8 = 2;
 
-/// Names of the facts that an error may carry; others are not passed on.
+/// The error metadata keys that are forwarded. Other keys are dropped.
 const FACTS: [&str; 4] = ["limit", "max", "got", "unit"];
 
-/// A read of some shards, as another node gets it.
+/// A read of some shards, in the form that is sent to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ReadRequest {
     /// The documents under some keys.
     Documents(KeyBatch),
     /// A page of a range.
     Page {
-        /// Which range.
+        /// The range to read.
         query: Query,
-        /// How much of it.
+        /// The maximum page size.
         limits: PageLimits,
     },
-    /// Their figures.
+    /// Shard statistics.
     Figures,
-    /// Their changes.
+    /// Change log entries.
     Changes {
-        /// From this number on, at least 1. It is waited for. `None`: only the number of the next.
+        /// The first sequence number to return, at least 1. The read waits for that change. `None`
+        /// requests only the next sequence number.
         from: Option<u64>,
-        /// Most bytes of them; one may be larger.
+        /// Maximum bytes to return. A single change may exceed it.
         bytes_max: usize,
     },
-    /// Which of these transactions over several shards have committed there.
+    /// Which of these cross-shard transactions the primary shard has committed.
     Decisions(Vec<TxnId>),
     /// A step of a snapshot.
     Snapshot {
-        /// Names the snapshot.
+        /// The snapshot id.
         id: Uuid,
         /// The step.
         step: Step,
     },
 }
 
-/// Keys, and in which shards they are.
+/// Keys to read, grouped by shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeyBatch {
     /// The keys.
     pub(super) keys: Vec<Key>,
     /// The positions in `keys` of each shard's keys.
     pub(super) positions: Vec<(ShardId, Vec<usize>)>,
-    /// Most bytes of all of them with their values.
+    /// Maximum total bytes of keys and values.
     pub(super) bytes_max: usize,
 }
 
 impl KeyBatch {
-    /// The positions of the keys in these shards, in the order in which a question carries them.
+    /// Returns the positions of the keys in `shards`, in the order in which a request encodes them.
     pub(super) fn positions_in(&self, shards: &[ShardId]) -> Vec<usize> {
         let asked = self.positions.iter().filter(|(shard, _)| shards.contains(shard));
         asked.flat_map(|(_, positions)| positions.iter().copied()).collect()
     }
 }
 
-/// A question to a node.
+/// A read request to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RemoteRead<W> {
     pub(super) request: W,
-    /// Which shards it is about.
+    /// The shards to read.
     pub(super) shards: Vec<ShardId>,
     pub(super) freshness: Freshness,
-    /// How long the answer may take.
+    /// The time remaining for the response.
     pub(super) left: Duration,
 }
 
-/// The answer of a node, if it is no error.
+/// A node's successful response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ReadResponse {
     pub(super) result: ReadResult,
-    /// The shards that it does not serve.
+    /// The requested shards that the node does not serve.
     pub(super) missing: Vec<UnservedShard>,
-    /// Locks that the read has met. Their transactions may have committed.
+    /// Locks that the read encountered. Their transactions may have committed.
     pub(super) locks: Vec<EncounteredLock>,
 }
 
 impl ReadResponse {
-    /// An answer that tells nothing.
+    /// Returns an empty response.
     pub(super) const fn nothing() -> Self {
         Self { result: ReadResult::Taken(Vec::new()), missing: Vec::new(), locks: Vec::new() }
     }
@@ -170,13 +170,13 @@ pub(super) enum ReadResult {
     Documents(Vec<(usize, Document)>),
     /// A page over these shards.
     Page(Page),
-    /// Figures of each.
+    /// Statistics per shard.
     Figures(Vec<ShardStatistics>),
-    /// Changes of each.
+    /// Change log entries per shard.
     Changes(Vec<ShardChanges>),
-    /// Decisions of each.
+    /// Commit decisions per shard.
     Decisions(Vec<Decisions>),
-    /// Facts about each view that was taken. Empty if the step takes none.
+    /// Metadata of each view that was taken. Empty if the step takes no views.
     Taken(Vec<(ShardId, ViewInfo)>),
 }
 
@@ -184,9 +184,9 @@ pub(super) enum ReadResult {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ShardChanges {
     pub(super) shard: ShardId,
-    /// The number that the next change gets; 0 if the shard keeps none.
+    /// The sequence number of the next change, or 0 if the shard has no change log.
     pub(super) next: u64,
-    /// The changes; `None` if the first one that was asked for is not kept.
+    /// The changes, or `None` if the first requested change is not retained.
     pub(super) changes: Option<Changes>,
 }
 
@@ -194,33 +194,33 @@ pub(super) struct ShardChanges {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct UnservedShard {
     pub(super) shard: ShardId,
-    /// The node that leads it, where known.
+    /// The shard's leader, if known.
     pub(super) leader: Option<NodeName>,
 }
 
-/// Figures of one shard, by the node that has it.
+/// Statistics of one shard, as reported by one of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardStatistics {
-    /// Which shard.
+    /// The shard id.
     pub shard: ShardId,
-    /// The newest version given out.
+    /// The latest version assigned.
     pub last_version: Version,
-    /// Commands applied there since it was opened.
+    /// Commands applied since the replica was opened.
     pub writes: u64,
-    /// Reads served there since it was opened; a page counts as one.
+    /// Reads served since the replica was opened. A page counts as one read.
     pub reads: u64,
     /// Keys that reads can see.
     pub keys: u64,
     /// Bytes of these keys and their values.
     pub bytes: u64,
-    /// The node that leads it; `None`: nobody now, or it is not replicated.
+    /// The leader, or `None` if there is currently none or the shard is not replicated.
     pub leader: Option<NodeName>,
     /// The nodes that have a replica; empty when it is not replicated.
     pub replicas: Vec<NodeName>,
 }
 
 impl RemoteRead<&ReadRequest> {
-    /// The bytes that travel.
+    /// Encodes the request.
     pub(super) fn encode(&self) -> Bytes {
         let mut buffer = Vec::with_capacity(64);
         let kind = match self.request {
@@ -277,7 +277,7 @@ impl RemoteRead<&ReadRequest> {
 }
 
 impl RemoteRead<ReadRequest> {
-    /// Reads a question; `None` for bytes that are none of this version.
+    /// Decodes a request. Returns `None` if it is malformed or has another format version.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(bytes);
         if cursor.u8()? != VERSION {
@@ -326,7 +326,7 @@ impl RemoteRead<ReadRequest> {
     }
 }
 
-/// The bytes of an answer that travel.
+/// Encodes a response.
 pub(super) fn encode_answer(answer: &Result<ReadResponse>) -> Bytes {
     let mut buffer = vec![VERSION];
     match answer {
@@ -358,7 +358,8 @@ pub(super) fn encode_answer(answer: &Result<ReadResponse>) -> Bytes {
     buffer.into()
 }
 
-/// Reads an answer; values share its memory. `None` for bytes that are none of this version.
+/// Decodes a response without copying values. Returns `None` if it is malformed or has another
+/// format version.
 pub(super) fn decode_answer(bytes: &Bytes) -> Option<Result<ReadResponse>> {
     let mut cursor = Cursor::new(bytes);
     if cursor.u8()? != VERSION {
@@ -499,7 +500,7 @@ fn put_error(buffer: &mut Vec<u8>, error: &Error) {
 }
 
 fn read_error(cursor: &mut Cursor<'_>) -> Option<Error> {
-    // A reason that only later versions know counts as a defect.
+    // A reason that only later releases know is treated as INTERNAL.
     let reason = Reason::from_name(read_text(cursor)?).unwrap_or(Reason::Internal);
     let message = read_text(cursor)?;
     let retry_after = cursor.varint()?;
@@ -580,7 +581,7 @@ fn read_count(cursor: &mut Cursor<'_>) -> Option<usize> {
     usize::try_from(cursor.varint()?).ok()
 }
 
-/// Reads a count, and then so many items.
+/// Reads a count, followed by that many items.
 fn read_many<T>(
     cursor: &mut Cursor<'_>,
     mut read: impl FnMut(&mut Cursor<'_>) -> Option<T>,
@@ -636,7 +637,7 @@ fn put_node(buffer: &mut Vec<u8>, node: Option<&NodeName>) {
     put_slice(buffer, node.map_or("", |node| node.0.as_str()).as_bytes());
 }
 
-/// The node with this name, which is empty for none.
+/// Parses a node name. An empty string means no node.
 fn node(name: &str) -> Option<NodeName> {
     (!name.is_empty()).then(|| NodeName(name.to_owned()))
 }

@@ -1,10 +1,10 @@
-//! Answers other nodes' questions from the shards that this node holds. It asks no other node, so a
-//! question goes one hop.
+//! Serves reads forwarded by other nodes from this node's replicas. It never forwards a read again,
+//! so a read takes at most one hop.
 //!
-//! The answers in work take at most [`ANSWERS_BYTES_MAX`]. Each counts with an estimate from its
-//! question (`size_bytes`). A question waits for room until its time is up.
+//! Responses in progress share a memory budget of [`ANSWERS_BYTES_MAX`]. Each request reserves its
+//! estimated response size (`size_bytes`), and waits until its deadline if the budget is exhausted.
 //!
-//! Caller: `node`, with the questions that arrive.
+//! Called by `node` for each incoming read request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,28 +21,28 @@ use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::peers::RequestHandler;
 
-/// Most bytes of answers at a time.
+/// Memory budget for all responses in progress.
 const ANSWERS_BYTES_MAX: usize = 256 << 20;
 
 /// Estimated bytes of a document.
 const DOCUMENT_BYTES: usize = 64 << 10;
 
-/// Estimated bytes of the figures of a shard.
+/// Estimated bytes of a shard's statistics.
 const FIGURES_BYTES: usize = 4 << 10;
 
 /// Estimated bytes of the decision about a transaction.
 const DECISION_BYTES: usize = 64;
 
-/// Estimated bytes of the facts about a view.
+/// Estimated bytes of a view's metadata.
 const VIEW_BYTES: usize = 64;
 
-/// Time after which a node may ask again if there was no room.
+/// Retry delay suggested to the peer when the memory budget is exhausted.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Longest time that an answer is worked on, whatever was asked for.
+/// Upper bound on the timeout that a peer may request.
 const ANSWER_WITHIN_MAX: Duration = Duration::from_mins(1);
 
-/// See the [module](self).
+/// Handles read requests from other nodes, within a memory budget.
 pub struct RemoteReadServer(Arc<Inner>);
 
 struct Inner {
@@ -51,7 +51,7 @@ struct Inner {
 }
 
 impl RemoteReadServer {
-    /// Answers from the shards of `router` that are here.
+    /// Creates a server that reads from the local replicas of `router`.
     pub fn new(router: Router) -> Self {
         Self(Arc::new(Inner { router, kibibytes: Semaphore::new(ANSWERS_BYTES_MAX / 1024) }))
     }
@@ -75,7 +75,7 @@ impl RequestHandler for RemoteReadServer {
 impl Inner {
     async fn answer(&self, question: &[u8]) -> Result<ReadResponse> {
         let Some(question) = RemoteRead::decode(question) else {
-            let message = "a question of a version that this node does not read";
+            let message = "the read request is malformed or has a version that this node does not support";
             return Err(Error::new(Reason::NotServing, message));
         };
         let RemoteRead { request, shards, freshness, left } = question;
@@ -84,7 +84,7 @@ impl Inner {
         let room = self.kibibytes.acquire_many(u32::try_from(kibibytes).unwrap_or(u32::MAX));
         let _room = timeout_at(deadline, room).await.map_err(|_| {
             let message = format!(
-                "{ANSWERS_BYTES_MAX} bytes of answers to other nodes are on their way already"
+                "{ANSWERS_BYTES_MAX} bytes of responses to other nodes are already in flight"
             );
             Error::overloaded(message, RETRY_AFTER)
         })?;
@@ -92,7 +92,7 @@ impl Inner {
     }
 }
 
-/// Estimates the bytes of the answer, at most [`ANSWER_BYTES_MAX`].
+/// Estimates the response size, capped at [`ANSWER_BYTES_MAX`].
 fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
     match request {
         ReadRequest::Documents(wanted) => {
@@ -102,7 +102,7 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         | ReadRequest::Snapshot { step: Step::Page { limits, .. }, .. } => limits.bytes,
         ReadRequest::Figures => shards.saturating_mul(FIGURES_BYTES),
         ReadRequest::Decisions(ids) => ids.len().saturating_mul(DECISION_BYTES),
-        // Questions that wait for a change must not use up the room of the others.
+        // Long polls for changes must not tie up the budget of other requests.
         ReadRequest::Changes { .. } => 0,
         ReadRequest::Snapshot { .. } => shards.saturating_mul(VIEW_BYTES),
     }

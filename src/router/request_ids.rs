@@ -1,11 +1,11 @@
-//! Request ids that this node has taken lately, with the write that each belongs to.
+//! A cache of the request ids that this node has recently accepted, with each write's fingerprint.
 //!
-//! A shard keeps the ids of its own writes, and knows no other shard. So this table refuses an id
-//! that comes back with another write, wherever its keys are. It is a net, not a promise: it knows
-//! what this node's callers sent since the start, and forgets the oldest ids when it is full. A
-//! repeat of the same write always passes. Its shards answer it as they did before.
+//! A shard remembers only the ids of its own writes, so it cannot detect that an id was reused for
+//! keys in another shard. This cache rejects such reuse on a best-effort basis: it covers only
+//! requests to this node since it started, and evicts the oldest ids when full. A retry of the same
+//! write always passes, and its shards return the original result.
 //!
-//! Callers: `router/mod.rs` and `router/batch.rs`, before a write is proposed.
+//! Used by `router/mod.rs` and `router/batch.rs` before a write is proposed.
 
 use std::collections::HashMap;
 use std::collections::hash_map::{Entry, RandomState};
@@ -17,20 +17,20 @@ use tokio::time::Instant;
 use crate::state_machine::Fingerprint;
 use crate::types::{REQUEST_ID_KEPT, RequestId};
 
-/// Parts of the table, each behind a lock of its own.
+/// Number of lock stripes.
 const PARTS: usize = 16;
 
-/// Most ids in one half of a part. The table takes at most 11 MiB.
+/// Maximum ids per generation of a stripe. The whole cache takes at most 11 MiB.
 const HALF_MAX: usize = 7_168;
 
-/// See the [module](self).
+/// A lock-striped cache from request ids to write fingerprints.
 #[derive(Default)]
 pub(super) struct RequestIds {
     hasher: RandomState,
     parts: [Mutex<Part>; PARTS],
 }
 
-/// Ids by their hash. When `recent` is full it becomes `older`, and the older ids are forgotten.
+/// One stripe, keyed by id hash. When `recent` is full it replaces `older`, evicting those ids.
 #[derive(Default)]
 struct Part {
     recent: HashMap<u64, ClaimedId>,
@@ -43,7 +43,7 @@ struct ClaimedId {
 }
 
 impl RequestIds {
-    /// Notes that `id` belongs to `write`. Returns false if it belongs to another write.
+    /// Records that `id` belongs to `write`. Returns false if it belongs to a different write.
     pub(super) fn claim(&self, id: &RequestId, write: Fingerprint) -> bool {
         let hash = self.hasher.hash_one(id);
         let part = usize::from(hash.to_le_bytes()[0]) % PARTS;
@@ -89,11 +89,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn id_is_free_for_another_write_after_its_time() {
+    async fn expired_id_can_be_reused_for_another_write() {
         let ids = RequestIds::default();
         assert!(ids.claim(&id(1), write("a")));
         tokio::time::advance(REQUEST_ID_KEPT.saturating_sub(Duration::from_millis(1))).await;
-        assert!(ids.claim(&id(1), write("a")), "a repeat");
+        assert!(ids.claim(&id(1), write("a")), "a retry");
         assert!(!ids.claim(&id(1), write("b")));
         tokio::time::advance(Duration::from_millis(1)).await;
         assert!(ids.claim(&id(1), write("b")));

@@ -1,12 +1,13 @@
-//! The way from keys to shards.
+//! The mapping from keys to shards.
 //!
-//! Usually each shard has one of equal slices of the hash space. A young cluster has one shard for
-//! all keys, with the number after those of the others. When it is split, the way changes once.
+//! Normally each shard owns one equal slice of the hash space. A small cluster starts with a single
+//! unsplit shard that owns all keys, whose id follows the ids of the regular shards. The mapping
+//! changes once, when that shard is split.
 
 use crate::cluster::{key_hash, slice_of};
 use crate::types::{Key, ShardId};
 
-/// The shards that have the keys, one for each slice. See the [module](self).
+/// The consecutive range of shards that currently own the keys, one shard per hash slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ShardMap {
     /// The shard of the first slice.
@@ -44,7 +45,7 @@ impl ShardMap {
     }
 
     fn slice_of(self, key: &[u8]) -> u32 {
-        // A young cluster needs no hash.
+        // An unsplit cluster does not need to hash the key.
         if self.count == 1 { 0 } else { slice_of(key_hash(key), self.count) }
     }
 }

@@ -1,16 +1,17 @@
-//! Reads of all shards at one moment, and of several pages that stay on it.
+//! Snapshot reads: a consistent point-in-time view of all shards that lasts across pages.
 //!
-//! A **snapshot** is a view of each shard. A replica keeps it (`raft/state/views.rs`). Callers
-//! carry nothing but its id: a page is read by the nodes that have the views.
+//! A **snapshot** consists of one view per shard, kept by one of the shard's replicas
+//! (`raft/state/views.rs`). Clients hold only the snapshot id, and each page is read from the nodes
+//! that have the views.
 //!
-//! | shards | how |
+//! | shards | how the snapshot is taken |
 //! |---|---|
-//! | one | a replica is confirmed, and its state frozen |
-//! | several | their leaders hold back writes for some milliseconds; `backup/consistent_cut` has the steps and the proof. A node does so for one snapshot at a time, and for a tenth of the time at most |
+//! | one | a replica passes a linearizable read barrier and freezes its state |
+//! | several | the leaders raise a write barrier for a few milliseconds; `backup/consistent_cut` has the steps and the proof. A node takes one such snapshot at a time, and blocks writes for at most a tenth of the time |
 //!
-//! A transaction over several shards may be committed at its home, while another shard has yet to
-//! do its part. The view of the home tells. Then the view of the other shard gets what is left to
-//! write.
+//! A cross-shard transaction may be committed on its primary shard but not yet applied on a
+//! participant. The primary shard's view reveals this, and the pending writes are then added to the
+//! participant's view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,39 +43,39 @@ use crate::shard::{Freshness, ViewInfo, decide};
 use crate::state_machine::locks::decision_of;
 use crate::types::{Key, ShardId};
 
-/// Longest time for which writes are held back, whatever happens to the node that asked for it.
+/// Maximum duration of a write barrier, even if the node that requested it fails.
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
-/// Writes go on for this many times the time for which they were held back.
+/// After a write barrier, the next one waits for this multiple of its duration.
 const REST: u32 = 9;
 
-/// First pause before another try. It doubles each time.
+/// Initial retry backoff. It doubles with each attempt.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Time for telling the nodes that a snapshot is over. They find out by themselves, too.
+/// Timeout for notifying nodes that a snapshot has ended. Views also expire on their own.
 const END_WITHIN: Duration = Duration::from_secs(1);
 
-/// The node's part in the snapshots that are being taken.
+/// This node's state for the snapshots that are being taken.
 #[derive(Default)]
 pub(super) struct Snapshots {
-    /// The shards whose writes are held back, by snapshot.
+    /// The active write barriers, by snapshot and shard.
     held: Mutex<BTreeMap<Uuid, BTreeMap<ShardId, WriteBarrier>>>,
-    /// Held by the call that has writes held back. The time is that from which the next one may.
+    /// Locked while a call has writes paused. Holds the earliest start of the next write barrier.
     turn: tokio::sync::Mutex<Option<Instant>>,
 }
 
-/// All keys at one moment.
+/// A consistent point-in-time view of all keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Names it.
+    /// The snapshot id.
     pub id: Uuid,
     slices: ShardMap,
-    /// The number of the next change of each shard; 0: it does not keep all changes.
+    /// Each shard's next change log sequence number, or 0 if it has no complete change log.
     next_changes: Vec<u64>,
 }
 
-/// A snapshot that nobody has got yet. It ends when the try fails, or its caller leaves.
+/// Releases a snapshot that was not yet returned, if the attempt fails or is cancelled.
 struct SnapshotGuard<'a> {
     router: &'a Router,
     id: Option<Uuid>,
@@ -89,7 +90,7 @@ impl Drop for SnapshotGuard<'_> {
     }
 }
 
-/// The turn to hold back writes. However it ends, writes then have their time.
+/// The exclusive right to pause writes. Dropping it starts the cooldown before the next barrier.
 struct BarrierTurn<'a> {
     next: MutexGuard<'a, Option<Instant>>,
     began: Instant,
@@ -123,7 +124,7 @@ impl Router {
                     unclaimed.id.take();
                     return Ok(Snapshot { id, slices, next_changes });
                 }
-                Ok(_) => Error::new(Reason::NotServing, "the shards were split meanwhile"),
+                Ok(_) => Error::new(Reason::NotServing, "the shard was split while the snapshot was being taken"),
                 Err(error) => error,
             };
             drop(unclaimed);
@@ -153,7 +154,7 @@ impl Router {
         Ok(merge::join(pages?, direction, limits))
     }
 
-    /// Returns the documents under `keys`, as [`Self::batch_get`] does, all of one moment.
+    /// As [`Self::batch_get`], but reads all `keys` at a single point in time.
     ///
     /// # Errors
     ///
@@ -195,8 +196,7 @@ impl Router {
         Ok(items.collect())
     }
 
-    /// Lets the nodes forget a snapshot after some time in which nobody reads it. Does not wait for
-    /// them.
+    /// Asks all nodes, in the background, to release a snapshot once it has been idle for `after`.
     pub fn end_snapshot(&self, id: Uuid, after: Duration) {
         let router = self.clone();
         spawn(async move {
@@ -216,7 +216,7 @@ impl Router {
         });
     }
 
-    /// Ends the views here whose time is over.
+    /// Releases the local views that have expired.
     pub fn end_old_views(&self) {
         self.shards().iter().for_each(crate::shard::Shard::end_old_views);
     }
@@ -247,7 +247,7 @@ impl Router {
         self.gather(read, (slices, shards), Freshness::Stale, deadline).await?.whole()
     }
 
-    /// Takes a view of each of several shards, while their writes are held back.
+    /// Takes a view of every shard under a write barrier on all shards.
     async fn take_together(
         &self,
         id: Uuid,
@@ -255,7 +255,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<BTreeMap<ShardId, ViewInfo>> {
         let busy =
-            || Error::new(Reason::NoQuorum, "the deadline passed while others took snapshots");
+            || Error::new(Reason::NoQuorum, "the deadline passed while waiting for other snapshots");
         let turn = timeout_at(deadline, self.snapshots.turn.lock()).await;
         let next = turn.map_err(|_| busy())?;
         if let Some(from) = *next {
@@ -268,14 +268,14 @@ impl Router {
         let until = deadline.min(turn.began + HOLD_MAX);
         let all = (slices, slices.shards().collect());
         self.gather(&Read::pause_writes(id), all, Freshness::Linearizable, until).await?.whole()?;
-        // All have to hold before the first view is taken.
+        // Every shard must be paused before the first view is taken.
         let taken = self.take_views(id, true, slices, until).await?;
         drop(turn);
         self.finish_views(id, slices, &taken, deadline).await?;
         Ok(taken)
     }
 
-    /// Gives the views what transactions have committed elsewhere.
+    /// Resolves the views' write intents, using the decisions in the primary shards' views.
     async fn finish_views(
         &self,
         id: Uuid,
@@ -297,7 +297,7 @@ impl Router {
             let picked = |(txn, home, vote): &(TxnId, ShardId, u64)| {
                 let told = told.iter().find(|told| told.shard == *home)?;
                 let (_, picked, votes) = told.committed.iter().find(|(other, ..)| other == txn)?;
-                // The decision does not count for a lock that it does not name.
+                // A decision applies only to locks whose prepare number it lists.
                 votes.contains(&(shard, *vote)).then_some((*txn, *picked))
             };
             let committed = taken.held.iter().filter_map(picked).collect();
@@ -307,7 +307,8 @@ impl Router {
         try_join_all(decided).await.map(drop)
     }
 
-    /// Does a step with the replicas here. Views are taken by `read_here`, as a read.
+    /// Runs a snapshot step on the local replicas. `read_here` handles `Step::Take` instead,
+    /// because taking a view needs a read barrier.
     pub(super) async fn snapshot_step(
         &self,
         id: Uuid,
@@ -372,7 +373,7 @@ impl Router {
         Ok(answer)
     }
 
-    /// Holds back the writes of those shards that are led here.
+    /// Raises a write barrier on those of `shards` that this node leads.
     async fn hold_here(
         &self,
         id: Uuid,
@@ -390,7 +391,7 @@ impl Router {
                 answer.missing.push(self.missing(*shard));
             }
         }
-        // The entry comes first: the snapshot may end while writes are still being applied.
+        // Insert the entry first, because the snapshot may end while in-flight writes drain.
         self.snapshots.held.lock().entry(id).or_default();
         let snapshots = Arc::downgrade(&self.snapshots);
         spawn(async move {
@@ -400,7 +401,7 @@ impl Router {
             }
         });
         let held = timeout_at(deadline, hold(&routes)).await.map_err(|_| {
-            Error::new(Reason::NoQuorum, "the writes that had set out were not applied in time")
+            Error::new(Reason::NoQuorum, "snapshot timed out waiting for in-flight writes")
         })??;
         if let Some(kept) = self.snapshots.held.lock().get_mut(&id) {
             kept.extend(led.into_iter().zip(held));
@@ -410,32 +411,32 @@ impl Router {
 }
 
 impl Snapshots {
-    /// True if the writes of `shard` are held back for the snapshot `id`.
+    /// True if `shard` has a write barrier for the snapshot `id`.
     pub(super) fn holds(&self, id: Uuid, shard: ShardId) -> bool {
         self.held.lock().get(&id).is_some_and(|held| held.contains_key(&shard))
     }
 
-    /// Lets the writes of `shard` go on.
+    /// Lifts the write barrier on `shard`.
     ///
     /// # Errors
     ///
-    /// NO_QUORUM if they had gone on before.
+    /// NO_QUORUM if the barrier had already expired or this node lost the leadership.
     pub(super) fn release(&self, id: Uuid, shard: ShardId) -> Result<()> {
         let held = self.held.lock().get_mut(&id).and_then(|held| held.remove(&shard));
         if held.is_some_and(|held| held.still_leads()) {
             return Ok(());
         }
-        Err(Error::new(Reason::NoQuorum, "writes went on before the view of the shard was taken"))
+        Err(Error::new(Reason::NoQuorum, "writes resumed before the shard's snapshot was taken"))
     }
 }
 
 impl Snapshot {
-    /// Returns a token with which a watch of the keys of `filter` goes on from here. `None` if the
-    /// shards do not keep all changes.
+    /// Returns a token that starts a watch of `filter` at this snapshot, or `None` if a shard has
+    /// no complete change log.
     ///
     /// # Errors
     ///
-    /// NOT_SERVING before this node has met its cluster.
+    /// NOT_SERVING before this node has joined its cluster.
     pub fn watch_token(&self, router: &Router, filter: &Filter) -> Result<Option<String>> {
         if self.next_changes.contains(&0) {
             return Ok(None);
@@ -444,9 +445,9 @@ impl Snapshot {
     }
 }
 
-/// The error for a snapshot that is over.
+/// The error for a snapshot that has expired or was lost.
 pub(super) fn view_has_gone() -> Error {
-    let message = "the snapshot is over: nobody read it for a minute, or a node that had a part of it has restarted or lost the shard; begin again without page_token";
+    let message = "the snapshot has expired: it was idle for a minute, or a node that held part of it restarted or lost the shard; start again without page_token";
     Error::new(Reason::SnapshotGone, message)
 }
 

@@ -1,19 +1,19 @@
-//! Checks that the answer of another node fits the request. An answer that does not fit counts as
-//! none, and the next node that holds the shard is asked.
+//! Validates another node's read response against the request. An invalid response is treated as no
+//! response, and the read moves on to the shard's next replica.
 //!
-//! Nodes of a cluster trust each other, but a node may run another version or have a defect. Its
-//! answer must not make this node return documents that nobody asked for, or a document twice. Nor
-//! may it hide that something is missing. An answer fits if:
+//! Nodes trust each other, but a peer may run another release or have a bug. Its response must not
+//! make this node return unrequested or duplicate documents, or hide that data is missing. A
+//! response is valid if:
 //!
-//! * It is of the kind that was asked for, and refuses only shards that it was asked for.
-//! * Each document is of a key that was asked for, and no key comes twice.
-//! * Each item of a page is in the range and in order. It has a value exactly if values are wanted.
-//! * A page keeps its limits, unless it has a single item.
-//! * Figures are of each shard once, and so are decisions, views, and changes, which begin as was
-//!   asked.
-//! * All of it is of shards that were asked for and that the answer does not refuse.
+//! * It has the requested kind, and reports only requested shards as unserved.
+//! * Each document belongs to a requested key, and no key appears twice.
+//! * Page items are in range and in order, and have values if and only if values were requested.
+//! * A page is within its limits, unless it has a single item.
+//! * Statistics, decisions, views and changes appear once per shard, and changes start at the
+//!   requested sequence number.
+//! * All results belong to shards that were requested and are not reported as unserved.
 //!
-//! Only the answering node can know if it told everything that it has. Caller: `gather.rs`.
+//! Only the responding node can know whether it returned all of its data. Used by `gather.rs`.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ use crate::state_machine::Changes;
 use crate::storage::{Direction, KeyRange};
 use crate::types::{Key, ShardId};
 
-/// Checks the answer to `request` about `shards`, and gives documents the positions that the caller
-/// knows. Fails with the reason if the answer does not fit.
+/// Validates the response to `request` for `shards`, and maps document positions back to the
+/// caller's key list. On failure, returns a description of the invalid content.
 pub(super) fn check_answer(
     mut answer: ReadResponse,
     request: &ReadRequest,
@@ -36,11 +36,11 @@ pub(super) fn check_answer(
     let mut served: BTreeSet<ShardId> = shards.iter().copied().collect();
     for missing in &answer.missing {
         if !served.remove(&missing.shard) {
-            return Err("that it does not serve a shard that it was not asked for");
+            return Err("a rejection of an unrequested shard");
         }
     }
     if !answer.locks.iter().all(|lock| served.contains(&lock.shard)) {
-        return Err("locks of a shard that it was not asked for, or does not serve");
+        return Err("locks of an unrequested or unserved shard");
     }
     let serves = |key: &Key| served.contains(&slices.shard_of(key.as_bytes()));
     match (&mut answer.result, request) {
@@ -50,12 +50,12 @@ pub(super) fn check_answer(
             for (position, _) in documents {
                 *position = *positions
                     .get(*position)
-                    .ok_or("a document of no key that it was asked for")?;
+                    .ok_or("a document for an unrequested key")?;
                 if !seen.insert(*position) {
                     return Err("a document twice");
                 }
                 if !serves(&wanted.keys[*position]) {
-                    return Err("a document of a shard that it does not serve");
+                    return Err("a document of an unserved shard");
                 }
             }
         }
@@ -66,13 +66,13 @@ pub(super) fn check_answer(
         ) => {
             check_page(page, query, *limits)?;
             if !page.items.iter().all(|item| serves(&item.key)) {
-                return Err("an item of a shard that it was not asked for, or does not serve");
+                return Err("an item of an unrequested or unserved shard");
             }
         }
         (ReadResult::Figures(figures), ReadRequest::Figures) => {
             let seen: BTreeSet<_> = figures.iter().map(|figures| figures.shard).collect();
             if seen != served || seen.len() != figures.len() {
-                return Err("figures of other shards");
+                return Err("statistics of other shards");
             }
         }
         (ReadResult::Changes(told), ReadRequest::Changes { from, .. }) => {
@@ -82,7 +82,7 @@ pub(super) fn check_answer(
             }
             let fits = |changes: &Changes| Some(changes.from) == *from;
             if !told.iter().filter_map(|told| told.changes.as_ref()).all(fits) {
-                return Err("other changes");
+                return Err("changes from the wrong position");
             }
         }
         (
@@ -104,7 +104,7 @@ pub(super) fn check_answer(
             ReadResult::Taken(taken),
             ReadRequest::Snapshot { step: Step::Hold | Step::Decide(_) | Step::End { .. }, .. },
         ) if taken.is_empty() => {}
-        _ => return Err("something of another kind"),
+        _ => return Err("a result of another kind"),
     }
     Ok(answer)
 }
@@ -126,14 +126,14 @@ fn check_page(page: &Page, query: &Query, limits: PageLimits) -> Result<(), &'st
             return Err("items out of order");
         }
         if item.value.is_some() == query.keys_only() {
-            return Err("an item without its value, or with one that nobody wants");
+            return Err("an item with a missing or unrequested value");
         }
         bytes += key.len() + item.value.as_ref().map_or(0, |value| value.bytes().len());
         last = Some(&item.key);
     }
     let full = page.items.len() > limits.items || bytes > limits.bytes;
     if full && page.items.len() > 1 {
-        return Err("more than a page may have");
+        return Err("a page that exceeds its limits");
     }
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! Encodes what nodes tell each other of transactions over several shards: locks that a read has
-//! met, and decisions.
+//! Wire format of cross-shard transaction state in read responses: encountered locks and commit
+//! decisions.
 //!
-//! | part | bytes |
+//! | item | bytes |
 //! |---|---|
-//! | lock | shard, home (varints), id (16), vote, latest commit (varints) |
-//! | decisions of a shard | shard, its clock before and after it looked (varints), how many were committed (varint), each: id (16), succeeded (1), votes |
+//! | lock | shard, primary shard (varints), id (16), prepare number, commit deadline (varints) |
+//! | decisions of a shard | shard, its clock before and after the lookup (varints), number of committed transactions (varint), each: id (16), succeeded (1), prepare numbers |
 
 use super::{read_bool, read_many, read_shard};
 use crate::command::{PrepareNumber, PrepareNumbers, TxnId, put_votes, read_votes};
@@ -12,26 +12,26 @@ use crate::types::ShardId;
 use crate::util::coding::{Cursor, put_varint};
 use crate::util::time::Timestamp;
 
-/// The lock of a transaction that may have changed what a read has found.
+/// A lock whose transaction may have changed the result of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::router) struct EncounteredLock {
-    /// The shard in which it is.
+    /// The shard that holds the lock.
     pub(in crate::router) shard: ShardId,
-    /// The shard that decides.
+    /// The primary shard, which records the decision.
     pub(in crate::router) home: ShardId,
     pub(in crate::router) id: TxnId,
     pub(in crate::router) vote: PrepareNumber,
-    /// After this time of the home's clock nobody can commit it.
+    /// The transaction cannot commit after this time on the primary shard's clock.
     pub(in crate::router) not_after: Timestamp,
 }
 
-/// The decisions of a home about transactions that it was asked for.
+/// A primary shard's decisions on the requested transactions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::router) struct Decisions {
     pub(in crate::router) shard: ShardId,
-    /// The time before it looked for them, and after that.
+    /// The shard's clock before and after the lookup.
     pub(in crate::router) clocks: [Timestamp; 2],
-    /// Those that have committed, with the list that was picked.
+    /// The committed transactions, each with its chosen branch and its prepare numbers.
     pub(in crate::router) committed: Vec<(TxnId, bool, PrepareNumbers)>,
 }
 

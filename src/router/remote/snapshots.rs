@@ -1,9 +1,9 @@
-//! Encodes the steps of a snapshot (`router/snapshot.rs`).
+//! Wire format of the snapshot protocol's steps (`router/snapshot.rs`).
 //!
-//! | part | bytes |
+//! | item | bytes |
 //! |---|---|
-//! | step | id (16), tag (1), and its fields: `1` hold back; `2` take, held (1); `3` decisions, ids as in `locks.rs`; `4` decide, number of transactions (varint), each: id (16), first list (1); `5` page, as the question for a page; `6` end, milliseconds (varint) |
-//! | view | shard, number of its next change (varint, 0: no history), number of transactions that hold keys (varint), each: id (16), home, vote (varints) |
+//! | step | id (16), tag (1), and its fields: `1` write barrier; `2` take, held (1); `3` decisions, ids as in `locks.rs`; `4` decide, number of transactions (varint), each: id (16), succeeded (1); `5` page, as in a page request; `6` end, milliseconds (varint) |
+//! | view | shard, next sequence number (varint, 0: no change log), number of prepared transactions (varint), each: id (16), primary shard, prepare number (varints) |
 
 use uuid::Uuid;
 
@@ -25,17 +25,17 @@ const END: u8 = 6;
 /// A step of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::router) enum Step {
-    /// Hold back the writes of shards that the node leads.
+    /// Raises a write barrier on the shards that the node leads.
     Hold,
-    /// Keep a view of the shards. `held`: their writes have to be held back until then.
+    /// Takes a view of each shard. If `held`, the write barrier must still be in place.
     Take { held: bool },
-    /// Tell which of these transactions have committed, as their home's view knows.
+    /// Returns which of these transactions are committed in the primary shard's view.
     Decisions(Vec<TxnId>),
-    /// These transactions have committed; true: their first list was picked.
+    /// Applies these committed transactions to the views. True selects the success branch.
     Decide(Vec<(TxnId, bool)>),
-    /// Read a page.
+    /// Reads a page from the views.
     Page { query: Query, limits: PageLimits },
-    /// End the views after so many milliseconds in which nobody reads them.
+    /// Releases the views once they have been idle for this many milliseconds.
     End { after_ms: u64 },
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the encoding: values come back, and any bytes are read or refused.
+//! Wire format tests: messages round-trip, and arbitrary bytes never cause a panic.
 
 use proptest::prelude::*;
 
@@ -99,7 +99,7 @@ fn freshness() -> impl Strategy<Value = Freshness> {
 
 proptest! {
     #[test]
-    fn every_answer_reads_back_and_no_part_of_one_does(
+    fn responses_round_trip_and_truncated_ones_are_rejected(
         result in result(), missing in proptest::collection::vec((any::<u32>(), proptest::option::of(nodes())), 0..3),
         locks in locks(),
     ) {
@@ -117,13 +117,13 @@ proptest! {
     }
 
     #[test]
-    fn every_question_reads_back_and_no_part_of_one_does(
+    fn requests_round_trip_and_truncated_ones_are_rejected(
         keys in proptest::collection::vec(keys(), 1..5), bytes_max in 0usize..1 << 30,
         freshness in freshness(), millis in 0u64..1 << 40, shards in proptest::collection::vec(any::<u32>(), 1..4),
         reverse: bool, keys_only: bool, bounds in ("[a-m]{0,3}", "[n-z]{0,3}"), limits in (1usize..1000, 1usize..1 << 20),
     ) {
         let direction = if reverse { Direction::Reverse } else { Direction::Forward };
-        let query = Query::new(&bounds.0, &bounds.1, "", direction, keys_only).expect("it goes up");
+        let query = Query::new(&bounds.0, &bounds.1, "", direction, keys_only).expect("the range is valid");
         let shards: Vec<_> = shards.into_iter().map(ShardId).collect();
         let positions = vec![(shards[0], (0..keys.len()).collect())];
         let questions = [
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(kind in 0u8..6, bytes: Vec<u8>) {
+    fn decoding_arbitrary_bytes_never_panics(kind in 0u8..6, bytes: Vec<u8>) {
         let with = |head: &[u8]| Bytes::from([head, &bytes].concat());
         let _ = RemoteRead::decode(&with(&[VERSION, kind, 0]));
         let _ = decode_answer(&with(&[VERSION, kind]));
@@ -167,7 +167,7 @@ proptest! {
 }
 
 #[test]
-fn an_error_arrives_as_it_was() {
+fn errors_round_trip() {
     let sent = Error::limit("kvstore.limits.page-size", "the answer", 10, 11, "bytes");
     let read = decode_answer(&encode_answer(&Err(sent.clone())));
     let read = read.expect("just encoded").expect_err("it is an error");

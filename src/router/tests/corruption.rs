@@ -1,5 +1,5 @@
-//! Tests of replicas that cannot read their data. A read finds a whole copy on another node, and
-//! tells of damage only if no copy is whole.
+//! Tests of corrupt replicas. A read falls back to an intact replica on another node, and reports
+//! corruption only if there is none.
 
 use super::nodes::{Nodes, wide, within};
 use super::*;
@@ -12,12 +12,12 @@ use crate::storage::{Direction, WriteBatch};
 
 const SHARD: ShardId = ShardId(1);
 
-/// Longest time in which all replicas answer.
+/// Time within which all replicas respond.
 const SOON: Duration = Duration::from_millis(100);
 
-/// Replaces the document under `key` in a replica's engine with bytes that are no document.
+/// Overwrites the document under `key` in a replica's engine with invalid bytes.
 async fn damage(nodes: &Nodes, node: NodeIndex, key: &Key) {
-    // After this read the replica has the document: it cannot arrive later and undo the damage.
+    // This read ensures that the write was applied, so it cannot later undo the corruption.
     nodes.get(node, key).await.expect("all are up");
     let replica = nodes.cluster.running(node).expect("up").replica(GroupId(SHARD.0));
     let mut batch = WriteBatch::new();
@@ -35,7 +35,7 @@ async fn list(nodes: &Nodes, node: NodeIndex) -> Result<Vec<Key>> {
 }
 
 #[test]
-fn what_one_replica_cannot_read_is_read_at_another() {
+fn read_falls_back_to_an_intact_replica() {
     simulate(1, async || {
         let nodes = Nodes::start(wide(), 1).await;
         let keys = nodes.one_each("k").await;
@@ -43,7 +43,7 @@ fn what_one_replica_cannot_read_is_read_at_another() {
         sorted.sort_unstable();
         let holders = nodes.cluster.holders(GroupId(SHARD.0));
         for damaged in [1, 2] {
-            // The leader is damaged first, because other nodes ask it first.
+            // Corrupt the leader first, because other nodes try it first.
             let leader = nodes.leader(SHARD);
             let whole = |node: &&NodeIndex| **node != leader;
             let next = if damaged == 1 { &leader } else { holders.iter().find(whole).expect("2") };
@@ -53,12 +53,12 @@ fn what_one_replica_cannot_read_is_read_at_another() {
                     let now = nodes.router(node).get_now(key.as_bytes(), freshness);
                     assert!(now.is_ok(), "{now:?}");
                     let found = nodes.get_within(node, key, freshness, PATIENCE).await;
-                    let found = found.expect("one replica has it whole");
+                    let found = found.expect("one replica is intact");
                     assert_eq!(found.as_deref(), Some(key.as_str()), "{damaged}, node {node}");
                 }
-                let all = nodes.get_all(node, &keys).await.expect("one replica has it whole");
+                let all = nodes.get_all(node, &keys).await.expect("one replica is intact");
                 assert_eq!(all.len(), keys.len(), "{damaged}, node {node}");
-                let listed = list(&nodes, node).await.expect("one replica has it whole");
+                let listed = list(&nodes, node).await.expect("one replica is intact");
                 assert_eq!(listed, sorted, "{damaged}, node {node}");
             }
         }
@@ -67,7 +67,7 @@ fn what_one_replica_cannot_read_is_read_at_another() {
 }
 
 #[test]
-fn what_no_replica_can_read_is_told_at_once() {
+fn corruption_of_all_replicas_is_reported_immediately() {
     simulate(1, async || {
         let nodes = Nodes::start(wide(), 1).await;
         let keys = nodes.one_each("k").await;
@@ -84,11 +84,11 @@ fn what_no_replica_can_read_is_told_at_once() {
                 list(&nodes, node).await.map(|_| ()),
             ];
             for result in results {
-                assert_eq!(result.expect_err("it is whole nowhere").kind(), Kind::Corruption);
+                assert_eq!(result.expect_err("no replica is intact").kind(), Kind::Corruption);
             }
             assert!(begun.elapsed() < SOON, "{:?}", begun.elapsed());
         }
-        // A node that does not answer may have a whole copy, so the read waits for it.
+        // An unresponsive node may have an intact replica, so the read waits for it.
         let stranger = nodes.stranger(SHARD);
         nodes.cluster.crash(holders[0], true);
         let (begun, limit) = (Instant::now(), Duration::from_millis(500));

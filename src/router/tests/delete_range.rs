@@ -1,5 +1,4 @@
-//! Tests of deletes of ranges: on one node with several shards, on several nodes of which some
-//! fail, and while the only shard is split.
+//! Range deletion tests: on one node with several shards, with node failures, and during a split.
 
 use super::nodes::{Nodes, wide, within};
 use super::split::{join_fourth, three_and_a_fourth};
@@ -11,14 +10,14 @@ use crate::storage::Direction;
 const SEEDS: u64 = 6;
 
 fn below(prefix: &str) -> Query {
-    Query::new("", "", prefix, Direction::Forward, true).expect("the range goes upwards")
+    Query::new("", "", prefix, Direction::Forward, true).expect("the range is valid")
 }
 
 fn entries(prefix: &str, numbers: std::ops::Range<u32>) -> Vec<(Key, Value)> {
     numbers.map(|number| (key(&format!("{prefix}{number:05}")), json("1"))).collect()
 }
 
-/// Returns the keys below `prefix`.
+/// Returns the keys that start with `prefix`.
 async fn left(router: &Router, prefix: &str) -> Vec<String> {
     let limits = PageLimits { items: usize::MAX, bytes: usize::MAX };
     let page = router.page(below(prefix), limits, Freshness::Linearizable, within(PATIENCE)).await;
@@ -31,7 +30,7 @@ fn fact(error: &Error, name: &str) -> Option<u64> {
 }
 
 #[tokio::test]
-async fn range_goes_in_small_commands_from_all_shards() {
+async fn range_is_deleted_from_all_shards_in_small_commands() {
     let bench = Bench::new(3);
     bench.batch_put(entries("a/", 0..7_000)).await.expect("stored");
     bench.batch_put(entries("b/", 0..3)).await.expect("stored");
@@ -74,24 +73,24 @@ async fn keys_that_are_written_meanwhile_stay() {
     };
     let deleted = bench.router.delete_range(below("a/"), deadline());
     let (deleted, ()) = tokio::join!(deleted, write);
-    assert_eq!(deleted.expect("done"), 4_999, "others were faster with the last one");
+    assert_eq!(deleted.expect("done"), 4_999, "the last key was overwritten first");
     assert_eq!(left(&bench.router, "").await, ["a/00000", "a/04999", "a/x"]);
 }
 
 #[tokio::test]
-async fn call_without_time_says_that_a_repeat_goes_on() {
+async fn expired_deadline_error_suggests_a_retry() {
     let bench = Bench::new(2);
     bench.batch_put(entries("a/", 0..10)).await.expect("stored");
     let late = bench.router.delete_range(below("a/"), Instant::now()).await.expect_err("no time");
     assert_eq!((late.reason(), fact(&late, "deleted")), (Reason::OutcomeUnknown, Some(0)));
-    assert!(late.message().contains("a repeat goes on"), "{late}");
+    assert!(late.message().contains("retry to delete the rest"), "{late}");
     assert_eq!(bench.router.delete_range(below("a/"), deadline()).await.expect("done"), 10);
 }
 
-/// A shard goes from all nodes meanwhile. The others remove their keys, and the error tells how
-/// many.
+/// One shard loses all replicas during the call. The other shards delete their keys, and the error
+/// reports the count.
 #[test]
-fn repeat_goes_on_where_a_shard_has_failed() {
+fn retry_deletes_the_keys_of_a_failed_shard() {
     simulate(1, async || {
         let nodes = Nodes::start(wide(), 1).await;
         let (gone, router) = (ShardId(0), nodes.router(0));
@@ -124,7 +123,7 @@ fn repeat_goes_on_where_a_shard_has_failed() {
     });
 }
 
-/// Commands on their way to the leader that crashes are repeated, and count once.
+/// Commands in flight to a leader that crashes are retried, and their keys are counted once.
 #[test]
 #[ignore = "long"]
 fn keys_count_once_when_a_leader_crashes() {
@@ -141,11 +140,11 @@ fn keys_count_once_when_a_leader_crashes() {
             let work = router.clone();
             let deleting =
                 tokio::spawn(async move { work.delete_range(below("a/"), within(PATIENCE)).await });
-            // The crash comes during the reads, the commands or their answers.
+            // The crash happens during the reads, the commands or their responses.
             tokio::time::sleep(Duration::from_millis(30 + 25 * seed)).await;
             nodes.cluster.crash(crashes.expect("others lead as well"), true);
             let deleted = deleting.await.expect("no panic");
-            assert_eq!(deleted.expect("the others go on"), 60, "seed {seed}");
+            assert_eq!(deleted.expect("the other nodes take over"), 60, "seed {seed}");
             nodes.cluster.network.set_weather(Weather::FINE);
             assert_eq!(left(&router, "").await.len(), 0, "seed {seed}");
             nodes.end().await;
@@ -153,7 +152,7 @@ fn keys_count_once_when_a_leader_crashes() {
     }
 }
 
-/// The shards that follow the only one go on where it was.
+/// Deletion resumes on the child shards at the parent's position.
 #[test]
 #[ignore = "long"]
 fn split_does_not_end_a_delete() {

@@ -1,11 +1,11 @@
-//! Clients of a simulated cluster. They ask the routers of all nodes, while nodes crash, come and
-//! go, and lose each other.
+//! Test harness for simulated clusters. Clients send requests to the routers of random nodes, while
+//! nodes crash, join, leave and are partitioned.
 //!
-//! The history of a few keys has to be linearizable. `split` and `txn_clusters` add their own
-//! clients, and check more.
+//! The history of a few shared keys must be linearizable. `split` and `txn_clusters` add their own
+//! clients and checks.
 //!
-//! `KVSTORE_SIM_SEEDS=n` runs more seeds, from `KVSTORE_SIM_FIRST` on.
-//! `KVSTORE_SIM_LOG=kvstore=debug` prints what the nodes log.
+//! `KVSTORE_SIM_SEEDS=n` runs more seeds, starting at `KVSTORE_SIM_FIRST`.
+//! `KVSTORE_SIM_LOG=kvstore=debug` prints the nodes' logs.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,14 +33,14 @@ const SEEDS_OF_BUG: u64 = 40;
 
 const OPERATIONS_MAX: usize = 50_000;
 
-/// Most calls in one virtual millisecond. A node by itself answers in no time, so a client without
-/// a pause would stop the clock for ever.
+/// Maximum calls per virtual millisecond. A standalone node responds in zero virtual time, so a
+/// client that never sleeps would stop the clock forever.
 const CALLS_AT_ONCE_MAX: u32 = 1_000;
 
-/// Time in which the cluster has to be as it should, once nothing goes wrong.
+/// Time within which the cluster must converge once faults stop.
 const SETTLED_WITHIN: Duration = Duration::from_mins(1);
 
-/// The seeds of a test that runs `usual` of them.
+/// Returns the seeds to run: `usual` of them, unless the environment overrides that.
 pub(super) fn seeds(usual: u64) -> Range<u64> {
     let variable =
         |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
@@ -48,7 +48,7 @@ pub(super) fn seeds(usual: u64) -> Range<u64> {
     first..first + variable("KVSTORE_SIM_SEEDS").unwrap_or(usual)
 }
 
-/// A time within which a call has to be answered.
+/// Returns a random request timeout.
 pub(super) fn limit(random: &mut StdRng) -> Duration {
     Duration::from_millis(random.random_range(50..4_000))
 }
@@ -59,13 +59,13 @@ pub(super) struct Play<T> {
     /// The router of each node that runs.
     pub(super) routers: Mutex<BTreeMap<usize, Router>>,
     pub(super) history: History,
-    /// Each value is stored once.
+    /// The next value to write. Values are unique.
     pub(super) next: AtomicU64,
-    /// The millisecond of the last call, and the calls in it.
+    /// The millisecond of the last call, and the number of calls in it.
     calls: Mutex<(u64, u32)>,
     over: AtomicBool,
     wrong: Mutex<Option<String>>,
-    /// The state of one test.
+    /// Test-specific state.
     pub(super) own: T,
 }
 
@@ -101,7 +101,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         play
     }
 
-    /// Notes that something is wrong, which ends the run.
+    /// Records a violation, which ends the run.
     pub(super) fn says(&self, what: String) {
         self.wrong.lock().get_or_insert(what);
     }
@@ -119,7 +119,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         self.over.load(Ordering::SeqCst) || self.is_wrong()
     }
 
-    /// Lets things go wrong for `duration`, and then the cluster settle. Ends the `clients`.
+    /// Injects faults for `duration`, waits for the cluster to converge, and stops the `clients`.
     pub(super) async fn disturb(
         &self,
         seed: u64,
@@ -132,7 +132,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
             && let Err(how) = self.cluster.arrived()
         {
             if Instant::now() > deadline {
-                wrong = Some(format!("it does not settle: {how}"));
+                wrong = Some(format!("the cluster does not converge: {how}"));
             }
             sleep(Duration::from_millis(20)).await;
         }
@@ -143,7 +143,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         wrong
     }
 
-    /// Returns what a client has found wrong, or the history of a key.
+    /// Returns a violation that a client reported, or else any linearizability violation.
     pub(super) fn verdict(&self) -> Option<String> {
         if let Some(wrong) = self.wrong.lock().take() {
             return Some(wrong);
@@ -173,7 +173,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         let Some(running) = self.cluster.running(node) else {
             return Err(down(Reason::NotServing));
         };
-        let router = self.routers.lock().get(&node).cloned().expect("it was told of the start");
+        let router = self.routers.lock().get(&node).cloned().expect("the node's router is registered");
         tokio::select! {
             biased;
             () = running.crashed.cancelled() => Err(down(Reason::OutcomeUnknown)),
@@ -189,7 +189,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
             return;
         };
         let limit = limit(random);
-        // Reads of several keys have a way of their own.
+        // Multi-key reads take a different code path.
         let many = random.random_ratio(1, 3);
         let found = self.ask(random, async |router: Router| {
             let fresh = Freshness::Linearizable;
@@ -213,7 +213,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         self.history.returns(call, seen, self.cluster.now_ms());
     }
 
-    /// Puts or deletes one of the shared keys, sometimes with a request id and repeats.
+    /// Puts or deletes one of the shared keys, sometimes with a request id and retries.
     pub(super) async fn change(&self, client: u32, random: &mut StdRng) {
         let name = format!("shared-{}", random.random_range(0..SHARED));
         let number = self.next.fetch_add(1, Ordering::SeqCst);
@@ -252,7 +252,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
     }
 }
 
-/// The random choices of a client.
+/// Returns a client's seeded random number generator.
 pub(super) fn choices(client: u32, seed: u64) -> StdRng {
     StdRng::seed_from_u64(seed ^ (u64::from(client) << 32))
 }
@@ -269,7 +269,7 @@ pub(super) fn always(operations: Vec<Operation>) -> Txn {
     Txn { operations, found_bytes_max: 1 << 20, ..Txn::default() }
 }
 
-/// A cluster with several shards, or one that gets them.
+/// Returns a random cluster shape that has several shards or will be split.
 pub(super) fn random_shape(random: &mut StdRng) -> Shape {
     let whole = random.random_ratio(1, 4);
     Shape {
@@ -284,7 +284,7 @@ pub(super) fn random_shape(random: &mut StdRng) -> Shape {
     }
 }
 
-/// Injects `bug` until `run` finds something wrong. The seed `known` comes first.
+/// Asserts that `run` detects the injected `bug` with some seed, trying `known` first.
 pub(super) fn is_caught(bug: Bug, known: u64, run: fn(u64) -> Option<String>) {
     let seeds = std::iter::once(known).chain((0..SEEDS_OF_BUG).filter(|seed| *seed != known));
     let found = (1..).zip(seeds).find_map(|(tried, seed)| {

@@ -1,8 +1,8 @@
-//! Tests of nodes whose answers are malformed or do not fit the question. Such an answer counts as
-//! none, and never causes a wrong result.
+//! Tests of responses that are malformed or do not match the request. Such a response is treated as
+//! no response, and never causes a wrong result.
 //!
-//! One node tells each lie first: the read gives the result of an honest cluster. Then all nodes
-//! tell it: the read fails as if no node had answered.
+//! Each fault is first injected on one node, and the read must still return the correct result. It
+//! is then injected on all nodes, and the read must fail as if no node had responded.
 
 use std::fmt::Debug;
 
@@ -21,27 +21,27 @@ use crate::router::remote::{
 };
 use crate::shard::Document;
 
-/// Documents of each shard.
+/// Documents per shard.
 const EACH: usize = 4;
 
-/// Changes the answer of a node.
+/// Alters a node's decoded response.
 type Lie = fn(&RemoteRead<ReadRequest>, ReadResponse) -> ReadResponse;
 
-/// Changes the bytes of an answer.
+/// Alters the bytes of a response.
 type Noise = fn(&[u8]) -> Vec<u8>;
 
 const NOISES: [(&str, Noise); 6] = [
     ("nothing", |_| Vec::new()),
-    ("a part", |bytes| bytes[..bytes.len() - 1].to_vec()),
-    ("a bit more", |bytes| [bytes, &[0]].concat()),
+    ("a truncated response", |bytes| bytes[..bytes.len() - 1].to_vec()),
+    ("a trailing byte", |bytes| [bytes, &[0]].concat()),
     ("a later version", |bytes| [&[9], &bytes[1..]].concat()),
-    ("a kind that there is not", |bytes| [&bytes[..1], &[7], &bytes[2..]].concat()),
-    ("a number without end", |bytes| [&bytes[..2], &[0xff; 12]].concat()),
+    ("an unknown kind", |bytes| [&bytes[..1], &[7], &bytes[2..]].concat()),
+    ("an unterminated varint", |bytes| [&bytes[..2], &[0xff; 12]].concat()),
 ];
 
-/// Lies that fit every kind of question.
+/// Faults that apply to every kind of request.
 const COMMON: [(&str, Lie); 4] = [
-    ("documents, or figures", |question, answer| {
+    ("documents, or statistics", |question, answer| {
         let result = match question.request {
             ReadRequest::Documents(_) => ReadResult::Figures(Vec::new()),
             _ => ReadResult::Documents(Vec::new()),
@@ -55,11 +55,11 @@ const COMMON: [(&str, Lie); 4] = [
         };
         ReadResponse { result, ..answer }
     }),
-    ("that it does not serve what it was not asked for", |_, mut answer| {
+    ("a rejection of an unrequested shard", |_, mut answer| {
         answer.missing.push(UnservedShard { shard: ShardId(77), leader: None });
         answer
     }),
-    ("what it says that it does not serve", |question, mut answer| {
+    ("results for shards reported as unserved", |question, mut answer| {
         let missing =
             question.shards.iter().map(|shard| UnservedShard { shard: *shard, leader: None });
         answer.missing = missing.collect();
@@ -77,7 +77,7 @@ const OF_DOCUMENTS: [(&str, Lie); 3] = [
     ("a document twice", |_, answer| {
         with_documents(answer, |documents| documents.push(documents[0].clone()))
     }),
-    ("a document at the place of another", |_, answer| {
+    ("a document with another's position", |_, answer| {
         with_documents(answer, |documents| documents[0].0 = documents[1].0)
     }),
 ];
@@ -125,14 +125,14 @@ const OF_PAGES: [(&str, Lie); 8] = [
 ];
 
 const OF_FIGURES: [(&str, Lie); 3] = [
-    ("figures of another shard", |_, answer| {
+    ("statistics of another shard", |_, answer| {
         with_figures(answer, |figures| figures[0].shard = ShardId(77))
     }),
-    ("figures twice", |_, answer| with_figures(answer, |figures| figures.push(figures[0].clone()))),
-    ("no figures", |_, answer| with_figures(answer, Vec::clear)),
+    ("statistics twice", |_, answer| with_figures(answer, |figures| figures.push(figures[0].clone()))),
+    ("no statistics", |_, answer| with_figures(answer, Vec::clear)),
 ];
 
-/// Changes the documents of an answer, if it is one about documents.
+/// Alters the documents of a response, if it has any.
 fn with_documents(
     mut answer: ReadResponse,
     change: impl FnOnce(&mut Vec<(usize, Document)>),
@@ -160,7 +160,7 @@ fn with_figures(
     answer
 }
 
-/// Returns a key with this beginning. `asked`: true if its shard is one that was asked for.
+/// Returns a key with the given prefix, in a requested shard if `asked` and otherwise in another.
 fn of_shard(beginning: &str, question: &RemoteRead<ReadRequest>, asked: bool) -> Key {
     let mut keys = (0..).map(|number| key(&format!("{beginning}{number}")));
     let is_asked = |key: &Key| question.shards.contains(&shard_of(key.as_bytes(), 6));
@@ -184,7 +184,7 @@ async fn begin(seed: u64) -> (Nodes, Vec<Key>) {
     (nodes, keys)
 }
 
-/// Reads at `node` while one node lies, and while all do.
+/// Runs `read` with one node's responses altered by `lie`, and then with all nodes' responses.
 async fn check<T: PartialEq + Debug>(
     nodes: &Nodes,
     name: &str,
@@ -213,7 +213,7 @@ async fn check<T: PartialEq + Debug>(
     assert_eq!(error.reason(), Reason::NoLeader, "{name}: {error}");
     assert!(error.message().contains("does not answer"), "{name}: {error}");
     assert_eq!(begun.elapsed(), limit, "{name}");
-    // Answers that are still on their way arrive.
+    // Let in-flight responses arrive.
     sleep(limit).await;
 }
 
@@ -231,7 +231,7 @@ async fn check_all<T: PartialEq + Debug>(
 }
 
 #[test]
-fn documents_that_were_not_asked_for_are_no_answer() {
+fn invalid_document_responses_are_rejected() {
     simulate(1, async || {
         let (nodes, keys) = begin(1).await;
         for asker in [0, 3] {
@@ -242,7 +242,7 @@ fn documents_that_were_not_asked_for_are_no_answer() {
             })
             .await;
         }
-        // One key: the read takes no lie for its document.
+        // A single-key read must also reject an invalid response.
         let (shard, key) = (ShardId(2), nodes.key_in(ShardId(2), "k/0"));
         let router = nodes.router(nodes.stranger(shard));
         for (name, lie) in COMMON.iter().chain(&OF_DOCUMENTS[..2]) {
@@ -257,7 +257,7 @@ fn documents_that_were_not_asked_for_are_no_answer() {
 
 #[test]
 #[ignore = "long"]
-fn items_that_were_not_asked_for_are_no_answer() {
+fn invalid_page_responses_are_rejected() {
     simulate(2, async || {
         let (nodes, _) = begin(2).await;
         let limits = PageLimits { items: EACH - 1, bytes: 1_000 };
@@ -265,7 +265,7 @@ fn items_that_were_not_asked_for_are_no_answer() {
             for keys_only in [false, true] {
                 let asked = Asked { reverse, keys_only, ..Asked::prefix("k/") };
                 let router = nodes.router(1);
-                // Without values the last lie changes nothing.
+                // The last fault has no effect on a keys-only read.
                 let lies = &OF_PAGES[..OF_PAGES.len() - usize::from(keys_only)];
                 check_all(&nodes, lies, async |limit| {
                     let freshness = Freshness::Linearizable;
@@ -278,9 +278,9 @@ fn items_that_were_not_asked_for_are_no_answer() {
     });
 }
 
-/// Figures that do not fit are left out, and another node tells them.
+/// Invalid statistics are dropped and fetched from another node.
 #[test]
-fn figures_that_were_not_asked_for_are_left_out() {
+fn invalid_statistics_responses_are_rejected() {
     simulate(3, async || {
         let (nodes, _) = begin(3).await;
         for (name, lie) in COMMON.iter().chain(&OF_FIGURES) {
@@ -288,7 +288,7 @@ fn figures_that_were_not_asked_for_are_left_out() {
             nodes.heard();
             let router = nodes.router(2);
             let shards = async || {
-                let figures = router.figures().await.expect("it has met its cluster");
+                let figures = router.figures().await.expect("the node has joined its cluster");
                 figures.iter().map(|figures| figures.shard).collect::<Vec<_>>()
             };
             assert!(shards().await.into_iter().eq(nodes.shards()));
@@ -304,9 +304,9 @@ fn figures_that_were_not_asked_for_are_left_out() {
     });
 }
 
-/// A node answers any question, perhaps with an error.
+/// A node responds to every request, if only with an error.
 #[test]
-fn any_question_is_answered() {
+fn malformed_requests_always_get_a_response() {
     simulate(4, async || {
         let (nodes, keys) = begin(4).await;
         let answerer = RemoteReadServer::new(nodes.router(0));
@@ -332,7 +332,7 @@ fn any_question_is_answered() {
             let none = ask(request, &[], soon).await.expect("nothing was asked");
             assert!(none.missing.is_empty());
         }
-        // Each bit of the first bytes is flipped by itself.
+        // Flip each bit of the first bytes in turn.
         for request in [&documents, &page, &ReadRequest::Figures] {
             let question = RemoteRead {
                 request,

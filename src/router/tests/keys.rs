@@ -1,4 +1,4 @@
-//! Single keys and batches over shards: which shard, what is answered when some of them fail.
+//! Tests of single-key and batch operations: shard routing, and the errors when some shards fail.
 
 use super::*;
 
@@ -9,7 +9,7 @@ struct Vector {
     shards: std::collections::BTreeMap<String, u32>,
 }
 
-/// Clients and other tools compute the same: the file is for them as well.
+/// Client libraries and other tools are tested against the same vectors.
 #[test]
 fn shard_of_gives_the_published_vectors() {
     let vectors: Vec<Vector> =
@@ -38,7 +38,7 @@ fn shards_get_equal_parts_of_many_keys() {
 
 #[test]
 #[should_panic(expected = "in order of id")]
-fn shards_in_the_wrong_place_are_a_defect() {
+fn shards_out_of_id_order_panic() {
     let shards = Bench::new(2).router.shards().iter().rev().cloned().collect();
     Router::new(shards);
 }
@@ -68,7 +68,7 @@ async fn key_lives_in_its_shard_and_only_there() {
 }
 
 #[tokio::test]
-async fn refusals_say_what_was_required_and_what_there_is() {
+async fn version_mismatch_reports_expected_and_actual_versions() {
     let bench = Bench::new(3);
     let version = bench.put("k", "1").await;
     let put_if = |version| Put { if_version: Some(version), ..put("k", "2") };
@@ -85,7 +85,7 @@ async fn refusals_say_what_was_required_and_what_there_is() {
     let error = delete("none", Some(Version(4)), None).await.expect_err("refused");
     assert!(error.message().contains("does not exist"), "{error}");
     assert!(delete("k", Some(version), Some("id")).await.expect("it holds"));
-    assert!(delete("k", Some(version), Some("id")).await.expect("a repeat"));
+    assert!(delete("k", Some(version), Some("id")).await.expect("a retry"));
     assert!(!delete("k", None, None).await.expect("no error"));
     let request_id = RequestId::new("id");
     let error = refuse(Put { request_id, ..put("k", "2") }).await;
@@ -106,7 +106,7 @@ async fn stored_with_one_id(bench: &Bench, prefix: &str) -> usize {
             }
             Err(error) => {
                 assert_eq!(error.reason(), Reason::InvalidRequestId);
-                let message = "the request id \"r\" belongs to another write of the last 10 minutes; give each write an id of its own";
+                let message = "the request id \"r\" belongs to another write of the last 10 minutes; use a unique id for each write";
                 assert_eq!(error.message(), message);
                 assert_eq!(bench.text(&name).await, None, "{name}");
             }
@@ -146,7 +146,7 @@ async fn one_id_for_a_put_a_delete_and_a_batch_is_refused() {
 }
 
 #[tokio::test]
-async fn batch_with_the_id_of_another_says_what_is_stored() {
+async fn batch_with_a_reused_request_id_reports_what_was_stored() {
     let mut bench = Bench::new(4);
     let [here, there] = [0, 1].map(|shard| bench.key_in(shard, "k"));
     let batch_put = async |bench: &Bench, entries| {
@@ -175,7 +175,7 @@ async fn batch_over_all_shards_is_read_in_the_order_asked_for() {
     let entries: Vec<_> = (0..40).map(|n| (key(&format!("k/{n}")), json(&n.to_string()))).collect();
     assert_eq!(bench.batch_put(entries).await.expect("stored"), 40);
     assert_eq!(bench.batch_put(Vec::new()).await.expect("nothing to do"), 0);
-    // A key that repeats keeps its last value, and is counted as often as it comes.
+    // A duplicate key keeps its last value, and each occurrence is counted.
     let twice = vec![(key("k/0"), json("a")), (key("k/0"), json("b"))];
     assert_eq!(bench.batch_put(twice).await.expect("stored"), 2);
     assert_eq!(bench.text("k/0").await.as_deref(), Some("b"));
@@ -192,7 +192,7 @@ async fn batch_over_all_shards_is_read_in_the_order_asked_for() {
 }
 
 #[tokio::test]
-async fn repeat_of_a_batch_changes_nothing() {
+async fn batch_retry_is_idempotent() {
     let bench = Bench::new(4);
     let entries = || -> Vec<_> { (0..20).map(|n| (key(&format!("k/{n}")), json("1"))).collect() };
     let batch = || {
@@ -201,12 +201,12 @@ async fn repeat_of_a_batch_changes_nothing() {
     };
     assert_eq!(batch().await.expect("stored"), 20);
     bench.put("k/5", "2").await;
-    assert_eq!(batch().await.expect("a repeat"), 20);
+    assert_eq!(batch().await.expect("a retry"), 20);
     assert_eq!(bench.text("k/5").await.as_deref(), Some("2"));
 }
 
 #[tokio::test]
-async fn answer_over_the_limit_is_refused_and_names_it() {
+async fn oversized_response_is_rejected_with_the_limit_name() {
     let bench = Bench::new(3);
     let entries: Vec<_> = (0..9).map(|n| (key(&format!("k/{n}")), json("1234567"))).collect();
     bench.batch_put(entries.clone()).await.expect("stored");
@@ -261,7 +261,7 @@ async fn batch_that_only_some_shards_store_has_an_unknown_outcome() {
     );
     assert_eq!(stored(&bench, &entries).await, [true, false, true]);
 
-    // The same when the disk of one failed, whether or not it is the only one.
+    // The outcome is also unknown after a disk failure, even in a single-shard batch.
     for entries in [one_each(&bench, 3), one_each(&bench, 1)] {
         let bench = Bench::new(3);
         bench.disks[0].break_disk();
@@ -270,7 +270,7 @@ async fn batch_that_only_some_shards_store_has_an_unknown_outcome() {
     }
 }
 
-/// Begins a write to `shard` whose sync the disk holds. All later writes to the shard wait as well.
+/// Starts a write to `shard` and blocks its sync, which also blocks all later writes to the shard.
 fn park(bench: &Bench, shard: u32) -> impl Future<Output = Result<Version>> + use<> {
     bench.disks[shard as usize].hold();
     let put = Put { key: bench.key_in(shard, "parked"), ..put("x", "1") };
@@ -280,7 +280,7 @@ fn park(bench: &Bench, shard: u32) -> impl Future<Output = Result<Version>> + us
 }
 
 #[tokio::test]
-async fn late_batch_is_unknown_only_if_a_shard_has_begun() {
+async fn timed_out_batch_has_an_unknown_outcome_only_if_a_shard_started_it() {
     let bench = Bench::new(2);
     let parked = [park(&bench, 0), park(&bench, 1)];
     let entries = one_each(&bench, 2);
@@ -331,12 +331,12 @@ async fn batch_refused_by_one_shard_after_another_took_it_is_unknown() {
     let entries = entries.map(|(shard, value)| (bench.key_in(shard, "b"), value)).to_vec();
     let error = bench.batch_put(entries.clone()).await.expect_err("no room in one");
     assert_eq!(error.reason(), Reason::OutcomeUnknown);
-    // The shards after the full one were not asked.
+    // Nothing was proposed to the shards after the full one.
     assert_eq!(stored(&bench, &entries).await, [true, false, false]);
     let named = error.metadata().iter().find(|(name, _)| *name == "not_applied_keys");
     let keys = [&entries[1].0, &entries[2].0].map(Key::as_str);
     assert_eq!(named.map(|(_, list)| list.clone()), serde_json::to_string(&keys).ok());
-    // No shard has taken a part: the batch is refused at once, and nothing is applied.
+    // No shard accepted a part, so the batch is rejected immediately and nothing is applied.
     let error = bench.batch_put(entries[1..2].to_vec()).await.expect_err("no room");
     assert_eq!(error.reason(), Reason::Overloaded);
     bench.disks[1].release();
@@ -356,7 +356,7 @@ async fn reads_see_only_what_is_durable_and_wait_for_nothing() {
     bench.disks[0].wait_for_sync();
     let now = |freshness| bench.router.get_now(name.as_bytes(), freshness).expect("reads");
     for freshness in [Freshness::Linearizable, Freshness::Lease, Freshness::Stale] {
-        assert_eq!(now(freshness), Some(None), "{freshness:?}: a power cut could take it");
+        assert_eq!(now(freshness), Some(None), "{freshness:?}: the write is not durable yet");
     }
     bench.disks[0].release();
     writing.await.expect("no panic").expect("stored");
@@ -379,7 +379,7 @@ async fn after_a_failed_disk_what_was_durable_is_read() {
 }
 
 #[tokio::test]
-async fn keys_with_a_ttl_are_told_how_long_they_last_and_then_gone() {
+async fn keys_report_their_remaining_ttl_and_then_expire() {
     let bench = Bench::new(3);
     let ttl = TtlSeconds::new(5);
     let entries = one_each(&bench, 3);

@@ -1,7 +1,8 @@
-//! Appends to lists in several shards, while nodes crash, come and go, and lose each other.
+//! A list-append workload across shards, while nodes crash, join, leave and are partitioned.
 //!
-//! Transactions and plain gets must have one serial order that respects real time (`linz::lists`).
-//! A client reads three lists. Then it appends to one or two, checks the others, and gets a fourth.
+//! Transactions and plain gets must be strictly serializable (`linz::lists`). A client reads three
+//! lists, and then runs a transaction that appends to one or two of them, checks that the rest are
+//! unchanged, and reads a fourth.
 
 use std::sync::atomic::Ordering;
 
@@ -22,7 +23,7 @@ use crate::node::sim::simulate;
 /// Lists in use at a time.
 const LISTS: u64 = 8;
 
-/// Transactions after which a new list replaces the oldest. So lists stay short.
+/// Number of transactions after which a new list replaces the oldest, to keep lists short.
 const REPLACED_AFTER: u64 = 20;
 
 type Play = harness::Play<Lists>;
@@ -76,7 +77,7 @@ impl Play {
     }
 }
 
-/// Runs a seed. Returns what was wrong, and how many transactions have appended.
+/// Runs one seed. Returns any violation, and the number of transactions that appended.
 fn run(seed: u64) -> (Option<String>, usize) {
     simulate(seed, async || {
         let play = Play::start(random_shape(&mut StdRng::seed_from_u64(seed)), seed).await;

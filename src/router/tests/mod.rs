@@ -1,23 +1,23 @@
 //! Tests of the router.
 //!
 //! On one node, with the reference engine: operations on keys and batches (`keys`), pages
-//! (`pages`), deletes of ranges (`delete_range`), answers to other nodes (`remote_server`),
-//! transactions (`txn`), snapshots (`snapshot`), and watchers (`watch`).
+//! (`pages`), range deletion (`delete_range`), serving other nodes' reads (`remote_server`),
+//! transactions (`txn`), snapshots (`snapshot`), and watches (`watch`).
 //!
 //! On several nodes (`nodes`):
 //!
-//! * reads of shards that are on other nodes (`remote_shards`)
+//! * reads of shards on other nodes (`remote_shards`)
 //! * all reads against a model while shards move (`scatter_gather`)
-//! * batches of which a part fails (`torn`)
-//! * the split of a cluster's only shard, while nodes crash, come and go (`split`); requests
-//!   that it overtakes (`split_races`)
-//! * nodes whose answers do not fit the question (`invalid_responses`)
-//! * nodes that cannot read their data (`corruption`)
-//! * the time that writes spend in each stage (`stages`)
-//! * transactions and snapshots over several shards, while nodes crash, come and go
-//!   (`txn_clusters`); their order (`lists`); one fault at a time (`txn_scenarios`)
-//! * watchers that keep a copy of the store under the same faults (`watch_mirror`)
-//! * groups that sleep between calls, under the same faults (`quiescence`)
+//! * partially failed batches (`torn`)
+//! * the split of a cluster's only shard while nodes crash, join and leave (`split`), and requests
+//!   that race with it (`split_races`)
+//! * responses that do not match the request (`invalid_responses`)
+//! * corrupt replicas (`corruption`)
+//! * per-stage write latency (`stages`)
+//! * cross-shard transactions and snapshots under random faults (`txn_clusters`), their
+//!   serializability (`lists`), and scripted single faults (`txn_scenarios`)
+//! * watchers that mirror the store under the same faults (`watch_mirror`)
+//! * groups that quiesce between calls, under the same faults (`quiescence`)
 
 mod corruption;
 mod delete_range;
@@ -54,7 +54,7 @@ use crate::wal::Level;
 
 const NOON: Timestamp = Timestamp::from_millis(1_000_000_000);
 
-/// A router over some shards, each with a log of its own, as on nodes by themselves.
+/// A router over standalone shards, each with its own log.
 struct Bench {
     router: Router,
     clock: ManualClock,
@@ -65,7 +65,7 @@ struct Bench {
 }
 
 impl Drop for Bench {
-    /// A test that failed must not leave anybody waiting for a sync.
+    /// Unblocks all syncs, so that a failed test does not hang.
     fn drop(&mut self) {
         self.disks.iter().for_each(Files::release);
     }
@@ -84,7 +84,7 @@ impl Bench {
         Self { router: router(&replicas), clock, disks, replicas }
     }
 
-    /// A router over one shard whose fresh reads wait for a quorum that never answers.
+    /// A router over one leaderless shard, whose linearizable reads wait forever for a quorum.
     fn without_leader() -> Self {
         let clock = ManualClock::new(NOON);
         let environment = Arc::new(MemoryEnvironment::new());
@@ -100,7 +100,7 @@ impl Bench {
         self.router.put(put, deadline())?.await
     }
 
-    /// Lets a router with an empty table of request ids begin, as after a restart.
+    /// Replaces the router with one whose request id cache is empty, as after a restart.
     fn restart_router(&mut self) {
         self.router = router(&self.replicas);
     }

@@ -1,8 +1,7 @@
-//! Nodes of a simulated cluster (`node/sim`), each with a router. They note the questions of other
-//! nodes, and a test can change their answers.
+//! A fixture for multi-node tests: a simulated cluster (`node/sim`) with a router on each node. It
+//! records the read requests between nodes, and lets a test alter or delay the responses.
 //!
-//! All of it runs on a virtual clock, in [`simulate`](crate::node::sim::simulate). Callers: the
-//! tests over several nodes.
+//! Everything runs on a virtual clock, in [`simulate`](crate::node::sim::simulate).
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -16,43 +15,43 @@ use crate::peers::RequestHandler;
 use crate::raft::types::GroupId;
 use crate::router::remote::{ReadRequest, ReadResponse, RemoteRead, decode_answer};
 
-/// A question that came to a node.
+/// A read request that a node received.
 #[derive(Debug, Clone)]
-pub(super) struct Heard {
+pub(super) struct ReceivedRequest {
     pub(super) at: Instant,
     pub(super) node: NodeIndex,
     pub(super) shards: Vec<ShardId>,
-    /// How long the answer may take.
+    /// The request's timeout.
     pub(super) left: Duration,
-    /// The shards that the node does not serve, once it has answered.
+    /// The shards that the response reported as unserved.
     pub(super) refused: Vec<ShardId>,
 }
 
-/// Changes the answer of a node.
-type Bend = Arc<dyn Fn(NodeIndex, &RemoteRead<ReadRequest>, Bytes) -> Bytes + Send + Sync>;
+/// Alters a node's response.
+type ResponseHook = Arc<dyn Fn(NodeIndex, &RemoteRead<ReadRequest>, Bytes) -> Bytes + Send + Sync>;
 
 /// The state that all nodes share.
 #[derive(Default)]
-struct Board {
-    heard: Mutex<Vec<Heard>>,
-    bend: Mutex<Option<Bend>>,
-    /// Time that a node waits before it works on an answer.
+struct InterceptorState {
+    heard: Mutex<Vec<ReceivedRequest>>,
+    bend: Mutex<Option<ResponseHook>>,
+    /// Artificial delay before each response.
     pause: Mutex<Duration>,
 }
 
-struct Ear {
+struct Interceptor {
     node: NodeIndex,
     answerer: RemoteReadServer,
-    board: Arc<Board>,
+    board: Arc<InterceptorState>,
 }
 
-impl RequestHandler for Ear {
+impl RequestHandler for Interceptor {
     fn answer(&self, from: &NodeName, bytes: Bytes) -> BoxFuture<'static, Bytes> {
-        let question = RemoteRead::decode(&bytes).expect("nodes ask what they can read");
+        let question = RemoteRead::decode(&bytes).expect("a valid request");
         let (node, board) = (self.node, Arc::clone(&self.board));
         let place = {
             let mut heard = board.heard.lock();
-            heard.push(Heard {
+            heard.push(ReceivedRequest {
                 at: Instant::now(),
                 node,
                 shards: question.shards.clone(),
@@ -76,10 +75,10 @@ impl RequestHandler for Ear {
     }
 }
 
-/// See the [module](self).
+/// A simulated cluster whose read requests between nodes are intercepted.
 pub(super) struct Nodes {
     pub(super) cluster: Arc<Cluster>,
-    board: Arc<Board>,
+    board: Arc<InterceptorState>,
 }
 
 /// Five nodes and six shards. Each shard is on three nodes.
@@ -103,8 +102,8 @@ impl Nodes {
 
     fn listen(&self, node: NodeIndex) {
         let answerer = RemoteReadServer::new(self.router(node));
-        let ear = Ear { node, answerer, board: Arc::clone(&self.board) };
-        self.cluster.running(node).expect("up").node.answer_with(Arc::new(ear));
+        let interceptor = Interceptor { node, answerer, board: Arc::clone(&self.board) };
+        self.cluster.running(node).expect("up").node.answer_with(Arc::new(interceptor));
     }
 
     /// The router of a node.
@@ -128,16 +127,16 @@ impl Nodes {
     }
 
     pub(super) fn leader(&self, shard: ShardId) -> NodeIndex {
-        self.cluster.leader(GroupId(shard.0)).expect("somebody leads")
+        self.cluster.leader(GroupId(shard.0)).expect("the shard has a leader")
     }
 
     /// The nodes that hold `shard`, in the order in which `node` asks them.
     pub(super) fn asked_by(&self, node: NodeIndex, shard: ShardId) -> Vec<NodeIndex> {
         let running = self.cluster.running(node).expect("up");
-        let holders = running.route(GroupId(shard.0)).holders().expect("it has met its cluster");
+        let holders = running.route(GroupId(shard.0)).holders().expect("the node has joined");
         let order: Vec<_> = holders.iter().map(|name| self.index(name)).collect();
         let each: std::collections::BTreeSet<_> = order.iter().collect();
-        assert_eq!(each.len(), order.len(), "nobody is in it twice: {order:?}");
+        assert_eq!(each.len(), order.len(), "no node is listed twice: {order:?}");
         order
     }
 
@@ -198,17 +197,17 @@ impl Nodes {
         self.router(node).batch_get(keys.to_vec(), usize::MAX, freshness, deadline).await
     }
 
-    /// Returns the questions that came to the nodes since the last call.
-    pub(super) fn heard(&self) -> Vec<Heard> {
+    /// Takes the requests that nodes received since the last call.
+    pub(super) fn heard(&self) -> Vec<ReceivedRequest> {
         std::mem::take(&mut *self.board.heard.lock())
     }
 
-    /// Returns the nodes to which questions came since the last call, in their order.
+    /// Takes the requests received since the last call, and returns their receivers in order.
     pub(super) fn heard_by(&self) -> Vec<NodeIndex> {
         self.heard().iter().map(|heard| heard.node).collect()
     }
 
-    /// Lets `bend` change all later answers.
+    /// Applies `bend` to all later responses.
     pub(super) fn bend(
         &self,
         bend: impl Fn(NodeIndex, &RemoteRead<ReadRequest>, Bytes) -> Bytes + Send + Sync + 'static,
@@ -216,12 +215,12 @@ impl Nodes {
         *self.board.bend.lock() = Some(Arc::new(bend));
     }
 
-    /// Makes nodes wait for `pause` before each later answer.
+    /// Delays each later response by `pause`.
     pub(super) fn slow_down(&self, pause: Duration) {
         *self.board.pause.lock() = pause;
     }
 
-    /// Has the leader of `shard` hand it over to `node`.
+    /// Transfers the leadership of `shard` to `node`.
     pub(super) async fn move_leader(&self, shard: ShardId, node: NodeIndex) {
         let group = GroupId(shard.0);
         let leader = self.cluster.running(self.leader(shard)).expect("up");
@@ -234,8 +233,7 @@ impl Nodes {
     }
 }
 
-/// A router over the routes of `node`, which lead to `slices` shards, and perhaps to one with all
-/// keys.
+/// Builds a router over the routes of `node`: `slices` shards, and possibly the unsplit shard.
 pub(super) fn router_of(node: &crate::node::Node, slices: u32) -> Router {
     let shard =
         |route: &Arc<crate::node::ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));

@@ -1,5 +1,5 @@
-//! Tests of pages over shards: in order, complete, each key once, within their limits, also while
-//! others write.
+//! Pagination across shards: pages are ordered, complete, free of duplicates and within their
+//! limits, also under concurrent writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -37,7 +37,7 @@ impl Asked {
     pub(super) fn query(&self) -> Query {
         let direction = if self.reverse { Direction::Reverse } else { Direction::Forward };
         Query::new(&self.start, &self.end, &self.prefix, direction, self.keys_only)
-            .expect("the range goes upwards")
+            .expect("the range is valid")
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
@@ -100,7 +100,7 @@ async fn page_merges_all_shards_in_order() {
 }
 
 #[tokio::test]
-async fn page_ends_at_its_number_of_items_and_tells_if_more_follow() {
+async fn page_respects_its_item_limit_and_reports_more() {
     let bench = Bench::new(3);
     store(&bench, &["a", "b", "c", "d"]).await;
     for (items, wanted, more) in [
@@ -125,7 +125,7 @@ async fn page_ends_at_its_bytes_but_has_one_item_at_least() {
         let page = page(&bench, Asked::all().query(), PageLimits { bytes, ..WIDE }).await;
         assert_eq!((page.items.len(), page.more), (count, count < 3), "{bytes}");
     }
-    // Values that are not given out are not counted.
+    // Omitted values do not count towards the limit.
     let keys_only = Asked { keys_only: true, ..Asked::all() };
     let page = page(&bench, keys_only.query(), PageLimits { bytes: 8, ..WIDE }).await;
     assert_eq!(keys(&page), ["aaaa", "bbbb"]);
@@ -190,7 +190,7 @@ fn token_of_another_query_is_refused() {
         Asked { start: "a".to_owned(), ..asked.clone() },
         Asked { reverse: true, ..asked.clone() },
         Asked { prefix: "m/".to_owned(), ..asked.clone() },
-        // The same texts in other places.
+        // The same strings in different fields.
         Asked { start: "m".to_owned(), end: "z".to_owned(), ..Asked::all() },
         Asked { start: "m".to_owned(), ..Asked::prefix("z") },
     ];
@@ -232,13 +232,13 @@ fn damaged_token_is_refused() {
 }
 
 #[tokio::test]
-async fn token_leads_nowhere_beyond_the_bounds_of_its_query() {
+async fn forged_token_cannot_escape_the_query_bounds() {
     let bench = Bench::new(3);
     store(&bench, &["a", "aa", "m", "yy", "z"]).await;
     for reverse in [false, true] {
         let asked = Asked { start: "b".to_owned(), end: "y".to_owned(), reverse, ..Asked::all() };
         for position in ["a", "b", "m", "y", "zz"] {
-            // Anybody can compute a token.
+            // Tokens are not authenticated, so a client can forge one.
             let token = asked.query().token(position.as_bytes());
             let query = asked.query().resume(&token).expect("well formed");
             let found = page(&bench, query, WIDE).await;
@@ -259,7 +259,7 @@ async fn pages_have_no_gaps_and_no_duplicates_while_others_write() {
             let mut rounds = 0u32;
             while !finished.load(std::sync::atomic::Ordering::SeqCst) {
                 rounds += 1;
-                // Keys between the others come and go, and those are written again and again.
+                // Create and delete keys in between, and keep overwriting the permanent keys.
                 let passing = format!("k/{:03}x", rounds * 7 % 150);
                 store(&bench, &[&passing, &format!("k/{:03}", rounds * 13 % 150)]).await;
                 let delete = bench.router.delete(key(&passing), None, None, deadline());
@@ -280,7 +280,7 @@ async fn pages_have_no_gaps_and_no_duplicates_while_others_write() {
         assert!(lasting.iter().all(|key| found.contains(key)), "all that was there throughout");
     }
     finished.store(true, std::sync::atomic::Ordering::SeqCst);
-    assert!(writing.await.expect("no panic") > 0, "somebody wrote");
+    assert!(writing.await.expect("no panic") > 0, "the writer ran");
 }
 
 /// A change between two pages.
@@ -328,7 +328,7 @@ fn listing() -> impl Strategy<Value = Listing> {
 /// Keys with the size of their value.
 type Model = BTreeMap<String, usize>;
 
-/// The keys of a page, and whether more follow, from what there is now.
+/// Returns the expected keys of a page, and whether more follow, from the model.
 fn expected(
     model: &Model,
     asked: &Asked,
@@ -363,7 +363,7 @@ async fn play(shards: u32, listings: &[Listing]) {
     let mut model = Model::new();
     for Listing { asked, limits, changes } in listings {
         let mut last: Option<String> = None;
-        // Every page is compared with what there is at its moment; changes come in between.
+        // Compare each page with the model's current state. Changes happen between pages.
         for round in 0.. {
             for change in changes.iter().skip(round % 2).step_by(2) {
                 match change {

@@ -1,4 +1,4 @@
-//! Clients write so seldom that groups sleep in between, while nodes crash, come and go.
+//! Clients write so rarely that Raft groups quiesce in between, while nodes crash, join and leave.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -10,7 +10,7 @@ use crate::node::sim::{self, simulate};
 
 #[test]
 #[ignore = "long"]
-fn groups_that_sleep_under_faults_stay_linearizable() {
+fn quiescing_groups_under_faults_stay_linearizable() {
     for seed in seeds(4) {
         println!("KVSTORE_SIM_FIRST={seed} KVSTORE_SIM_SEEDS=1");
         simulate(seed, async || {
@@ -22,7 +22,7 @@ fn groups_that_sleep_under_faults_stay_linearizable() {
                 replicas.all(|replica| replica.is_asleep() || replica.is_alone())
             };
             sleep(Duration::from_secs(5)).await;
-            sim::wait("all groups sleep", all_rest).await;
+            sim::wait("all groups quiesce", all_rest).await;
             let (client, mut random) = (Arc::clone(&play), choices(0, seed));
             let client = tokio::spawn(async move {
                 while !client.is_over() {
@@ -37,7 +37,7 @@ fn groups_that_sleep_under_faults_stay_linearizable() {
             assert_eq!(wrong.or_else(|| play.verdict()), None);
             // Leaders go back to their preferred nodes first.
             sleep(Duration::from_secs(10)).await;
-            sim::wait("all groups sleep again", all_rest).await;
+            sim::wait("all groups quiesce again", all_rest).await;
             play.cluster.end().await;
         });
     }

@@ -1,5 +1,5 @@
-//! Tests of answers to other nodes: a node keeps to its time and memory, and refuses questions that
-//! it does not understand.
+//! Tests of the remote read server: it respects its time and memory limits, and rejects requests
+//! that it cannot decode.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::router::remote::{
 
 const MEBIBYTE: usize = 1 << 20;
 
-/// Number of the largest answers that fit into the memory for answers.
+/// Number of maximum-size responses that fit in the memory budget.
 const LARGEST_AT_A_TIME: usize = 8;
 
 fn ask(
@@ -31,20 +31,20 @@ fn wanted(keys: Vec<Key>, bytes_max: usize) -> ReadRequest {
     ReadRequest::Documents(KeyBatch { keys, positions, bytes_max })
 }
 
-/// True if `elapsed` is `expected`, as exactly as timers count.
+/// True if `elapsed` equals `expected` within timer resolution.
 fn is_about(elapsed: Duration, expected: Duration) -> bool {
     (expected..=expected + Duration::from_millis(2)).contains(&elapsed)
 }
 
 #[tokio::test]
-async fn a_question_of_another_version_is_not_served() {
+async fn request_of_an_unknown_version_is_not_served() {
     let bench = Bench::new(1);
     let answerer = RemoteReadServer::new(bench.router.clone());
     for question in [&[][..], &[2, 1, 0], &[1, 9, 0], b"what is this"] {
         let from = NodeName("n2".to_owned());
         let answer = answerer.answer(&from, Bytes::copy_from_slice(question)).await;
         let error = decode_answer(&answer).expect("an answer").expect_err("it makes no sense");
-        // Another node may be of a version that knows it.
+        // Retryable, because another node may run a release that understands the request.
         assert_eq!(error.reason(), Reason::NotServing, "{error}");
     }
 }
@@ -76,9 +76,9 @@ async fn an_answer_larger_than_a_message_names_the_limit() {
     assert!(error.message().contains("kvstore.limits.page-size"), "{error}");
 }
 
-/// A question waits for memory until its time is up. Smaller questions are answered meanwhile.
+/// A request waits for memory until its deadline. Smaller requests still succeed.
 #[tokio::test]
-async fn answers_are_made_while_there_is_room_for_them() {
+async fn responses_are_limited_by_the_memory_budget() {
     let bench = Bench::without_leader();
     let answerer = RemoteReadServer::new(bench.router.clone());
     let keys: Vec<_> = (0..1_000).map(|number| key(&format!("k/{number}"))).collect();
@@ -106,9 +106,9 @@ async fn answers_are_made_while_there_is_room_for_them() {
     ask(&answerer, &large, Freshness::Stale, left).await.expect("there is room again");
 }
 
-/// A node works on an answer for as long as the asking node waits, and for a minute at most.
+/// A node works on a request until the requester's timeout, and for at most a minute.
 #[tokio::test]
-async fn an_answer_ends_in_time() {
+async fn request_ends_at_its_timeout_or_after_a_minute() {
     let bench = Bench::without_leader();
     let answerer = RemoteReadServer::new(bench.router.clone());
     let request = wanted(vec![key("k")], 10);
@@ -118,7 +118,7 @@ async fn an_answer_ends_in_time() {
         tokio::time::pause();
         let begun = Instant::now();
         let answer = ask(&answerer, &request, Freshness::Linearizable, left).await;
-        assert_eq!(answer.expect_err("nobody leads").reason(), Reason::NoQuorum);
+        assert_eq!(answer.expect_err("there is no leader").reason(), Reason::NoQuorum);
         assert!(is_about(begun.elapsed(), takes), "{:?}", begun.elapsed());
         tokio::time::resume();
     }

@@ -1,5 +1,5 @@
-//! Tests of reads at nodes that hold no replica of a shard: which nodes they ask, in which order
-//! and how long, and the error if no node serves.
+//! Tests of reads on nodes without a replica of the shard: which nodes they try, in what order,
+//! with what timeouts, and the error if no node serves the shard.
 
 use super::nodes::{Nodes, wide, within};
 use super::*;
@@ -11,10 +11,10 @@ const SEEDS: u64 = 2;
 
 const SHARD: ShardId = ShardId(1);
 
-/// Longest time for a question and its answer, with a round to a quorum before it.
+/// Upper bound on a request round trip, including a quorum round.
 const SOON: Duration = Duration::from_millis(50);
 
-/// How long a node waits for the first node it asks: two election timeouts.
+/// The timeout for the first node tried: two election timeouts.
 const FIRST_ANSWER: Duration = Duration::from_secs(2);
 
 /// Starts nodes and stores a key in each shard. Returns both, and a node that has no replica of
@@ -27,12 +27,12 @@ async fn begin(shape: Shape, seed: u64) -> (Nodes, Vec<Key>, NodeIndex) {
     (nodes, keys, stranger)
 }
 
-/// Runs `tell` with such nodes for each seed.
-fn story(shape: impl Fn() -> Shape, tell: impl AsyncFn(&Nodes, &[Key], NodeIndex)) {
+/// Runs the scenario `run` on such a cluster for each seed.
+fn scenario(shape: impl Fn() -> Shape, run: impl AsyncFn(&Nodes, &[Key], NodeIndex)) {
     for seed in 0..SEEDS {
         simulate(seed, async || {
             let (nodes, keys, stranger) = begin(shape(), seed).await;
-            tell(&nodes, &keys, stranger).await;
+            run(&nodes, &keys, stranger).await;
             nodes.end().await;
         });
     }
@@ -49,8 +49,8 @@ fn followers(nodes: &Nodes, node: NodeIndex) -> Vec<NodeIndex> {
 }
 
 #[test]
-fn what_is_here_is_read_here_and_the_rest_of_each_node_once() {
-    story(wide, async |nodes, keys, _| {
+fn local_shards_are_read_locally_and_each_other_node_gets_one_request() {
+    scenario(wide, async |nodes, keys, _| {
         for node in nodes.all() {
             let found = nodes.get_all(node, keys).await.expect("all are up");
             assert_eq!(found.len(), keys.len());
@@ -71,9 +71,9 @@ fn what_is_here_is_read_here_and_the_rest_of_each_node_once() {
 
 #[test]
 fn after_a_node_without_replica_the_next_holder_is_asked() {
-    story(wide, async |nodes, keys, stranger| {
+    scenario(wide, async |nodes, keys, stranger| {
         let order = nodes.asked_by(stranger, SHARD);
-        // The last one leads, so that the others are free to go.
+        // Make the last replica the leader, so that the others can be detached.
         nodes.move_leader(SHARD, order[2]).await;
         for gone in 0..=2 {
             let begun = Instant::now();
@@ -88,7 +88,7 @@ fn after_a_node_without_replica_the_next_holder_is_asked() {
                 let served = heard.last().expect("one has answered").node;
                 nodes.detach_replica(served, SHARD);
                 if gone == 1 {
-                    // Two of three replicas are gone: nothing can be confirmed.
+                    // Two of three replicas are gone, so there is no quorum.
                     break;
                 }
             }
@@ -99,15 +99,15 @@ fn after_a_node_without_replica_the_next_holder_is_asked() {
 #[test]
 fn leader_that_a_node_names_is_asked_next_and_remembered() {
     let shape = || Shape { follower_reads: false, ..wide() };
-    story(shape, async |nodes, keys, stranger| {
+    scenario(shape, async |nodes, keys, stranger| {
         for round in 0..4 {
-            // Another node takes over, and the node that led before knows it.
+            // Another node takes over, and the previous leader learns of it.
             let known = nodes.asked_by(stranger, SHARD)[0];
             let leader = nodes.leader(SHARD);
             if round > 0 {
                 let next = followers(nodes, stranger);
                 nodes.move_leader(SHARD, next[round % 2]).await;
-                wait("the one before has heard of it", || {
+                wait("the previous leader knows the new one", || {
                     let before = nodes.cluster.running(leader).expect("up");
                     let heard = before.route(GroupId(SHARD.0)).leader_elsewhere();
                     heard.is_some_and(|name| nodes.index(&name) == nodes.leader(SHARD))
@@ -124,7 +124,7 @@ fn leader_that_a_node_names_is_asked_next_and_remembered() {
     });
 }
 
-/// The leader crashes. A node asks it in vain, and then the others until it finds the new leader.
+/// The leader crashes. A reader tries it first, and then the others until it finds the new leader.
 #[test]
 fn a_leader_that_does_not_serve_any_more_is_forgotten() {
     simulate(1, async || {
@@ -157,7 +157,7 @@ fn a_leader_that_does_not_serve_any_more_is_forgotten() {
 /// Each round asks every holder once. After a pause the next round begins, until the deadline.
 #[test]
 fn unserved_shard_is_asked_for_in_rounds_until_the_deadline() {
-    story(wide, async |nodes, keys, stranger| {
+    scenario(wide, async |nodes, keys, stranger| {
         let holders = nodes.cluster.holders(GroupId(SHARD.0));
         for holder in &holders {
             nodes.detach_replica(*holder, SHARD);
@@ -166,7 +166,7 @@ fn unserved_shard_is_asked_for_in_rounds_until_the_deadline() {
         let begun = Instant::now();
         let (key, fresh) = (key_of(keys), Freshness::Linearizable);
         let read = nodes.get_within(stranger, key, fresh, limit).await;
-        let error = read.expect_err("nobody serves it");
+        let error = read.expect_err("no node serves the shard");
         assert_eq!(error.reason(), Reason::NoLeader, "{error}");
         assert!(error.message().contains("shard-1"), "{error}");
         assert_eq!(begun.elapsed(), limit, "not before, not after");
@@ -187,10 +187,10 @@ fn unserved_shard_is_asked_for_in_rounds_until_the_deadline() {
 }
 
 #[test]
-fn a_read_is_answered_as_soon_as_somebody_serves_again() {
-    story(wide, async |nodes, keys, stranger| {
+fn read_completes_as_soon_as_a_replica_returns() {
+    scenario(wide, async |nodes, keys, stranger| {
         let holders = nodes.cluster.holders(GroupId(SHARD.0));
-        // The replica has the document before it goes: a stale read returns whatever is there.
+        // Make sure that the replica has the document first, because the later read is stale.
         nodes.get(holders[1], key_of(keys)).await.expect("all are up");
         for holder in &holders {
             nodes.detach_replica(*holder, SHARD);
@@ -202,7 +202,7 @@ fn a_read_is_answered_as_soon_as_somebody_serves_again() {
             router.get(key.as_bytes(), Freshness::Stale, deadline).await
         });
         tokio::time::sleep(Duration::from_millis(300)).await;
-        assert!(!read.is_finished(), "nobody serves it");
+        assert!(!read.is_finished(), "no node serves the shard");
         nodes.attach_replica(holders[1], SHARD);
         let begun = Instant::now();
         let found = read.await.expect("no panic").expect("one serves it");
@@ -213,8 +213,8 @@ fn a_read_is_answered_as_soon_as_somebody_serves_again() {
 
 /// The caller gets the last error about its shard, and none about another shard.
 #[test]
-fn error_is_the_last_one_about_the_shard_that_nobody_serves() {
-    story(wide, async |nodes, keys, stranger| {
+fn read_returns_the_last_error_of_the_unserved_shard() {
+    scenario(wide, async |nodes, keys, stranger| {
         let holders = nodes.cluster.holders(GroupId(SHARD.0));
         for holder in &holders {
             nodes.cluster.crash(*holder, true);
@@ -236,8 +236,8 @@ fn error_of_a_shard_that_was_served_later_is_not_returned() {
         simulate(seed, async || {
             let nodes = Nodes::start(wide(), seed).await;
             let keys = nodes.one_each("k").await;
-            // The stranger holds neither of two shards. The node that it asks first about `silent`
-            // is down. All replicas of `gone` have gone.
+            // The reader hosts neither shard. Its first choice for `silent` is down, and all
+            // replicas of `gone` are detached.
             let pairs = nodes.all().flat_map(|node| nodes.shards().map(move |shard| (node, shard)));
             let is_here = |node: NodeIndex, shard: ShardId| {
                 nodes.cluster.holders(GroupId(shard.0)).contains(&node)
@@ -266,17 +266,17 @@ fn error_of_a_shard_that_was_served_later_is_not_returned() {
     }
 }
 
-/// A node does not answer: the next one is asked when its time is up. The read ends at its deadline
-/// in any case.
+/// If a node does not respond within its timeout, the next one is tried. The read always ends by
+/// its deadline.
 #[test]
 #[ignore = "long"]
-fn a_node_that_is_silent_is_followed_by_the_next_in_time() {
-    story(wide, async |nodes, keys, stranger| {
+fn read_fails_over_from_an_unresponsive_node() {
+    scenario(wide, async |nodes, keys, stranger| {
         nodes.slow_down(Duration::from_secs(3));
         let begun = Instant::now();
         let found = nodes.get(stranger, key_of(keys)).await.expect("the second answers");
         assert_eq!(found.as_deref(), Some(key_of(keys).as_str()));
-        // The second one is given more time than the first, and needs it.
+        // The second node gets a longer timeout than the first, and needs it.
         let took = begun.elapsed();
         let least = FIRST_ANSWER + Duration::from_secs(3);
         assert!((least..least + SOON).contains(&took), "{took:?}");
@@ -292,14 +292,14 @@ fn a_node_that_is_silent_is_followed_by_the_next_in_time() {
         let error = read.expect_err("it takes longer");
         assert_eq!(error.reason(), Reason::NoLeader);
         assert_eq!(begun.elapsed(), limit, "a caller is not kept waiting");
-        assert_eq!(nodes.heard()[0].left, limit, "nobody works for longer than is waited for");
+        assert_eq!(nodes.heard()[0].left, limit, "the remote timeout matches the deadline");
     });
 }
 
-/// The node is a holder of the shard, but its replica has stopped or gone. It asks the others.
+/// The node should host the shard, but its replica is stopped or detached, so it forwards reads.
 #[test]
 fn a_node_whose_own_replica_does_not_serve_asks_the_others() {
-    story(wide, async |nodes, keys, stranger| {
+    scenario(wide, async |nodes, keys, stranger| {
         let follower = followers(nodes, stranger)[0];
         let check = async |what: &str| {
             let found = nodes.get(follower, key_of(keys)).await.expect("the others serve");
@@ -307,10 +307,10 @@ fn a_node_whose_own_replica_does_not_serve_asks_the_others() {
             assert_eq!(nodes.heard_by(), [nodes.leader(SHARD)], "{what}");
             let all = nodes.get_all(follower, keys).await.expect("the others serve");
             assert_eq!(all.len(), keys.len(), "{what}");
-            assert!(!nodes.heard_by().contains(&follower), "nobody asks itself");
+            assert!(!nodes.heard_by().contains(&follower), "a node sends no request to itself");
         };
         nodes.detach_replica(follower, SHARD);
-        // Without a replica the node knows no leader. A write tells it.
+        // Without a replica the node does not know the leader. It learns it from a write.
         nodes.store(follower, vec![(key_of(keys).clone(), json(key_of(keys).as_str()))]).await;
         check("gone").await;
         nodes.attach_replica(follower, SHARD);
@@ -320,10 +320,10 @@ fn a_node_whose_own_replica_does_not_serve_asks_the_others() {
     });
 }
 
-/// The replica goes while a read waits for the leader's word. Another node does the read.
+/// The replica is removed while a read waits for ReadIndex, so another node serves the read.
 #[test]
-fn a_read_whose_replica_goes_meanwhile_is_done_elsewhere() {
-    story(wide, async |nodes, keys, stranger| {
+fn read_fails_over_when_the_local_replica_is_removed() {
+    scenario(wide, async |nodes, keys, stranger| {
         let follower = followers(nodes, stranger)[0];
         let (router, key) = (nodes.router(follower), key_of(keys).clone());
         nodes.cluster.network.set_weather(Weather { delay_ms: 20..=20, lost_of_1000: 0 });
@@ -345,17 +345,17 @@ fn a_read_whose_replica_goes_meanwhile_is_done_elsewhere() {
     });
 }
 
-/// The replica is there, but no leader confirms its reads. The node asks all the others.
+/// The local replica exists, but no leader confirms its reads, so the node tries all the others.
 #[test]
-fn a_node_whose_replica_knows_nothing_asks_all_the_others() {
-    story(wide, async |nodes, keys, stranger| {
+fn replica_without_a_leader_tries_all_other_replicas() {
+    scenario(wide, async |nodes, keys, stranger| {
         let follower = followers(nodes, stranger)[0];
         let leader = nodes.leader(SHARD);
         nodes.detach_replica(leader, SHARD);
         let fresh = Freshness::Linearizable;
         let limit = Duration::from_millis(300);
         let read = nodes.get_within(follower, key_of(keys), fresh, limit).await;
-        assert_eq!(read.expect_err("nobody leads").kind(), Kind::Unavailable);
+        assert_eq!(read.expect_err("there is no leader").kind(), Kind::Unavailable);
         let heard = nodes.heard_by();
         for other in nodes.cluster.holders(GroupId(SHARD.0)) {
             assert_eq!(heard.contains(&other), other != follower, "{heard:?}");
@@ -369,7 +369,7 @@ fn a_node_whose_replica_knows_nothing_asks_all_the_others() {
 #[test]
 fn without_follower_reads_only_leaders_answer_fresh_reads() {
     let shape = || Shape { follower_reads: false, ..wide() };
-    story(shape, async |nodes, keys, stranger| {
+    scenario(shape, async |nodes, keys, stranger| {
         let leader = nodes.leader(SHARD);
         let key = key_of(keys);
         for follower in followers(nodes, stranger) {
@@ -382,9 +382,10 @@ fn without_follower_reads_only_leaders_answer_fresh_reads() {
             };
             assert_eq!(read(Freshness::Linearizable).await, (false, vec![leader]));
             assert_eq!(read(Freshness::Lease).await, (false, vec![leader]));
-            assert_eq!(read(Freshness::Stale).await, (true, vec![]), "it has it itself");
+            assert_eq!(read(Freshness::Stale).await, (true, vec![]), "the local replica serves it");
         }
-        // The same holds if another node asks. The stranger does not know which node leads.
+        // The same holds for forwarded reads. This node has no replica and does not know the
+        // leader.
         let read = async |freshness| {
             let found = nodes.get_within(stranger, key, freshness, PATIENCE).await;
             assert!(found.expect("they are up").is_some());
@@ -392,33 +393,33 @@ fn without_follower_reads_only_leaders_answer_fresh_reads() {
         };
         let first = nodes.asked_by(stranger, SHARD)[0];
         let heard = read(Freshness::Stale).await;
-        assert_eq!((heard.len(), heard[0].node), (1, first), "whoever is first");
+        assert_eq!((heard.len(), heard[0].node), (1, first), "any replica serves it");
         for heard in read(Freshness::Linearizable).await {
             assert_eq!(heard.refused.is_empty(), heard.node == leader, "{heard:?}");
         }
     });
 }
 
-/// Questions go one hop: a node that is asked and does not serve asks no other node.
+/// Reads take one hop: a node that cannot serve a forwarded read does not forward it again.
 #[test]
-fn a_node_that_is_asked_asks_nobody() {
+fn forwarded_read_is_not_forwarded_again() {
     simulate(1, async || {
         let (nodes, keys, stranger) = begin(wide(), 1).await;
         let order = nodes.asked_by(stranger, SHARD);
         nodes.move_leader(SHARD, order[2]).await;
         nodes.detach_replica(order[0], SHARD);
         nodes.get(stranger, key_of(&keys)).await.expect("the next one serves");
-        assert_eq!(nodes.heard_by(), order[..2], "by the one node that was to read");
+        assert_eq!(nodes.heard_by(), order[..2], "only the reader sends requests");
         nodes.end().await;
     });
 }
 
 #[test]
-fn figures_of_all_shards_are_gathered_except_unserved_ones() {
+fn statistics_cover_all_shards_except_unserved_ones() {
     simulate(1, async || {
         let (nodes, _, stranger) = begin(wide(), 1).await;
         for node in nodes.all() {
-            let figures = nodes.router(node).figures().await.expect("it has met its cluster");
+            let figures = nodes.router(node).figures().await.expect("the node has joined");
             let shards: Vec<_> = figures.iter().map(|figures| figures.shard).collect();
             assert_eq!(shards, nodes.shards().collect::<Vec<_>>(), "in order, each once");
             assert!(figures.iter().all(|figures| figures.replicas.len() == 3), "{figures:?}");
@@ -427,11 +428,11 @@ fn figures_of_all_shards_are_gathered_except_unserved_ones() {
             nodes.detach_replica(holder, SHARD);
         }
         let begun = Instant::now();
-        let figures = nodes.router(stranger).figures().await.expect("it has met its cluster");
+        let figures = nodes.router(stranger).figures().await.expect("the node has joined");
         let mut shards = figures.iter().map(|figures| figures.shard);
         assert!(shards.by_ref().all(|shard| shard != SHARD));
         assert_eq!(figures.len(), nodes.shards().count() - 1);
-        assert_eq!(begun.elapsed(), Duration::from_secs(2), "after which nobody waits");
+        assert_eq!(begun.elapsed(), Duration::from_secs(2), "the statistics timeout");
         nodes.end().await;
     });
 }

@@ -1,9 +1,9 @@
-//! Tests reads over several nodes against a model. Documents and queries are random, and shards on
-//! random nodes move meanwhile.
+//! Model-based tests of multi-node reads, with random documents and queries, while shards move
+//! between nodes.
 //!
-//! Reads are linearizable, and one client at a time writes. So each page must be exactly what a
-//! sorted map has at its moment, although it may be shorter than it could be. Each page is read at
-//! a random node, and continues after the page before.
+//! Reads are linearizable and there is a single writer, so each page must match the model, a sorted
+//! map, exactly, although it may be shorter than its limits allow. Each page is read on a random
+//! node and resumes after the previous page.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +25,11 @@ use crate::storage::testing::property;
 /// Queries of one run.
 const LISTINGS: usize = 12;
 
-/// Time for which a client repeats a request that no node can serve. After it the test fails.
+/// How long a client retries an unavailable request before the test fails.
 const GIVE_UP: Duration = Duration::from_secs(20);
 
-/// The letters of keys. They are few, so that many keys have a part in common. Some have several
-/// bytes, because keys are in the order of their bytes.
+/// The key alphabet. It is small so that many keys share prefixes, and has multi-byte characters
+/// because keys are ordered by bytes.
 const LETTERS: [char; 6] = ['a', 'b', '/', '0', 'é', '\u{10ffff}'];
 
 /// An event between two reads. Some events move shards or their leaders.
@@ -47,7 +47,7 @@ struct Play {
     nodes: Nodes,
     random: StdRng,
     model: BTreeMap<String, Value>,
-    /// The node and the shard of the replica that is hidden for a moment.
+    /// The replica that is temporarily detached.
     hidden: Option<(NodeIndex, ShardId)>,
     counts: Counts,
 }
@@ -96,7 +96,7 @@ impl Play {
         if self.random.random() { Value::Json(bytes.into()) } else { Value::Raw(bytes.into()) }
     }
 
-    /// Repeats `work` while no node can serve it, as a client would.
+    /// Retries `work` while it is unavailable, as a client would.
     async fn insist<T>(mut work: impl AsyncFnMut() -> Result<T>) -> Result<T> {
         let deadline = within(GIVE_UP);
         loop {
@@ -120,7 +120,7 @@ impl Play {
             self.nodes.router(node).batch_put(batch, None, id, within(GIVE_UP))?.await
         };
         let stored = put().await;
-        assert_eq!(stored.expect("with an id it is done again") as usize, count);
+        assert_eq!(stored.expect("a write with an id is retried") as usize, count);
         self.model.extend(entries);
     }
 
@@ -130,11 +130,11 @@ impl Play {
         let id = RequestId::new(&format!("remove-{}", self.random.random::<u64>()));
         let router = self.nodes.router(node);
         let delete = router.delete(key(&name), None, id, within(GIVE_UP)).expect("there is room");
-        let deleted = delete.await.expect("with an id it is done again");
+        let deleted = delete.await.expect("a write with an id is retried");
         assert_eq!(deleted, self.model.remove(&name).is_some(), "{name:?}");
     }
 
-    /// Asks the cluster for a change. Returns true if the cluster agrees.
+    /// Proposes a cluster state change. Returns true if it was accepted.
     async fn ask(&self, change: impl Fn(&mut ClusterState) -> Result<(), TransitionError>) -> bool {
         let running = self.nodes.cluster.running(0).expect("up");
         let asked = running.node.meta().change(|state| change(state));
@@ -189,8 +189,7 @@ impl Play {
         self.hide();
     }
 
-    /// Hides a replica that does not lead, in some cases. It comes back before the next one is
-    /// hidden.
+    /// Sometimes detaches a follower. It is reattached before the next one is detached.
     fn hide(&mut self) {
         let shard = ShardId(self.random.random_range(0..self.nodes.cluster.shape.groups));
         let group = GroupId(shard.0);
@@ -200,8 +199,8 @@ impl Play {
             let first = state.placement.nodes(shard).first()?;
             Some(self.nodes.index(first))
         });
-        // The other replicas are a quorum. The leader is the preferred one, so it does not hand
-        // over to a replica that hears nobody.
+        // The other replicas form a quorum. The leader is the preferred one, so it will not try to
+        // transfer leadership to the detached replica.
         let spare = holders.len() >= 3 && leader.is_some() && leader == preferred;
         let follower = holders.into_iter().find(|node| Some(*node) != leader);
         if let Some(follower) = follower
@@ -254,7 +253,7 @@ impl Play {
             let page = Self::insist(async || {
                 router.page(query.clone(), limits, freshness, within(PATIENCE)).await
             });
-            let page = page.await.expect("somebody serves each shard");
+            let page = page.await.expect("each shard is served");
             self.counts.pages += 1;
             self.counts.gathered += usize::from(!self.nodes.heard().is_empty());
             self.check(&asked, limits, last.as_deref(), &page);
@@ -278,7 +277,7 @@ impl Play {
         let next: Vec<_> = left.iter().take(told.len()).map(|(key, _)| key.as_str()).collect();
         assert_eq!(told, next, "{asked:?} {limits:?} after {last:?}");
         assert!(page.more || told.len() == left.len(), "{asked:?} {limits:?} after {last:?}");
-        assert!(!(page.more && page.items.is_empty()), "where would it go on?");
+        assert!(!(page.more && page.items.is_empty()), "an empty page has no key to resume from");
         let mut bytes = 0;
         for (item, (_, value)) in page.items.iter().zip(&left) {
             let expected = (!asked.keys_only).then_some(*value);
@@ -289,7 +288,7 @@ impl Play {
         assert!(fits || told.len() == 1, "{limits:?}: {} items, {bytes} bytes", told.len());
     }
 
-    /// Reads many keys at once. Some come twice, and some do not exist.
+    /// Reads a batch of keys, including duplicates and missing keys.
     async fn get_many(&mut self) {
         self.happen().await;
         let mut names: Vec<_> = (0..self.random.random_range(0..20)).map(|_| self.name()).collect();
@@ -348,7 +347,7 @@ fn reads_over_several_nodes_equal_a_sorted_map_as_shards_move() {
     property::check(file!(), (36, 12), &any::<u64>().no_shrink(), |seed| _ = play(seed));
 }
 
-/// The cases that the runs above are made for do occur.
+/// Checks that the runs above actually cover the cases that they target.
 #[test]
 #[ignore = "long"]
 fn shards_are_read_at_other_nodes_and_move_in_these_runs() {

@@ -1,4 +1,4 @@
-//! Reads at one moment, on one node.
+//! Snapshot reads on a single node.
 
 use super::pages::Asked;
 use super::*;
@@ -43,7 +43,7 @@ fn pairs(names: &[&str], value: &str) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn pages_of_a_snapshot_stay_at_its_moment() {
+async fn snapshot_pages_ignore_later_writes() {
     for shards in [1, SHARDS] {
         let bench = Bench::new(shards);
         let names = ["a", "b", "c", "d", "e", "f"];
@@ -74,9 +74,9 @@ async fn pages_of_a_snapshot_stay_at_its_moment() {
     }
 }
 
-/// The home of a transaction has committed it, and the other shard has yet to do its part.
+/// The primary shard has committed a transaction that the participant has not applied yet.
 #[tokio::test]
-async fn snapshot_has_what_a_shard_has_yet_to_store() {
+async fn snapshot_includes_committed_write_intents() {
     let bench = Bench::new(SHARDS);
     let [changed, removed, added] =
         ["changed", "removed", "added"].map(|name| bench.key_in(1, name));
@@ -91,7 +91,7 @@ async fn snapshot_has_what_a_shard_has_yet_to_store() {
     let prepare = Prepare { id, age: 1, home: ShardId(0), not_after, part };
     let prepared = bench.step(1, TxnStep::Prepare(prepare)).await;
     let TxnStepResult::Prepared { vote, lists: [foreseen, _], .. } = prepared else {
-        panic!("nobody else is there")
+        panic!("no other transaction holds the locks")
     };
 
     let of = |names: &[(&Key, &str)]| {
@@ -125,7 +125,7 @@ async fn snapshot_has_what_a_shard_has_yet_to_store() {
 }
 
 #[tokio::test]
-async fn many_keys_are_stored_and_read_at_one_moment() {
+async fn many_keys_are_written_and_read_atomically() {
     let bench = Bench::new(SHARDS);
     let names: Vec<_> = (0..20).map(|number| format!("k{number:02}")).collect();
     let entries = |value: &str| names.iter().map(|name| (key(name), json(value))).collect();
@@ -134,7 +134,7 @@ async fn many_keys_are_stored_and_read_at_one_moment() {
     let mut turned: Vec<_> = entries("1");
     turned.reverse();
     let again = bench.router.put_all(turned, None, RequestId::new("r"), deadline());
-    assert_eq!(again.expect("there is room").await.expect("a repeat in another order"), 20);
+    assert_eq!(again.expect("there is room").await.expect("a retry in another order"), 20);
     let other = bench.router.put_all(entries("2"), None, RequestId::new("r"), deadline());
     assert_eq!(other.map(drop).expect_err("reused").reason(), Reason::InvalidRequestId);
 

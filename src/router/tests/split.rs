@@ -1,11 +1,11 @@
-//! Tests of a cluster that begins with one shard and outgrows it. Clients write and read through
-//! the routers of all nodes. Meanwhile nodes join, leave, crash and lose each other, so that the
-//! split is interrupted at every step.
+//! Tests of a cluster that starts with one shard and splits it. Clients read and write through all
+//! nodes, while nodes join, leave, crash and are partitioned, so that the split is interrupted at
+//! every step.
 //!
-//! The history of some keys has to be linearizable. Keys that are written once, by batches too,
-//! have to be there: in each read and each range that begins after their write was acknowledged.
+//! The history of the shared keys must be linearizable. Write-once keys, including those from
+//! batches, must appear in every point and range read that starts after the write was acknowledged.
 //!
-//! `play` tells how to run more seeds.
+//! `harness` describes how to run more seeds.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -25,7 +25,7 @@ use crate::node::sim::{PATIENCE, Shape, newcomer, shape, simulate, wait};
 use crate::raft::types::GroupId;
 use crate::storage::Direction;
 
-/// Seeds by default.
+/// Default number of seeds.
 const SEEDS: u64 = 4;
 
 /// Acknowledged keys that are written once, with their values.
@@ -49,7 +49,7 @@ impl Play {
         }
     }
 
-    /// Stores a key that nobody else writes.
+    /// Stores a write-once key.
     async fn keep_one(&self, random: &mut StdRng) {
         let number = self.next.fetch_add(1, Ordering::SeqCst);
         let (name, limit) = (format!("kept-{number}"), limit(random));
@@ -61,7 +61,7 @@ impl Play {
         }
     }
 
-    /// Stores keys that nobody else writes, at once, and repeats that until it is answered.
+    /// Stores a batch of write-once keys, retrying a few times until it is acknowledged.
     async fn keep_batch(&self, random: &mut StdRng) {
         let number = self.next.fetch_add(1, Ordering::SeqCst);
         let names: Vec<_> = (0..4).map(|part| format!("kept-{number}-{part}")).collect();
@@ -106,7 +106,7 @@ impl Play {
         }
     }
 
-    /// Checks everything at the end, when the cluster works.
+    /// Runs the final checks once the cluster is healthy.
     async fn judge(&self) -> Option<String> {
         if let Some(wrong) = self.verdict() {
             return Some(wrong);
@@ -121,7 +121,7 @@ impl Play {
             if found.as_ref().ok() != Some(&Some(value)) {
                 return Some(format!("{name} was stored, and reads as {found:?}"));
             }
-            // A node by itself answers in no time, and `ask` bounds the calls of one millisecond.
+            // A standalone node responds in zero time, and `ask` limits the calls per millisecond.
             sleep(Duration::from_millis(1)).await;
         }
         None
@@ -142,7 +142,7 @@ fn random_shape(random: &mut StdRng) -> Shape {
     }
 }
 
-/// Runs a seed. Returns what was wrong, and whether the shard was split.
+/// Runs one seed. Returns any violation, and whether the shard was split.
 fn run(seed: u64) -> (Option<String>, bool) {
     simulate(seed, async || {
         let mut random = StdRng::seed_from_u64(seed);
@@ -162,7 +162,7 @@ fn run(seed: u64) -> (Option<String>, bool) {
 
 #[test]
 #[ignore = "long"]
-fn split_loses_nothing_whatever_goes_wrong() {
+fn split_loses_no_write_despite_faults() {
     let (seeds, mut splits) = (seeds(SEEDS), 0);
     for seed in seeds.clone() {
         let (wrong, was_split) = run(seed);
@@ -192,7 +192,7 @@ pub(super) async fn join_fourth(play: &Play) {
     play.cluster.start(3).await.expect("an empty disk");
 }
 
-/// While nothing fails, no call fails either. Versions, lifetimes and request ids go on.
+/// Without faults, no call fails during a split. Versions, TTLs and request ids carry over.
 #[test]
 #[ignore = "long"]
 fn split_is_unnoticed_by_callers() {
@@ -239,9 +239,9 @@ fn split_is_unnoticed_by_callers() {
             let router = play.routers.lock()[&3].clone();
             assert_eq!(router.shard_count(), 4);
             let again = router.put(repeated(id("a")), within(PATIENCE)).expect("room").await;
-            assert_eq!(again.expect("a repeat"), first);
+            assert_eq!(again.expect("a retry"), first);
             let stored = router.batch_put(batch(), None, id("b"), within(PATIENCE));
-            assert_eq!(stored.expect("room").await.expect("a repeat"), 8);
+            assert_eq!(stored.expect("room").await.expect("a retry"), 8);
             let found = router.get(b"expiring", Freshness::Linearizable, within(PATIENCE)).await;
             let left = found.expect("reads").and_then(|it| it.ttl_seconds).expect("it expires");
             assert!((80..=100).contains(&left), "{left} s are left");
@@ -252,8 +252,9 @@ fn split_is_unnoticed_by_callers() {
     }
 }
 
-/// Closes the only shard, as a split does before it ends, and opens it again. Returns the fresh
-/// reads that were answered in between: others may know later writes.
+/// Closes the only shard, as the last phase of a split does, and reopens it. Returns the number of
+/// linearizable reads served in between. It must be 0, because the child shards could already have
+/// newer writes.
 fn answered_while_closed(seed: u64) -> usize {
     const MOMENT: Duration = Duration::from_millis(300);
     simulate(seed, async || {
@@ -285,7 +286,7 @@ fn answered_while_closed(seed: u64) -> usize {
         }
         let waiting = router.put(put("k", "2"), within(PATIENCE)).expect("room");
         let refused = routers[&1].put(put("k", "3"), within(MOMENT)).expect("room").await;
-        // A node that forwards the write does not hear in time that it was refused.
+        // A node that forwards the write may time out before it learns of the rejection.
         let kind = refused.expect_err("the shard is closed").kind();
         assert!(matches!(kind, Kind::Unavailable | Kind::Unknown), "{kind:?}");
         step(Split::Begin { attempt: 2 }).await;

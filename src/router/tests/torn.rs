@@ -1,5 +1,5 @@
-//! Tests of batches over several nodes of which a part fails. The error names the keys that may be
-//! stored and those that are not. All others are stored.
+//! Tests of multi-node batches that partially fail. The error lists the keys with an unknown
+//! outcome and the keys that were not stored. All other keys are stored.
 
 use super::nodes::{Nodes, wide, within};
 use super::*;
@@ -54,8 +54,8 @@ fn entries(keys: &[Key]) -> Vec<(Key, Value)> {
     keys.iter().map(|key| (key.clone(), json("1"))).collect()
 }
 
-/// One shard has gone from all nodes. The leader of others crashes with the command on its way. The
-/// remaining shards store their part, or the batch has no keys in them.
+/// One shard has lost all replicas, and the leader of some other shards crashes with the command in
+/// flight. The remaining shards store their parts, or have no keys in the batch.
 #[test]
 #[ignore = "long"]
 fn torn_batch_names_its_unknown_and_its_unapplied_keys() {
@@ -64,7 +64,7 @@ fn torn_batch_names_its_unknown_and_its_unapplied_keys() {
         simulate(seed, async || {
             let nodes = Nodes::start(wide(), seed).await;
             let gone = ShardId(0);
-            // The node that crashes is not the caller's, and leads a shard that has not gone.
+            // Crash a node other than the client's that leads one of the available shards.
             let asker = nodes.stranger(gone);
             let crashes = nodes.all().find(|node| {
                 let leads = |shard: ShardId| shard != gone && nodes.leader(shard) == *node;
@@ -75,7 +75,7 @@ fn torn_batch_names_its_unknown_and_its_unapplied_keys() {
                 .shards()
                 .filter(|shard| *shard != gone && nodes.leader(*shard) == crashes)
                 .collect();
-            // The node hears who leads, so that each part goes to its leader at once.
+            // Warm the node's leader cache, so that each part goes straight to its leader.
             nodes.store(asker, entries(&batch(&nodes, "before"))).await;
             for holder in nodes.cluster.holders(GroupId(gone.0)) {
                 nodes.detach_replica(holder, gone);
@@ -125,9 +125,9 @@ fn torn_batch_names_its_unknown_and_its_unapplied_keys() {
     }
 }
 
-/// No shard has applied its part, so the caller may repeat the batch.
+/// No shard has applied its part, so the client can safely retry the batch.
 #[test]
-fn a_batch_that_nobody_took_is_not_applied() {
+fn batch_that_no_shard_accepts_is_not_applied() {
     simulate(1, async || {
         let nodes = Nodes::start(wide(), 1).await;
         let keys = batch(&nodes, "batch");
@@ -137,7 +137,7 @@ fn a_batch_that_nobody_took_is_not_applied() {
             }
         }
         let put = nodes.router(2).batch_put(entries(&keys), None, None, within(PATIENCE));
-        let error = put.expect("there is room").await.expect_err("nobody takes it");
+        let error = put.expect("there is room").await.expect_err("no shard accepts it");
         assert_eq!(error.reason(), Reason::NoLeader, "{error}");
         assert!(named(&error, "unknown_keys").is_empty());
         for shard in nodes.shards() {
@@ -150,10 +150,10 @@ fn a_batch_that_nobody_took_is_not_applied() {
     });
 }
 
-/// An error travels in a header, so it names only the first keys.
+/// Error metadata is sent in headers, so an error lists only the first keys.
 #[test]
 #[ignore = "long"]
-fn an_error_names_as_many_keys_as_it_may() {
+fn error_lists_keys_up_to_its_size_limit() {
     simulate(1, async || {
         let nodes = Nodes::start(wide(), 1).await;
         let gone = [ShardId(0), ShardId(1)];

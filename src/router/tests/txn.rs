@@ -1,4 +1,4 @@
-//! Transactions over several shards of one node.
+//! Cross-shard transactions on a single node.
 
 use futures::future::join_all;
 
@@ -54,7 +54,7 @@ impl Bench {
         self.text(key.as_str()).await
     }
 
-    /// Has a shard take a step of a transaction.
+    /// Applies a two-phase commit step to a shard.
     pub(super) async fn step(&self, shard: usize, step: TxnStep) -> TxnStepResult {
         let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
         let ticket = self.router.shards()[shard].propose(command).expect("there is room");
@@ -66,7 +66,7 @@ impl Bench {
 }
 
 #[tokio::test]
-async fn transaction_over_shards_is_done_as_one() {
+async fn cross_shard_transaction_is_atomic() {
     let bench = Bench::new(SHARDS);
     let [a, b, c] = &bench.keys();
     bench.put(a.as_str(), "1").await;
@@ -114,25 +114,25 @@ async fn impossible_transaction_changes_no_shard() {
     let outcome = bench.transact(txn(vec![], vec![get(a), get(b), get(c)], vec![])).await;
     assert!(
         matches!(outcome, TxnOutcome::Refused { why: OperationError::TooLarge, .. }),
-        "each shard has found less than all may: {outcome:?}"
+        "only the total exceeds the limit: {outcome:?}"
     );
 }
 
 #[tokio::test]
-async fn repeated_transaction_over_shards_is_done_once() {
+async fn retried_cross_shard_transaction_is_applied_once() {
     let mut bench = Bench::new(SHARDS);
     let [a, b, _] = &bench.keys();
     let count = || txn(vec![], vec![add(a, 1), add(b, 1), get(b)], vec![]);
     let first = bench.transact_as("x", count()).await.expect("it is done");
     for _ in 0..2 {
-        let again = bench.transact_as("x", count()).await.expect("it is a repeat");
+        let again = bench.transact_as("x", count()).await.expect("it is a retry");
         let (TxnOutcome::Done { results: first, .. }, TxnOutcome::Done { results, .. }) =
             (&first, &again)
         else {
             panic!("{again:?}")
         };
         assert_eq!(results[..2], first[..2]);
-        assert!(matches!(&results[2], OperationResult::Get(Some(_))), "gets are read anew");
+        assert!(matches!(&results[2], OperationResult::Get(Some(_))), "gets are read again");
         bench.restart_router();
     }
     let other = txn(vec![], vec![add(a, 2), add(b, 1)], vec![]);
@@ -141,7 +141,7 @@ async fn repeated_transaction_over_shards_is_done_once() {
     assert_eq!(bench.text_of(a).await.as_deref(), Some("1"));
 }
 
-/// Transactions that want the same keys in every order wait for each other, and all end.
+/// Transactions that lock the same keys in different orders all complete without deadlock.
 #[tokio::test]
 async fn transactions_on_the_same_keys_all_get_through() {
     const COUNT: usize = 30;
@@ -159,9 +159,10 @@ async fn transactions_on_the_same_keys_all_get_through() {
     }
 }
 
-/// A coordinator dies after each of its steps. Reads go on, and the shards end the transaction.
+/// The coordinator dies after Prepare or after Commit. Reads continue, and the shards resolve the
+/// transaction.
 #[tokio::test]
-async fn transaction_without_its_coordinator_ends() {
+async fn orphaned_transaction_is_resolved() {
     for commits in [false, true] {
         let bench = Bench::new(SHARDS);
         let [a, b, _] = &bench.keys();
@@ -173,7 +174,7 @@ async fn transaction_without_its_coordinator_ends() {
         let TxnStepResult::Prepared { vote, lists, .. } =
             bench.step(1, TxnStep::Prepare(prepare)).await
         else {
-            panic!("nobody else is there")
+            panic!("no other transaction holds the locks")
         };
         assert_eq!(bench.text_of(b).await.as_deref(), Some("old"), "nothing is decided");
         if commits {
@@ -192,7 +193,7 @@ async fn transaction_without_its_coordinator_ends() {
                 matches!(answer, TxnStepResult::Answered { committed: true, .. }),
                 "{answer:?}"
             );
-            assert_eq!(bench.text_of(b).await.as_deref(), Some("new"), "the reader asks the home");
+            assert_eq!(bench.text_of(b).await.as_deref(), Some("new"), "the primary committed");
         }
         let router = &bench.router;
         let waiting = router.put(put(b.as_str(), "later"), deadline()).expect("there is room");

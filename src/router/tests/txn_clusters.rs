@@ -1,17 +1,17 @@
-//! Transactions over several shards in a simulated cluster, while nodes crash, come and go, and
-//! lose each other.
+//! Cross-shard transactions in a simulated cluster, while nodes crash, join, leave and are
+//! partitioned.
 //!
-//! | clients | do | judged by |
+//! | workload | operations | invariant |
 //! |---|---|---|
-//! | bank | move money between accounts in all shards, by adding or by reading first; read all accounts in one transaction | the sum never changes |
+//! | bank | transfer money between accounts in all shards, by atomic add or read-modify-write; read all accounts in one transaction | the total never changes |
 //! | flag | store a number as data and flag in one transaction or batch; read one, then the other | the second is not older than the first |
-//! | snapshot | read all keys page by page at one moment, each page at another node | the sum, and what was stored together is equal |
-//! | register | store a value under two keys in one transaction, beside plain puts, deletes and gets | the history of each key is linearizable |
-//! | counter | add to two keys with a request id, until it is answered | each was added once |
+//! | snapshot | read all keys of a snapshot, each page on a random node | the total is unchanged, and keys written together are equal |
+//! | register | store a value under two keys in one transaction, alongside plain puts, deletes and gets | the history of each key is linearizable |
+//! | counter | increment two keys with a request id, retrying until acknowledged | each increment is applied exactly once |
 //!
-//! At the end no shard holds a lock, and replicas are equal.
+//! At the end no shard holds a lock, and all replicas are identical.
 //!
-//! `play` tells how to run more seeds.
+//! `harness` describes how to run more seeds.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,16 +31,16 @@ use crate::node::sim::{PATIENCE, simulate};
 use crate::raft::state::state_hash;
 use crate::storage::Direction;
 
-/// Seeds by default.
+/// Default number of seeds.
 const SEEDS: u64 = 6;
 
 const ACCOUNTS: usize = 6;
 
-/// The money of each account at first, and of all.
+/// The initial balance of each account, and the total.
 const MONEY: i64 = 100;
 const MONEY_OF_ALL: i64 = 600;
 
-/// Time in which no lock is left, once nothing goes wrong.
+/// Time within which all locks must be released once faults stop.
 const UNLOCKED_WITHIN: Duration = Duration::from_secs(15);
 
 fn account(number: usize) -> Key {
@@ -54,7 +54,7 @@ fn number(value: &Value) -> i64 {
 /// The counts of a run.
 #[derive(Default)]
 struct Counts {
-    /// Sums that were seen.
+    /// Completed checks of the total.
     audits: AtomicU64,
     /// Snapshots that were read to their end.
     snapshots: AtomicU64,
@@ -125,7 +125,7 @@ impl Play {
         self.own.audits.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Reads all keys at one moment, page by page.
+    /// Reads all keys of a snapshot, page by page.
     async fn read_snapshot(&self, random: &mut StdRng) {
         let limit = limit(random);
         let taken = self.ask(random, async |router: Router| router.snapshot(within(limit)).await);
@@ -161,7 +161,7 @@ impl Play {
             router.end_snapshot(snapshot.id, Duration::ZERO);
             Ok(())
         });
-        // A node that is down finds out by itself.
+        // Ignore errors, because snapshots also expire on their own.
         let _ = ended.await;
     }
 
@@ -175,11 +175,11 @@ impl Play {
         let ([from, to], by) = (Self::two_accounts(random), random.random_range(1..20));
         let operations =
             vec![Operation::Add { key: from, by: -by }, Operation::Add { key: to, by }];
-        // An error changes nothing, or everything.
+        // A failed transfer is still atomic, so the error does not matter.
         let _ = self.transact(random, always(operations)).await;
     }
 
-    /// Reads two accounts, and moves money if nobody has changed them meanwhile.
+    /// Reads two accounts, and transfers money if their versions are unchanged.
     async fn move_what_is_there(&self, random: &mut StdRng) {
         let keys = Self::two_accounts(random);
         let by = random.random_range(1..20);
@@ -215,7 +215,7 @@ impl Play {
                 let operations = names.map(|name| put_text(key(name), &next.to_string()));
                 self.transact(&mut random, always(operations.to_vec())).await.is_ok()
             };
-            // An unknown outcome is no obstacle: the number only grows.
+            // An unknown outcome is harmless, because the number never decreases.
             if is_stored {
                 next += 1;
             }
@@ -255,7 +255,7 @@ impl Play {
         let operations = names.iter().map(|name| put_text(key(name), &value.to_string()));
         let mut txn = always(operations.collect());
         if random.random_ratio(1, 4) {
-            // Nobody stores it.
+            // This key never exists.
             let condition = Condition { key: key("nothing"), test: Predicate::Exists(true) };
             txn.conditions.push(condition);
         }
@@ -278,7 +278,8 @@ impl Play {
         }
     }
 
-    /// Adds to two keys with a request id until there is an answer. Returns how often.
+    /// Increments two keys in a loop, retrying each request id until it is acknowledged. Returns
+    /// the number of increments.
     async fn count(self: Arc<Self>) -> i64 {
         let mut random = StdRng::seed_from_u64(2);
         let mut count = 0;
@@ -302,7 +303,7 @@ impl Play {
                     }
                     Ok(other) => self.says(format!("a count was refused: {other:?}")),
                     Err(error) if error.reason() == Reason::InvalidRequestId => {
-                        self.says(format!("a repeat was refused: {error}"));
+                        self.says(format!("a retry was rejected: {error}"));
                     }
                     Err(_) => {}
                 }
@@ -339,7 +340,7 @@ impl Play {
         Ok(())
     }
 
-    /// Checks everything at the end, when the cluster works.
+    /// Runs the final checks once the cluster is healthy.
     async fn judge(&self, counted: i64) -> Option<String> {
         let deadline = Instant::now() + UNLOCKED_WITHIN;
         while let Err(how) = self.settled() {
@@ -367,7 +368,7 @@ impl Play {
     }
 }
 
-/// Runs a seed. Returns what was wrong, and how many transactions were answered and snapshots read.
+/// Runs one seed. Returns any violation, and the numbers of completed transactions and snapshots.
 fn run(seed: u64) -> (Option<String>, u64, u64) {
     simulate(seed, async || {
         let mut random = StdRng::seed_from_u64(seed);
@@ -391,7 +392,7 @@ fn run(seed: u64) -> (Option<String>, u64, u64) {
 
 #[test]
 #[ignore = "long"]
-fn transactions_stay_whole_whatever_goes_wrong() {
+fn transactions_stay_atomic_despite_faults() {
     let (seeds, mut done, mut snapshots) = (seeds(SEEDS), 0, 0);
     for seed in seeds.clone() {
         let (wrong, answered, read) = run(seed);
@@ -416,7 +417,7 @@ fn read_that_skips_locks_is_caught() {
 
 #[test]
 #[ignore = "long"]
-fn lock_that_ends_by_itself_is_caught() {
+fn lock_that_expires_without_a_decision_is_caught() {
     is_caught(Bug::ExpiredLocks, 0);
 }
 
@@ -428,6 +429,6 @@ fn abort_in_doubt_is_caught() {
 
 #[test]
 #[ignore = "long"]
-fn snapshot_with_present_decisions_is_caught() {
+fn snapshot_that_uses_later_decisions_is_caught() {
     is_caught(Bug::PresentDecisions, 1);
 }

@@ -1,6 +1,8 @@
-//! Transactions and snapshots over several shards, with one fault each, on a virtual clock.
+//! Scripted scenarios for cross-shard transactions and snapshots, with one fault each, on a virtual
+//! clock.
 //!
-//! Random runs seldom hit these moments. Most stories also run with a bug that has to spoil them.
+//! Random runs rarely hit these interleavings. Most scenarios also run with an injected bug, which
+//! they must detect.
 
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -20,9 +22,9 @@ const ID: TxnId = TxnId(1);
 const HOME: ShardId = ShardId(0);
 
 /// One transaction, whose coordinator is the test. It stores `1` under two keys.
-struct Story {
+struct Scenario {
     nodes: Nodes,
-    /// The router of the node that has the home.
+    /// The router of the node that hosts the primary shard.
     router: Router,
     /// A shard on another node.
     other: ShardId,
@@ -31,7 +33,7 @@ struct Story {
     not_after: Timestamp,
 }
 
-impl Story {
+impl Scenario {
     async fn begin() -> Self {
         let shape = Shape { founders: 3, replication_factor: 1, groups: 3, ..wide() };
         let nodes = Nodes::start(shape, 0).await;
@@ -86,7 +88,7 @@ impl Story {
         self.nodes.get(self.nodes.leader(HOME), key).await.expect("it reads")
     }
 
-    /// Has the other shard ask the home about its lock.
+    /// Makes the participant resolve its lock with the primary shard.
     async fn settle(&self) {
         self.nodes.router(self.nodes.leader(self.other)).end_left_transactions().await;
     }
@@ -96,133 +98,133 @@ impl Story {
     }
 }
 
-/// Checks that `story` returns true, and false with `bug`.
-fn holds_unless(bug: Bug, story: impl AsyncFn(&Story) -> bool) {
+/// Checks that the scenario returns true normally, and false with `bug` injected.
+fn holds_unless(bug: Bug, scenario: impl AsyncFn(&Scenario) -> bool) {
     let run = || {
         simulate(0, async || {
-            let begun = Story::begin().await;
-            let holds = story(&begun).await;
+            let begun = Scenario::begin().await;
+            let holds = scenario(&begun).await;
             begun.nodes.end().await;
             holds
         })
     };
-    assert!(run(), "the story ends badly");
+    assert!(run(), "the scenario fails without the bug");
     assert!(!injected_bugs::with(bug, run), "{bug:?} is not caught");
 }
 
 #[test]
 fn steps_that_arrive_again_change_nothing() {
-    holds_unless(Bug::UncomparedVote, async |story| {
-        let vote = story.prepare(Vec::new()).await;
-        story.commit(vote).await;
-        story.finish(vote).await;
-        story.put(put(story.elsewhere.as_str(), "2")).await;
-        story.prepare(Vec::new()).await;
-        story.finish(vote).await;
-        story.get(&story.elsewhere).await.as_deref() == Some("2")
+    holds_unless(Bug::UncomparedVote, async |scenario| {
+        let vote = scenario.prepare(Vec::new()).await;
+        scenario.commit(vote).await;
+        scenario.finish(vote).await;
+        scenario.put(put(scenario.elsewhere.as_str(), "2")).await;
+        scenario.prepare(Vec::new()).await;
+        scenario.finish(vote).await;
+        scenario.get(&scenario.elsewhere).await.as_deref() == Some("2")
     });
 }
 
 #[test]
 fn commit_after_its_time_is_refused() {
-    holds_unless(Bug::LateCommit, async |story| {
-        let vote = story.prepare(Vec::new()).await;
+    holds_unless(Bug::LateCommit, async |scenario| {
+        let vote = scenario.prepare(Vec::new()).await;
         sleep(Duration::from_secs(11)).await;
-        story.settle().await;
-        story.commit(vote).await;
-        story.is_atomic().await
+        scenario.settle().await;
+        scenario.commit(vote).await;
+        scenario.is_atomic().await
     });
 }
 
 #[test]
 #[ignore = "long"]
-fn decision_waits_for_a_shard_that_is_cut_off() {
-    holds_unless(Bug::EarlyForget, async |story| {
-        story.commit(story.prepare(Vec::new()).await).await;
-        let network = &story.nodes.cluster.network;
+fn decision_is_kept_for_a_partitioned_participant() {
+    holds_unless(Bug::EarlyForget, async |scenario| {
+        scenario.commit(scenario.prepare(Vec::new()).await).await;
+        let network = &scenario.nodes.cluster.network;
         sleep(Duration::from_secs(130)).await;
-        network.isolate(story.nodes.leader(story.other));
-        story.router.end_left_transactions().await;
+        network.isolate(scenario.nodes.leader(scenario.other));
+        scenario.router.end_left_transactions().await;
         sleep(Duration::from_secs(10)).await;
         network.heal();
-        story.settle().await;
-        story.is_atomic().await
+        scenario.settle().await;
+        scenario.is_atomic().await
     });
 }
 
 #[test]
 fn checked_key_outlives_its_ttl_until_the_decision() {
-    holds_unless(Bug::CheckedKeyExpires, async |story| {
-        let [lease, tick] = ["lease", "tick"].map(|name| story.nodes.key_in(story.other, name));
-        story.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
+    holds_unless(Bug::CheckedKeyExpires, async |scenario| {
+        let [lease, tick] = ["lease", "tick"].map(|name| scenario.nodes.key_in(scenario.other, name));
+        scenario.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
         let exists = Condition { key: lease.clone(), test: Predicate::Exists(true) };
-        let vote = story.prepare(vec![exists]).await;
+        let vote = scenario.prepare(vec![exists]).await;
         sleep(Duration::from_secs(2)).await;
-        story.put(put(tick.as_str(), "1")).await;
-        let before = story.get(&lease).await;
-        story.commit(vote).await;
-        story.finish(vote).await;
-        before.is_some() && story.get(&lease).await.is_none()
+        scenario.put(put(tick.as_str(), "1")).await;
+        let before = scenario.get(&lease).await;
+        scenario.commit(vote).await;
+        scenario.finish(vote).await;
+        before.is_some() && scenario.get(&lease).await.is_none()
     });
 }
 
 #[test]
 fn snapshot_shows_a_locked_key_whose_ttl_is_over() {
-    holds_unless(Bug::LockedKeyExpiresInSnapshot, async |story| {
-        let lease = story.nodes.key_in(story.other, "lease");
-        story.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
-        story.prepare(vec![Condition { key: lease.clone(), test: Predicate::Exists(true) }]).await;
+    holds_unless(Bug::LockedKeyExpiresInSnapshot, async |scenario| {
+        let lease = scenario.nodes.key_in(scenario.other, "lease");
+        scenario.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
+        scenario.prepare(vec![Condition { key: lease.clone(), test: Predicate::Exists(true) }]).await;
         sleep(Duration::from_secs(2)).await;
-        let snapshot = story.router.snapshot(within(PATIENCE)).await.expect("it is taken");
+        let snapshot = scenario.router.snapshot(within(PATIENCE)).await.expect("it is taken");
         let query =
             Query::new("", "", "lease", storage::Direction::Forward, true).expect("a range");
         let (query, limits) = (query.within(snapshot.id), PageLimits { items: 10, bytes: 1_000 });
-        let page = story.router.page(query, limits, Freshness::Linearizable, within(PATIENCE));
+        let page = scenario.router.page(query, limits, Freshness::Linearizable, within(PATIENCE));
         let items = page.await.expect("it reads").items;
-        assert!(story.get(&lease).await.is_some(), "the lock keeps the key");
+        assert!(scenario.get(&lease).await.is_some(), "the lock keeps the key");
         items.len() == 1
     });
 }
 
-/// The home's view is taken at once, the other one a message later.
+/// The primary shard's view is taken immediately, and the other view one message delay later.
 #[test]
-fn snapshot_has_no_write_without_the_one_before() {
-    holds_unless(Bug::NoHold, async |story| {
-        story.nodes.cluster.network.set_weather(Weather { delay_ms: 40..=40, lost_of_1000: 0 });
-        let there = story.nodes.router(story.nodes.leader(story.other));
+fn snapshot_is_causally_consistent() {
+    holds_unless(Bug::NoHold, async |scenario| {
+        scenario.nodes.cluster.network.set_weather(Weather { delay_ms: 40..=40, lost_of_1000: 0 });
+        let there = scenario.nodes.router(scenario.nodes.leader(scenario.other));
         let writes = async {
             for number in (1..=60).map(|number| number.to_string()) {
-                story.put(put(story.at_home.as_str(), &number)).await;
-                let second = there.put(put(story.elsewhere.as_str(), &number), within(PATIENCE));
+                scenario.put(put(scenario.at_home.as_str(), &number)).await;
+                let second = there.put(put(scenario.elsewhere.as_str(), &number), within(PATIENCE));
                 second.expect("there is room").await.expect("stored");
                 sleep(Duration::from_millis(3)).await;
             }
         };
         let taken = async {
             sleep(Duration::from_millis(20)).await;
-            story.router.snapshot(within(PATIENCE)).await.expect("taken")
+            scenario.router.snapshot(within(PATIENCE)).await.expect("taken")
         };
         let ((), snapshot) = futures::future::join(Box::pin(writes), Box::pin(taken)).await;
         let all = Query::new("", "", "", storage::Direction::Forward, false).expect("all keys");
         let (query, limits) = (all.within(snapshot.id), PageLimits { items: 2, bytes: 1 << 10 });
         let page =
-            story.router.page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
+            scenario.router.page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
         let items = page.expect("it is kept").items;
         let number = |key: &Key| {
             let value = items.iter().find(|item| item.key == *key).and_then(|it| it.value.as_ref());
             value.map_or(0, |value| text(value).parse::<u32>().expect("a number"))
         };
-        number(&story.elsewhere) <= number(&story.at_home)
+        number(&scenario.elsewhere) <= number(&scenario.at_home)
     });
 }
 
-/// Each try holds its keys for longer than a leader waits for a first try.
+/// Each attempt holds its locks for longer than a leader waits before resolving a first attempt.
 #[test]
 fn transaction_on_a_slow_network_commits() {
     commits_with_delays(400..=400);
 }
 
-/// Some shards have unlocked the keys of a try long before the others.
+/// Some shards release an attempt's locks long before the others.
 #[test]
 fn transaction_on_an_uneven_network_commits() {
     commits_with_delays(100..=500);
@@ -252,7 +254,7 @@ fn commits_with_delays(delay_ms: std::ops::RangeInclusive<u64>) {
 }
 
 #[test]
-fn snapshot_whose_caller_leaves_lets_writes_go_on() {
+fn cancelled_snapshot_lifts_its_write_barrier() {
     simulate(0, async || {
         let nodes = Nodes::start(wide(), 0).await;
         nodes.one_each("k").await;
@@ -273,7 +275,7 @@ fn snapshot_whose_caller_leaves_lets_writes_go_on() {
     });
 }
 
-/// Has a shard take a step of a transaction, through `router`.
+/// Applies a two-phase commit step to a shard through `router`.
 async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnStepResult {
     let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
     let ticket = router.shards()[shard.0 as usize].propose(command).expect("there is room");

@@ -1,4 +1,4 @@
-//! Tests of watchers: on a node by itself, and on one that has to ask others.
+//! Watch tests: on a standalone node, and on a node that reads changes from other nodes.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -17,7 +17,7 @@ fn below(prefix: &str) -> Arc<Filter> {
     Arc::new(Filter::new(Vec::new(), &[prefix.to_owned()], "", "").expect("it is a range"))
 }
 
-/// Has the leaders among these shards begin their histories.
+/// Starts or trims the change logs of the shards that this router's node leads.
 async fn begin(router: &Router) {
     for shard in router.shards() {
         shard.keep_history(LIMITS).await.expect("it begins");
@@ -30,7 +30,7 @@ async fn watch(router: &Router, prefix: &str, start: Start<'_>) -> Result<Watche
 
 async fn next(watcher: &mut Watcher, router: &Router) -> Message {
     let next = tokio::time::timeout(DEADLINE, watcher.next(router, None)).await;
-    next.expect("in time").expect("it goes on")
+    next.expect("in time").expect("the watch continues")
 }
 
 fn told(event: Event) -> String {
@@ -54,7 +54,7 @@ async fn events(watcher: &mut Watcher, router: &Router, count: usize) -> (Vec<St
 }
 
 #[tokio::test]
-async fn watcher_gets_changes_of_all_shards_and_goes_on() {
+async fn watcher_gets_changes_of_all_shards_and_resumes_from_a_token() {
     let mut bench = Bench::new(3);
     begin(&bench.router).await;
     let mut watcher = watch(&bench.router, "a/", Start::Now).await.expect("it begins");
@@ -77,7 +77,7 @@ async fn watcher_gets_changes_of_all_shards_and_goes_on() {
 }
 
 #[tokio::test]
-async fn watcher_behind_the_history_gets_the_state() {
+async fn watcher_behind_the_change_log_is_reset() {
     let bench = Bench::new(2);
     begin(&bench.router).await;
     let mut watcher = watch(&bench.router, "a/", Start::Now).await.expect("it begins");
@@ -87,7 +87,7 @@ async fn watcher_behind_the_history_gets_the_state() {
     }
     let router = &bench.router;
     assert_eq!(events(&mut watcher, router, 200).await.0.len(), 200);
-    // The node keeps recent changes for as long as somebody watches them.
+    // The node buffers recent changes for as long as the shard has a watcher.
     drop(watcher);
     begin(router).await;
     let mut late = watch(router, "a/", Start::Token(&token)).await.expect("its own token");
@@ -115,7 +115,7 @@ fn node_without_replica_watches_by_asking_others() {
         }
         let until = Instant::now() + PATIENCE;
         let watcher = routers[0].watch(below(""), false, Start::Now, until).await;
-        let mut watcher = watcher.expect("all shards have a history");
+        let mut watcher = watcher.expect("all shards have a change log");
         next(&mut watcher, &routers[0]).await;
         let keys = nodes.one_each("k").await;
         let (all, _) = events(&mut watcher, &routers[0], keys.len()).await;
@@ -139,7 +139,7 @@ async fn counted<T>(work: impl Future<Output = T>, woken: Arc<AtomicU32>) -> T {
 }
 
 #[tokio::test]
-async fn change_wakes_only_those_who_want_it() {
+async fn change_wakes_only_matching_watchers() {
     let bench = Bench::new(3);
     begin(&bench.router).await;
     let mut witness = watch(&bench.router, "witness/", Start::Now).await.expect("it begins");
@@ -150,7 +150,7 @@ async fn change_wakes_only_those_who_want_it() {
         next(&mut watcher, &router).await;
         let woken = Arc::<AtomicU32>::default();
         wakes.push(Arc::clone(&woken));
-        let wait = async move { watcher.next(&router, None).await.expect("it goes on").events };
+        let wait = async move { watcher.next(&router, None).await.expect("the watch continues").events };
         watching.push(tokio::spawn(counted(wait, woken)));
     }
     let counts = || wakes.iter().map(|woken| woken.load(Ordering::Relaxed)).collect::<Vec<_>>();
@@ -161,17 +161,17 @@ async fn change_wakes_only_those_who_want_it() {
         bench.put(&format!("witness/{number}"), "1").await;
     }
     events(&mut witness, &bench.router, 100).await;
-    assert_eq!(counts(), before, "nobody else is woken");
+    assert_eq!(counts(), before, "no other watcher is woken");
     bench.put("7/x", "1").await;
     let changes = watching.remove(7).await.expect("no panic");
     assert_eq!(changes.into_iter().map(told).collect::<Vec<_>>(), ["7/x=1"]);
     let (mut after, mut expected) = (counts(), before);
     assert!(after.remove(7) > expected.remove(7));
-    assert_eq!(after, expected, "nobody else is woken");
+    assert_eq!(after, expected, "no other watcher is woken");
 }
 
-/// Others change more than the node and the shard keep. The quiet watcher neither reads that nor
-/// needs it.
+/// Other keys change by more than the feed and the change log retain. The idle watcher skips those
+/// changes without needing a reset.
 #[tokio::test]
 async fn quiet_watcher_stays_near_the_last_change() {
     // The node keeps 4 MiB of the recent changes of each shard.
@@ -195,7 +195,7 @@ async fn quiet_watcher_stays_near_the_last_change() {
     let expected = format!("{}=1", quiet.as_str());
     assert_eq!(events(&mut watcher, router, 1).await.0, [expected]);
     change_others().await;
-    let message = watcher.next(router, Some(Instant::now())).await.expect("it goes on");
+    let message = watcher.next(router, Some(Instant::now())).await.expect("the watch continues");
     let token = message.token.expect("it is asked for");
     drop((watcher, witness));
     bench.put(quiet.as_str(), "2").await;
@@ -206,7 +206,7 @@ async fn quiet_watcher_stays_near_the_last_change() {
 
 #[test]
 #[ignore = "long"]
-fn watcher_on_a_node_that_is_cut_off_is_told_so() {
+fn watcher_on_a_partitioned_node_gets_an_error() {
     simulate(1, async || {
         let nodes = Nodes::start(wide(), 1).await;
         let routers: Vec<_> = nodes.all().map(|node| nodes.router(node)).collect();
@@ -234,9 +234,9 @@ fn watcher_on_a_node_that_is_cut_off_is_told_so() {
     });
 }
 
-/// A transport polls a stream once more, and then waits for room that its caller never makes.
+/// A transport may poll a stream once more and then stall, because its client stops reading.
 #[tokio::test]
-async fn watchers_that_nobody_polls_hold_up_no_state() {
+async fn stalled_watchers_do_not_block_other_initial_scans() {
     let bench = Bench::new(1);
     let router = &bench.router;
     begin(router).await;

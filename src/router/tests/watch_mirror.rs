@@ -1,11 +1,11 @@
-//! Watchers keep a copy of the store, while nodes crash, come and go, and shards move or split.
+//! Watchers mirror the store while nodes crash, join and leave, and shards move or split.
 //!
-//! Writers count two keys of one shard up in one transaction. A mirror changes its node often, and
-//! goes on behind its last token. It checks:
+//! Writers increment two keys of one shard in one transaction. A mirror often switches nodes, and
+//! resumes from its last token. It checks that:
 //!
-//! * behind a token each count comes once and in order;
-//! * at each token both keys of a pair are equal;
-//! * at the end the copy equals the store.
+//! * after a token, each increment arrives once and in order;
+//! * at each token, both keys of a pair are equal;
+//! * at the end, the mirror equals the store.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ fn count(value: &Value) -> u64 {
 struct Mirror {
     counts: Counts,
     token: Option<String>,
-    /// The events that came behind a token.
+    /// The number of events received after a token.
     events: usize,
 }
 
@@ -48,7 +48,7 @@ impl Play {
         (0..shards).map(|shard| ["a", "b"].map(|name| key_in(shard, name))).collect()
     }
 
-    /// Begins the history of each shard that has none, as its leader does in a real node.
+    /// Starts the change log of each shard that has none, as its leader does on a real node.
     async fn begin_histories(&self, random: &mut StdRng) {
         let begun = self.ask(random, async |router: Router| {
             for shard in router.shards() {
@@ -76,13 +76,13 @@ impl Play {
             let keys = pairs[first..].iter().take(random.random_range(1..=2)).flatten();
             let txn = always(keys.map(|key| Operation::Add { key: key.clone(), by: 1 }).collect());
             let limit = within(limit(&mut random));
-            // An error changes nothing, or everything.
+            // A failed transaction is still atomic, so the error does not matter.
             let _ = self.ask(&mut random, async |it: Router| it.txn(txn, None, limit)?.await).await;
             sleep(Duration::from_millis(random.random_range(1..30))).await;
         }
     }
 
-    /// Watches at one node for a moment. Changes behind the last token are dropped.
+    /// Watches briefly on one node. Changes after the last token are discarded.
     async fn follow(&self, mirror: &mut Mirror, random: &mut StdRng) {
         let (pairs, until) = (self.pairs(), within(limit(random) / 10));
         let filter = Arc::new(Filter::new(pairs.concat(), &[], "", "").expect("they are keys"));
@@ -113,7 +113,7 @@ impl Play {
             }
             Ok(())
         });
-        // The mirror goes on at another node.
+        // After an error the mirror resumes on another node.
         let _ = tokio::time::timeout(Duration::from_secs(2), followed).await;
         sleep(Duration::from_millis(10)).await;
     }
@@ -144,7 +144,8 @@ fn counts_of(items: Vec<Item>) -> Counts {
     items.into_iter().map(|item| (item.key, count(&item.value.expect("a value")))).collect()
 }
 
-/// Runs a seed. Returns what was wrong, and how many events the lasting mirror has checked.
+/// Runs one seed. Returns any violation, and the number of events that the long-lived mirror
+/// checked.
 fn run(seed: u64) -> (Option<String>, usize) {
     simulate(seed, async || {
         let mut random = StdRng::seed_from_u64(seed);

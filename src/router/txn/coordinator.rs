@@ -1,26 +1,30 @@
-//! The coordinator of a transaction over several shards. It keeps nothing on disk.
+//! The two-phase commit coordinator for cross-shard transactions. It keeps no state on disk,
+//! because the primary shard records the decision.
 //!
-//! The **home** is the first of the transaction's shards, so a repeat finds the same one.
+//! The **primary shard** (`home` in the code) is the transaction's lowest-numbered shard, so a
+//! retry picks the same one. The other shards are **participants**.
 //!
-//! 1. **Prepare** goes to all others at once. Each checks its conditions, locks its keys, and
-//!    answers with a vote.
-//! 2. **Commit** goes to the home, with all votes. One entry of its log picks the list, does the
-//!    home's part, and keeps decision and outcome.
-//! 3. The caller is answered.
-//! 4. **Finish** goes to the others. They do their part and unlock.
-//! 5. **Forget** goes to the home, for many transactions at once.
+//! 1. **Prepare** goes to all participants in parallel. Each evaluates its conditions, locks its
+//!    keys, and returns a prepare number (`vote`).
+//! 2. **Commit** goes to the primary shard with all prepare numbers. A single log entry chooses the
+//!    branch (`operations` or `otherwise`), applies the primary's sub-transaction, and records the
+//!    decision and the outcome.
+//! 3. The client receives the response.
+//! 4. **Finish** goes to the participants, which apply their sub-transactions and unlock.
+//! 5. **Forget** goes to the primary shard to delete the decision, batched over many transactions.
 //!
-//! # When something goes wrong
+//! # Failure handling
 //!
-//! | what | what happens |
+//! | failure | handling |
 //! |---|---|
-//! | a key is locked, or a Prepare has no answer | the transaction is aborted, and begins anew under another id. It keeps its age, so it gets its turn |
-//! | Commit was not sent | certainly not applied |
-//! | Commit has no answer | it is sent again: the home applies it once. The coordinator aborts only after the home has settled that it never commits |
-//! | the coordinator dies | the leaders of the shards ask the home (`orphans.rs`) |
+//! | a key is locked, or a Prepare gets no response | the attempt aborts and retries under a new id. It keeps its age (wait-die), so it cannot starve |
+//! | Commit was not sent | the transaction is definitely not applied |
+//! | Commit gets no response | Commit is resent, and the primary applies it only once. The coordinator aborts only after the primary has confirmed that it will never commit |
+//! | the coordinator dies | the participants' leaders query the primary (`orphans.rs`) |
 //!
-//! `not_after` bounds the time for which a home has to remember what was not committed. It is a
-//! time of the home's clock, which the coordinator guesses. A home that refuses it tells its time.
+//! `not_after` bounds how long the primary must remember an aborted attempt. It is a time on the
+//! primary's clock, which the coordinator estimates. If the primary rejects the estimate, it
+//! returns its current time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,36 +48,37 @@ use crate::state_machine::locks::AGE_RANDOM_BITS;
 use crate::types::{RequestId, ShardId};
 use crate::util::time::Timestamp;
 
-/// Time in which the home has to commit a try.
+/// Time within which the primary shard must commit an attempt.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);
 
-/// Time in which the other shards have to lock their keys.
+/// Timeout for the prepare phase.
 const PREPARE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Time for telling shards the decision. Their leaders ask for it themselves after that.
+/// Timeout for sending the decision to the participants. After that, their leaders query the
+/// primary shard themselves.
 const FINISH_WITHIN: Duration = Duration::from_secs(10);
 
-/// Longest first pause before a transaction begins anew. It doubles each time.
+/// Initial upper bound of the jittered backoff between attempts. It doubles with each attempt.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Pause before a step is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Most decisions that wait to be forgotten. The leaders of the homes forget the others.
+/// Maximum decisions queued for Forget per primary shard. Its leader cleans up any others later.
 const FOLLOWED_MAX: usize = 100_000;
 
-/// The knowledge that all coordinators of a node share.
+/// State shared by all coordinators on a node.
 #[derive(Default)]
 pub(in crate::router) struct Transactions {
-    /// The clocks of homes, and the moments at which they told them.
+    /// The last clock reading from each primary shard, and when it was received.
     clocks: Mutex<BTreeMap<ShardId, (Timestamp, Instant)>>,
-    /// The decisions of each home that all shards have followed.
+    /// Decisions that all participants have applied, by primary shard.
     followed: Mutex<BTreeMap<ShardId, Vec<TxnId>>>,
 }
 
 impl Transactions {
-    /// Returns decisions that can be forgotten, by home.
+    /// Drains the decisions that can be forgotten, by primary shard.
     pub(super) fn take_followed(&self) -> BTreeMap<ShardId, Vec<TxnId>> {
         std::mem::take(&mut *self.followed.lock())
     }
@@ -104,14 +109,14 @@ impl TxnRequest {
     }
 }
 
-/// A transaction and all that stays the same in each try.
+/// Runs one transaction. Holds the state that is common to all attempts.
 pub(super) struct Coordinator {
     pub(super) router: Router,
     pub(super) request: TxnRequest,
     pub(super) deadline: Instant,
 }
 
-/// One try.
+/// One attempt to commit a transaction.
 #[derive(Clone, Copy)]
 struct Attempt {
     id: TxnId,
@@ -121,11 +126,12 @@ struct Attempt {
 }
 
 impl Coordinator {
-    /// Does the transaction.
+    /// Runs the transaction to completion.
     ///
     /// # Errors
     ///
-    /// OUTCOME_UNKNOWN if the home does not answer in time; all others mean "not applied".
+    /// OUTCOME_UNKNOWN if the primary shard does not respond in time. Any other error means that
+    /// the transaction was not applied.
     pub(super) async fn run(mut self) -> Result<TxnOutcome> {
         match (self.run_attempts().await, self.request.batch_fingerprint) {
             (Err(error), Some(fingerprint)) if error.reason() == Reason::InvalidRequestId => {
@@ -147,7 +153,7 @@ impl Coordinator {
             let id = random();
             if age.is_none() {
                 let millis = self.router.shard_of_id(home)?.route().wall_clock()?.as_millis();
-                // Two that begin in the same millisecond differ, too.
+                // Random low bits break ties between transactions of the same millisecond.
                 age = Some((millis << AGE_RANDOM_BITS) | u64::from(bits(id, 0)));
             }
             let not_after = self.router.clock_of(home)?.saturating_add(COMMIT_WITHIN);
@@ -164,7 +170,7 @@ impl Coordinator {
         }
     }
 
-    /// Tries once. Returns `None` if the transaction has to begin anew.
+    /// Runs one attempt. Returns `None` if the transaction must be retried.
     async fn try_once(
         &self,
         this: Attempt,
@@ -196,7 +202,8 @@ impl Coordinator {
         let answer = match self.commit(this, commit).await {
             Ok(answer) => answer,
             Err(error) => {
-                // Without a decision the leaders of the shards ask for it.
+                // If the outcome is unknown, keep the locks: the participants will query the
+                // primary.
                 if error.kind() != Kind::Unknown || injected_bugs::is(Bug::BlindAbort) {
                     self.abort(this.id, &shards);
                 }
@@ -218,15 +225,15 @@ impl Coordinator {
         Ok(None)
     }
 
-    /// Aborts a try, and waits until its locks have gone. The next try would be refused by them,
-    /// and leave locks for the one after it.
+    /// Aborts an attempt and waits until its locks are released. Otherwise they would block the
+    /// next attempt, whose own locks would in turn block the one after it.
     async fn unlock(&self, id: TxnId, shards: &[ShardId]) {
         let until = self.deadline.min(Instant::now() + PREPARE_WITHIN);
-        // The next try finds out if a shard is away.
+        // Ignore a timeout, because the next attempt detects an unreachable shard.
         let _ = timeout_at(until, self.abort(id, shards)).await;
     }
 
-    /// Has the other shards lock their keys. Returns `None` if one could not.
+    /// Sends Prepare to the participants. Returns `None` if any of them failed to lock its keys.
     async fn prepare(
         &self,
         this: Attempt,
@@ -257,7 +264,7 @@ impl Coordinator {
                     }
                 }
                 Ok(None) => prepared = None,
-                // Nothing was committed, whatever became of that part.
+                // Safe to retry: nothing is committed, whether or not this Prepare was applied.
                 Err(error) if error.kind() == Kind::Unknown => prepared = None,
                 Err(error) => return Err(error),
             }
@@ -265,7 +272,8 @@ impl Coordinator {
         Ok(prepared)
     }
 
-    /// Has the home decide. Any answer but a commit is final: the home never commits this try then.
+    /// Sends Commit to the primary shard, which records the decision. Any result other than
+    /// "committed" is final: the primary will never commit this attempt.
     async fn commit(&self, this: Attempt, commit: Commit) -> Result<TxnStepResult> {
         let Attempt { id, home, not_after, .. } = this;
         let step = TxnStep::Commit(commit);
@@ -304,7 +312,7 @@ impl Coordinator {
             {
                 doubt = Some(error.clone());
             } else if let Ok(None) = self.router.settle(home, id, not_after, self.deadline).await {
-                // An earlier Commit may be on its way still. It comes too late from now on.
+                // An earlier Commit may still be in flight, but the primary will now reject it.
                 return answer;
             }
             if Instant::now() + RETRY_PAUSE >= self.deadline {
@@ -314,7 +322,7 @@ impl Coordinator {
         }
     }
 
-    /// Has the other shards do their part. Nobody waits for it.
+    /// Sends the commit decision to the participants in the background.
     fn follow(&self, this: Attempt, outcome: &TxnOutcome, votes: PrepareNumbers) {
         let TxnOutcome::Done { succeeded, .. } = *outcome else { return };
         let router = self.router.clone();
@@ -329,21 +337,22 @@ impl Coordinator {
         });
     }
 
-    /// Has the other shards unlock their keys. Commands that set out later come after it.
+    /// Sends the abort decision to the participants. It is proposed before this function returns,
+    /// so it is ordered before later commands.
     fn abort(&self, id: TxnId, shards: &[ShardId]) -> JoinHandle<()> {
         let finish = |shard: &ShardId| {
             let change = Change::TxnStep(Box::new(TxnStep::Finish { id, decided: None }));
             let command = Command { change, request_id: None };
             self.router.shard_of_id(*shard).and_then(|shard| shard.propose(command)).ok()
         };
-        // A shard that is not told asks.
+        // A participant that misses the abort queries the primary shard later.
         let told: Vec<_> = shards.iter().filter_map(finish).collect();
         spawn(async move { drop(join_all(told).await) })
     }
 }
 
 impl Router {
-    /// Tells a shard what became of a transaction.
+    /// Sends a transaction's decision to a participant. `None` means abort.
     ///
     /// # Errors
     ///
@@ -358,8 +367,8 @@ impl Router {
         self.take_txn_step(shard, TxnStep::Finish { id, decided }, deadline).await.map(drop)
     }
 
-    /// Asks the home of a transaction for the decision: the list that was picked, and the votes.
-    /// With `None` it never commits.
+    /// Resolves a transaction on its primary shard. Returns the chosen branch and the prepare
+    /// numbers if it committed, or `None` if it did not and now never will.
     ///
     /// # Errors
     ///
@@ -383,7 +392,7 @@ impl Router {
         }
     }
 
-    /// Has a shard take a step.
+    /// Proposes a two-phase commit step to a shard and waits for the outcome.
     pub(super) async fn take_txn_step(
         &self,
         shard: ShardId,
@@ -394,7 +403,7 @@ impl Router {
         wait(self.shard_of_id(shard)?.propose(command)?, deadline).await
     }
 
-    /// Guesses the time of a shard.
+    /// Estimates the current time on a shard's clock.
     fn clock_of(&self, shard: ShardId) -> Result<Timestamp> {
         let route = self.shard_of_id(shard)?.route();
         let told = self.txns.clocks.lock().get(&shard).copied();

@@ -1,17 +1,18 @@
-//! Reads that meet locks of transactions over several shards. They do not wait for a decision.
+//! Write intent resolution for reads that encounter cross-shard transaction locks. Reads never wait
+//! for an undecided transaction.
 //!
-//! A document under a lock is right as long as the transaction has not committed. So the reader
-//! asks its home, once for all transactions of a read:
+//! A locked document is still current as long as its transaction has not committed. The reader
+//! therefore queries each primary shard, with one request for all of the read's transactions:
 //!
-//! | the home says | the read |
+//! | primary shard's response | effect on the read |
 //! |---|---|
-//! | it has not committed, and still may | is right: it was true when the home answered |
-//! | it has committed | begins anew, as the shard has yet to do the writes; the second time the reader sends it the decision |
-//! | nothing, and it is late | begins anew: the decision may have been forgotten, because the shard has followed it. If the lock is there still, nobody has committed it, and the read is right |
+//! | not committed, but may still commit | the result is valid, because it was current when the primary responded |
+//! | committed | retry, because the participant has not applied the writes yet. The second time, the reader sends it the decision |
+//! | no decision, and `not_after` has passed | retry, because the participant may have applied the decision and the primary forgotten it. If the lock is still there, the transaction never committed and the result is valid |
 //!
-//! Locks that only a later try has met do not matter: their transactions commit after the read
-//! began, and what is under them was true then. So a read comes to an end, however many
-//! transactions there are.
+//! Locks first seen on a retry are ignored: their transactions commit after the read began, so the
+//! locked documents were current at that time. This guarantees that a read terminates under any
+//! transaction load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,18 +30,18 @@ use crate::injected_bugs::{self, Bug};
 use crate::shard::{Freshness, ReadHandle};
 use crate::types::ShardId;
 
-/// First pause before a shard is read again that has yet to do its part. It doubles each time.
+/// Initial backoff before rereading a shard that has yet to apply a decision. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 impl Router {
-    /// Sends `read` about `shards`, as [`Self::gather`] does, until no transaction can have
-    /// changed the results before.
+    /// As [`Self::gather`], but retries until no transaction that committed before the read began
+    /// can be missing from the results.
     ///
     /// # Errors
     ///
-    /// Those of [`GatherResult::whole`]; NO_LEADER if the deadline passes before a decision is
-    /// followed.
+    /// The errors of [`GatherResult::whole`]; NO_LEADER if the deadline passes before a participant
+    /// applies a decision.
     pub(in crate::router) async fn gather_settled<T>(
         &self,
         read: &Read<T>,
@@ -60,19 +61,19 @@ impl Router {
             if met.is_empty() || injected_bugs::is(Bug::SkippedLocks) {
                 return Ok(result);
             }
-            // Few reads need it, and it is large.
+            // Boxed, because the future is large and few reads need it.
             let committed = Box::pin(self.committed(slices, &met, &mut late, deadline)).await?;
             let Some(committed) = committed else { return Ok(result) };
             if Instant::now() + pause >= deadline {
                 let message =
-                    "the deadline passed while a shard had yet to do its part of a transaction";
+                    "the deadline passed while waiting for a shard to apply a committed transaction";
                 return Err(Error::new(Reason::NoLeader, message));
             }
             if pause > FIRST_PAUSE {
                 for (lock, succeeded) in committed {
                     let decided = CommitDecision { succeeded, vote: lock.vote };
-                    // Somebody else may have told the shard. The next read tells if it has
-                    // followed.
+                    // Ignore errors, because the coordinator may also deliver the decision. The
+                    // next read shows whether it was applied.
                     let told = self.finish(lock.shard, lock.id, Some(decided), deadline);
                     let _ = Box::pin(told).await;
                 }
@@ -83,8 +84,9 @@ impl Router {
         }
     }
 
-    /// Asks the homes of `met` which of them have committed. Returns `None` if what was read is
-    /// right. `late` has those that nobody can commit, if their locks are there still.
+    /// Queries the primary shards of the locks in `met`. Returns `None` if the read result is
+    /// valid, and otherwise the committed locks. `late` accumulates the locks whose transactions
+    /// can no longer commit, and so are aborted if the lock is seen again.
     async fn committed(
         &self,
         slices: ShardMap,
@@ -108,13 +110,13 @@ impl Router {
                     let found = decisions.committed.iter().find(|(id, ..)| *id == lock.id);
                     match found {
                         Some((_, succeeded, votes)) => {
-                            // The decision does not count for a lock that it does not name.
+                            // A decision applies only to locks whose prepare number it lists.
                             if votes.contains(&(lock.shard, lock.vote)) {
                                 committed.push((*lock, *succeeded));
                                 is_right = false;
                             }
                         }
-                        // An earlier answer was that nobody can commit it.
+                        // An earlier response showed that the transaction can no longer commit.
                         None if late.contains(lock) => {}
                         None => {
                             let [before, after] = decisions.clocks;
@@ -131,7 +133,7 @@ impl Router {
     }
 }
 
-/// Returns the locks that a read meets, unless it may be old.
+/// Returns the locks on the keys of a read. Stale reads ignore locks.
 pub(in crate::router) fn met_locks(
     request: &ReadRequest,
     handles: &[(ShardId, ReadHandle)],
@@ -162,7 +164,7 @@ pub(in crate::router) fn met_locks(
     Ok(met)
 }
 
-/// Reads which transactions have committed at their home.
+/// Reads which of the transactions `ids` have committed on their primary shard `shard`.
 pub(in crate::router) fn decisions_of(
     shard: ShardId,
     handle: &ReadHandle,

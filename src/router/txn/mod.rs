@@ -1,11 +1,11 @@
-//! Transactions. A shard that has all keys takes the whole as one command. Over several shards a
-//! coordinator has them agree.
+//! Transactions. A single-shard transaction is one Raft command. A cross-shard transaction uses
+//! two-phase commit.
 //!
-//! | what | where |
+//! | topic | module |
 //! |---|---|
-//! | the protocol, and why it holds | `coordinator` |
-//! | the parts of shards | `sub_txns` |
-//! | reads that meet a lock | `intents` |
+//! | the protocol, and why it is correct | `coordinator` |
+//! | per-shard sub-transactions | `sub_txns` |
+//! | reads that encounter a lock | `intents` |
 //! | transactions whose coordinator has died | `orphans` |
 
 mod coordinator;
@@ -30,7 +30,7 @@ use crate::state_machine::Fingerprint;
 use crate::types::RequestId;
 
 impl Router {
-    /// Does a transaction. One over several shards goes on if the caller leaves.
+    /// Runs a transaction. A cross-shard transaction continues even if the future is dropped.
     ///
     /// # Errors
     ///
@@ -79,7 +79,7 @@ impl Router {
             match outcome.await? {
                 TxnOutcome::Done { .. } => Ok(count),
                 refused @ TxnOutcome::Refused { .. } => {
-                    Err(Error::new(Reason::Internal, format!("the shards answered {refused:?}")))
+                    Err(Error::new(Reason::Internal, format!("unexpected outcome of a batch: {refused:?}")))
                 }
             }
         }

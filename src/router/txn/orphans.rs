@@ -1,5 +1,5 @@
-//! Ends what is left over of transactions over several shards, when their coordinator has died or
-//! could not reach a shard. The leader of each shard looks after it.
+//! Recovery of orphaned cross-shard transactions, whose coordinator died or could not reach a
+//! shard. Each shard's leader resolves the orphans in its shard.
 
 use std::time::Duration;
 
@@ -14,24 +14,24 @@ use crate::shard::Shard;
 use crate::state_machine::locks::{Decision, PreparedTxn};
 use crate::types::ShardId;
 
-/// Longest time for which a coordinator works, whatever the deadline of its call is. A later one
-/// could find its decision forgotten, and do the transaction again.
+/// Maximum lifetime of a coordinator, regardless of the client's deadline. A coordinator that ran
+/// longer could find its decision already forgotten and apply the transaction twice.
 pub(super) const COORDINATED_MAX: Duration = Duration::from_mins(1);
 
-/// Time after which the leader of a home looks after a decision itself. No coordinator works on the
-/// transaction then.
+/// Age at which the primary shard's leader takes over delivering a decision. The coordinator has
+/// stopped by then.
 const DECIDED_FOR: Duration = COORDINATED_MAX.saturating_mul(2);
 
-/// Longest wait for one shard. The next call tries again.
+/// Timeout of one recovery pass. The next pass retries.
 const WITHIN: Duration = Duration::from_secs(2);
 
 impl Router {
-    /// Ends the transactions that are left over in the shards that are led here, and forgets the
-    /// decisions that all have followed.
+    /// Resolves orphaned transactions in the shards that this node leads, and deletes the decisions
+    /// that all participants have applied.
     pub async fn end_left_transactions(&self) {
         let deadline = Instant::now() + WITHIN;
         let followed = self.txns.take_followed().into_iter();
-        // The leader of the home forgets later what is not forgotten now.
+        // If this fails, the primary shard's leader deletes the decisions later.
         join_all(followed.map(|(home, ids)| self.forget(home, ids, deadline))).await;
         let unfinished = self.shards().iter().filter(|shard| shard.has_unfinished());
         join_all(unfinished.map(|shard| self.end_left_in(shard, deadline))).await;
@@ -45,7 +45,7 @@ impl Router {
         let (held, decided) = match found {
             Ok(found) => found,
             Err(error) => {
-                tracing::error!(shard = %shard.id(), %error, "locks of transactions cannot be read");
+                tracing::error!(shard = %shard.id(), %error, "cannot read transaction locks");
                 return;
             }
         };
@@ -57,11 +57,11 @@ impl Router {
         let (unlocked, followed) =
             futures::future::join(join_all(unlocked), join_all(followed)).await;
         for error in unlocked.into_iter().chain(followed).filter_map(Result::err) {
-            tracing::debug!(shard = %shard.id(), %error, "a transaction is not ended yet");
+            tracing::debug!(shard = %shard.id(), %error, "cannot resolve an orphaned transaction yet");
         }
     }
 
-    /// Has a shard follow the decision about a transaction that holds locks there.
+    /// Resolves a transaction that holds locks on `shard`, and applies the decision there.
     async fn unlock(
         &self,
         shard: ShardId,
@@ -81,7 +81,7 @@ impl Router {
         self.finish(shard, id, decided, deadline).await
     }
 
-    /// Has all shards follow a decision of `home`, which then forgets it.
+    /// Delivers a decision of the primary shard `home` to all participants, and then deletes it.
     async fn have_followed(
         &self,
         home: ShardId,

@@ -1,5 +1,4 @@
-//! Cuts a transaction into the parts of its shards, and joins what they answer. Pure: values in,
-//! values out.
+//! Splits a transaction into per-shard sub-transactions and merges their results. Does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +9,7 @@ use crate::command::{
 };
 use crate::types::{Key, ShardId};
 
-/// The part of one shard.
+/// The part of a transaction that belongs to one shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct SubTxn {
     /// Its conditions and operations.
@@ -20,19 +19,19 @@ pub(super) struct SubTxn {
     operations: [Vec<u32>; 2],
 }
 
-/// The answer of a shard that has locked the keys of its part.
+/// A participant's response to a successful Prepare.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PreparedSubTxn {
     pub(super) shard: ShardId,
     pub(super) part: SubTxn,
     pub(super) vote: PrepareNumber,
-    /// The positions of conditions that do not hold, in the part.
+    /// The positions of the failed conditions within the sub-transaction.
     pub(super) failed: Vec<u32>,
-    /// The results that each list of the part will have.
+    /// The results that each branch of the sub-transaction would produce.
     pub(super) lists: [Vec<PreparedResult>; 2],
 }
 
-/// Returns the parts of `txn` by their shards.
+/// Splits `txn` into one sub-transaction per shard.
 pub(super) fn cut(txn: &Txn, slices: ShardMap) -> BTreeMap<ShardId, SubTxn> {
     let mut parts = BTreeMap::<ShardId, SubTxn>::new();
     let shard = |key: &Key| slices.shard_of(key.as_bytes());
@@ -55,7 +54,7 @@ pub(super) fn cut(txn: &Txn, slices: ShardMap) -> BTreeMap<ShardId, SubTxn> {
     parts
 }
 
-/// Returns what the home, whose part is `home`, has to know of the others.
+/// Summarizes the participants' results for the primary shard, whose sub-transaction is `home`.
 pub(super) fn rest(txn: &Txn, home: &SubTxn, others: &[PreparedSubTxn]) -> ParticipantResults {
     let mut rest = ParticipantResults {
         conditions: home.conditions.clone(),
@@ -76,7 +75,8 @@ pub(super) fn rest(txn: &Txn, home: &SubTxn, others: &[PreparedSubTxn]) -> Parti
                     Ok(OperationResult::Get(found)) => {
                         let bytes = found.as_ref().map_or(0, |found| found.value.bytes().len());
                         let bytes = (operation.key().as_bytes().len() + bytes) as u64;
-                        // Each shard has kept the limit, but not all together.
+                        // Each shard enforced the size limit on its own, but the total may exceed
+                        // it.
                         match room.checked_sub(bytes) {
                             Some(left) => {
                                 *room = left;
@@ -94,7 +94,7 @@ pub(super) fn rest(txn: &Txn, home: &SubTxn, others: &[PreparedSubTxn]) -> Parti
     rest
 }
 
-/// Adds the documents that the other shards have found to the outcome of the home.
+/// Adds the documents that the participants read to the primary shard's outcome.
 pub(super) fn with_found(mut outcome: TxnOutcome, others: Vec<PreparedSubTxn>) -> TxnOutcome {
     if let TxnOutcome::Done { succeeded, results, .. } = &mut outcome {
         let list = usize::from(!*succeeded);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_come_back_in_their_places() {
+    fn sub_txn_results_keep_their_original_positions() {
         let (near, far) = (key(0, "near"), key(1, "far"));
         let get = |key: &Key| Operation::Get { key: key.clone() };
         let txn = Txn {

@@ -1,13 +1,13 @@
-//! The newest changes of the shards that somebody watches on this node.
+//! Per-shard buffers of recent changes, shared by all watchers on this node.
 //!
-//! A [`Feed`] follows one shard for all of its watchers: the replica here, or by long questions one
-//! on another node. So nodes talk once for a change, and not once for each watcher. A feed ends
-//! with its last watcher.
+//! A [`Feed`] tails one shard's change log, from the local replica or by long-polling another node.
+//! Each change therefore crosses the network once per node, not once per watcher. A feed stops when
+//! its last watcher is dropped.
 //!
-//! A change wakes only watchers that want it ([`Index`]). Nothing waits for a watcher: who falls
-//! behind a feed reads the shard's own rows.
+//! A change wakes only the watchers whose filter matches it ([`Index`]). Slow watchers do not block
+//! the feed. They catch up from the shard's change log.
 //!
-//! A node that is cut off hears of no changes. Its feeds then fail, so that watchers go elsewhere.
+//! A partitioned node receives no changes, so its feeds fail to make clients reconnect elsewhere.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,22 +29,22 @@ use crate::router::{Freshness, Router};
 use crate::state_machine::{Changes, Event, decode_events};
 use crate::types::ShardId;
 
-/// Bytes of changes that all feeds of a node keep together, if all shards have one.
+/// Total buffer size of a node's feeds, divided evenly among all shards.
 const RECENT_BYTES: usize = 64 << 20;
 
-/// Bytes that each feed may keep at least.
+/// Minimum buffer size of a feed.
 const FEED_BYTES_MIN: usize = 256 << 10;
 
-/// Bytes of changes that a feed asks for at once.
+/// Maximum bytes of changes that a feed fetches per request.
 const READ_BYTES: usize = 1 << 20;
 
-/// Time for an answer about the next changes. A replica without any waits for half of it.
+/// Timeout of a long poll. A replica with no new changes responds after half of this time.
 const FOLLOW_WITHIN: Duration = Duration::from_secs(4);
 
-/// Pause after a failed question.
+/// Pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Watchers that read the state or old changes at a time. Others wait for their turn.
+/// Maximum concurrent initial-scan and catch-up reads. Further watchers queue.
 const READERS_MAX: usize = 16;
 
 /// The feeds of a node.
@@ -52,21 +52,21 @@ pub(in crate::router) struct Hub {
     feeds: Mutex<BTreeMap<ShardId, Weak<Feed>>>,
     /// All watchers.
     pub(super) index: RwLock<Index>,
-    /// Turns of those who read the state or old changes.
+    /// Limits concurrent initial-scan and catch-up reads.
     turns: Semaphore,
 }
 
 /// The newest changes of a shard.
 pub(super) struct Feed {
     recent: RwLock<RecentChanges>,
-    /// All who want a change before this number were told of it.
+    /// Watchers have been notified of all matching changes before this sequence number.
     told: AtomicU64,
-    /// The reason why the feed may lack later changes.
+    /// The error that currently keeps the feed from receiving changes, if any.
     failure: Mutex<Option<Error>>,
 }
 
 struct RecentChanges {
-    /// The number of the first change.
+    /// The sequence number of the first buffered change.
     first: u64,
     changes: VecDeque<Arc<Change>>,
     bytes: usize,
@@ -75,7 +75,7 @@ struct RecentChanges {
 
 /// One change row, decoded once for all watchers.
 pub(super) struct Change {
-    /// The events in order. None: the state has to be read again.
+    /// The events in order. If empty, watchers must reset and rescan the state.
     pub(super) events: Vec<Event>,
     pub(super) bytes: usize,
 }
@@ -91,7 +91,8 @@ impl Default for Hub {
 }
 
 impl Hub {
-    /// Returns the feed of `shard`, whose next change a quorum has just confirmed as `next`.
+    /// Returns the feed of `shard`, starting one if needed. `next` is the shard's next sequence
+    /// number, which a quorum has just confirmed.
     pub(super) fn feed(
         &self,
         router: &Router,
@@ -113,7 +114,7 @@ impl Hub {
     }
 }
 
-/// Follows a shard until nobody needs its feed.
+/// Tails a shard's change log until the feed is dropped.
 async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Feed>) {
     while let Some(next) = feed.upgrade().map(|feed| feed.next()) {
         let told = router.changes_of(slices, shard, next, FOLLOW_WITHIN).await;
@@ -132,7 +133,7 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
                 feed.restart(next);
                 index.read().tell_all(shard, 0);
             }
-            // The shard was split. Watchers begin anew with those that follow it.
+            // The shard was split. Wake the watchers so that they reset onto the child shards.
             Ok(_) | Err(_) if router.slices() != slices => {
                 return index.read().tell_all(shard, 0);
             }
@@ -155,23 +156,23 @@ impl Feed {
         Self { recent: RwLock::new(recent), told: AtomicU64::new(next), failure: Mutex::default() }
     }
 
-    /// The number up to which a watcher knows of all changes that it wants.
+    /// The sequence number before which watchers have been notified of all matching changes.
     pub(super) fn told(&self) -> u64 {
         self.told.load(Ordering::Acquire)
     }
 
-    /// Fails while no node with a majority tells the feed of changes.
+    /// Fails while the feed cannot reach a replica that is in contact with a quorum.
     pub(super) fn check(&self) -> Result<()> {
         self.failure.lock().clone().map_or(Ok(()), Err)
     }
 
-    /// The number that the next change gets.
+    /// The sequence number of the next change.
     pub(super) fn next(&self) -> u64 {
         self.recent.read().next()
     }
 
-    /// Returns changes from number `from` on. `None` if the feed does not have that one.
-    /// Empty if it does not have it yet.
+    /// Returns the changes starting at `from`. Returns `None` if that change is older than the
+    /// buffer, and an empty list if it has not arrived yet.
     pub(super) fn read(&self, from: u64, bytes_max: usize) -> Option<Vec<Arc<Change>>> {
         let recent = self.recent.read();
         let position = from.checked_sub(recent.first)?;
@@ -201,7 +202,7 @@ impl Feed {
         added
     }
 
-    /// Forgets all changes, and goes on with number `next`.
+    /// Clears the buffer and resumes at sequence number `next`.
     fn restart(&self, next: u64) {
         let mut recent = self.recent.write();
         recent.changes.clear();
@@ -215,11 +216,11 @@ impl RecentChanges {
     }
 }
 
-/// Decodes rows. A damaged one makes watchers read the state again.
+/// Decodes change log rows. A corrupt row makes watchers reset and rescan the state.
 pub(super) fn decode(changes: &Changes) -> Vec<Change> {
     let decode = |row: &bytes::Bytes| {
         let events = decode_events(row).unwrap_or_else(|| {
-            tracing::error!("a change row is malformed; watchers read the state again");
+            tracing::error!("corrupt change log row; watchers will reset");
             Vec::new()
         });
         Change { events, bytes: row.len() }
@@ -228,8 +229,8 @@ pub(super) fn decode(changes: &Changes) -> Vec<Change> {
 }
 
 impl Router {
-    /// Runs `read` in its turn, as a task. Nobody polls a watcher whose caller reads nothing, and
-    /// it must not keep a turn meanwhile.
+    /// Runs `read` under the catch-up semaphore. It runs as a separate task, because a watcher
+    /// whose client stops reading is not polled and would otherwise hold its permit indefinitely.
     pub(super) async fn in_turn<T, F>(
         &self,
         read: impl FnOnce(Self) -> F + Send + 'static,
@@ -247,7 +248,7 @@ impl Router {
         AbortOnDropHandle::new(task).await.unwrap_or_else(stopping)
     }
 
-    /// Returns the changes of a shard from number `from` on. Waits for one if there is none yet.
+    /// Returns a shard's changes starting at `from`, waiting for one if there is none yet.
     pub(super) async fn changes_of(
         &self,
         slices: ShardMap,
@@ -260,11 +261,11 @@ impl Router {
         let deadline = Instant::now() + within;
         let told = self.gather(&request, shards, Freshness::Stale, deadline).await;
         let told = told.and_then(GatherResult::whole)?.into_iter().flatten().next();
-        told.ok_or_else(|| Error::new(Reason::Internal, format!("{shard}: no node told changes")))
+        told.ok_or_else(|| Error::new(Reason::Internal, format!("{shard}: no node returned changes")))
     }
 
-    /// Returns the number of the next change of each of `shards`, as of now; 0 for those without a
-    /// history.
+    /// Returns the next sequence number of each of `shards`, read linearizably, or 0 for a shard
+    /// without a change log.
     pub(super) async fn next_changes(
         &self,
         slices: ShardMap,

@@ -1,4 +1,4 @@
-//! The keys that a watcher wants: ranges without overlaps, in order.
+//! Watch filters. A filter is normalized to sorted, disjoint key ranges.
 
 use xxhash_rust::xxh64::Xxh64;
 
@@ -6,20 +6,20 @@ use crate::error::{Error, Reason, Result};
 use crate::storage::KeyRange;
 use crate::types::{Key, beyond_prefix};
 
-/// A range of keys. The end is beyond it; `None` includes the last key of all.
+/// A key range with an exclusive end. An end of `None` is unbounded.
 type Range = (Vec<u8>, Option<Vec<u8>>);
 
-/// See the [module](self).
+/// The set of keys that a watcher subscribes to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Filter {
     ranges: Vec<Range>,
-    /// The keys, if nothing else is wanted.
+    /// The individual keys, if the filter has no prefixes or ranges. Otherwise empty.
     pub(super) keys: Vec<Key>,
 }
 
 impl Filter {
-    /// Wants `keys`, all that begin with one of `prefixes`, and those of the range from `start` to
-    /// before `end`. If nothing is named, it wants all keys.
+    /// Creates a filter that matches `keys`, any key with one of `prefixes`, and the range
+    /// `[start, end)`. If all arguments are empty, it matches every key.
     ///
     /// # Errors
     ///
@@ -52,7 +52,7 @@ impl Filter {
         self.ranges.iter().map(|(start, end)| KeyRange::new(start, end.as_deref()))
     }
 
-    /// True if `key` is wanted.
+    /// True if the filter matches `key`.
     pub fn contains(&self, key: &Key) -> bool {
         let key = key.as_bytes();
         let after = self.ranges.partition_point(|(start, _)| start.as_slice() <= key);
@@ -60,7 +60,7 @@ impl Filter {
         before.is_some_and(|(_, end)| end.as_deref().is_none_or(|end| key < end))
     }
 
-    /// A short number for the keys that are wanted.
+    /// A hash of the set of matching keys.
     pub(super) fn fingerprint(&self) -> u64 {
         let mut hash = Xxh64::new(0);
         for (start, end) in &self.ranges {
@@ -98,11 +98,11 @@ mod tests {
     fn filter(keys: &[&str], prefixes: &[&str], start: &str, end: &str) -> Filter {
         let keys = keys.iter().map(|key| Key::new((*key).to_owned()).expect("a key")).collect();
         let prefixes: Vec<_> = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
-        Filter::new(keys, &prefixes, start, end).expect("it goes up")
+        Filter::new(keys, &prefixes, start, end).expect("the range is valid")
     }
 
     #[test]
-    fn filter_takes_exactly_the_wanted_keys() {
+    fn filter_matches_exactly_the_requested_keys() {
         let wants = |filter: &Filter, names: &[&str]| -> Vec<bool> {
             names
                 .iter()

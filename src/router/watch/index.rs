@@ -1,13 +1,14 @@
-//! The watchers of a node by the keys that they want. So a change wakes only those who want it.
+//! An index of this node's watchers by key, so that a change wakes only the matching watchers.
 //!
-//! | wanted | is found |
+//! | subscription | lookup |
 //! |---|---|
-//! | a key | by its hash |
-//! | all keys with a prefix | by the hash of the prefix, with one look for each length in use |
-//! | another range | in a list, with one look for all changes that come together |
+//! | a key | by the key's hash |
+//! | a prefix | by the prefix's hash, with one lookup per prefix length in use |
+//! | any other range | linear scan of a list, once per batch of changes |
 //!
-//! Nothing is queued for a watcher. It is told for each shard where it has to read on, until it
-//! looks. Two texts with one hash wake a watcher in vain, and do no other harm.
+//! No events are queued per watcher. The index only records, per shard, the position from which the
+//! watcher must read, until the watcher collects it. A hash collision causes only a spurious
+//! wakeup.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,28 +27,28 @@ use crate::types::{ShardId, beyond_prefix};
 const KEYS: u64 = 0;
 const PREFIXES: u64 = 1;
 
-/// See the [module](self).
+/// Maps changed keys to the watchers that must be woken.
 #[derive(Default)]
 pub(super) struct Index {
-    /// The number of the next watcher.
+    /// The id of the next watcher.
     next: u64,
-    /// Watchers of keys and prefixes, by the hash and the number of the watcher.
+    /// Watchers of keys and prefixes, by hash and watcher id.
     places: BTreeMap<(u64, u64), Arc<PendingShards>>,
-    /// The lengths of the prefixes, and how many have each.
+    /// The prefix lengths in use, with their reference counts.
     lengths: BTreeMap<usize, usize>,
-    /// Watchers that want another range, by their number.
+    /// Watchers of arbitrary ranges, by watcher id.
     others: BTreeMap<u64, (Arc<Filter>, Arc<PendingShards>)>,
 }
 
 /// The shards in which a watcher has something to read.
 #[derive(Default)]
 pub(super) struct PendingShards {
-    /// The number from which on it has to read. It may pass over all changes before.
+    /// Per shard, the first sequence number to read. The watcher may skip all earlier changes.
     pub(super) from: Mutex<BTreeMap<ShardId, u64>>,
     told: Notify,
 }
 
-/// The entry of a watcher, until it is dropped.
+/// A watcher's entry in the index. Dropping it removes the entry.
 pub(super) struct Registration {
     hub: Arc<Hub>,
     number: u64,
@@ -55,7 +56,7 @@ pub(super) struct Registration {
     pub(super) news: Arc<PendingShards>,
 }
 
-/// The place of a key or of a prefix.
+/// The index key of a watched key or prefix.
 struct IndexKey {
     hash: u64,
     /// The length of a prefix.
@@ -70,14 +71,14 @@ impl PendingShards {
         }
     }
 
-    /// Returns once there was something new since the last call.
+    /// Waits until a notification has arrived since the last call.
     pub(super) async fn wait(&self) {
         self.told.notified().await;
     }
 }
 
 impl Registration {
-    /// Lists a watcher that wants the keys of `filter`.
+    /// Registers a watcher of `filter`.
     pub(super) fn new(hub: &Arc<Hub>, filter: &Arc<Filter>) -> Self {
         let news = Arc::<PendingShards>::default();
         let number = hub.index.write().add(filter, &news);
@@ -123,7 +124,8 @@ impl Index {
         }
     }
 
-    /// Tells all who want a key of `changes`, which are in `shard` from number `from` on.
+    /// Notifies the watchers that match `changes`, which start at sequence number `from` in
+    /// `shard`.
     pub(super) fn tell(&self, shard: ShardId, from: u64, changes: &[Arc<Change>]) {
         if changes.iter().any(|change| change.events.is_empty()) {
             return self.tell_all(shard, from);
@@ -145,14 +147,14 @@ impl Index {
         }
     }
 
-    /// Tells all watchers that they have to read `shard` from number `from` on.
+    /// Notifies all watchers to read `shard` starting at sequence number `from`.
     pub(super) fn tell_all(&self, shard: ShardId, from: u64) {
         for news in self.places.values().chain(self.others.values().map(|(_, news)| news)) {
             news.tell(shard, from);
         }
     }
 
-    /// Returns the hashes under which those stand who want one of `keys`.
+    /// Returns the hashes under which watchers of any of `keys` would be indexed.
     fn hashes(&self, keys: &BTreeSet<&[u8]>) -> BTreeSet<u64> {
         let mut hashes = BTreeSet::new();
         if self.places.is_empty() {
@@ -171,7 +173,7 @@ impl Index {
     }
 }
 
-/// Returns the places of all wanted keys and prefixes. `None` if another range is wanted, too.
+/// Returns the index keys of `filter`, or `None` if it has a range that is not a key or prefix.
 fn places(filter: &Filter) -> Option<Vec<IndexKey>> {
     let place = |KeyRange { start, end }: KeyRange<'_>| {
         if end.and_then(|end| end.strip_prefix(start)) == Some(&[0][..]) {
@@ -199,7 +201,7 @@ mod tests {
     fn watcher(hub: &Arc<Hub>, keys: &[&str], prefixes: &[&str], start: &str) -> Registration {
         let keys = keys.iter().map(|text| key(text)).collect();
         let prefixes: Vec<_> = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
-        let filter = Filter::new(keys, &prefixes, start, "").expect("it goes up");
+        let filter = Filter::new(keys, &prefixes, start, "").expect("the range is valid");
         Registration::new(hub, &Arc::new(filter))
     }
 
@@ -209,14 +211,14 @@ mod tests {
         Arc::new(Change { events: keys.iter().map(event).collect(), bytes: 1 })
     }
 
-    /// Returns the numbers that the watchers were told, and lets them look.
+    /// Takes each watcher's pending sequence number.
     fn told(watchers: &[Registration]) -> Vec<Option<u64>> {
         let look = |watcher: &Registration| std::mem::take(&mut *watcher.news.from.lock());
         watchers.iter().map(|watcher| look(watcher).remove(&SHARD)).collect()
     }
 
     #[test]
-    fn exactly_those_who_want_a_key_are_told() {
+    fn only_matching_watchers_are_notified() {
         let hub = Arc::<Hub>::default();
         let watchers = [
             watcher(&hub, &["a", "b/1"], &[], ""),
@@ -235,11 +237,11 @@ mod tests {
         assert_eq!(tell(4, &[change(&["b"])]), [None, None, Some(4), None, Some(4)]);
         let several = [change(&["aa", "x"]), change(&["ba"])];
         assert_eq!(tell(5, &several), [None, Some(5), Some(5), Some(5), Some(5)]);
-        assert_eq!(tell(6, &[change(&["aa"]), change(&[])]), [Some(6); 5], "all read the state");
+        assert_eq!(tell(6, &[change(&["aa"]), change(&[])]), [Some(6); 5], "a reset wakes all watchers");
     }
 
     #[test]
-    fn watcher_is_told_the_first_change_until_it_looks() {
+    fn earliest_notification_is_kept_until_collected() {
         let hub = Arc::<Hub>::default();
         let watchers = [watcher(&hub, &["a"], &[], "")];
         for from in [7, 8, 9] {
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_stays_of_watchers_that_have_gone() {
+    fn dropped_watchers_leave_no_index_entries() {
         let hub = Arc::<Hub>::default();
         let stays = watcher(&hub, &[], &["ab"], "");
         drop([

@@ -1,23 +1,25 @@
-//! Watching keys: what changes, in the order of each shard.
+//! Watches: streams of key changes, read from each shard's change log.
 //!
-//! | what | where |
+//! | topic | module |
 //! |---|---|
-//! | a watcher: which keys, and where it stands in each shard | this file |
-//! | the newest changes, read once for all watchers of a node | `feed` |
-//! | wanted keys | `filter` |
+//! | a watcher: its filter, and its cursor in each shard | this file |
+//! | recent changes, fetched once for all watchers on a node | `feed` |
+//! | the watched keys | `filter` |
 //! | which watchers a change wakes | `index` |
-//! | where a watcher stands, as text | `token` |
+//! | resume tokens | `token` |
 //!
 //! # Rules
 //!
-//! * A watcher is a [`Filter`] and a number for each shard. Nothing is queued for it: its next
-//!   message is made when its caller has taken the one before.
-//! * A change wakes those who want it. The others pass over it when their next token is due.
-//! * Each change of a key comes once and in order between two tokens. Shards have no common order.
-//! * The state is read page by page while writes go on. So changes that it already has may come
-//!   again, until the next token. There it is complete.
-//! * When changes are not kept, the watcher is told to forget what it has, and the state
-//!   follows. This also happens after a split or a restore.
+//! * A watcher is a [`Filter`] plus one cursor per shard. It is pull-based: nothing is queued, and
+//!   the next message is built only after the client has taken the previous one.
+//! * A change wakes only the matching watchers. Other watchers skip it when their next token is
+//!   due.
+//! * Between two tokens, each change of a key is delivered once and in order. There is no order
+//!   across shards.
+//! * The initial state is scanned page by page while writes continue, so changes that the scan
+//!   already reflects may be delivered again. The state is complete at the next token.
+//! * If the needed changes are no longer retained, the watcher sends a reset, which makes the
+//!   client discard its state, and then rescans. This also happens after a split or a restore.
 
 mod feed;
 mod filter;
@@ -48,80 +50,81 @@ use crate::state_machine::Event;
 use crate::storage::Direction;
 use crate::types::ShardId;
 
-/// Bytes of changes after which a message ends. One change may be larger.
+/// Target size of the changes in a message. A single change may exceed it.
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// Limits of a part of the state.
+/// Page limits of the initial scan.
 const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 256 << 10 };
 
-/// Longest time without a token. A quiet watcher stays younger than the changes that are kept.
+/// Maximum interval between tokens, so that an idle watcher's token stays within retention.
 const TOKEN_EVERY: Duration = Duration::from_secs(30);
 
-/// Time for a read of the state or of old changes.
+/// Timeout of an initial-scan or catch-up read.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
-/// Pause between two looks for the beginning of a history.
+/// Poll interval while waiting for a shard's change log to start.
 const BEGIN_POLL: Duration = Duration::from_millis(100);
 
-/// The place at which a watcher begins.
+/// Where a watch starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start<'a> {
-    /// With the next change.
+    /// At the next change.
     Now,
-    /// With all that is there.
+    /// With a scan of the current state.
     State,
-    /// Behind a token.
+    /// After a resume token.
     Token(&'a str),
 }
 
-/// Something to tell a watcher.
+/// One message of a watch stream.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Message {
-    /// True if the watcher has to forget what it has. The state follows.
+    /// True if the client must discard its state. A full scan follows.
     pub reset: bool,
-    /// A part of the state.
+    /// A page of the state scan.
     pub state: Vec<Item>,
     /// Changes.
     pub events: Vec<Event>,
-    /// The way to go on from here, if nothing is told in part.
+    /// A resume token, if it is safe to resume from this point.
     pub token: Option<String>,
 }
 
-/// One who watches keys. See the [module](self).
+/// A pull-based watch: a key filter, and a change log cursor for each watched shard.
 pub struct Watcher {
     filter: Arc<Filter>,
     keys_only: bool,
     slices: ShardMap,
     stands: Vec<Cursor>,
-    /// The shard that comes first in the next message, so that a busy one does not hide the others.
+    /// The shard to read first. It rotates so that a busy shard cannot starve the others.
     turn: usize,
-    /// Parts of the state that were not read yet.
+    /// Ranges that the state scan has yet to read.
     state: VecDeque<Query>,
     listed: Registration,
     /// The time at which the next token is due.
     token_due: Instant,
-    /// Wakes the watcher then. Moving a timer back costs less than a new timer for each event.
+    /// Fires when a token is due. Reused, because a reset is cheaper than a new timer per event.
     timer: Pin<Box<Sleep>>,
 }
 
-/// The place of a watcher in a shard.
+/// A watcher's position in one shard's change log.
 struct Cursor {
     shard: ShardId,
-    /// The number of the next change to tell.
+    /// The sequence number of the next change to deliver.
     next: u64,
-    /// False if the watcher wants no change from there on that it was not told of.
+    /// True if there may be matching changes to read. If false, the index will report the next one.
     is_unread: bool,
-    /// No token is given before this number: the state may have earlier changes in part.
+    /// No token is issued before this sequence number, because the state scan may reflect earlier
+    /// changes only partially.
     whole_from: u64,
     feed: Arc<Feed>,
 }
 
 impl Router {
-    /// Begins to watch the keys of `filter`.
+    /// Starts watching the keys of `filter`.
     ///
     /// # Errors
     ///
-    /// INVALID_TOKEN; FAILED_PRECONDITION if the cluster keeps no changes; those of reads.
+    /// INVALID_TOKEN; FAILED_PRECONDITION if the cluster keeps no change log; any read error.
     pub async fn watch(
         &self,
         filter: Arc<Filter>,
@@ -160,17 +163,17 @@ impl Router {
 }
 
 impl Watcher {
-    /// Returns the next message. Waits for a change until `until` or the next token is due, and
-    /// then tells where the watcher stands.
+    /// Returns the next message. If no change arrives before `until` or before the next token is
+    /// due, returns a message with only a token.
     ///
     /// # Errors
     ///
-    /// Those of reads. The watcher may go on.
+    /// Any read error. The watcher remains usable.
     pub async fn next(&mut self, router: &Router, until: Option<Instant>) -> Result<Message> {
         loop {
-            // Looks first: nobody is told again before that.
+            // Collect notifications first, because a pending shard is not notified again.
             self.look();
-            // Both are rare and large, and each event would pay for their size.
+            // Boxed, because both futures are large and rare, and every event would pay for them.
             if self.slices != router.slices() {
                 return Box::pin(self.reset(router)).await;
             }
@@ -187,16 +190,16 @@ impl Watcher {
                 return Ok(Message { events, token, ..Message::default() });
             }
             let due = until.map_or(self.token_due, |until| until.min(self.token_due));
-            // A token that is due waits for the changes that complete the state.
+            // An overdue token must wait for the changes that complete the state scan.
             let due = if is_due { now + BEGIN_POLL } else { due };
-            // A token is due if nothing is new.
+            // Wake up to send a token even if nothing changes.
             self.timer.as_mut().reset(due);
             select(pin!(self.listed.news.wait()), self.timer.as_mut()).await;
         }
     }
 
-    /// Stands behind the last change of each wanted shard. Waits for shards that have no history
-    /// yet.
+    /// Moves each cursor to the end of its shard's change log. Waits for shards whose change log
+    /// has not started yet.
     async fn stand_at_the_end(&mut self, router: &Router, deadline: Instant) -> Result<()> {
         loop {
             let slices = router.slices();
@@ -217,7 +220,7 @@ impl Watcher {
                     return Ok(());
                 }
                 Ok(_) if Instant::now() >= deadline => {
-                    let message = "the cluster keeps no changes yet; if that stays so, kvstore.watch.history-time is 0, or a node has an older program, which kvstore cluster upgrade tells";
+                    let message = "watches are not available yet; check that kvstore.watch.history-time is above 0, and run `kvstore cluster upgrade` to find outdated nodes";
                     return Err(Error::new(Reason::FailedPrecondition, message));
                 }
                 Err(error) if slices == router.slices() => return Err(error),
@@ -226,11 +229,11 @@ impl Watcher {
         }
     }
 
-    /// Stands where `token` says. If that place is not there, the next message is a reset.
+    /// Moves the cursors back to `token`. If its position is invalid, the next message is a reset.
     fn go_back(&mut self, token: &Token) {
         let fits = token.slices == self.slices && token.next.len() == self.stands.len();
         for (position, stand) in self.stands.iter_mut().enumerate() {
-            // No change has the number 0. A later one than the last is of another history.
+            // Sequence number 0 forces a reset. A position past the end is from a different log.
             let next = token.next.get(position).copied().filter(|next| fits && *next <= stand.next);
             stand.next = next.unwrap_or(0);
             stand.whole_from = 0;
@@ -245,14 +248,14 @@ impl Watcher {
         self.state = self.filter.ranges().map(query).collect();
     }
 
-    /// Begins anew with the state.
+    /// Restarts the watch with a new state scan.
     async fn reset(&mut self, router: &Router) -> Result<Message> {
         self.stand_at_the_end(router, Instant::now() + READ_WITHIN).await?;
         self.begin_state();
         Ok(Message { reset: true, ..Message::default() })
     }
 
-    /// Reads a page of `query`, the first unread part of the state. An error changes nothing.
+    /// Reads a page of `query`, the first unscanned range. On error the watcher is unchanged.
     async fn read_state(&mut self, router: &Router, query: Query) -> Result<Message> {
         let asked = query.clone();
         let page = router.in_turn(|router| async move {
@@ -276,12 +279,12 @@ impl Watcher {
         Ok(Message { state: items, ..Message::default() })
     }
 
-    /// Notes in which shards there is something to read.
+    /// Collects the index's notifications and marks those cursors as unread.
     fn look(&mut self) {
         let news = std::mem::take(&mut *self.listed.news.from.lock());
         for (shard, from) in news {
             let position = self.stands.binary_search_by_key(&shard, |stand| stand.shard);
-            // It may be the shard of other keys.
+            // The watcher may have no cursor in this shard.
             if let Some(stand) = position.ok().and_then(|it| self.stands.get_mut(it)) {
                 if !stand.is_unread {
                     stand.next = stand.next.max(from);
@@ -291,9 +294,10 @@ impl Watcher {
         }
     }
 
-    /// Moves on behind changes that the watcher does not want.
+    /// Advances the idle cursors past changes that do not match the filter.
     fn pass_over(&mut self) {
-        // A feed tells of a change before it moves this number. The lock keeps it from telling now.
+        // A feed notifies watchers before it advances its watermark. Holding this lock blocks
+        // notifications, so no matching change can be skipped.
         let news = self.listed.news.from.lock();
         for stand in self.stands.iter_mut().filter(|stand| !stand.is_unread) {
             let from = news.get(&stand.shard).copied().unwrap_or_else(|| stand.feed.told());
@@ -301,7 +305,7 @@ impl Watcher {
         }
     }
 
-    /// Returns the next events, and moves on behind them. `None` if some are not kept.
+    /// Returns the next events and advances past them, or `None` if some are no longer retained.
     async fn read_changes(&mut self, router: &Router) -> Result<Option<Vec<Event>>> {
         let (mut events, mut bytes) = (Vec::new(), 0);
         let count = self.stands.len();
@@ -313,7 +317,7 @@ impl Watcher {
                 let changes = match read {
                     Ok(Some(changes)) => changes,
                     Ok(None) => return Ok(None),
-                    // The next call meets the error again.
+                    // Deliver these events first. The next call will hit the error again.
                     Err(_) if !events.is_empty() => return Ok(Some(events)),
                     Err(error) => return Err(error),
                 };
@@ -336,7 +340,8 @@ impl Watcher {
         Ok(Some(events))
     }
 
-    /// True if no change is told in part.
+    /// True if a resume token is safe: the state scan is done, and every cursor has passed the
+    /// changes made during it.
     fn is_whole(&mut self) -> bool {
         self.pass_over();
         self.state.is_empty() && self.stands.iter().all(|stand| stand.next >= stand.whole_from)
@@ -349,8 +354,7 @@ impl Watcher {
     }
 }
 
-/// Returns the token of a watcher whose next changes have the numbers `next`, one for each shard
-/// that it watches.
+/// Returns the token that resumes at the sequence numbers `next`, one per watched shard.
 pub(super) fn token_before(
     router: &Router,
     filter: &Filter,
@@ -362,7 +366,7 @@ pub(super) fn token_before(
 }
 
 impl Cursor {
-    /// Returns the next changes, at least one if there is any; `None` if it is not kept.
+    /// Returns the next changes, at least one if any exist, or `None` if they are not retained.
     async fn read(
         &self,
         router: &Router,

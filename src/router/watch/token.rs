@@ -1,15 +1,16 @@
-//! Tokens: where a watcher stands. Any node of the cluster goes on from there.
+//! Watch resume tokens. A token holds a watcher's cursors, so any node of the cluster can resume
+//! the watch.
 //!
-//! | bytes | what |
+//! | bytes | contents |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1..17 | the cluster |
-//! | 17..25 | fingerprint of the wanted keys |
-//! | varints | the first shard that has keys, and how many have |
-//! | varints | number of shards that are watched, then for each the number of its next change |
-//! | last 4 | CRC-32C of all before |
+//! | 1..17 | cluster id |
+//! | 17..25 | fingerprint of the filter |
+//! | varints | the shard map: first shard and shard count |
+//! | varints | number of watched shards, then each one's next sequence number |
+//! | last 4 | CRC-32C of the preceding bytes |
 //!
-//! Callers see it as base64url text.
+//! Clients see the token as base64url text.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -21,16 +22,16 @@ use crate::util::coding::{Cursor, put_varint};
 
 const VERSION: u8 = 1;
 
-/// Longest token that is looked at.
+/// Maximum token length. Longer input is rejected without decoding.
 const TEXT_MAX: usize = 64 << 10;
 
-/// See the [module](self).
+/// A decoded resume token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Token {
     pub(super) cluster: Uuid,
     pub(super) fingerprint: u64,
     pub(super) slices: ShardMap,
-    /// The number of the next change of each watched shard, in their order.
+    /// The next sequence number of each watched shard, in shard order.
     pub(super) next: Vec<u64>,
 }
 
@@ -51,14 +52,14 @@ impl Token {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Reads the token of a watcher that wants the keys of `fingerprint` from `cluster`.
+    /// Decodes a token, and checks that it belongs to `cluster` and the filter `fingerprint`.
     ///
     /// # Errors
     ///
-    /// INVALID_TOKEN with what is wrong.
+    /// INVALID_TOKEN, with the cause in the message.
     pub(super) fn decode(text: &str, cluster: Uuid, fingerprint: u64) -> Result<Self> {
         let invalid = |why: &str| {
-            let message = format!("the token {why}; use one of a watch, as it was");
+            let message = format!("the token {why}; pass a token from an earlier watch unchanged");
             Error::new(Reason::InvalidToken, message)
         };
         let bytes = Some(text).filter(|text| text.len() <= TEXT_MAX);
@@ -68,14 +69,14 @@ impl Token {
             .split_last_chunk::<4>()
             .filter(|(body, check)| crc32c::crc32c(body) == u32::from_le_bytes(**check))
         else {
-            return Err(invalid("is none of this server's"));
+            return Err(invalid("is malformed"));
         };
         if body.first() != Some(&VERSION) {
-            return Err(invalid("is of a version that this node does not read"));
+            return Err(invalid("has a version that this node does not support"));
         }
-        let token = Self::read(&body[1..]).ok_or_else(|| invalid("is none of this server's"))?;
+        let token = Self::read(&body[1..]).ok_or_else(|| invalid("is malformed"))?;
         if token.cluster != cluster {
-            return Err(invalid("is of another cluster"));
+            return Err(invalid("belongs to another cluster"));
         }
         if token.fingerprint != fingerprint {
             return Err(invalid("belongs to a watch of other keys"));
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_of_others_are_refused_by_name() {
+    fn invalid_tokens_are_rejected_with_the_cause() {
         let cluster = Uuid::from_u128(7);
         let slices = ShardMap { first: 0, count: 3 };
         let token = Token { cluster, fingerprint: 8, slices, next: vec![1, 300, 1 << 40] };
@@ -122,7 +123,7 @@ mod tests {
         newer.extend_from_slice(&check);
         assert!(why(&URL_SAFE_NO_PAD.encode(newer), cluster, 8).contains("version"));
         for wrong in ["x", "????", &text[1..], &text[..text.len() - 1]] {
-            assert!(why(wrong, cluster, 8).contains("none of this server's"), "{wrong}");
+            assert!(why(wrong, cluster, 8).contains("malformed"), "{wrong}");
         }
     }
 }
