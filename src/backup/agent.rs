@@ -1,11 +1,11 @@
-//! The copies that a node keeps while somebody backs up its cluster, and its answers to the others.
+//! The node side of a cluster backup: creates shard checkpoints and serves their files.
 //!
-//! A copy is a checkpoint of a shard, in `RUN-SHARD` below a directory of the node's own. It shares
-//! the tables of the node by hard links. It goes when the run ends, and when nobody has read it for
-//! [`IDLE_MAX`]: a caller may have left.
+//! Each backup run stores a shard's checkpoint in `RUN-SHARD` under a local directory. The
+//! checkpoint shares the node's SSTables through hard links. It is removed when the run ends, or
+//! after [`IDLE_MAX`] without reads, because the client may have died.
 //!
-//! The node that a caller asks passes questions on to the node that has the shard. It remembers
-//! nothing of the run, so a caller may go on with another node.
+//! The node that the client contacts forwards each request to the node that has the shard. It keeps
+//! no state about the run, so the client can fail over to another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -40,20 +40,20 @@ use crate::util::fs::FileSystem;
 /// Bytes of a file that are read at a time.
 pub const PART_BYTES: usize = 1 << 20;
 
-/// Time after which copies that nobody reads are removed.
+/// Idle time after which a run's checkpoints are removed.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 
-/// Longest time for which writes are held back, whatever happens to who asked for it.
+/// Maximum duration of a write barrier, even if the node that requested it fails.
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
-/// Longest time that a node may take to copy its part: a flush, and links.
+/// Timeout for a node to create a checkpoint, which takes a flush and some hard links.
 const TAKE_MAX: Duration = Duration::from_mins(2);
 
-/// Most runs at a time. Each keeps tables that a compaction would remove. One more ends
-/// the run that was idle longest.
+/// Maximum concurrent runs, because each pins SSTables that compaction would otherwise delete.
+/// Starting another run evicts the least recently used one.
 const RUNS_MAX: usize = 8;
 
-/// See the [module](self). Clones are the same copies.
+/// A node's backup and restore service. Clones share the same state.
 #[derive(Clone)]
 pub struct Agent(Arc<Inner>);
 
@@ -72,46 +72,46 @@ struct Run {
     held: BTreeMap<u32, WriteBarrier>,
 }
 
-/// A shard, as it was copied.
+/// Describes the checkpoint of one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardCheckpoint {
-    /// Its number.
+    /// The shard id.
     pub shard: u32,
-    /// The node that has the copy.
+    /// The node that holds the checkpoint.
     pub node: String,
-    /// Keys in it, as the engine counts them.
+    /// The number of keys, as counted by the engine.
     pub keys: u64,
-    /// The newest version that was given out, or a later one.
+    /// An upper bound on the versions in the checkpoint.
     pub last_version: u64,
-    /// The time of the shard, in milliseconds since 1970. It tells how long keys would have lived.
+    /// The shard's clock, in milliseconds since the Unix epoch. Used to compute remaining TTLs.
     pub now_ms: u64,
     /// The files.
     pub files: Vec<CheckpointFileInfo>,
 }
 
-/// A file of a copy.
+/// A file of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointFileInfo {
-    /// Its name.
+    /// The file name.
     pub name: String,
-    /// Its size.
+    /// The size in bytes.
     pub bytes: u64,
-    /// The uid of a table, which never changes.
+    /// The unique id of an SSTable, which is immutable. `None` for other files.
     pub uid: Option<u64>,
 }
 
-/// Facts about a shard that rows may be copied into.
+/// The state of a shard that a restore may load rows into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RestoreState {
-    /// The last attempt to copy rows; 0: there was none.
+    /// The number of the last attempt to load rows, or 0 if there was none.
     pub(super) attempt: u64,
-    /// The parts that it has, if it waits for more.
+    /// The number of parts received, if the shard is waiting for more.
     pub(super) parts: Option<u64>,
-    /// True if it has no document.
+    /// True if the shard has no documents.
     pub(super) is_empty: bool,
 }
 
-/// A part of a file, with the CRC-32C that the disk's node computed.
+/// A chunk of a file, with a CRC-32C computed by the node that read it from disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilePart {
     /// The CRC-32C of `data`.
@@ -121,8 +121,8 @@ pub struct FilePart {
 }
 
 impl Agent {
-    /// Keeps copies in `directory`, which is empty at the start of the node. Gives out `rate` bytes
-    /// of them a second.
+    /// Creates an agent that keeps checkpoints in `directory`, which must be empty when the node
+    /// starts, and serves them at up to `rate` bytes per second.
     pub fn new(
         node: Arc<OnceLock<Arc<Node>>>,
         fs: Arc<dyn FileSystem>,
@@ -140,11 +140,11 @@ impl Agent {
 
     pub(super) fn node(&self) -> Result<&Arc<Node>> {
         self.0.node.get().ok_or_else(|| {
-            Error::new(Reason::NotServing, "this node has not met its cluster yet; ask another one")
+            Error::new(Reason::NotServing, "this node has not joined its cluster yet; try another node")
         })
     }
 
-    /// Asks `node`, which may be this one.
+    /// Sends a request to `node`, which may be this node.
     pub(super) async fn ask(&self, node: &NodeName, question: BackupRequest) -> Result<Bytes> {
         let here = self.node()?;
         if node == here.name() {
@@ -159,11 +159,11 @@ impl Agent {
         decode_answer(&node.0, &answer)
     }
 
-    /// Reads a part of a file that `node` keeps for a run.
+    /// Reads a chunk of a checkpoint file from `node`.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if the run is over, or the node cannot be reached.
+    /// FAILED_PRECONDITION if the run has ended. Also fails if the node is unreachable.
     pub async fn read(
         &self,
         node: &NodeName,
@@ -179,11 +179,12 @@ impl Agent {
         Ok(FilePart { crc32c: u32::from_le_bytes(*crc32c), data: answer.slice(4..) })
     }
 
-    /// Removes the copies of a run on `nodes`. Those that cannot be reached remove them later.
+    /// Removes a run's checkpoints on `nodes`. Unreachable nodes remove theirs when the run
+    /// expires.
     pub async fn end(&self, run: Uuid, nodes: impl IntoIterator<Item = NodeName>) {
         let end = async |node: NodeName| {
             if let Err(error) = self.ask(&node, BackupRequest::End { run }).await {
-                tracing::info!(%node, %error, "it removes its copies for a backup later");
+                tracing::info!(%node, %error, "cannot end the backup on a node; its checkpoints will expire");
             }
         };
         // Callers name a node once for each of its shards.
@@ -191,13 +192,13 @@ impl Agent {
         futures::future::join_all(nodes.into_iter().map(end)).await;
     }
 
-    /// Answers on the node's own runtime: the work may wait for the disk, and goes on if the caller
-    /// leaves.
+    /// Handles a request on the node's own runtime, because the work may block on the disk and must
+    /// continue if the caller is cancelled.
     async fn answer_here(&self, question: BackupRequest) -> Result<Bytes> {
         let agent = self.clone();
         let answer = self.node()?.spawn(async move { agent.answer(question).await });
         answer.await.unwrap_or_else(|_| {
-            Err(Error::new(Reason::NotServing, "the node is stopping; ask another one"))
+            Err(Error::new(Reason::NotServing, "the node is stopping; try another node"))
         })
     }
 
@@ -225,7 +226,7 @@ impl Agent {
     async fn hold(&self, run: Uuid, shards: Vec<u32>) -> Result<()> {
         let ids: Vec<_> = shards.iter().copied().map(ShardId).collect();
         let held = timeout(HOLD_MAX, self.node()?.hold(&ids)).await.map_err(|_| {
-            Error::new(Reason::NoQuorum, "the writes that had set out were not applied in time")
+            Error::new(Reason::NoQuorum, "backup timed out waiting for in-flight writes")
         })??;
         self.begin(run);
         if let Some(run) = self.0.runs.lock().get_mut(&run) {
@@ -243,14 +244,14 @@ impl Agent {
         Ok(())
     }
 
-    /// Notes a run, and removes it once nobody has used it for long.
+    /// Registers or refreshes a run, and schedules its removal after the idle timeout.
     fn begin(&self, id: Uuid) {
         let mut runs = self.0.runs.lock();
         if let Some(run) = runs.get_mut(&id) {
             run.used = Instant::now();
             return;
         }
-        // Commands that were killed must not keep the next one from making its backup.
+        // Evict instead of failing, so that runs of killed commands cannot block new backups.
         let idlest = runs.iter().min_by_key(|(_, run)| run.used).map(|(id, _)| *id);
         let replaced = idlest.filter(|_| runs.len() >= RUNS_MAX);
         runs.insert(id, Run { used: Instant::now(), held: BTreeMap::new() });
@@ -259,7 +260,7 @@ impl Agent {
         if let Some(replaced) = replaced {
             self.remove(replaced);
         }
-        // The task must not keep the node's parts alive while the process stops.
+        // Weak, so that the task does not keep the node alive during shutdown.
         let inner = Arc::downgrade(&self.0);
         tokio::spawn(async move {
             loop {
@@ -288,13 +289,13 @@ impl Agent {
             };
             let of_run = names.iter().filter(|name| name.starts_with(&run.to_string()));
             of_run.into_iter().try_for_each(|name| remove_files(&**fs, &directory.join(name)))?;
-            // It stays while it has copies of others.
+            // This fails harmlessly if other runs still have checkpoints.
             let _ = fs.remove_dir(directory);
             Ok(())
         };
         if let Err(error) = blocking(remove) {
-            // The next start removes them.
-            tracing::warn!(directory = %directory.display(), %error, "copies were not removed");
+            // The node removes them on its next start.
+            tracing::warn!(directory = %directory.display(), %error, "backup checkpoints were not removed");
         }
     }
 
@@ -302,7 +303,7 @@ impl Agent {
         self.0.directory.join(format!("{run}-{shard}"))
     }
 
-    /// Copies a shard whose replica is here, after a quorum has confirmed that it is fresh.
+    /// Checkpoints the local replica of a shard, after a linearizable read barrier.
     async fn take(&self, run: Uuid, shard: u32, held: bool) -> Result<ShardCheckpoint> {
         let replica = self.replica(shard)?;
         self.begin(run);
@@ -316,17 +317,17 @@ impl Agent {
         let taken = &mut || {
             if held {
                 in_time = self.release(run, shard);
-                // Copying takes the processor from those that are held back still.
+                // Wait for all barriers to lift, because copying would take CPU from paused shards.
                 wait_while(|| self.holds_any(run), HOLD_MAX);
             }
         };
         blocking(|| engine.checkpoint_at(&directory, taken))?;
         if !in_time {
-            let message = "writes went on before the copy of the shard was taken";
+            let message = "writes resumed before the shard's checkpoint was taken";
             return Err(Error::new(Reason::NoQuorum, message));
         }
         if !self.0.runs.lock().contains_key(&run) {
-            // The caller that wanted the copy has left meanwhile.
+            // The run ended while the checkpoint was being created.
             self.remove(run);
             return Err(over());
         }
@@ -343,12 +344,12 @@ impl Agent {
         })
     }
 
-    /// True if writes of a shard are held back for the run.
+    /// True if the run still has a write barrier on any shard.
     fn holds_any(&self, run: Uuid) -> bool {
         self.0.runs.lock().get(&run).is_some_and(|run| !run.held.is_empty())
     }
 
-    /// Lets the writes of a shard go on. Returns true if they were held back until now.
+    /// Lifts a shard's write barrier. Returns true if it was in effect until now.
     fn release(&self, run: Uuid, shard: u32) -> bool {
         let held = self.0.runs.lock().get_mut(&run).and_then(|run| run.held.remove(&shard));
         held.is_some_and(|held| held.still_leads())
@@ -360,7 +361,7 @@ impl Agent {
             None => return Err(over()),
         }
         if !is_name(file) {
-            let message = format!("{file:?} is no file of a backup");
+            let message = format!("{file:?} is not a valid backup file name");
             return Err(Error::new(Reason::InvalidRequest, message));
         }
         let path = self.directory(run, shard).join(file);
@@ -401,7 +402,7 @@ impl Agent {
         })
     }
 
-    /// Asks `node`, and reads its answer.
+    /// Sends a request to `node`, and decodes its JSON response.
     pub(super) async fn ask_for<T: serde::de::DeserializeOwned>(
         &self,
         node: &NodeName,
@@ -412,19 +413,19 @@ impl Agent {
 }
 
 fn over() -> Error {
-    let message = "the node has removed its copies: the backup is over, the node has restarted, nobody read them for 10 minutes, or 8 other backups have begun; begin again";
+    let message = "the node has removed its checkpoints: the backup ended, the node restarted, they were idle for 10 minutes, or 8 newer backups started; start the backup again";
     Error::new(Reason::FailedPrecondition, message)
 }
 
-/// Answers the questions of other nodes: those about backups, and all others by `R`.
+/// Handles backup requests from other nodes, and delegates all other requests to `R`.
 pub struct BackupHandler<R> {
-    /// The node has the one who answers, and must not keep itself alive by it.
+    /// Weak, to break the reference cycle Node -> handler -> Agent -> Node.
     agent: Weak<Inner>,
     others: R,
 }
 
 impl<R> BackupHandler<R> {
-    /// Answers questions about backups by `agent`, as long as somebody else keeps it.
+    /// Creates a handler that serves backup requests for as long as the caller keeps `agent` alive.
     pub fn new(agent: &Agent, others: R) -> Self {
         Self { agent: Arc::downgrade(&agent.0), others }
     }
@@ -442,7 +443,7 @@ impl<R: RequestHandler> RequestHandler for BackupHandler<R> {
                 (None, _) => Err(Error::new(Reason::NotServing, "the node is stopping")),
                 (_, None) => Err(Error::new(
                     Reason::FailedPrecondition,
-                    "another version of the program asks; upgrade all nodes first",
+                    "unsupported backup request from another release; upgrade all nodes first",
                 )),
             })
         })

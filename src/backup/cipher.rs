@@ -1,13 +1,14 @@
-//! Encrypts the files of a place with the key of a key file.
+//! Streaming authenticated encryption of backup files: AES-256-GCM in segments, with a per-file key
+//! derived by HKDF-SHA256.
 //!
-//! | bytes of a file | what |
+//! | bytes | contents |
 //! |---|---|
 //! | 0 to 7 | `KVBACKUP` |
-//! | 8 to 39 | random; with the key and the path of the file it gives the file a key of its own |
-//! | rest | segments of 1 MiB, each with a tag of 16 bytes; the last one is shorter, or empty |
+//! | 8 to 39 | random salt; the file's key is derived from the master key, this salt and the file's path |
+//! | rest | segments of 1 MiB, each followed by a 16-byte tag; the last segment is shorter, or empty |
 //!
-//! A segment is AES-256-GCM under its number. So a changed, moved, cut or foreign file is found
-//! out. The size of a file tells that of its contents.
+//! Each segment's nonce is its index. Decryption therefore detects a file that was modified, moved,
+//! truncated or encrypted with another key. The plaintext size can be computed from the file size.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -28,12 +29,12 @@ const SALT_BYTES: usize = 32;
 /// Bytes before the first segment.
 const HEADER_BYTES: usize = MAGIC.len() + SALT_BYTES;
 
-/// Bytes of the contents in a segment.
+/// Plaintext bytes per segment.
 const SEGMENT_BYTES: usize = 1 << 20;
 
 const TAG_BYTES: usize = 16;
 
-/// The key of a key file.
+/// The master key, read from a key file.
 #[derive(Clone)]
 pub struct Key {
     secret: [u8; KEY_BYTES],
@@ -51,11 +52,11 @@ impl Key {
     ///
     /// # Errors
     ///
-    /// INVALID_REQUEST if it has not 32 bytes.
+    /// INVALID_REQUEST if the file is unreadable or not exactly 32 bytes long.
     pub fn read(file: &Path) -> Result<Self> {
         let refused = |what: &str| {
             let message = format!(
-                "the key file {} {what}; `head -c 32 /dev/urandom > FILE` makes one",
+                "the key file {} {what}; `head -c 32 /dev/urandom > FILE` creates one",
                 file.display()
             );
             Error::new(Reason::InvalidRequest, message)
@@ -64,13 +65,14 @@ impl Key {
         std::fs::File::open(file)
             .and_then(|file| file.take(KEY_BYTES as u64 + 1).read_to_end(&mut content))
             .map_err(|error| refused(&format!("cannot be read: {error}")))?;
-        let secret = content.try_into().map_err(|_| refused("has to have 32 bytes"))?;
+        let secret = content.try_into().map_err(|_| refused("must be exactly 32 bytes long"))?;
         Ok(Self::new(secret))
     }
 
     pub(super) fn new(secret: [u8; KEY_BYTES]) -> Self {
         let mut key = Self { secret, name: String::new() };
-        // An empty text that is encrypted by the key of no file. It tells nothing about the key.
+        // The name is the tag of an empty message, under a derived key that no file uses. It
+        // reveals nothing about the master key.
         let mut tag = Vec::new();
         key.segment(&[0; SALT_BYTES], "name").seal(0, &mut tag);
         let name = tag.first_chunk().expect("a tag has 16 bytes");
@@ -78,7 +80,7 @@ impl Key {
         key
     }
 
-    /// Returns a name that tells the key from others, and does not help to find it.
+    /// Returns a public identifier of the key.
     pub(super) fn name(&self) -> &str {
         &self.name
     }
@@ -91,7 +93,7 @@ impl Key {
         Segments(LessSafeKey::new(key))
     }
 
-    /// Encrypts what `from` has for the file at `path`.
+    /// Encrypts `from` into `to`, as the contents of the file at `path`.
     pub(super) fn seal(
         &self,
         path: &str,
@@ -99,7 +101,7 @@ impl Key {
         mut to: impl Write,
     ) -> io::Result<()> {
         let mut salt = [0; SALT_BYTES];
-        aws_lc_rs::rand::fill(&mut salt).map_err(|_| io::Error::other("no random numbers"))?;
+        aws_lc_rs::rand::fill(&mut salt).map_err(|_| io::Error::other("the random number generator failed"))?;
         to.write_all(MAGIC)?;
         to.write_all(&salt)?;
         let segments = self.segment(&salt, path);
@@ -116,14 +118,14 @@ impl Key {
         to.flush()
     }
 
-    /// Decrypts the file at `path`, which `from` has.
+    /// Decrypts `from`, the contents of the file at `path`, into `to`.
     pub(super) fn open(
         &self,
         path: &str,
         mut from: impl Read,
         mut to: impl Write,
     ) -> io::Result<()> {
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "it was changed or cut off");
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the file was modified or truncated");
         let mut header = [0; HEADER_BYTES];
         from.read_exact(&mut header).map_err(|_| damaged())?;
         let salt = header.strip_prefix(MAGIC).ok_or_else(damaged)?;
@@ -162,8 +164,8 @@ impl Segments {
     }
 }
 
-/// Returns the size of the contents of an encrypted file with `bytes`; `None` if none has this
-/// size.
+/// Returns the plaintext size of an encrypted file of `bytes` bytes, or `None` if that is not a
+/// valid size.
 pub(super) fn contents_bytes(bytes: u64) -> Option<u64> {
     let (segment, tag) = (SEGMENT_BYTES as u64, TAG_BYTES as u64);
     let sealed = bytes.checked_sub(HEADER_BYTES as u64)?;
@@ -177,7 +179,7 @@ mod tests {
 
     fn sealed(key: &Key, path: &str, content: &[u8]) -> Vec<u8> {
         let mut sealed = Vec::new();
-        key.seal(path, content, &mut sealed).expect("memory has room");
+        key.seal(path, content, &mut sealed).expect("writing to memory succeeds");
         sealed
     }
 

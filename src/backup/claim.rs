@@ -1,13 +1,14 @@
-//! Keeps those who make backups and those who remove files apart, wherever they run.
+//! Lease files that keep backups and prunes from racing, even when they run on different machines.
 //!
-//! A new backup counts on tables that are in the place already. A prune may be about to remove
-//! them, as no older backup needs them. So each of both writes a file into `running/` first, and
-//! looks for those of others then. At least one of the two sees the other:
+//! A new backup reuses SSTables that are already in the target, while a prune may be about to
+//! delete them because no existing backup needs them. Each operation therefore first writes a claim
+//! file into `running/` and then lists the other claims, so at least one of the two sees the other:
 //!
-//! * A prune that sees a backup removes no tables. The next prune does.
-//! * A backup that sees a prune waits for its end.
+//! * A prune that sees a backup deletes no SSTables, and leaves them to the next prune.
+//! * A backup that sees a prune waits for it to finish.
 //!
-//! The files are renewed. One that is old by the clock of the place was left by a crash.
+//! Claims are renewed periodically. A claim that is old by the target's clock was left by a crash,
+//! and is ignored.
 
 use std::time::Duration;
 
@@ -22,23 +23,24 @@ const FOLDER: &str = "running";
 /// Time between two renewals.
 const RENEW_AFTER: Duration = Duration::from_secs(30);
 
-/// Longest time for which a backup waits for a prune.
+/// Maximum time that a backup waits for a prune.
 const PRUNE_MAX: Duration = Duration::from_mins(10);
 
-/// Time between two looks at a prune.
+/// Poll interval while waiting for a prune.
 const LOOK_AFTER: Duration = Duration::from_secs(1);
 
-/// The work that somebody does in a place.
+/// The operation that holds a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClaimKind {
-    /// Makes a backup.
+    /// Creating a backup.
     Create,
-    /// Removes files.
+    /// Pruning old backups.
     Prune,
 }
 
 impl ClaimKind {
-    /// Time after which its file counts no longer. A backup outwaits a prune that was killed.
+    /// The age at which a claim expires. A killed prune's claim expires before a backup gives up
+    /// waiting for it.
     const fn left_after(self) -> Duration {
         match self {
             Self::Create => Duration::from_mins(30),
@@ -47,23 +49,23 @@ impl ClaimKind {
     }
 }
 
-/// See the [module](self).
+/// A claim file in a backup target: its path and its kind.
 #[derive(Debug)]
 pub(super) struct Claim(String, ClaimKind);
 
 impl Claim {
-    /// Tells all others of this work.
+    /// Writes a new claim file.
     pub(super) async fn new(place: &BackupTarget, work: ClaimKind) -> Result<Self> {
         let claim = Self(format!("{}{}", prefix(work), Uuid::new_v4()), work);
         place.write(&claim.0, b"").await?;
         Ok(claim)
     }
 
-    /// Returns true if somebody else does such work.
+    /// Returns true if another process holds an unexpired claim of kind `work`.
     pub(super) async fn sees(&self, place: &BackupTarget, work: ClaimKind) -> Result<bool> {
         let there = place.list(FOLDER).await?;
         let Some(own) = there.get(&self.0) else {
-            let message = format!("{} was removed meanwhile; begin again", place.show(&self.0));
+            let message = format!("the claim file {} was removed; run the command again", place.show(&self.0));
             return Err(Error::new(Reason::FailedPrecondition, message));
         };
         let prefix = prefix(work);
@@ -73,13 +75,13 @@ impl Claim {
         }))
     }
 
-    /// Waits until nobody removes files.
+    /// Waits until no prune is running.
     pub(super) async fn wait_for_prune(&self, place: &BackupTarget) -> Result<()> {
         let begun = Instant::now();
         while self.sees(place, ClaimKind::Prune).await? {
             if begun.elapsed() > PRUNE_MAX {
                 let message =
-                    format!("somebody prunes {} for long; try again later", place.show(""));
+                    format!("timed out waiting for a prune of {}; try again later", place.show(""));
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
             sleep(LOOK_AFTER).await;
@@ -87,7 +89,7 @@ impl Claim {
         Ok(())
     }
 
-    /// Does `work`, and lets others know that it goes on.
+    /// Runs `work` while renewing the claim.
     pub(super) async fn keep<T, E: From<Error>>(
         &self,
         place: &BackupTarget,
@@ -99,7 +101,7 @@ impl Claim {
                 sleep(RENEW_AFTER).await;
                 match place.write(&self.0, b"").await {
                     Ok(()) => renewed = Instant::now(),
-                    // The work ends well before the others take it for ended.
+                    // Abort well before other processes consider the claim expired.
                     Err(error) if renewed.elapsed() > self.1.left_after() / 2 => return error,
                     Err(_) => {}
                 }
@@ -112,7 +114,7 @@ impl Claim {
         }
     }
 
-    /// Tells the others that the work is over. If that fails, they find out by the time.
+    /// Releases the claim. If that fails, the claim expires on its own.
     pub(super) async fn end(self, place: &BackupTarget) {
         let _ = place.remove([&self.0]).await;
     }
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn killed_prune_is_outwaited_by_a_backup() {
+    async fn claim_of_a_killed_prune_expires_before_a_backup_times_out() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let place = BackupTarget::open(directory.path().to_str().expect("text"), None).await;
         let place = place.expect("it opens");

@@ -1,31 +1,34 @@
-//! Takes all shards of a cluster at one moment, from any of its nodes.
+//! Takes a causally consistent cut across all shards, using a short write barrier. Any node can
+//! coordinate it.
 //!
-//! A cluster that was not split has one shard. A read is confirmed, and the shard is copied: that
-//! is all, and callers notice nothing.
+//! An unsplit cluster has one shard, so a read barrier followed by a checkpoint is enough, and
+//! writes are not paused.
 //!
 //! # Several shards
 //!
-//! Somebody may read a value of one shard and then write to another one. A backup with the second
-//! must have the first. So
+//! A client may read a value from one shard and then write to another. A backup that contains the
+//! write must also contain the value that was read. The cut has two phases:
 //!
-//! 1. the leader of every shard **holds back** new writes, once those on their way are applied;
-//! 2. when all have said so, each shard is **confirmed** by a quorum, copied by its leader, and
-//!    goes on as soon as its copy is fixed (`checkpoint_at`).
+//! 1. Every shard's leader raises a **write barrier**: it pauses new writes and waits until
+//!    in-flight writes are applied.
+//! 2. Once all leaders have acknowledged, each leader **confirms** with a quorum that it is
+//!    current, checkpoints its shard, and resumes writes as soon as the checkpoint's contents are
+//!    fixed (`checkpoint_at`).
 //!
-//! Let T be a moment between the two steps.
+//! Let T be an instant between the two phases.
 //!
-//! * A copy has nothing that was proposed after T. Its leader proposes nothing until the copy is
-//!   fixed. It would have another vote by then if it had applied entries of a later leader, and the
-//!   copy counts only if its vote is the same ([`Held::still_leads`](crate::node::Held)).
-//! * A copy has all that anybody could see before T, on whatever node: the confirmation began
-//!   later, and a read after it sees all that ([`Replica::confirm`](crate::raft::Replica)).
+//! * A checkpoint contains nothing proposed after T. Its leader proposes nothing until the
+//!   checkpoint is fixed. Applying entries from a later leader would have changed its Raft vote,
+//!   and the checkpoint is accepted only if the vote is unchanged (`WriteBarrier::still_leads`).
+//! * A checkpoint contains everything that was visible on any node before T, because the read
+//!   barrier began after T (`Replica::confirm`).
 //!
-//! So if a write is in the backup, it was proposed before T. All that its writer had seen was
-//! visible before T, and is in the backup as well. No clocks are compared, and nobody but the
-//! leaders takes part. Writes that are held back too long go on, and the copy does not count.
+//! So any write in the backup was proposed before T, and everything that its client had seen was
+//! visible before T and is also in the backup. No clocks are compared, and only the leaders take
+//! part. If a barrier times out, writes resume and the attempt is discarded.
 //!
-//! Without a hold on all shards within [`TRIES`] the backup has each shard at its own moment, and
-//! says that it is not consistent.
+//! If none of [`TRIES`] attempts succeeds, each shard is checkpointed independently and the backup
+//! is marked as inconsistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,34 +44,34 @@ use crate::error::{Error, Reason, Result};
 use crate::node::ShardRoute;
 use crate::raft::types::{GroupId, random_id};
 
-/// How often all shards are tried at one moment.
+/// Number of attempts at a consistent cut.
 const TRIES: u32 = 7;
 
-/// Growth of the pause between two tries. All pauses together outlast a few elections.
+/// Linear backoff step between attempts. The total backoff outlasts a few leader elections.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Most nodes that are asked for the leader of a shard.
+/// Maximum attempts to find a node that serves a shard.
 const ASKED_MAX: usize = 10;
 
-/// All shards of a cluster, copied on its nodes.
+/// Checkpoints of all shards of a cluster, held on its nodes.
 #[derive(Debug)]
 pub struct ConsistentCut {
-    /// Names the copies.
+    /// The id of the backup run that owns the checkpoints.
     pub run: Uuid,
-    /// The cluster.
+    /// The cluster id.
     pub cluster: Uuid,
-    /// True if all shards are from one moment.
+    /// True if the checkpoints are consistent across shards.
     pub consistent: bool,
     /// The shards, in order.
     pub shards: Vec<ShardCheckpoint>,
 }
 
 impl Agent {
-    /// Copies all shards of the cluster. [`Agent::end`] removes the copies.
+    /// Checkpoints all shards of the cluster. [`Agent::end`] removes the checkpoints.
     ///
     /// # Errors
     ///
-    /// NO_LEADER, NO_QUORUM or NOT_SERVING if a shard cannot be read now; those of the disks.
+    /// NO_LEADER, NO_QUORUM or NOT_SERVING if a shard is unavailable, or a disk error.
     pub async fn cut(&self) -> Result<ConsistentCut> {
         let cluster = self.node()?.cluster();
         let mut run = new_run();
@@ -82,7 +85,7 @@ impl Agent {
                 Ok(shards) => return Ok(ConsistentCut { run, cluster, consistent: true, shards }),
                 Err(error) if error.reason() == Reason::FailedPrecondition => return Err(error),
                 Err(error) => {
-                    tracing::info!(%error, number, "no moment for a backup yet");
+                    tracing::info!(%error, number, "attempt to take a consistent backup failed");
                     self.end(run, self.members()).await;
                     run = new_run();
                     if number < TRIES {
@@ -93,7 +96,7 @@ impl Agent {
                 }
             }
         }
-        tracing::warn!("the shards of this backup are not from one moment");
+        tracing::warn!("this backup is not consistent across shards");
         let shards = self.serving()?;
         let taken = join_all(shards.iter().map(|shard| self.take_one(run, *shard))).await;
         match taken.into_iter().collect() {
@@ -105,10 +108,10 @@ impl Agent {
         }
     }
 
-    /// Returns the shards that have keys.
+    /// Returns the shards that currently own keys.
     pub(super) fn serving(&self) -> Result<Vec<u32>> {
         let state = self.node()?.meta().state().ok_or_else(|| {
-            let message = "this node has not heard yet what its cluster has agreed on";
+            let message = "this node has not received the cluster state yet";
             Error::new(Reason::NotServing, message)
         })?;
         Ok(state.serving().map(|(id, _)| id.0).collect())
@@ -125,7 +128,7 @@ impl Agent {
         })
     }
 
-    /// Returns the node that should lead a shard, as far as this one knows.
+    /// Returns this node's best guess at a shard's leader.
     fn leader(&self, shard: u32) -> Result<NodeName> {
         let (node, route) = (self.node()?, self.route(shard)?);
         if route.local_replica().is_some_and(|replica| replica.is_leader()) {
@@ -136,13 +139,13 @@ impl Agent {
         })
     }
 
-    /// Copies one shard: here if there is a replica, else where it is led.
+    /// Checkpoints one shard without a write barrier, on the local replica if there is one.
     async fn take_one(&self, run: Uuid, shard: u32) -> Result<ShardCheckpoint> {
         let question = BackupRequest::Take { run, shard, held: false };
         self.at_replica(shard, question).await
     }
 
-    /// Asks a node that has a replica: this one, or others until one answers.
+    /// Sends a request to the local replica of `shard`, or else tries its other replicas in turn.
     pub(super) async fn at_replica<T: serde::de::DeserializeOwned>(
         &self,
         shard: u32,
@@ -167,7 +170,7 @@ impl Agent {
         Err(why)
     }
 
-    /// Copies all shards at one moment, see the [module](self).
+    /// Checkpoints all shards under a write barrier on all of them.
     async fn take_together(&self, run: Uuid, shards: &[u32]) -> Result<Vec<ShardCheckpoint>> {
         let mut led: BTreeMap<NodeName, Vec<u32>> = BTreeMap::new();
         for shard in shards {
@@ -185,7 +188,7 @@ impl Agent {
             }
             held
         };
-        // All have to hold before the first is copied.
+        // Every shard must be paused before the first checkpoint is taken.
         try_join_all(led.iter().map(hold)).await?;
         let places = led.iter().flat_map(|(node, shards)| shards.iter().map(move |it| (node, *it)));
         let take = async |(node, shard): (&NodeName, u32)| {
@@ -198,13 +201,13 @@ impl Agent {
     }
 }
 
-/// Returns a random name for a run. In a simulation it follows from the seed.
+/// Returns a random run id. It is deterministic in simulations.
 fn new_run() -> Uuid {
     Uuid::parse_str(&random_id()).expect("it has 32 hexadecimal digits")
 }
 
 impl ConsistentCut {
-    /// Returns the nodes that have the copies.
+    /// Returns the nodes that hold the checkpoints.
     pub fn nodes(&self) -> BTreeSet<NodeName> {
         self.shards.iter().map(|shard| NodeName(shard.node.clone())).collect()
     }

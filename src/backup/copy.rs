@@ -1,31 +1,29 @@
-//! Copies of one node: checkpoints of all its shards in one directory, with a manifest that lists
-//! every file and its checksum.
+//! Single-node backups ("copies"): checkpoints of all of a node's shards in one directory, with a
+//! manifest that lists every file and its checksum.
 //!
-//! A backup is made of a running node. The data of each shard is from one moment, but different
-//! shards may be from different ones. The backup appears under its name only when it is complete
-//! and synced. A node of the same engine and number of shards restores it into an empty data
-//! directory.
+//! A copy is taken while the node runs. It is consistent within each shard, but not across shards.
+//! It appears under its name only once it is complete and synced. A node with the same engine and
+//! shard count can restore it into an empty data directory.
 //!
-//! If both are on one file system, checkpoints of the LSM engine share table files with the node by
-//! hard links. A restore does so as well. Tables never change, so the copy stays as it was, but
-//! damage of the disk hits both. On another file system the files are copied.
+//! On the same file system, LSM checkpoints share SSTables with the node through hard links, and so
+//! does a restore. SSTables are immutable, so the copy never changes, but disk corruption affects
+//! both. Across file systems the files are copied.
 //!
 //! # On disk
 //!
-//! The engine's checkpoint of shard N is in `NAME/shard-N/...`. A cluster that was not split yet
-//! has one shard, 0. `NAME/backup.json` is written last, as one JSON object:
+//! The engine's checkpoint of shard N is in `NAME/shard-N/...`. An unsplit cluster has one
+//! shard, 0. `NAME/backup.json` is written last, as one JSON object:
 //!
-//! | member | |
+//! | field | contents |
 //! |---|---|
 //! | `magic`, `version` | `"kvstore-backup"`, `1` |
-//! | `node`, `engine`, `shards` | where it comes from; the engine must be the same where it goes, and the number of shards, unless it is 1 |
-//! | `users` | the access document, unless nobody has changed it; programs that know no users refuse such a backup |
-//! | `files` | array of `{"path", "bytes", "crc32c"}`, by path; paths are relative, with `/` |
+//! | `node`, `engine`, `shards` | the source. The restoring node needs the same engine, and the same shard count unless it is 1 |
+//! | `users` | the access document, omitted if it is the default; releases without access control reject a backup that has it |
+//! | `files` | array of `{"path", "bytes", "crc32c"}`, sorted by path; paths are relative and use `/` |
 //!
-//! and, after a line feed, the CRC-32C of the object's bytes in eight hexadecimal digits and a line
-//! feed.
+//! The object is followed by a line feed, its CRC-32C as eight hexadecimal digits, and a line feed.
 //!
-//! Callers: `api/admin` creates, the command line verifies and restores (`server`).
+//! `api/admin` creates copies, and the command line verifies and restores them (`server`).
 
 #[cfg(test)]
 mod tests;
@@ -51,10 +49,10 @@ use crate::util::time::{Clock as _, SystemClock};
 const VERSION: u32 = 1;
 const MANIFEST: &str = "backup.json";
 
-/// Most bytes of a manifest, enough for about half a million files. Larger ones are damaged.
+/// Maximum manifest size, enough for about half a million files. Larger manifests are corrupt.
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 
-/// Held while a backup is made. Two backups of one name would write into one directory.
+/// Serializes backups, because two with the same name would write into one directory.
 static MAKING: Mutex<()> = Mutex::new(());
 
 /// Bytes that are read at a time for a checksum.
@@ -67,9 +65,9 @@ pub struct CopySummary {
     pub path: PathBuf,
     /// Bytes of its files.
     pub bytes: u64,
-    /// Their number.
+    /// The number of files.
     pub files: u32,
-    /// Keys in it, as the engines count them.
+    /// The number of keys, as counted by the engines.
     pub keys: u64,
 }
 
@@ -85,7 +83,7 @@ pub struct Manifest {
     pub engine: String,
     /// Number of its shards.
     pub shards: u32,
-    /// The users of its cluster, if they are not those of a new one.
+    /// The cluster's access document, or `None` if it is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Document>,
     files: Vec<BackupFile>,
@@ -116,18 +114,18 @@ pub fn shard_directory(shard: u32) -> String {
     format!("shard-{shard}")
 }
 
-/// True if the directory `path` is a copy of one node, as far as its files tell.
+/// True if the directory `path` has the manifest of a single-node backup.
 pub fn is_copy(path: &Path) -> bool {
     path.join(MANIFEST).exists()
 }
 
-/// Makes a backup called `name`, by default the time, below `directory`. It has the `users` of the
-/// cluster, so that a restored node is not open to others. Blocks.
+/// Creates a backup called `name` (default: the current time) in `directory`. It includes the
+/// cluster's `users`, so that a restored node keeps its access control. Blocks.
 ///
 /// # Errors
 ///
-/// INVALID_REQUEST for a name that is no plain file name. FAILED_PRECONDITION when the name is
-/// taken, or nothing can be created in `directory`. Errors of the checkpoints.
+/// INVALID_REQUEST if `name` is not a plain file name. FAILED_PRECONDITION if the name is taken or
+/// `directory` is not writable. Any checkpoint error.
 pub fn create(
     directory: &Path,
     name: Option<String>,
@@ -138,7 +136,7 @@ pub fn create(
 ) -> Result<CopySummary> {
     name.as_deref().map_or(Ok(()), check_name)?;
     let _making = MAKING.lock();
-    // Use an absolute path, so that people in other directories find the backup.
+    // Report an absolute path, because the client has a different working directory.
     let directory = &std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
     let name =
         name.unwrap_or_else(|| free_name(SystemClock.now(), |name| directory.join(name).exists()));
@@ -184,13 +182,13 @@ fn check_leftover(unfinished: &Path) -> Result<()> {
 
 fn unwritable(directory: &Path, error: &io::Error) -> Error {
     let message = format!(
-        "backups go into {}, where nothing can be made: {error}; set kvstore.backup.dir to a directory that the node may write to",
+        "cannot write to the backup directory {}: {error}; set kvstore.backup.dir to a directory that the node may write to",
         directory.display()
     );
     Error::new(Reason::FailedPrecondition, message)
 }
 
-/// Refuses a backup of only some shards: a node restored from it would have lost the others.
+/// Rejects the backup unless all shards are on this node, because a restore would lose the rest.
 fn check_all_here(shards: &[Shard]) -> Result<()> {
     let here: Vec<_> = shards
         .iter()
@@ -202,7 +200,7 @@ fn check_all_here(shards: &[Shard]) -> Result<()> {
     }
     let has = if here.is_empty() { "none".to_owned() } else { here.join(", ") };
     let message = format!(
-        "a backup is of all {} shards of a cluster, and this node has {has} of them; make it on a node that has all, or name a directory or bucket: kvstore backup create PLACE",
+        "a backup needs all {} shards of the cluster, and this node has {has} of them; run it on a node that has all shards, or give a directory or bucket: kvstore backup create PLACE",
         shards.len()
     );
     Err(Error::new(Reason::FailedPrecondition, message))
@@ -241,7 +239,7 @@ fn write(
     Ok(CopySummary { path: path.to_owned(), bytes: manifest.bytes(), files: count, keys })
 }
 
-/// Lists the files below `directory/prefix` with their checksums, and makes their names durable.
+/// Lists the files under `directory/prefix` with their checksums, and syncs the directories.
 fn collect(directory: &Path, prefix: &str, files: &mut Vec<BackupFile>) -> Result<()> {
     let here = directory.join(prefix);
     let names = RealFileSystem.list(&here).map_err(|error| failed("list", &here, error))?;
@@ -262,8 +260,8 @@ fn collect(directory: &Path, prefix: &str, files: &mut Vec<BackupFile>) -> Resul
 ///
 /// # Errors
 ///
-/// CORRUPTION that names the file when one is missing, different or not listed. FAILED_PRECONDITION
-/// when there is no backup of a version that this program reads.
+/// CORRUPTION, naming the file, if a file is missing, modified or unlisted. FAILED_PRECONDITION if
+/// `path` has no backup in a format that this release supports.
 pub fn verify(path: &Path) -> Result<Manifest> {
     let manifest = read_manifest(path)?;
     check_paths(&manifest).map_err(|detail| damaged(&path.join(MANIFEST), detail))?;
@@ -279,7 +277,7 @@ pub fn verify(path: &Path) -> Result<Manifest> {
     }
 }
 
-/// Checks the manifest's list of files by itself, without the disk.
+/// Validates the manifest's file list without accessing the disk.
 fn check_paths(manifest: &Manifest) -> Result<(), String> {
     let mut listed = BTreeSet::new();
     let mut shards = BTreeSet::new();
@@ -293,7 +291,7 @@ fn check_paths(manifest: &Manifest) -> Result<(), String> {
         }
         shards.insert(directory);
     }
-    // Compare the number first, so that the list bounds this work.
+    // Compare the counts first, so that a huge shard count cannot cause a long loop.
     let all = shards.len() == manifest.shards as usize
         && (0..manifest.shards).all(|shard| shards.contains(shard_directory(shard).as_str()));
     if all {
@@ -344,7 +342,7 @@ fn read_manifest(path: &Path) -> Result<Manifest> {
         read_file(&RealFileSystem, &file, MANIFEST_BYTES_MAX).map_err(|error| {
             match error.kind() {
                 io::ErrorKind::NotFound => {
-                    let message = format!("{} is no backup: it has no {MANIFEST}", path.display());
+                    let message = format!("{} is not a backup: it has no {MANIFEST}", path.display());
                     Error::new(Reason::FailedPrecondition, message)
                 }
                 _ => failed("read", &file, error),
@@ -354,12 +352,12 @@ fn read_manifest(path: &Path) -> Result<Manifest> {
     let manifest: Manifest = serde_json::from_slice(json).map_err(|error| {
         Error::new(
             Reason::FailedPrecondition,
-            format!("{} is of another version: {error}", file.display()),
+            format!("{} has an unsupported format: {error}", file.display()),
         )
     })?;
     if manifest.magic != MAGIC || manifest.version != VERSION {
         let message = format!(
-            "{} has version {}; this program reads version {VERSION}",
+            "{} has version {}; this release reads version {VERSION}",
             file.display(),
             manifest.version
         );

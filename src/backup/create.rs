@@ -1,9 +1,10 @@
-//! Makes a backup of a cluster: has its nodes copy all shards, and stores what is not there yet.
+//! Creates an incremental cluster backup: the nodes checkpoint all shards, and only the files that
+//! the target lacks are transferred.
 //!
-//! Nothing of an earlier run is trusted but what the place lists. The list of the backup comes
-//! last. Then the tables are looked at once more: somebody may have tidied up meanwhile.
+//! The target's file listing is the only state reused from earlier runs. The manifest is written
+//! last, and the SSTables are then listed again in case a concurrent prune deleted some.
 //!
-//! An interrupted run leaves tables, and the next one does not bring them again.
+//! An interrupted run leaves its SSTables behind, and the next run reuses them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -27,11 +28,10 @@ use crate::storage::check_table;
 use crate::util::fs::RealFileSystem;
 use crate::util::time::{Clock as _, SystemClock};
 
-/// Files that are read at a time.
+/// Maximum concurrent file transfers.
 const FILES_MAX: usize = 4;
 
-/// Bytes of a file that are written before a sync. A larger sync would delay the log of a node on
-/// the same disk.
+/// Bytes written between syncs. A larger sync would stall the log of a node on the same disk.
 const UNSYNCED_BYTES_MAX: usize = 2 << 20;
 
 /// A finished backup.
@@ -39,15 +39,15 @@ const UNSYNCED_BYTES_MAX: usize = 2 << 20;
 pub struct BackupSummary {
     /// Its name.
     pub name: String,
-    /// Its contents.
+    /// Its manifest.
     pub contents: BackupManifest,
-    /// Files that were not there yet.
+    /// The number of files that were transferred.
     pub new_files: u64,
-    /// Their bytes.
+    /// The total size of the transferred files.
     pub new_bytes: u64,
 }
 
-/// A file that the place lacks.
+/// A file that the target does not have yet.
 struct MissingFile {
     shard: u32,
     node: String,
@@ -55,11 +55,11 @@ struct MissingFile {
     path: String,
 }
 
-/// Makes a backup in `place`, called `name` or by its time.
+/// Creates a backup in `place`, called `name` or, by default, after the current time.
 ///
 /// # Errors
 ///
-/// Those of the cluster and of the place. Then there is no backup of this name.
+/// Any error from the cluster or the target. No backup is created in that case.
 pub async fn create(
     client: &Client,
     place: &BackupTarget,
@@ -69,7 +69,7 @@ pub async fn create(
     create_from(&Source::Client(client), place, name, progress).await
 }
 
-/// Makes a backup of the cluster that `source` knows.
+/// Creates a backup of the cluster behind `source`.
 pub(super) async fn create_from(
     source: &Source<'_>,
     place: &BackupTarget,
@@ -96,7 +96,7 @@ pub(super) async fn create_from(
             return Err(Error::new(Reason::FailedPrecondition, message).into());
         }
     }
-    // Find out whether the place can be written to before the cluster does any work.
+    // Check that the target is writable before the cluster does any work.
     let workshop = place.workshop()?;
     let claim = Claim::new(place, ClaimKind::Create).await?;
     let create = async {
@@ -108,7 +108,7 @@ pub(super) async fn create_from(
     created
 }
 
-/// Has the nodes copy their shards, and stores what they have.
+/// Checkpoints all shards and stores their files in the target.
 async fn cut_and_store(
     source: &Source<'_>,
     place: &BackupTarget,
@@ -149,7 +149,7 @@ async fn store(
     if let Some(gone) = gone.into_iter().find(|wanted| wanted.file.uid.is_some()) {
         place.remove([&path_of(&name)]).await?;
         let message = format!(
-            "{} was removed while the backup was made; begin again",
+            "{} was removed during the backup; start the backup again",
             place.show(&gone.path)
         );
         return Err(Error::new(Reason::FailedPrecondition, message).into());
@@ -177,7 +177,7 @@ fn missing(
     wanted.into_values().collect()
 }
 
-/// Reads a file from its node, checks it, and stores it.
+/// Downloads a file from its node, verifies it, and stores it in the target.
 async fn bring(
     source: &Source<'_>,
     place: &BackupTarget,
@@ -207,10 +207,11 @@ async fn bring(
         }
     }
     if bytes != file.bytes {
-        let message = format!("{} came with {bytes} bytes, not {}", file.name, file.bytes);
+        let message = format!("{} was received with {bytes} bytes, expected {}", file.name, file.bytes);
         return Err(Error::new(Reason::Corruption, message).into());
     }
-    // Other files arrive meanwhile. A damaged table must not be found out when it is needed.
+    // Verify now, so that corruption is not first found during a restore. This runs on blocking
+    // threads so that other transfers continue.
     let (table, uid) = (to.to_owned(), file.uid);
     let check = move || uid.map_or(Ok(()), |uid| check_table(&RealFileSystem, &table, uid));
     let both = try_join(spawn_blocking(move || written.sync_all()), spawn_blocking(check)).await;

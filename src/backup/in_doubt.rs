@@ -1,8 +1,9 @@
-//! Transactions over several shards that a backup has caught halfway: their home has committed
-//! them, and another shard has yet to do its part.
+//! Resolves the in-doubt cross-shard transactions of a backup, which were prepared on a
+//! participant but not yet finished there.
 //!
-//! A backup of one moment has all their decisions. So whoever reads it does the writes that are
-//! left, and drops those of transactions that have not committed: nobody can commit them.
+//! A consistent backup contains the primary shard's decision for each such transaction that
+//! committed. The reader applies the pending writes of those transactions, and drops the rest,
+//! because they can never commit after a restore.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::state_machine::locks::{Decision, ResolvedIntent, decided_rows, locked
 use crate::storage::{Checkpoint, EntryRef};
 use crate::types::ShardId;
 
-/// The decisions in a backup, by home.
+/// The commit decisions in a backup, by primary shard and transaction id.
 pub(super) struct Decisions(BTreeMap<(ShardId, TxnId), Decision>);
 
 impl Decisions {
@@ -30,7 +31,7 @@ impl Decisions {
         Ok(Self(decisions))
     }
 
-    /// Returns the documents of a shard that are not as its rows say, by their keys.
+    /// Returns a shard's committed write intents by key. They override the shard's stored rows.
     pub(super) fn fates(
         &self,
         shard: u32,

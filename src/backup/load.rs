@@ -1,18 +1,19 @@
-//! Takes the rows of a backup into an empty cluster: the nodes' part of a restore.
+//! The node side of a restore: loads the rows of a backup into an empty cluster.
 //!
-//! A shard that waits for rows answers no reads and takes no writes of others. So nobody sees half
-//! a database, and nothing written meanwhile is lost. The steps are those by which a split copies
-//! rows ([`Split`]), so a restore is as safe as any write.
+//! A shard that is being loaded rejects client reads and writes, so clients never see a partial
+//! database and no concurrent write is lost. The restore reuses the Raft commands with which a
+//! split copies rows ([`Split`]), so it is as durable as any write.
 //!
-//! 1. Every shard closes. A shard that has a document by then opens again, and the restore is
-//!    refused.
-//! 2. Every shard waits for rows: documents first, then request ids. They come in numbered parts,
-//!    and a part that comes twice has an effect once.
+//! 1. Every shard closes. If any shard has a document by then, the shards reopen and the restore is
+//!    rejected.
+//! 2. Every shard receives rows: documents first, then request ids. Rows arrive in numbered parts,
+//!    and resending a part is idempotent.
 //! 3. Every shard opens. Versions continue from a new floor (`raft/state/version_floor`), so that a
 //!    condition from before the restore cannot match a different value.
 //!
-//! The sender of the rows may stop at any point. The number of the attempt has the fingerprint of
-//! the backup, so the same backup goes on behind the parts that are there. Another one begins anew.
+//! The client may stop at any point. The attempt number includes the backup's fingerprint, so
+//! restoring the same backup resumes after the parts already loaded, and restoring another backup
+//! starts over.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,19 +33,19 @@ use crate::state_machine::record::{document_header, document_key};
 use crate::state_machine::request_rows;
 use crate::types::{Key, Value, Version};
 
-/// Longest time for a step. A shard may have to find a leader first.
+/// Timeout of one step, which may include a leader election.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A restore that is under way.
+/// The progress of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreProgress {
-    /// Names it.
+    /// The id of the restore.
     pub run: u64,
-    /// For each slice of the keys, in order, the parts that are there; `None`: all of them.
+    /// For each hash slice in order, the number of parts loaded, or `None` if it is complete.
     pub parts: Vec<Option<u64>>,
 }
 
-/// A document as a backup has it.
+/// A document from a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadRow {
     /// Its key.
@@ -53,7 +54,7 @@ pub struct LoadRow {
     pub value: Value,
     /// Its version.
     pub version: Version,
-    /// Milliseconds that it still lives; `None`: it does not expire.
+    /// The remaining TTL in milliseconds, or `None` if the document does not expire.
     pub lives_ms: Option<u64>,
 }
 
@@ -70,15 +71,14 @@ impl From<LoadRow> for CopiedRow {
 }
 
 impl Agent {
-    /// Makes every shard wait for the rows of a backup, or goes on where a restore of the same
-    /// backup has stopped.
+    /// Puts every shard into loading mode, or resumes an interrupted restore of the same backup.
     ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION if the cluster has a document, or is being split.
     pub async fn begin_load(&self, fingerprint: u32) -> Result<RestoreProgress> {
         let shards = self.serving()?;
-        // The other numbers are those of the steps around it.
+        // Offsets 0, 1 and `u32::MAX` are reserved for closing, reopening and aborting.
         let fingerprint = u64::from(fingerprint.clamp(2, u32::MAX - 1));
         let looked = self.look_at(&shards).await?;
         let newest = looked.iter().map(|looked| looked.attempt).max().unwrap_or(0);
@@ -94,11 +94,11 @@ impl Agent {
         let claim = |state: &mut ClusterState| state.claim_copy(newest);
         let first = self.node()?.meta().change(claim).await?;
         let run = first + fingerprint;
-        // A shard that waits for rows has none that anybody wrote.
+        // A shard that is already loading has no client writes, so it needs no check.
         let open = shards.iter().zip(&looked).filter(|(_, looked)| looked.parts.is_none());
         let open: Vec<_> = open.map(|(shard, _)| *shard).collect();
         self.step_all(&open, &Split::Begin { attempt: first }).await?;
-        // A cluster in use is not even closed: it would stay so if the caller left then.
+        // Check before closing, because a cluster in use would stay closed if the client died.
         if looked.iter().any(|looked| looked.parts.is_none() && !looked.is_empty) {
             return Err(holds_keys());
         }
@@ -111,7 +111,7 @@ impl Agent {
         Ok(RestoreProgress { run, parts: vec![Some(0); shards.len()] })
     }
 
-    /// Stores part `number` of the rows in a slice of the keys. Repeating it changes nothing.
+    /// Loads part `number` of a hash slice. Idempotent.
     ///
     /// # Errors
     ///
@@ -159,8 +159,8 @@ impl Agent {
         self.route(*shard)?.take_step(Split::Rows { attempt: run, number, rows }, PATIENCE).await
     }
 
-    /// Opens the cluster with the rows that were loaded; `last_version` is the newest of the
-    /// backup. With `give_up` it opens empty.
+    /// Opens the cluster with the loaded rows. `last_version` is the backup's latest version. With
+    /// `give_up`, aborts the restore and opens the cluster empty.
     ///
     /// # Errors
     ///
@@ -170,10 +170,10 @@ impl Agent {
         let mut attempt = run;
         if give_up {
             if self.look_at(&shards).await?.iter().any(|looked| looked.parts.is_none()) {
-                let message = "the restore has ended, or is ending; repeat it to end it";
+                let message = "the restore has ended, or is ending, and cannot be aborted; run it again to complete it";
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
-            // The last number that was claimed with this run.
+            // The highest attempt number reserved for this run.
             attempt = run | u64::from(u32::MAX);
             self.step_all(&shards, &Split::Receive { attempt }).await?;
         }
@@ -200,6 +200,6 @@ impl Agent {
 }
 
 fn holds_keys() -> Error {
-    let message = "the cluster holds keys; a whole backup goes into an empty one, and --prefix brings some keys back";
+    let message = "the cluster holds keys; a full restore needs an empty cluster, so use --prefix to restore only some keys";
     Error::new(Reason::FailedPrecondition, message)
 }

@@ -1,16 +1,16 @@
-//! The list of a backup: which shards it has, and their files. Pure: values in, bytes out.
+//! The backup manifest, which lists a backup's shards and their files. This module does no I/O.
 //!
-//! `backups/NAME.json` is one JSON object. After it come a line feed, the CRC-32C of its bytes in
-//! eight hexadecimal digits, and a line feed.
+//! `backups/NAME.json` is one JSON object, followed by a line feed, the object's CRC-32C as eight
+//! hexadecimal digits, and a line feed.
 //!
-//! | member | |
+//! | field | contents |
 //! |---|---|
 //! | `magic`, `version` | `"kvstore-backup"`, `2` |
-//! | `cluster`, `engine` | where it comes from; any cluster with any engine can get it back |
-//! | `madeMs` | when it was begun, in milliseconds since 1970 |
-//! | `consistent` | true if all shards are from one moment |
-//! | `users` | roles, users and tokens, unless nobody has changed those of a new cluster |
-//! | `shards` | array of `shard`, `node`, `keys`, `lastVersion`, `nowMs`, `files`; a file has `name`, `bytes` and, if it is a table, `uid` |
+//! | `cluster`, `engine` | the source; the backup can be restored into any cluster with any engine |
+//! | `madeMs` | start time, in milliseconds since the Unix epoch |
+//! | `consistent` | true if the backup is consistent across shards |
+//! | `users` | roles, users and tokens; omitted if they are the defaults |
+//! | `shards` | array of `shard`, `node`, `keys`, `lastVersion`, `nowMs`, `files`; a file has `name`, `bytes` and, if it is an SSTable, `uid` |
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -20,7 +20,7 @@ use crate::access::Document;
 
 pub(super) const MAGIC: &str = "kvstore-backup";
 
-/// The version of this module's lists. Version 1 is that of `copy`.
+/// The manifest format version. Version 1 is the single-node format of `copy`.
 const VERSION: u32 = 2;
 
 /// The contents of a backup.
@@ -33,14 +33,14 @@ pub struct BackupManifest {
     pub cluster: Uuid,
     /// The kind of engine that wrote the files.
     pub engine: String,
-    /// When it was begun, in milliseconds since 1970.
+    /// The start time, in milliseconds since the Unix epoch.
     pub made_ms: u64,
-    /// True if all shards are from one moment.
+    /// True if the backup is consistent across shards.
     pub consistent: bool,
-    /// The users of the cluster, if they are not those of a new one.
+    /// The cluster's access document, or `None` if it is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Document>,
-    /// The shards that had keys.
+    /// The shards that owned keys.
     pub shards: Vec<ManifestShard>,
 }
 
@@ -48,15 +48,15 @@ pub struct BackupManifest {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ManifestShard {
-    /// Its number.
+    /// The shard id.
     pub shard: u32,
     /// The node that it was copied from.
     pub node: String,
-    /// Keys in it, as the engine counts them.
+    /// The number of keys, as counted by the engine.
     pub keys: u64,
-    /// The newest version in it, or a later one.
+    /// An upper bound on the versions in the shard.
     pub last_version: u64,
-    /// Its time, in milliseconds since 1970.
+    /// The shard's clock, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// Its files.
     pub files: Vec<ManifestFile>,
@@ -65,17 +65,17 @@ pub struct ManifestShard {
 /// A file of a shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestFile {
-    /// Its name in the copy.
+    /// The file name within the checkpoint.
     pub name: String,
     /// Its size.
     pub bytes: u64,
-    /// The uid of a table, which other backups may have, too.
+    /// The unique id of an SSTable, which other backups may share. `None` for other files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<u64>,
 }
 
 impl ManifestFile {
-    /// The path of the file in the place of the backup called `backup`.
+    /// Returns the file's path in the target, for the backup called `backup`.
     pub(super) fn path(&self, backup: &str, shard: u32) -> String {
         match self.uid {
             Some(uid) => format!("tables/{:02x}/{uid:016x}-{}.sst", uid >> 56, self.bytes),
@@ -84,13 +84,13 @@ impl ManifestFile {
     }
 }
 
-/// The path of the list of the backup `name`.
+/// Returns the manifest path of the backup `name`.
 pub(super) fn path_of(name: &str) -> String {
     format!("backups/{name}.json")
 }
 
 impl BackupManifest {
-    /// The list of a backup that was just made.
+    /// Creates the manifest of a new backup.
     pub(super) fn new(
         (cluster, engine): (Uuid, String),
         made_ms: u64,
@@ -118,41 +118,41 @@ impl BackupManifest {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        seal(serde_json::to_vec(self).expect("texts, numbers and lists are JSON"))
+        seal(serde_json::to_vec(self).expect("a manifest serializes to JSON"))
     }
 
-    /// Reads a list.
+    /// Decodes and validates a manifest.
     ///
     /// # Errors
     ///
-    /// A sentence that names the fault.
+    /// A description of the problem.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let json = unseal(bytes)?;
         let read = serde_json::from_slice::<Self>(json);
-        let listed = read.map_err(|error| format!("it is of another version: {error}"))?;
+        let listed = read.map_err(|error| format!("it has an unsupported format: {error}"))?;
         if listed.magic != MAGIC || listed.version != VERSION {
             let version = listed.version;
-            return Err(format!("it has version {version}; this program reads version {VERSION}"));
+            return Err(format!("it has version {version}; this release reads version {VERSION}"));
         }
         let names = listed.shards.iter().flat_map(|shard| &shard.files).map(|file| &file.name);
         match names.into_iter().find(|name| !is_name(name)) {
-            Some(name) => Err(format!("it lists {name:?}, which is no name of a file")),
+            Some(name) => Err(format!("it lists {name:?}, which is not a valid file name")),
             None => Ok(listed),
         }
     }
 }
 
-/// Adds the checksum to the JSON text of a list.
+/// Appends the checksum to a manifest's JSON text.
 pub(super) fn seal(mut json: Vec<u8>) -> Vec<u8> {
     let checksum = crc32c::crc32c(&json);
     json.extend_from_slice(format!("\n{checksum:08x}\n").as_bytes());
     json
 }
 
-/// Returns the JSON text of a list whose checksum is right.
+/// Verifies a manifest's checksum and returns its JSON text.
 pub(super) fn unseal(content: &[u8]) -> Result<&[u8], String> {
     let text = content.strip_suffix(b"\n").and_then(|text| text.split_last_chunk::<9>());
-    let Some((json, checksum)) = text else { return Err("it is cut off".to_owned()) };
+    let Some((json, checksum)) = text else { return Err("it is truncated".to_owned()) };
     if checksum[..] != *format!("\n{:08x}", crc32c::crc32c(json)).as_bytes() {
         return Err("its checksum does not match".to_owned());
     }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_read_back_and_damage_is_found() {
+    fn manifests_round_trip_and_corruption_is_detected() {
         let (whole, file) = (listed("000001.sst"), &listed("x").shards[0].files[0]);
         let bytes = whole.encode();
         assert_eq!(BackupManifest::decode(&bytes), Ok(whole));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn list_cannot_lead_out_of_its_place() {
+    fn manifest_paths_cannot_escape_the_target() {
         for name in ["../x", "/x", "a/b", "", ".", "..", ".x"] {
             let error = BackupManifest::decode(&listed(name).encode()).expect_err("is refused");
             assert!(error.contains(&format!("{name:?}")), "{error}");

@@ -1,31 +1,32 @@
-//! Backups: of a whole cluster into a directory or bucket, and copies of one node.
+//! Backup and restore: incremental cluster backups to a directory or bucket (the **target**), and
+//! single-node copies.
 //!
-//! | what | where |
+//! | topic | module |
 //! |---|---|
-//! | one cut over all shards, made by the nodes | `consistent_cut`, `agent`; `question` is what they ask each other |
-//! | the files and the list that names them | `manifest`, `target` |
+//! | a consistent cut across all shards, taken by the nodes | `consistent_cut`, `agent`; `rpc` has their messages |
+//! | the manifest, and file storage | `manifest`, `target` |
 //! | encryption with a key file | `cipher` |
-//! | a new backup, made by whoever has the place at hand | `create`; `source` is the cluster |
-//! | backups that the cluster makes by itself | `schedule` |
-//! | removal of old backups, also while new ones are made | `prune`, `claim`; `ownership` recognizes the files that kvstore wrote |
-//! | checks; rows on their way back into a cluster | `prepared`, `restore`, `parts` |
-//! | the nodes' part of a restore | `load` |
-//! | a copy of one node in its own backup directory (version 1) | `copy` |
+//! | creating a backup, from any process that can access the target | `create`; `source` abstracts the cluster |
+//! | scheduled backups | `schedule` |
+//! | deleting old backups, concurrently with new ones | `prune`, `claim`; `ownership` recognizes the files that kvstore wrote |
+//! | verification, and the client side of a restore | `prepared`, `restore`, `parts` |
+//! | the node side of a restore | `load` |
+//! | single-node backups in the node's backup directory (format version 1) | `copy` |
 //!
-//! # In a place
+//! # Layout of a target
 //!
-//! | path | what |
+//! | path | contents |
 //! |---|---|
-//! | `backups/NAME.json` | lists the files of a backup; written last, so without it there is no backup |
+//! | `backups/NAME.json` | the manifest; it is written last, and commits the backup |
 //! | `backups/NAME/SHARD/…` | files that belong to this backup only |
-//! | `tables/UU/UID-BYTES.sst` | a table; written once, never changed, and shared by all backups that have it |
-//! | `running/…` | tells of those who make or remove backups now |
-//! | `encrypted-KEY/…` | all of these, if the place has a key file |
+//! | `tables/UU/UID-BYTES.sst` | an immutable SSTable, shared by all backups that list it |
+//! | `running/…` | claims of the backups and prunes in progress |
+//! | `encrypted-KEY/…` | all of the above, if the target is encrypted |
 //!
-//! Every backup is complete, and none depends on an earlier one. It adds only the tables that are
-//! not there yet. Each file proves its own content: tables, dumps and lists end with checksums.
+//! Every backup is logically complete and independent of earlier ones, but uploads only the
+//! SSTables that the target lacks. SSTables, dumps and manifests all end with checksums.
 //!
-//! Callers: `api/` and `server` for the nodes' part, the command line for the rest.
+//! Used by `api/` and `server` for the node side, and by the command line for the rest.
 
 mod agent;
 mod cipher;
@@ -73,12 +74,12 @@ pub use crate::compat::backup::*;
 use crate::error::Error;
 use crate::net::Failure;
 
-/// Hears how far a long work is.
+/// Receives progress reports from a long-running operation.
 pub trait Progress: Send + Sync {
-    /// Some work begins, of `total` bytes or keys; 0: nobody knows how many.
+    /// Starts a phase of `total` bytes or keys. 0 means that the total is unknown.
     fn begin(&self, total: u64);
 
-    /// So many more are done.
+    /// Reports that `done` more bytes or keys were processed.
     fn advance(&self, done: u64);
 
     /// Reports that the work continues with a weaker guarantee. Logs a warning by default.
@@ -87,7 +88,7 @@ pub trait Progress: Send + Sync {
     }
 }
 
-/// Nobody hears it.
+/// Discards progress reports.
 impl Progress for () {
     fn begin(&self, _: u64) {}
 
@@ -97,9 +98,9 @@ impl Progress for () {
 /// The reason why a backup or restore has failed.
 #[derive(Debug)]
 pub enum BackupError {
-    /// A node refused, or none answered.
+    /// A node rejected a request, or no node responded.
     Call(Failure),
-    /// Something is wrong here: with the place, its files, or what was asked for.
+    /// A local error: in the target, its files, or the arguments.
     Here(Error),
 }
 

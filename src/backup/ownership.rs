@@ -1,7 +1,7 @@
 //! Recognizes the files that a backup wrote, so that nothing else is removed or overwritten.
 //!
 //! A backup target may be shared with other programs, and an interrupted backup leaves files that
-//! no manifest lists. Such files are therefore recognized by themselves:
+//! no manifest lists. Such files are therefore recognized by path and content:
 //!
 //! | path | belongs to kvstore if |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Finds, checks and opens the backups of a place.
+//! Lists, verifies and opens the backups in a target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,63 +16,63 @@ use crate::raft::blocking::blocking;
 use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
 use crate::util::fs::{FileSystem, RealFileSystem};
 
-/// Files that are read at a time.
+/// Maximum concurrent file downloads.
 const FILES_MAX: usize = 4;
 
-/// Lists that are read at a time.
+/// Maximum concurrent manifest reads.
 const LISTS_MAX: usize = 16;
 
-/// A backup whose files are all there, and every byte of them right.
+/// An open backup whose files are all present and fully verified.
 #[derive(Debug)]
 pub struct VerifiedBackup {
     /// Its name.
     pub name: String,
-    /// Its contents.
+    /// Its manifest.
     pub contents: BackupManifest,
-    /// Tells it from other backups.
+    /// The manifest's checksum, which identifies the backup.
     pub(super) checksum: u32,
-    /// The rows of each shard, in the order of the contents.
+    /// Each shard's checkpoint, in manifest order.
     pub(super) shards: Vec<Checkpoint>,
     /// Holds the files while they are read.
     _files: TempDir,
 }
 
-/// A backup in a list.
+/// One entry in the listing of a target.
 #[derive(Debug)]
 pub struct BackupListing {
     /// Its name.
     pub name: String,
-    /// Its contents, or the damage of its list.
+    /// Its manifest, or the error from reading the manifest.
     pub contents: Result<BackupManifest>,
 }
 
 /// The result of [`check`].
 #[derive(Debug, Default, Serialize)]
 pub struct VerifyReport {
-    /// Backups that were looked at.
+    /// The number of backups checked.
     pub backups: u64,
-    /// Different files that they have.
+    /// The number of distinct files in those backups.
     pub files: u64,
-    /// The bytes of these.
+    /// The total size of those files.
     pub bytes: u64,
-    /// For each damaged file, what is wrong and which backups suffer.
+    /// The missing and corrupt files.
     pub damage: Vec<CorruptFile>,
 }
 
-/// A file that is missing or damaged.
+/// A file that is missing or corrupt.
 #[derive(Debug, Serialize)]
 pub struct CorruptFile {
-    /// The damage, with the file.
+    /// The file's path and what is wrong with it.
     pub what: String,
-    /// The backups that have the file.
+    /// The affected backups.
     pub backups: BTreeSet<String>,
 }
 
-/// Lists the backups in `place`, from the oldest to the newest.
+/// Lists the backups in `place`, oldest first.
 ///
 /// # Errors
 ///
-/// Those of the place.
+/// If the target cannot be listed.
 pub async fn list(place: &BackupTarget) -> Result<Vec<BackupListing>> {
     let lists = place.list("backups").await?;
     let names = lists.keys().filter_map(|path| {
@@ -105,8 +105,8 @@ async fn read(place: &BackupTarget, name: &str) -> Result<(BackupManifest, u32)>
 ///
 /// # Errors
 ///
-/// FAILED_PRECONDITION if there is none, or if they are of several clusters: then one has to be
-/// named. CORRUPTION if a list is damaged, as it may be the newest.
+/// FAILED_PRECONDITION if there are no backups, or if they come from several clusters and the user
+/// must choose one. CORRUPTION if a manifest is corrupt, because it may be the newest.
 pub async fn newest(place: &BackupTarget) -> Result<String> {
     let mut found = list(place).await?;
     let clusters: BTreeSet<_> =
@@ -126,12 +126,12 @@ pub async fn newest(place: &BackupTarget) -> Result<String> {
     contents.map(|_| name)
 }
 
-/// Checks backups: that all their files are there with their sizes, and with `deep` every byte.
-/// Reads each file once, however many backups have it.
+/// Checks that all files of the backups exist with the right sizes. With `deep`, also verifies
+/// their contents. A file shared by several backups is read only once.
 ///
 /// # Errors
 ///
-/// Those of the place. Damage is a finding and no error.
+/// If the target cannot be listed. Corruption is returned in the report, not as an error.
 pub async fn check(
     place: &BackupTarget,
     names: &[String],
@@ -196,7 +196,7 @@ impl VerifyReport {
     }
 }
 
-/// Reads every byte of a table.
+/// Verifies the contents of an SSTable.
 async fn check_file(place: &BackupTarget, path: &str, uid: u64) -> Result<(), String> {
     let files = scratch().map_err(|error| error.to_string())?;
     let file = files.path().join("table");
@@ -209,7 +209,7 @@ async fn check_file(place: &BackupTarget, path: &str, uid: u64) -> Result<(), St
     })
 }
 
-/// Reads what no other backup has: the file that names the tables, or a dump.
+/// Verifies a shard's unshared file: the checkpoint's table list, or a dump.
 async fn check_shard(
     place: &BackupTarget,
     name: &str,
@@ -229,7 +229,7 @@ async fn check_shard(
         .map_err(|error| in_place(place, name, shard, error))
 }
 
-/// Opens a shard in `directory`, where its files get the names that they had.
+/// Fetches a shard's files into `directory` under their original names, and opens the checkpoint.
 async fn open(
     place: &BackupTarget,
     name: &str,
@@ -247,7 +247,7 @@ async fn open(
         .map_err(|error| in_place(place, name, shard, error))
 }
 
-/// Names the file in the place, and not where it was read.
+/// Rewrites a corruption error to name the file in the target instead of its temporary copy.
 fn in_place(
     place: &BackupTarget,
     name: &str,
@@ -271,11 +271,11 @@ impl VerifiedBackup {
         Ok(Self { name: String::new(), contents, checksum: 0, shards, _files: scratch()? })
     }
 
-    /// Opens the backup `name`, and reads every byte of it.
+    /// Opens the backup `name` and verifies all of its contents.
     ///
     /// # Errors
     ///
-    /// CORRUPTION that names the damaged file.
+    /// CORRUPTION, naming the corrupt file.
     pub async fn open(place: &BackupTarget, name: &str, progress: &dyn Progress) -> Result<Self> {
         let (contents, checksum) = read(place, name).await?;
         let files = scratch()?;

@@ -1,8 +1,8 @@
-//! Removes old backups, and then the files that no other backup needs.
+//! Applies the retention policy: deletes old backups, and then the files that no backup references.
 //!
-//! Backups go by their lists, so an interrupted prune leaves files and no damaged backup. Files go
-//! only while nobody makes a backup: see `claim`. Files that kvstore did not write are never
-//! removed: see `ownership`.
+//! Manifests are deleted first, so an interrupted prune leaves unreferenced files but never a
+//! broken backup. Files are deleted only while no backup is running (`claim`), and only if kvstore
+//! wrote them (`ownership`).
 
 #[cfg(test)]
 mod foreign_file_tests;
@@ -20,7 +20,7 @@ use super::target::BackupTarget;
 use crate::cluster::RetentionPolicy;
 use crate::error::{Error, Reason, Result};
 
-/// Files that are removed at a time.
+/// Maximum files per delete batch.
 const FILES_MAX: usize = 1_000;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -29,20 +29,19 @@ const HOUR_MS: u64 = 3_600_000;
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PruneSummary {
-    /// The backups that stay, from the oldest to the newest.
+    /// The retained backups, oldest first.
     pub kept: Vec<String>,
-    /// Those that were removed.
+    /// The removed backups.
     pub removed: Vec<String>,
-    /// Files that were removed.
+    /// The number of removed files.
     pub files: u64,
-    /// Their bytes.
+    /// The total size of the removed files.
     pub bytes: u64,
-    /// True if the files stay for the next time, as somebody makes a backup.
+    /// True if file removal was left to the next prune, because a backup is running.
     pub postponed: bool,
 }
 
-/// Returns the names of the backups that stay. `backups` has those of one cluster, from the
-/// oldest to the newest.
+/// Returns the names of the backups to retain. `backups` are those of one cluster, oldest first.
 fn choose<'a>(keep: RetentionPolicy, backups: &[(&'a str, u64)]) -> BTreeSet<&'a str> {
     // 1970 began on a Thursday, and weeks begin on Mondays. All times are UTC.
     let week = |ms: u64| (ms / HOUR_MS / 24 + 3) / 7;
@@ -68,20 +67,20 @@ fn choose<'a>(keep: RetentionPolicy, backups: &[(&'a str, u64)]) -> BTreeSet<&'a
     kept
 }
 
-/// Removes the backups that `keep` does not keep, and all files that no backup needs. With
-/// `dry_run` it only tells them.
+/// Removes the backups that the policy `keep` does not retain, and all unreferenced files. With
+/// `dry_run`, only reports what would be removed.
 ///
 /// # Errors
 ///
-/// Those of the place. INVALID_REQUEST if no backup would stay. CORRUPTION if the list of a backup
-/// is damaged: it may need any file.
+/// Any error from the target. INVALID_REQUEST if the policy retains nothing. CORRUPTION if a
+/// manifest is corrupt, because it could reference any file.
 pub async fn prune(
     place: &BackupTarget,
     keep: RetentionPolicy,
     dry_run: bool,
 ) -> Result<PruneSummary> {
     if keep == RetentionPolicy::default() {
-        let message = "a rule has to keep some backups, as keep-last 1 does";
+        let message = "the retention policy must keep at least one backup, for example with keep-last 1";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     if dry_run {
@@ -93,13 +92,14 @@ pub async fn prune(
     pruned
 }
 
-/// Removes nothing without a claim.
+/// Runs the prune. Without a claim, this is a dry run.
 async fn prune_now(
     place: &BackupTarget,
     keep: RetentionPolicy,
     claim: Option<&Claim>,
 ) -> Result<PruneSummary> {
-    // The order matters: backups that end after this look have waited for the claim to go.
+    // Check claims before listing manifests. A backup that is not seen here either has finished, or
+    // waits until this prune releases its claim.
     let postponed = match claim {
         Some(claim) => claim.sees(place, ClaimKind::Create).await?,
         None => false,
@@ -109,7 +109,7 @@ async fn prune_now(
     let found = list(place).await?;
     for BackupListing { name, contents: listed } in &found {
         let listed = listed.as_ref().map_err(|error| {
-            let message = format!("nothing was removed, as a backup is damaged: {error}");
+            let message = format!("nothing was removed, because a backup is corrupt: {error}");
             Error::new(error.reason(), message)
         })?;
         clusters.entry(listed.cluster).or_default().push((name.as_str(), listed.made_ms));
@@ -133,7 +133,7 @@ async fn prune_now(
         let unneeded: Vec<_> = unneeded.into_keys().collect();
         for files in unneeded.chunks(FILES_MAX) {
             place.remove(files).await?;
-            // A directory never makes this task wait, and the claim has to be renewed.
+            // Deleting from a directory never yields, but the claim renewal must get to run.
             tokio::task::yield_now().await;
         }
         place.tidy(&unneeded);
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
     use crate::backup::manifest::{ManifestFile, ManifestShard};
 
-    /// Returns the kept ones of backups that were made every six hours for 30 days.
+    /// Applies `keep` to backups made every six hours for 30 days, and returns the retained ones.
     fn kept(keep: RetentionPolicy) -> Vec<u64> {
         let names: Vec<_> = (0..120_u64).map(|number| number.to_string()).collect();
         let made =
@@ -237,7 +237,7 @@ mod tests {
         }
         let keep = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
         let all = files(&place).await;
-        let told = prune(&place, keep, true).await.expect("it can be told");
+        let told = prune(&place, keep, true).await.expect("the dry run succeeds");
         assert_eq!(files(&place).await, all);
         let pruned = prune(&place, keep, false).await.expect("prunes");
         assert_eq!(pruned, told);
@@ -274,11 +274,11 @@ mod tests {
         let minute = std::time::Duration::from_mins(1);
         assert!(tokio::time::timeout(minute, &mut waits).await.is_err(), "it still waits");
         prunes.end(&place).await;
-        waits.await.expect("nobody prunes");
+        waits.await.expect("the prune has ended");
     }
 
     #[tokio::test]
-    async fn damaged_list_keeps_all_files() {
+    async fn corrupt_manifest_prevents_any_removal() {
         let place = BackupTarget::in_memory(Arc::default(), None).await.expect("opens");
         store(&place, "a", 1).await;
         store(&place, "b", 2).await;

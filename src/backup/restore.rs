@@ -1,7 +1,7 @@
-//! Brings rows of a backup back: all of them into an empty cluster, or those under a prefix into a
-//! running one.
+//! The client side of a restore: loads a full backup into an empty cluster, or the keys under a
+//! prefix into a running cluster.
 //!
-//! # Everything
+//! # Full restore
 //!
 //! One thread partitions the backup into parts (`parts`), and one sender per slice uploads them in
 //! order. An interrupted restore skips the parts that the cluster already has.
@@ -9,10 +9,10 @@
 //! Nodes of an earlier release cannot load request ids, and only add a fixed gap to the versions.
 //! The restore detects such nodes, reports the lost ids, and computes the version floor itself.
 //!
-//! # A prefix
+//! # Prefix restore
 //!
-//! The rows are ordinary writes with new versions: in a running cluster the versions of a key only
-//! grow. A key that is there is left alone, unless the caller wants otherwise.
+//! Rows are restored as ordinary writes with new versions, because a key's version must never
+//! decrease in a running cluster. Existing keys are overwritten only if the caller requests it.
 //!
 //! A cluster that never had a write would count from 1 and reuse the versions of the backup's
 //! cluster. It first goes through a restore without rows, which raises its version floor.
@@ -43,44 +43,44 @@ use crate::storage::{EntryRef, KeyRange};
 use crate::types::{Value, Version, beyond_prefix};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
-/// Parts of one slice that wait to be sent.
+/// Maximum queued parts per slice.
 const WAITING_MAX: usize = 2;
 
-/// Writes that are on their way at a time when a prefix is restored.
+/// Maximum in-flight writes of a prefix restore.
 const WRITES_MAX: usize = 256;
 
-/// Keys that are there already, when a prefix is restored.
+/// How a prefix restore treats keys that already exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConflictPolicy {
-    /// Nothing is written if there is any.
+    /// Write nothing if any key exists under the destination prefix.
     Refuse,
-    /// They stay as they are.
+    /// Keep the existing values.
     Keep,
-    /// They get the values of the backup.
+    /// Overwrite them with the backup's values.
     Replace,
 }
 
 /// A prefix to restore.
 #[derive(Debug, Clone)]
 pub struct PrefixRestore {
-    /// The beginning of the keys in the backup.
+    /// The key prefix in the backup.
     pub prefix: String,
-    /// The beginning that they get instead.
+    /// The prefix that replaces it in the restored keys.
     pub to: String,
-    /// The fate of keys that are there.
+    /// How to treat existing keys.
     pub existing: ConflictPolicy,
 }
 
 /// The result of a restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RestoreSummary {
-    /// Keys that were written, or were there from an interrupted restore.
+    /// The number of keys written, including those loaded by an interrupted restore.
     pub keys: u64,
-    /// Keys that were kept.
+    /// The number of existing keys that were left unchanged.
     pub kept: u64,
 }
 
-/// A document on its way back.
+/// A document read from a backup.
 pub(super) struct Row<'a> {
     pub(super) key: &'a str,
     pub(super) value: Value,
@@ -88,8 +88,8 @@ pub(super) struct Row<'a> {
     pub(super) lives_ms: Option<u64>,
 }
 
-/// Hands `visit` the documents of the backup in `range`, shard by shard, without those that had
-/// expired when it was made. Transactions that the backup has caught halfway are done or dropped.
+/// Calls `visit` for each document of the backup in `range`, shard by shard. Skips documents that
+/// had expired at backup time, and resolves in-doubt transactions.
 pub(super) fn read(
     prepared: &VerifiedBackup,
     range: KeyRange<'_>,
@@ -108,7 +108,7 @@ pub(super) fn read(
             visit(Row { key, value, version: version.0, lives_ms })
         };
         rows.read(range, |entry: EntryRef<'_>| {
-            // The rows have no document there yet.
+            // First emit the committed intents for new keys that sort before this row.
             while let Some(first) = fates.first_entry()
                 && &document_key(first.key().as_bytes())[..] < entry.key
             {
@@ -128,7 +128,7 @@ pub(super) fn read(
                 },
                 Some(StoredRow::Bookkeeping) => Ok(()),
                 None => {
-                    let message = format!("shard {} has a row that is no document", shard.shard);
+                    let message = format!("shard {} has a malformed row", shard.shard);
                     Err(Error::new(Reason::Corruption, message))
                 }
             }
@@ -142,12 +142,12 @@ pub(super) fn read(
     Ok(())
 }
 
-/// Fills an empty cluster with the whole backup. It serves when this returns.
+/// Restores a full backup into an empty cluster. The cluster is serving when this returns.
 ///
 /// # Errors
 ///
-/// FAILED_PRECONDITION if the cluster holds keys. After another failure the cluster waits for the
-/// rest: call this again, or [`give_up`].
+/// FAILED_PRECONDITION if the cluster holds keys. After any other failure the cluster stays in
+/// loading mode: call this again to resume, or [`give_up`] to abort.
 pub async fn restore(
     client: &Client,
     prepared: Arc<VerifiedBackup>,
@@ -180,7 +180,7 @@ pub async fn restore(
     let count = receivers.len();
     let sent = stream::iter(receivers).map(send).buffer_unordered(count).try_collect::<()>();
     let (sent, keys) = futures::future::join(sent, queued).await;
-    // The error of the senders comes first: it is why the reader failed.
+    // Report a sender's error first, because it also makes the reader fail.
     sent?;
     let keys = keys?;
     let last_version = target.last_version(last_version);
@@ -264,7 +264,7 @@ fn queue_parts(
     Ok(keys)
 }
 
-/// Opens a cluster that waits for the rest of this backup, without any of its rows.
+/// Aborts an interrupted restore of this backup and opens the cluster empty.
 ///
 /// # Errors
 ///
@@ -299,11 +299,11 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
     raise.await.map_err(|trouble| format!("its versions cannot be raised: {trouble}"))
 }
 
-/// Writes the keys under a prefix into a running cluster.
+/// Restores the keys under a prefix into a running cluster.
 ///
 /// # Errors
 ///
-/// FAILED_PRECONDITION if there are keys already, and [`ConflictPolicy::Refuse`] was asked for.
+/// FAILED_PRECONDITION if keys already exist and the policy is [`ConflictPolicy::Refuse`].
 pub async fn restore_part(
     client: &Client,
     prepared: Arc<VerifiedBackup>,
@@ -320,7 +320,7 @@ pub async fn restore_part(
         };
         if let Some(item) = client.range(page).await?.items.first() {
             let message = format!(
-                "there is {:?} already; nothing was written: --existing keep or replace decides, or --to names another place",
+                "the key {:?} already exists; nothing was written: pass --existing keep or replace, or restore under another prefix with --to",
                 item.key
             );
             return Err(Error::new(Reason::FailedPrecondition, message).into());
@@ -343,7 +343,7 @@ pub async fn restore_part(
             let rest = row.key.strip_prefix(&prefix).unwrap_or(row.key);
             let put = put(format!("{to}{rest}"), row.value, row.lives_ms, existing)?;
             sender.blocking_send(put).map_err(|_| {
-                Error::new(Reason::Internal, "the rows of a backup have nobody to go to")
+                Error::new(Reason::Internal, "the writer of the restore has stopped")
             })
         })
     });
@@ -359,7 +359,7 @@ pub async fn restore_part(
             Ok(_) => keys.fetch_add(1, Ordering::Relaxed),
             Err(failure) if failure.reason == "VERSION_MISMATCH" => {
                 if existing == ConflictPolicy::Refuse {
-                    let message = format!("somebody has written {key:?} meanwhile; it was kept");
+                    let message = format!("another client wrote {key:?} during the restore; its value was kept");
                     return Err(Error::new(Reason::FailedPrecondition, message).into());
                 }
                 kept.fetch_add(1, Ordering::Relaxed)
@@ -388,7 +388,7 @@ fn put(
         Value::Json(text) => {
             let text = String::from_utf8(text.to_vec());
             put_request::Content::Value(text.map_err(|_| {
-                Error::new(Reason::Corruption, format!("the value of {key:?} is no text"))
+                Error::new(Reason::Corruption, format!("the value of {key:?} is not valid UTF-8"))
             })?)
         }
         Value::Raw(bytes) => put_request::Content::Raw(bytes),

@@ -1,17 +1,16 @@
-//! The questions that nodes ask each other for a backup, and their answers. Pure: values in, bytes
-//! out.
+//! Wire format of the backup requests and responses between nodes. This module does no I/O.
 //!
-//! | bytes of a question | what |
+//! | request bytes | contents |
 //! |---|---|
-//! | 0 | `3`; the router's questions begin with 1, those about users with 2 |
+//! | 0 | `3`; router requests start with 1, and requests about users with 2 |
 //! | rest | [`BackupRequest`] as JSON |
 //!
-//! | bytes of an answer | what |
+//! | response bytes | contents |
 //! |---|---|
 //! | 0 | `3` |
-//! | 1 | `0`: an error, its reason and message as JSON follow; `1`: the answer follows |
+//! | 1 | `0`: an error's reason and message follow as JSON; `1`: the result follows |
 //!
-//! A program that knows no such questions answers something else.
+//! A release without cluster backups responds in another format, which is how it is detected.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -24,19 +23,19 @@ const KIND: u8 = 3;
 const FAILED: u8 = 0;
 const DONE: u8 = 1;
 
-/// A question about shards of the node that is asked.
+/// A backup request about the receiving node's shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum BackupRequest {
-    /// Hold back the writes of shards that the node leads.
+    /// Raises a write barrier on shards that the node leads.
     Hold { run: Uuid, shards: Vec<u32> },
-    /// Copy a shard, and let its writes go on. `held`: they have to be held back until then.
+    /// Checkpoints a shard and resumes its writes. If `held`, the barrier must still be in place.
     Take { run: Uuid, shard: u32, held: bool },
-    /// Send a part of a file.
+    /// Reads a chunk of a checkpoint file.
     Read { run: Uuid, shard: u32, file: String, offset: u64 },
-    /// Remove the copies of a run.
+    /// Removes a run's checkpoints.
     End { run: Uuid },
-    /// Tell what is in a shard.
+    /// Returns a shard's restore state.
     Look { shard: u32 },
 }
 
@@ -49,7 +48,7 @@ struct RemoteError {
 impl BackupRequest {
     pub(super) fn encode(&self) -> Bytes {
         let mut bytes = vec![KIND];
-        serde_json::to_writer(&mut bytes, self).expect("numbers and names are JSON");
+        serde_json::to_writer(&mut bytes, self).expect("a request serializes to JSON");
         bytes.into()
     }
 
@@ -58,7 +57,7 @@ impl BackupRequest {
     }
 }
 
-/// True if `question` is one of this module.
+/// True if the bytes are a backup request.
 pub(super) fn is_question(question: &[u8]) -> bool {
     question.first() == Some(&KIND)
 }
@@ -75,17 +74,18 @@ pub(super) fn encode_answer(answer: Result<Bytes>) -> Bytes {
             bytes.push(FAILED);
             let reason = error.reason().as_str().to_owned();
             let refusal = RemoteError { reason, message: error.message().to_owned() };
-            serde_json::to_writer(&mut bytes, &refusal).expect("texts are JSON");
+            serde_json::to_writer(&mut bytes, &refusal).expect("an error serializes to JSON");
         }
     }
     bytes.into()
 }
 
-/// Reads the answer of `node`.
+/// Decodes a response from `node`.
 ///
 /// # Errors
 ///
-/// That of the other node. FAILED_PRECONDITION if its program knows no such questions.
+/// The error that the node returned, or FAILED_PRECONDITION if its release does not support backup
+/// requests.
 pub(super) fn decode_answer(node: &str, bytes: &Bytes) -> Result<Bytes> {
     match bytes.as_ref() {
         [KIND, DONE, ..] => Ok(bytes.slice(2..)),
@@ -102,20 +102,20 @@ pub(super) fn decode_answer(node: &str, bytes: &Bytes) -> Result<Bytes> {
 
 fn unknown(node: &str) -> Error {
     let message = format!(
-        "{node} runs an earlier version, which makes no backups of a cluster; upgrade it first"
+        "{node} runs an earlier version, which does not support cluster backups; upgrade it first"
     );
     Error::new(Reason::FailedPrecondition, message)
 }
 
-/// Encodes a value as the content of an answer.
+/// Encodes a value as a response body.
 pub(super) fn to_json(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("texts, numbers and lists are JSON").into()
+    serde_json::to_vec(value).expect("a response serializes to JSON").into()
 }
 
-/// Reads a value from the content of an answer.
+/// Decodes a value from a response body.
 pub(super) fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     serde_json::from_slice(bytes).map_err(|error| {
-        Error::new(Reason::Internal, format!("another node's answer is malformed: {error}"))
+        Error::new(Reason::Internal, format!("another node's response is malformed: {error}"))
     })
 }
 
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_and_answers_read_back() {
+    fn requests_and_responses_round_trip() {
         let run = Uuid::from_u128(7);
         for question in [
             BackupRequest::Hold { run, shards: vec![0, 3] },
@@ -139,12 +139,12 @@ mod tests {
             assert_eq!(BackupRequest::decode(&bytes[..bytes.len() - 1]), None);
         }
         let answer = encode_answer(Ok(Bytes::from_static(b"content")));
-        assert_eq!(decode_answer("n2", &answer).expect("is one"), "content");
+        assert_eq!(decode_answer("n2", &answer).expect("is a response"), "content");
         let refused = encode_answer(Err(Error::new(Reason::NoLeader, "why")));
         let error = decode_answer("n2", &refused).expect_err("is a refusal");
         assert_eq!((error.reason(), error.message()), (Reason::NoLeader, "why"));
         for other in ["", "\u{1}\u{0}", "\u{3}", "\u{3}\u{0}{"] {
-            let error = decode_answer("n2", &Bytes::from(other)).expect_err("is none");
+            let error = decode_answer("n2", &Bytes::from(other)).expect_err("is not a response");
             assert!(error.message().contains("n2 runs an earlier version"), "{error}");
         }
     }

@@ -1,10 +1,11 @@
-//! Makes the backups that the cluster's schedule asks for, and removes old ones.
+//! Runs scheduled backups and prunes old ones.
 //!
-//! The leader of the meta group does it, into its `kvstore.backup.url`. The cluster's state has the
-//! schedule, the time of the newest backup and the last failure. So every node can tell them, and
-//! the next leader goes on. Two leaders may overlap for a moment, and make one backup too many.
+//! The meta group's leader runs the backups and writes them to its own `kvstore.backup.url`. The
+//! schedule, the time of the latest backup and the last failure are in the replicated cluster
+//! state, so every node can report them and a new leader continues the schedule. Two leaders may
+//! overlap briefly and create one extra backup.
 //!
-//! A backup that takes longer than the interval is not followed by those that it has missed.
+//! Intervals missed while a long backup runs are skipped, not made up.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,26 +26,26 @@ use crate::cluster::{BackupPlan, CompletedBackup, RetentionPolicy};
 use crate::error::{Error, Reason, Result};
 use crate::util::time::{Clock as _, SystemClock};
 
-/// Pause between two looks at the schedule.
+/// Interval between checks of the schedule.
 const LOOK_AFTER: Duration = Duration::from_secs(1);
 
 /// Pause after a failure.
 const RETRY_AFTER: Duration = Duration::from_mins(5);
 
-/// See the [module](self).
+/// The background task that runs scheduled backups while this node leads the meta group.
 pub struct Scheduler {
-    /// The node's part in backups.
+    /// The node's backup agent.
     pub agent: Agent,
-    /// The kind of its engines.
+    /// The name of the node's storage engine.
     pub engine: String,
-    /// The place: `kvstore.backup.url`.
+    /// The backup target: `kvstore.backup.url`.
     pub place: Option<String>,
-    /// The file with the key that encrypts them: `kvstore.backup.key-file`.
+    /// The encryption key file: `kvstore.backup.key-file`.
     pub key_file: Option<PathBuf>,
 }
 
 impl Scheduler {
-    /// Works until `stopping`.
+    /// Runs until `stopping` is cancelled.
     pub async fn run(self, stopping: CancellationToken) {
         let scheduler = Arc::new(self);
         let mut failed: Option<Instant> = None;
@@ -64,11 +65,11 @@ impl Scheduler {
             });
             failed = made.is_none().then(Instant::now);
             if let Some(trouble) = &trouble {
-                tracing::error!("the backup by the schedule failed: {trouble}");
+                tracing::error!("the scheduled backup failed: {trouble}");
             }
             let noted = scheduler.note(made, trouble);
             if let Some(Err(error)) = stopping.run_until_cancelled(noted).await {
-                tracing::warn!(%error, "the cluster was not told of the last backup");
+                tracing::warn!(%error, "cannot record the backup result in the cluster state");
             }
         }
     }
@@ -80,8 +81,8 @@ impl Scheduler {
         backups.is_due(SystemClock.now().as_millis()).then_some(backups)
     }
 
-    /// Makes a backup on a thread of its own: it waits for disks, and encrypts. Returns the bytes
-    /// that it added, if there is a new backup, and what went wrong; `None` when the node stops.
+    /// Runs a backup on a dedicated thread, because it blocks on disks and encryption. Returns the
+    /// bytes added, if a backup was created, and any error. Returns `None` if the node is stopping.
     async fn make_apart(
         self: Arc<Self>,
         keep: RetentionPolicy,
@@ -96,17 +97,18 @@ impl Scheduler {
                 }
                 Err(error) => Some((None, Some(error.to_string()))),
             };
-            // The node must be free of this thread when it hears of its end.
+            // Release this thread's references to the node before signalling completion.
             drop(self);
             let _ = done.send(made);
         };
         match std::thread::Builder::new().name("backup".to_owned()).spawn(work) {
-            Ok(_) => made.await.unwrap_or_else(|_| Some((None, Some("it panicked".to_owned())))),
-            Err(error) => Some((None, Some(format!("no thread for it: {error}")))),
+            Ok(_) => made.await.unwrap_or_else(|_| Some((None, Some("the backup thread panicked".to_owned())))),
+            Err(error) => Some((None, Some(format!("cannot start the backup thread: {error}")))),
         }
     }
 
-    /// Old backups that stay are no reason to make another one at once.
+    /// Creates a backup and prunes. A failed prune is reported, but does not fail the backup, so it
+    /// causes no early retry.
     async fn make_and_prune(&self, keep: RetentionPolicy) -> (Option<u64>, Option<String>) {
         let (place, added) = match self.make().await {
             Ok(made) => made,
@@ -116,7 +118,7 @@ impl Scheduler {
             name = added.name,
             keys = added.contents.keys(),
             new_bytes = added.new_bytes,
-            "made a backup by the schedule"
+            "created a scheduled backup"
         );
         let added_bytes = Some(added.new_bytes);
         if keep == RetentionPolicy::default() {
@@ -139,7 +141,7 @@ impl Scheduler {
         Ok((place, added))
     }
 
-    /// Tells the cluster how it went.
+    /// Records the result in the cluster state.
     async fn note(&self, made: Option<CompletedBackup>, trouble: Option<String>) -> Result<()> {
         let meta = self.agent.node()?.meta();
         meta.change(|state| {

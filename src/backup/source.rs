@@ -1,4 +1,5 @@
-//! The cluster that is backed up, as a client sees it or as one of its nodes does.
+//! Access to the cluster being backed up, either through a client or from one of its nodes, so that
+//! the command line and the scheduler share the same backup code.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -14,24 +15,24 @@ use crate::proto::admin::{
     BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest, ReadBackupRequest,
 };
 
-/// See the [module](self).
+/// The way in which a backup reaches the cluster.
 pub(super) enum Source<'a> {
-    /// A client asks any node.
+    /// Through the client API of any node.
     Client(&'a Client),
-    /// A node, with the kind of its engines, asks the others.
+    /// Through a node's own agent. Also holds the name of the node's storage engine.
     Node(&'a Agent, &'a str),
 }
 
-/// Copies of all shards, which the nodes keep for the backup.
+/// A backup run whose checkpoints exist on the nodes.
 pub(super) struct StartedBackup {
-    /// Names them.
+    /// The run id.
     pub(super) run: Uuid,
-    /// Their list.
+    /// The manifest of the checkpoints.
     pub(super) contents: BackupManifest,
 }
 
 impl<'a> Source<'a> {
-    /// Has the nodes copy their shards.
+    /// Checkpoints all shards.
     pub(super) async fn begin(&self, made_ms: u64) -> Result<StartedBackup, BackupError> {
         match self {
             Self::Client(client) => {
@@ -53,7 +54,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Lets the nodes remove their copies. They do it by themselves, too.
+    /// Releases the nodes' checkpoints. Errors are ignored, because checkpoints also expire.
     pub(super) async fn end(&self, run: Uuid, nodes: Vec<String>) {
         match self {
             Self::Client(client) => {
@@ -70,7 +71,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Reads a file that `node` keeps for a run.
+    /// Opens a checkpoint file on `node` for reading.
     pub(super) fn read(&self, run: Uuid, node: String, shard: u32, file: String) -> Parts<'a> {
         match self {
             Self::Client(client) => {
@@ -85,7 +86,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// A file, part by part.
+/// Reads a file in chunks.
 pub(super) enum Parts<'a> {
     /// See [`Source::Client`].
     Client(Box<BackupFile<'a>>),
@@ -96,13 +97,13 @@ pub(super) enum Parts<'a> {
         node: NodeName,
         shard: u32,
         file: String,
-        /// The beginning of the next part, if there is one.
+        /// The offset of the next chunk, or `None` at the end of the file.
         offset: Option<u64>,
     },
 }
 
 impl Parts<'_> {
-    /// Returns the next bytes, whose checksum was right, and `None` at the end of the file.
+    /// Returns the next chunk after verifying its checksum, or `None` at the end of the file.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, BackupError> {
         match self {
             Self::Client(file) => Ok(file.next().await?),
@@ -113,7 +114,7 @@ impl Parts<'_> {
                     |agent: Agent| async move { agent.read(&from, run, shard, name, at).await };
                 let FilePart { crc32c, data } = at_node(agent, read).await?;
                 if crc32c::crc32c(&data) != crc32c {
-                    let message = format!("a part of {file} from {node} arrived damaged");
+                    let message = format!("a part of {file} from {node} failed its checksum");
                     return Err(Error::new(Reason::Corruption, message).into());
                 }
                 // The first part that is not full is the last.
@@ -124,8 +125,8 @@ impl Parts<'_> {
     }
 }
 
-/// Asks on the node's own runtime. Connections to other nodes that this opens must not depend on
-/// the caller's, which waits for disks.
+/// Runs `work` on the node's own runtime. Any peer connections that it opens must not depend on the
+/// caller's runtime, which blocks on disk I/O.
 async fn at_node<T, W, F>(agent: &Agent, work: W) -> Result<T>
 where
     T: Send + 'static,
@@ -140,7 +141,7 @@ fn odd(what: &str) -> Error {
     Error::new(Reason::Internal, format!("the node answered {what}"))
 }
 
-/// Turns the answer of the cluster into the list of the backup.
+/// Builds the backup's manifest from the cluster's response.
 fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
     let cluster = Uuid::try_parse(&begun.cluster).map_err(|_| odd("without its cluster"))?;
     let users = Some(&begun.access).filter(|access| !access.is_empty());

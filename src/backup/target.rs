@@ -1,11 +1,10 @@
-//! The place where backups are kept: a directory of the machine that runs the command, or a bucket.
+//! Backup targets: a directory on the machine that runs the command, or an object store bucket.
 //!
-//! Paths within a place have `/` between their parts, on every system. A file appears under its
-//! path only when it is complete.
+//! Paths within a target use `/` as the separator on every platform. Files are written atomically.
 //!
-//! With a key file all files are encrypted, and lie in the folder `encrypted-NAME`, where `NAME` is
-//! that of the key. A place has one key, or none: nobody can write plain files among encrypted ones
-//! because an option was forgotten.
+//! With a key file, all files are encrypted and stored in the folder `encrypted-NAME`, where `NAME`
+//! identifies the key. A target has either one key or none, so a forgotten option cannot mix
+//! plaintext files with encrypted ones.
 
 mod bucket;
 mod directory;
@@ -27,18 +26,18 @@ use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::util::time::Timestamp;
 
-/// Most bytes of a list. Larger ones are damaged.
+/// Maximum manifest size. Larger manifests are corrupt.
 const LIST_BYTES_MAX: u64 = 256 << 20;
 
-/// Begins the name of the folder with encrypted files.
+/// Name prefix of the folder with encrypted files.
 const ENCRYPTED: &str = "encrypted-";
 
-/// See the [module](self).
+/// A directory or bucket that stores backups, optionally encrypted.
 #[derive(Debug, Clone)]
 pub struct BackupTarget {
     kind: Kind,
     key: Option<Key>,
-    /// The folder of all files: empty, or with a `/` at its end.
+    /// The path prefix of all files: empty, or ending in `/`.
     folder: String,
 }
 
@@ -48,23 +47,22 @@ enum Kind {
     Bucket(Bucket),
 }
 
-/// A file in a place.
+/// Metadata of a file in a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StoredFile {
-    /// The size of its contents.
+    /// The plaintext size.
     pub(super) bytes: u64,
-    /// When it was written, by the clock of the place.
+    /// The modification time, by the target's clock.
     pub(super) changed: SystemTime,
 }
 
 impl BackupTarget {
-    /// Opens the place that a user named: a directory, or the address of a bucket. With `key` its
-    /// files are encrypted.
+    /// Opens a target from a directory path or a bucket URL. With `key`, its files are encrypted.
     ///
     /// # Errors
     ///
-    /// INVALID_REQUEST for an address of another kind. FAILED_PRECONDITION if credentials are
-    /// missing or refused, or the backups there have another key.
+    /// INVALID_REQUEST for an unsupported URL. FAILED_PRECONDITION if credentials are missing or
+    /// rejected, or the existing backups use a different key.
     pub async fn open(text: &str, key: Option<Key>) -> Result<Self> {
         let kind = match text.split_once("://") {
             Some((scheme, rest)) => {
@@ -87,12 +85,12 @@ impl BackupTarget {
         let is_encrypted = there.iter().any(|name| name.starts_with(ENCRYPTED));
         let is_plain = there.iter().any(|name| ["backups", "tables"].contains(&name.as_str()));
         let trouble = match &folder {
-            None if is_encrypted => "are encrypted; --key-file FILE names the file with their key",
+            None if is_encrypted => "are encrypted; pass their key with --key-file FILE",
             Some(folder) if is_encrypted && !there.contains(folder) => {
-                "are encrypted by another key; name its file, or another place"
+                "are encrypted by another key; pass that key's file, or use another target"
             }
             Some(_) if is_plain => {
-                "are not encrypted; leave the key file out, or name another place"
+                "are not encrypted; omit the key file, or use another target"
             }
             _ => {
                 let folder = folder.map_or_else(String::new, |folder| format!("{folder}/"));
@@ -104,7 +102,7 @@ impl BackupTarget {
         Err(Error::new(Reason::FailedPrecondition, message))
     }
 
-    /// Returns a place in memory.
+    /// Returns an in-memory target.
     #[cfg(test)]
     pub(super) async fn in_memory(
         store: std::sync::Arc<object_store::memory::InMemory>,
@@ -114,9 +112,9 @@ impl BackupTarget {
         Self::with(Kind::Bucket(bucket), key).await
     }
 
-    /// Returns the path within the place for people.
+    /// Formats a path within the target for display.
     pub fn show(&self, path: &str) -> String {
-        // The place itself is what the user named.
+        // Show the root as the user gave it, without the encryption folder.
         let path = if path.is_empty() { String::new() } else { self.path(path) };
         match &self.kind {
             Kind::Directory(directory) => directory.show(&path),
@@ -137,7 +135,7 @@ impl BackupTarget {
         };
         let own = |(path, mut stored): (String, StoredFile)| {
             if self.key.is_some() {
-                // A file of no possible size is damaged, and its own size tells that, too.
+                // An invalid size means corruption. Keep the raw size, so that size checks fail.
                 stored.bytes = contents_bytes(stored.bytes).unwrap_or(stored.bytes);
             }
             Some((path.strip_prefix(&self.folder)?.to_owned(), stored))
@@ -145,7 +143,7 @@ impl BackupTarget {
         Ok(found.into_iter().filter_map(own).collect())
     }
 
-    /// Reads a list; `None` if there is none.
+    /// Reads a small file such as a manifest. Returns `None` if it does not exist.
     pub(super) async fn read(&self, path: &str) -> Result<Option<Vec<u8>>> {
         let at = self.path(path);
         let content = match &self.kind {
@@ -158,8 +156,8 @@ impl BackupTarget {
         Ok(Some(opened))
     }
 
-    /// True if the file exists and starts with `magic`. In an encrypted place, checks for the magic
-    /// number of encrypted files instead.
+    /// True if the file exists and starts with `magic`. In an encrypted target, checks for the
+    /// magic number of encrypted files instead.
     pub(super) async fn has_magic(&self, path: &str, magic: &[u8]) -> Result<bool> {
         let magic = if self.key.is_some() { &cipher::MAGIC[..] } else { magic };
         let (path, bytes) = (self.path(path), magic.len() as u64);
@@ -170,7 +168,7 @@ impl BackupTarget {
         Ok(head == magic)
     }
 
-    /// Writes a list, durably.
+    /// Durably writes a small file such as a manifest.
     pub(super) async fn write(&self, path: &str, content: &[u8]) -> Result<()> {
         let mut content = content.to_vec();
         if let Some(key) = &self.key {
@@ -186,7 +184,7 @@ impl BackupTarget {
         }
     }
 
-    /// Returns a new directory for files that are not finished. It goes when it is dropped.
+    /// Creates a staging directory for unfinished files. It is deleted when dropped.
     pub(super) fn workshop(&self) -> Result<TempDir> {
         match &self.kind {
             Kind::Directory(directory) => directory.workshop(),
@@ -194,7 +192,7 @@ impl BackupTarget {
         }
     }
 
-    /// Moves a finished and synced file of a workshop to its path.
+    /// Moves a complete, synced file from a staging directory to `path`.
     pub(super) async fn store(&self, path: &str, file: &Path) -> Result<()> {
         if let Some(key) = &self.key {
             let sealed = file.with_extension("sealed");
@@ -211,14 +209,14 @@ impl BackupTarget {
             Kind::Directory(directory) => blocking(|| directory.store(&path, file)),
             Kind::Bucket(bucket) => {
                 bucket.store(&path, file).await?;
-                // The next files need the room. The workshop removes it in any case.
+                // Free the space early. The staging directory's cleanup covers a failure.
                 let _ = std::fs::remove_file(file);
                 Ok(())
             }
         }
     }
 
-    /// Makes the file at `path` readable at `to`. It may be the same file.
+    /// Makes the plaintext of the file at `path` readable at `to`, possibly through a symlink.
     pub(super) async fn fetch(&self, path: &str, to: &Path) -> Result<()> {
         let sealed = to.with_extension("sealed");
         let fetched = if self.key.is_some() { sealed.as_path() } else { to };
@@ -235,7 +233,7 @@ impl BackupTarget {
         blocking(open).map_err(|error| self.damaged(path, &error))
     }
 
-    /// Removes files. Those that are gone already are fine.
+    /// Removes files, ignoring those that do not exist.
     pub(super) async fn remove(&self, paths: impl IntoIterator<Item = &String>) -> Result<()> {
         let paths: Vec<_> = paths.into_iter().map(|path| self.path(path)).collect();
         match &self.kind {
@@ -268,11 +266,11 @@ impl BackupTarget {
     }
 }
 
-/// Returns a new directory of this machine for files that are needed for a moment.
+/// Creates a local temporary directory.
 pub(super) fn scratch() -> Result<TempDir> {
     tempfile::tempdir().map_err(|error| {
         let message = format!(
-            "cannot create a directory in {}: {error}; TMPDIR names another one",
+            "cannot create a directory in {}: {error}; set TMPDIR to another directory",
             std::env::temp_dir().display()
         );
         Error::new(Reason::FailedPrecondition, message)
@@ -294,12 +292,13 @@ pub(super) fn check_name(name: &str) -> Result<()> {
         return Ok(());
     }
     let message = format!(
-        "the backup name {name:?} is not allowed; it has 1 to 64 of A-Z a-z 0-9 . _ - and no leading dot"
+        "the backup name {name:?} is not allowed; use 1 to 64 of A-Z a-z 0-9 . _ - and no leading dot"
     );
     Err(Error::new(Reason::InvalidRequest, message))
 }
 
-/// Returns the time as a name: `2026-12-20T15-04-05Z`. Numbers further backups of the same second.
+/// Returns an unused name from the time, such as `2026-12-20T15-04-05Z`. Adds a numeric suffix for
+/// further backups in the same second.
 pub(super) fn free_name(now: Timestamp, is_taken: impl Fn(&str) -> bool) -> String {
     let millis = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
     let time = jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX);

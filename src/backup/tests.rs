@@ -1,9 +1,9 @@
-//! Backups of simulated clusters. Clients write to several shards, each after what it has seen,
-//! while nodes crash, join, leave and lose each other. Every backup that says it is of one moment
-//! has what was seen before it has what was written after.
+//! Backup and restore in simulated clusters. Clients make causally dependent writes to several
+//! shards while nodes crash, join, leave and are partitioned. If a backup marked as consistent
+//! contains a write, it must contain everything that the writer had seen.
 //!
-//! `KVSTORE_SIM_SEEDS=n` before `cargo test --lib backup::tests -- --include-ignored` runs more
-//! seeds, from `KVSTORE_SIM_FIRST` on.
+//! To run more seeds, starting at `KVSTORE_SIM_FIRST`, set `KVSTORE_SIM_SEEDS=n` and run `cargo
+//! test --lib backup::tests -- --include-ignored`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -33,20 +33,20 @@ use crate::storage::{Checkpoint, EntryRef, KeyRange};
 use crate::types::{Key, Value, Version};
 use crate::util::fs::FileSystem;
 
-/// Seeds by default.
+/// Default number of seeds.
 const SEEDS: u64 = 2;
 
 /// Clients that write numbers, each under keys of its own.
 const WRITERS: usize = 3;
 
-/// Time that a write may take.
+/// Write timeout.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// Answers no questions but those about backups.
+/// A stub handler for all requests other than backup requests.
 struct Nobody;
 
 impl RequestHandler for Nobody {
@@ -60,7 +60,7 @@ pub(super) struct Play {
     pub(super) cluster: Arc<Cluster>,
     pub(super) agents: Mutex<BTreeMap<usize, Agent>>,
     over: AtomicBool,
-    /// How often each writer has begun with new keys.
+    /// How many times each writer has switched to new keys.
     begun: [AtomicU64; WRITERS],
 }
 
@@ -103,7 +103,7 @@ impl Play {
         }
     }
 
-    /// Stores a number, and returns true if that is certain.
+    /// Stores a number. Returns true if the write was acknowledged.
     async fn put(&self, random: &mut StdRng, group: GroupId, name: &str, number: u64) -> bool {
         let put = self.ask(random, async |node, _| self.put_at(node, group, name, number).await);
         put.await.is_some()
@@ -122,7 +122,7 @@ impl Play {
         matches!(outcome, Outcome::Put { .. }).then_some(())
     }
 
-    /// Reads a number as any replica has it now, however old.
+    /// Reads a number from a random replica, which may be stale.
     async fn look(&self, random: &mut StdRng, group: GroupId, name: &str) -> Option<u64> {
         self.ask(random, async |node, _| {
             let replica = self.cluster.running(node)?.find_replica(group)?;
@@ -141,9 +141,9 @@ impl Play {
         format!("{name}/{writer}/{}", self.begun[writer].load(Ordering::SeqCst))
     }
 
-    /// Writes `first`, and `then` once that is acknowledged. Another client sees `first` on some
-    /// replica, and writes `seen`. The numbers under `first` only grow: after a write that may
-    /// still arrive, the writer takes other keys.
+    /// Writes `first`, and then `then` once that is acknowledged. A second client reads `first`
+    /// from some replica and writes `seen`. The value of `first` only grows, because the writer
+    /// switches to new keys after a write with an unknown outcome.
     async fn write(self: Arc<Self>, seed: u64, writer: usize, groups: [GroupId; 3]) {
         let mut random = StdRng::seed_from_u64(seed);
         for number in 1.. {
@@ -171,7 +171,7 @@ impl Play {
         }
     }
 
-    /// Makes backups. Returns how many were of one moment, and what was wrong with one.
+    /// Takes backups in a loop. Returns the number of consistent ones, and the first violation.
     async fn back_up(self: Arc<Self>, seed: u64) -> (u64, Option<String>) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut consistent = 0;
@@ -198,7 +198,7 @@ impl Play {
         (consistent, None)
     }
 
-    /// Reads all numbers of a backup; `None` if a node has lost its copies.
+    /// Reads all numbers in a backup. Returns `None` if a node has lost its checkpoints.
     fn read(&self, cut: &ConsistentCut) -> Option<BTreeMap<String, u64>> {
         let mut found = BTreeMap::new();
         for shard in &cut.shards {
@@ -225,7 +225,7 @@ fn number(value: &Value) -> Option<u64> {
     std::str::from_utf8(value.bytes()).ok()?.parse().ok()
 }
 
-/// Runs a seed. Returns the number of backups of one moment, and what was wrong.
+/// Runs one seed. Returns the number of consistent backups, and any violation.
 fn run(seed: u64, faults: bool) -> (u64, Option<String>) {
     simulate(seed, async || {
         let mut random = StdRng::seed_from_u64(seed);
@@ -238,7 +238,7 @@ fn run(seed: u64, faults: bool) -> (u64, Option<String>) {
             ..shape()
         };
         let play = Play::start(shape, seed).await;
-        // The order matters: the first shard is copied earlier than others, or later.
+        // Shuffle, so that the first shard may be checkpointed before or after the others.
         let mut groups: Vec<_> = play.cluster.groups().collect();
         rand::seq::SliceRandom::shuffle(&mut groups[..], &mut random);
         let groups = [groups[0], groups[1], groups[2]];
@@ -280,11 +280,11 @@ fn backup_has_what_was_seen_before_each_of_its_writes() {
             backups += consistent;
         }
     }
-    assert!(backups >= 4 * seeds, "only {backups} backups were of one moment");
+    assert!(backups >= 4 * seeds, "only {backups} backups were consistent");
 }
 
-/// Copies one shard, writes to it and then to another one, and copies that. Returns true if the
-/// second write is in the backup.
+/// Checkpoints one shard, writes to it and then to a second shard, and checkpoints the second.
+/// Returns true if the second write is in the backup.
 fn has_later_write() -> bool {
     simulate(1, async || {
         let play = Play::start(Shape { groups: 3, ..shape() }, 1).await;
@@ -302,7 +302,7 @@ fn has_later_write() -> bool {
         let take = async |index: usize| {
             let (agent, name) = agent(leaders[index]);
             let take = BackupRequest::Take { run, shard: groups[index].0, held: true };
-            agent.ask_for::<ShardCheckpoint>(&name, take).await.expect("nobody else leads")
+            agent.ask_for::<ShardCheckpoint>(&name, take).await.expect("the leader has not changed")
         };
         let first = take(0).await;
         let writer = Arc::clone(&play);
@@ -312,7 +312,7 @@ fn has_later_write() -> bool {
         });
         sleep(Duration::from_millis(100)).await;
         let then = take(1).await;
-        writes.await.expect("no panic").expect("writes go on after the copy");
+        writes.await.expect("no panic").expect("writes resume after the checkpoint");
         let cluster = uuid::Uuid::nil();
         let cut = ConsistentCut { run, cluster, consistent: true, shards: vec![first, then] };
         let found = play.read(&cut).expect("the copies are there");
@@ -323,14 +323,14 @@ fn has_later_write() -> bool {
 }
 
 #[test]
-fn later_write_is_in_a_backup_only_without_a_hold() {
+fn write_barrier_keeps_later_writes_out_of_a_backup() {
     assert!(!has_later_write());
     assert!(injected_bugs::with(Bug::NoHold, has_later_write));
 }
 
-/// The old leader holds back writes, and the next one does not know of it.
+/// The old leader has a write barrier, which the new leader does not know about.
 #[test]
-fn copy_of_a_leader_that_was_replaced_does_not_count() {
+fn checkpoint_of_a_deposed_leader_is_rejected() {
     simulate(1, async || {
         let play = Play::start(shape(), 1).await;
         let group = GroupId(0);
@@ -358,9 +358,9 @@ fn copy_of_a_leader_that_was_replaced_does_not_count() {
     });
 }
 
-/// Rows go into a cluster part by part, while leaders change. Nobody sees some of them alone.
+/// Rows are loaded part by part across a leader change. Clients never see a partial restore.
 #[test]
-fn restore_goes_on_after_its_last_part() {
+fn restore_resumes_after_its_last_part() {
     for seed in 0..SEEDS {
         simulate(seed, async || {
             let mut random = StdRng::seed_from_u64(seed);
@@ -389,7 +389,7 @@ fn restore_goes_on_after_its_last_part() {
             };
             for slice in 0..slices {
                 load(0, slice, 0).await.expect("stored");
-                load(1, slice, 0).await.expect("a repeat changes nothing");
+                load(1, slice, 0).await.expect("a retry changes nothing");
                 load(1, slice, 2).await.expect_err("a part is missing");
             }
             // Nothing else is written or read meanwhile.
@@ -399,13 +399,13 @@ fn restore_goes_on_after_its_last_part() {
             play.cluster.crash(leader, true);
             play.cluster.start(leader).await.expect("its disk works");
             load(2, 0, 1).await.expect("stored by the next leader");
-            let again = agent(1).begin_load(7).await.expect("it goes on");
+            let again = agent(1).begin_load(7).await.expect("the restore resumes");
             assert_eq!(again.run, begun.run);
             let expected: Vec<_> =
                 (0..slices).map(|it| Some(if it == 0 { 2 } else { 1 })).collect();
             assert_eq!(again.parts, expected);
             agent(2).end_load(begun.run, Version(500), false).await.expect("it serves");
-            agent(0).end_load(begun.run, Version(500), false).await.expect("a repeat");
+            agent(0).end_load(begun.run, Version(500), false).await.expect("a retry");
             let deadline = Instant::now() + PATIENCE;
             while play.look(&mut random, first, "k0").await != Some(0) {
                 assert!(Instant::now() < deadline, "the rows are there on every node");
@@ -418,7 +418,7 @@ fn restore_goes_on_after_its_last_part() {
             assert!(version > Some(Version(1_000_000_500)), "{version:?}");
             let refused = agent(0).begin_load(7).await.expect_err("it holds keys");
             assert_eq!(refused.reason(), Reason::FailedPrecondition);
-            assert!(play.put(&mut random, first, "first", 2).await, "it serves all the same");
+            assert!(play.put(&mut random, first, "first", 2).await, "the cluster still serves");
             play.cluster.end().await;
         });
     }
@@ -440,7 +440,7 @@ fn restore_that_is_given_up_leaves_an_empty_cluster() {
         };
         let begun = agent.begin_load(7).await.expect("it is empty");
         agent.load(begun.run, 0, 0, vec![row]).await.expect("stored");
-        // Another backup takes its place.
+        // The restore of another backup supersedes it.
         let other = agent.begin_load(8).await.expect("it takes over");
         let late: Result<()> = agent.load(begun.run, 0, 1, Vec::new()).await;
         assert_eq!(late.expect_err("it is over").reason(), Reason::FailedPrecondition);

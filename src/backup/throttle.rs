@@ -1,14 +1,14 @@
-//! Bounds the bytes a second that a node reads for backups: `kvstore.backup.rate`.
+//! Rate limiter for the bytes that a node reads for backups (`kvstore.backup.rate`).
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// Gives out turns, so that all readers together keep one rate. Idle time earns no burst.
+/// Assigns consecutive time slots, so that all readers share one rate. Idle time earns no burst.
 pub(super) struct Throttle {
     bytes_a_second: u64,
-    /// The end of the last turn.
+    /// The end of the last assigned slot.
     free_at: Mutex<Instant>,
 }
 
@@ -17,7 +17,7 @@ impl Throttle {
         Self { bytes_a_second: bytes_a_second.max(1), free_at: Mutex::new(Instant::now()) }
     }
 
-    /// Waits for the turn of `bytes`.
+    /// Reserves a slot for `bytes` and waits until it starts.
     pub(super) async fn pass(&self, bytes: usize) {
         let micros = (bytes as u64).saturating_mul(1_000_000) / self.bytes_a_second;
         let now = Instant::now();

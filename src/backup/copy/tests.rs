@@ -1,4 +1,4 @@
-//! Complete backups verify. Missing, additional, different or foreign files are refused by name.
+//! Intact backups pass verification. Errors name any missing, extra, modified or foreign file.
 
 use std::sync::Arc;
 use std::thread;
@@ -15,7 +15,7 @@ use crate::wal::Level;
 
 const SHARDS: u32 = 3;
 
-/// Some shards with a few keys, and a place for backups of them.
+/// Shards with a few keys, and a directory for their backups.
 struct Bench {
     place: TempDir,
     shards: Vec<Shard>,
@@ -73,7 +73,7 @@ fn refused(path: &Path) -> Error {
 
 /// Changes the manifest and gives it the right checksum.
 fn forge(backup: &Path, change: impl FnOnce(&mut Manifest)) {
-    let mut manifest = read_manifest(backup).expect("it is whole");
+    let mut manifest = read_manifest(backup).expect("it is intact");
     change(&mut manifest);
     write_manifest(backup, &serde_json::to_string(&manifest).expect("JSON"));
 }
@@ -93,7 +93,7 @@ fn backup_lists_its_files_and_verifies() {
     let made = bench.create("monday").expect("is made");
     assert_eq!(made.path, bench.place.path().join("monday"));
     assert_eq!((made.files, made.keys), (SHARDS, u64::from(SHARDS)));
-    let manifest = verify(&made.path).expect("it is whole");
+    let manifest = verify(&made.path).expect("it is intact");
     assert_eq!((manifest.node.as_str(), manifest.engine.as_str()), ("n1", "memory"));
     assert_eq!((manifest.shards, manifest.files(), manifest.bytes()), (SHARDS, 3, made.bytes));
     let names: Vec<_> = fs::read_dir(bench.place.path()).expect("lists").collect();
@@ -143,12 +143,12 @@ fn backup_that_cannot_be_written_names_the_setting() {
 }
 
 #[test]
-fn what_a_crash_left_of_a_backup_is_replaced() {
+fn leftovers_of_a_crashed_backup_are_replaced() {
     let bench = Bench::new();
     let left = bench.place.path().join(".monday.unfinished").join("shard-0");
     fs::create_dir_all(&left).expect("creates");
     fs::write(left.join("dump"), "half").expect("writes");
-    verify(&bench.create("monday").expect("is made").path).expect("it is whole");
+    verify(&bench.create("monday").expect("is made").path).expect("it is intact");
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn backup_that_fails_leaves_nothing() {
     let error =
         create(&file, Some("x".to_owned()), "n1", "memory", &bench.shards, &Document::default());
     assert!(error.is_err());
-    // A link to nothing has the name, so the backup is written and cannot be renamed.
+    // A dangling symlink occupies the name, so the backup is written but cannot be renamed.
     std::os::unix::fs::symlink("nothing", bench.place.path().join("x")).expect("links");
     let error = bench.create("x").expect_err("the name is taken");
     assert!(error.to_string().contains("rename"), "{error}");
@@ -180,7 +180,7 @@ fn backup_that_fails_leaves_nothing() {
 }
 
 #[test]
-fn of_two_backups_with_one_name_one_is_made_and_whole() {
+fn exactly_one_of_concurrent_backups_with_the_same_name_succeeds() {
     let bench = Bench::new();
     for round in 0..10 {
         let name = format!("round-{round}");
@@ -192,12 +192,12 @@ fn of_two_backups_with_one_name_one_is_made_and_whole() {
         for error in made.into_iter().filter_map(Result::err) {
             assert_eq!(error.reason(), Reason::FailedPrecondition, "{error}");
         }
-        verify(&bench.place.path().join(name)).expect("it is whole");
+        verify(&bench.place.path().join(name)).expect("it is intact");
     }
 }
 
 #[test]
-fn any_changed_byte_and_any_cut_is_refused() {
+fn any_bit_flip_or_truncation_is_detected() {
     let bench = Bench::new();
     let backup = bench.backup();
     for name in [MANIFEST.to_owned(), dump(0), dump(2)] {
@@ -218,7 +218,7 @@ fn any_changed_byte_and_any_cut_is_refused() {
         assert_eq!(refused(&backup).reason(), Reason::Corruption, "{name} with a byte more");
         fs::write(&file, whole).expect("writes");
     }
-    verify(&backup).expect("it is whole again");
+    verify(&backup).expect("it is intact again");
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn missing_foreign_and_swapped_files_are_refused() {
 }
 
 #[test]
-fn path_that_leaves_the_backup_is_refused_even_if_all_else_fits() {
+fn path_outside_the_backup_is_rejected_despite_a_valid_checksum() {
     let bench = Bench::new();
     let backup = bench.backup();
     let outside = bench.place.path().join("outside");
@@ -311,7 +311,7 @@ fn manifest_must_list_each_file_once_and_each_shard() {
 }
 
 #[test]
-fn what_is_no_backup_of_this_version_is_told_so() {
+fn missing_or_unsupported_manifest_is_a_failed_precondition() {
     let bench = Bench::new();
     assert_eq!(refused(&bench.place.path().join("none")).reason(), Reason::FailedPrecondition);
     assert_eq!(refused(bench.place.path()).reason(), Reason::FailedPrecondition);

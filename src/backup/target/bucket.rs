@@ -1,13 +1,13 @@
-//! A place that is a bucket of an object store, or a folder in it.
+//! A backup target in an object store: a bucket, or a folder within one.
 //!
-//! | address | store | variables |
+//! | URL | store | environment variables |
 //! |---|---|---|
-//! | `s3://BUCKET/PATH` | Amazon S3, and what speaks like it | `AWS_*` |
+//! | `s3://BUCKET/PATH` | Amazon S3 and compatible stores | `AWS_*` |
 //! | `gs://BUCKET/PATH` | Google Cloud Storage | `GOOGLE_*` |
 //! | `az://CONTAINER/PATH` | Azure Blob Storage | `AZURE_*` |
 //!
-//! Credentials come from these variables only. Without them the library would ask an address that
-//! exists in clouds only, and elsewhere people would wait for an error that says little.
+//! Credentials must come from these variables. Without them, `object_store` would query the cloud's
+//! instance metadata service, which outside a cloud means a long wait and an unhelpful error.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,32 +30,32 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::{LIST_BYTES_MAX, StoredFile};
 use crate::error::{Error, Reason, Result};
 
-/// Most attempts after the first one.
+/// Maximum retries of a request.
 const RETRIES_MAX: usize = 5;
 
-/// Longest time for a request and its further attempts.
+/// Total timeout of a request, including its retries.
 const PATIENCE: Duration = Duration::from_mins(2);
 
-/// Longest time for one answer, with the whole file that it may bring.
+/// Timeout of one response, including a complete file download.
 const ANSWER_MAX: Duration = Duration::from_mins(10);
 
-/// Longest time for a connection.
+/// Connect timeout.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// Bytes of a file that are sent at a time.
+/// Part size of a multipart upload.
 const PIECE_BYTES: usize = 8 << 20;
 
-/// Pieces of a file that are on their way at a time.
+/// Maximum in-flight parts per upload.
 const PIECES_MAX: usize = 2;
 
 /// A kind of object store.
 struct Kind {
     scheme: &'static str,
-    /// The beginning of its variables.
+    /// The prefix of its environment variables.
     variables: &'static str,
-    /// Sets of variables, each of which is enough.
+    /// Alternative sets of credential variables. Any one complete set is enough.
     credentials: &'static [&'static [&'static str]],
-    /// Other variables that have to be there.
+    /// Further variables that are always required.
     needs: &'static [&'static str],
 }
 
@@ -94,18 +94,18 @@ const KINDS: [Kind; 3] = [
     },
 ];
 
-/// See the [module](self).
+/// A client for one folder of an object store.
 #[derive(Debug, Clone)]
 pub(super) struct Bucket {
-    /// The address that the user gave, with a `/` at its end.
+    /// The URL that the user gave, ending in `/`.
     shown: String,
-    /// The part of it behind the bucket: empty, or with a `/` at its end.
+    /// The URL's path within the bucket: empty, or ending in `/`.
     folder: String,
     store: Arc<dyn ObjectStore>,
 }
 
 impl Bucket {
-    /// Opens `scheme://rest` with the variables of the environment. Sends nothing.
+    /// Opens `scheme://rest`, configured from environment variables. Sends no request.
     pub(super) fn open(
         scheme: &str,
         rest: &str,
@@ -114,7 +114,7 @@ impl Bucket {
         let refused = |message: String| Error::new(Reason::InvalidRequest, message);
         let Some(kind) = KINDS.iter().find(|kind| kind.scheme == scheme) else {
             return Err(refused(format!(
-                "backups go into a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH; {scheme}:// is none of them"
+                "backups go into a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH; {scheme}:// is not supported"
             )));
         };
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
@@ -122,7 +122,7 @@ impl Bucket {
         let is_part = |part: &str| !part.is_empty() && part != "." && part != "..";
         if bucket.is_empty() || !(folder.is_empty() || folder.split('/').all(is_part)) {
             let message =
-                format!("{scheme}://{rest} names no folder; write {scheme}://BUCKET/PATH");
+                format!("{scheme}://{rest} is not a valid bucket URL; use {scheme}://BUCKET/PATH");
             return Err(refused(message));
         }
         let variables: BTreeMap<_, _> = variables
@@ -131,7 +131,7 @@ impl Bucket {
         let shown = format!("{scheme}://{}/", rest.trim_end_matches('/'));
         kind.check(&shown, &variables)?;
         let store = kind.build(bucket, &variables).map_err(|error| {
-            refused(format!("{shown} cannot be used as {}* say: {error}", kind.variables))
+            refused(format!("cannot open {shown} with the {}* variables: {error}", kind.variables))
         })?;
         Ok(Self::new(shown, folder, store))
     }
@@ -149,13 +149,13 @@ impl Bucket {
         Path::from(format!("{}{path}", self.folder))
     }
 
-    /// Returns the names of the folders in the place.
+    /// Returns the names of the target's top-level folders.
     pub(super) async fn top(&self) -> Result<Vec<String>> {
         let folder = self.path("");
         let listed = match self.store.list_with_delimiter(Some(&folder)).await {
             Ok(listed) => listed,
             Err(error) => {
-                // The library tells the kind of a refusal only for single files.
+                // `object_store` classifies errors only for single-object requests, so try one.
                 let read = self.store.get(&self.path("backups")).await;
                 return Err(self.failed("list", "", &read.err().unwrap_or(error)));
             }
@@ -181,7 +181,7 @@ impl Bucket {
             found => found.map_err(|error| self.failed("read", path, &error))?,
         };
         if found.meta.size > LIST_BYTES_MAX {
-            let message = format!("{} has {} bytes: too many", self.show(path), found.meta.size);
+            let message = format!("{} has {} bytes, which is too large for a manifest", self.show(path), found.meta.size);
             return Err(Error::new(Reason::Corruption, message));
         }
         let content = found.bytes().await.map_err(|error| self.failed("read", path, &error))?;
@@ -209,7 +209,7 @@ impl Bucket {
         written.map(drop).map_err(|error| self.failed("write", path, &error))
     }
 
-    /// Sends a file. It appears only when all of it is there.
+    /// Uploads a file. It becomes visible only when complete.
     pub(super) async fn store(&self, path: &str, file: &File) -> Result<()> {
         let refused = |error: object_store::Error| self.failed("write", path, &error);
         let unread = |error: io::Error| {
@@ -233,14 +233,14 @@ impl Bucket {
             Ok(())
         };
         if let Err(error) = sent.await {
-            // Pieces that stay would cost money and be in no list.
+            // Abandoned parts would cost money without appearing in any listing.
             let _ = upload.abort().await;
             return Err(error);
         }
         upload.finish().await.map(drop).map_err(refused)
     }
 
-    /// Brings the file at `path` to `to`.
+    /// Downloads the file at `path` to `to`.
     pub(super) async fn fetch(&self, path: &str, to: &File) -> Result<()> {
         let found = match self.store.get(&self.path(path)).await {
             Err(object_store::Error::NotFound { .. }) => {
@@ -261,7 +261,7 @@ impl Bucket {
         file.flush().await.map_err(broken)
     }
 
-    /// Removes files. Those that are gone already are fine.
+    /// Removes files, ignoring those that do not exist.
     pub(super) async fn remove(&self, paths: &[String]) -> Result<()> {
         let paths: Vec<_> = paths.iter().map(|path| Ok(self.path(path))).collect();
         let mut removed = self.store.delete_stream(stream::iter(paths).boxed());
@@ -274,7 +274,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Says what was refused, and what helps.
+    /// Converts an object store error into a message with the likely cause and remedy.
     fn failed(&self, operation: &str, path: &str, error: &object_store::Error) -> Error {
         use object_store::Error as Failure;
         let shown = self.show(path);
@@ -286,7 +286,7 @@ impl Bucket {
                 "cannot {operation} {shown}: the credentials are wrong or do not allow it; they need to list, read, write and delete there"
             ),
             Failure::Unauthenticated { .. } => {
-                format!("cannot {operation} {shown}: the credentials are wrong or have ended")
+                format!("cannot {operation} {shown}: the credentials are wrong or have expired")
             }
             other => format!("cannot {operation} {shown}: {other}"),
         };
@@ -319,7 +319,7 @@ impl Kind {
         bucket: &str,
         variables: &BTreeMap<String, String>,
     ) -> object_store::Result<Arc<dyn ObjectStore>> {
-        // A server without TLS is used if the user names one.
+        // Allow plain HTTP only if the user configured an `http://` endpoint.
         let plain = variables.values().any(|value| value.starts_with("http://"));
         let options = ClientOptions::new()
             .with_allow_http(plain)
@@ -371,7 +371,7 @@ mod tests {
     #[test]
     fn address_is_split_into_bucket_and_folder() {
         for (address, folder) in [("s3://b", ""), ("s3://b/", ""), ("s3://b/x/y/", "x/y/")] {
-            let bucket = open(address, &AWS).expect("is one");
+            let bucket = open(address, &AWS).expect("a valid URL");
             assert_eq!(bucket.folder, folder);
             assert_eq!(bucket.show("t"), format!("s3://b/{folder}t"));
         }

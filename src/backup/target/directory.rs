@@ -1,6 +1,6 @@
-//! A place that is a directory of this machine.
+//! A backup target in a local directory.
 //!
-//! A file appears under its path only when it is complete and synced.
+//! Files are written to a staging directory, synced, and then renamed into place atomically.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,23 +14,22 @@ use super::{LIST_BYTES_MAX, StoredFile};
 use crate::error::{Error, Reason, Result};
 use crate::util::fs::{FileSystem as _, RealFileSystem};
 
-/// Begins the names of directories with unfinished files. A prune removes those that a
-/// crash has left.
+/// Name prefix of staging directories. A prune removes those left by a crash.
 const UNFINISHED: &str = ".unfinished-";
 
 /// Random characters that follow [`UNFINISHED`] in such a name.
 const RANDOM_CHARACTERS: usize = 6;
 
-/// Age at which nobody finishes them any more.
+/// Age after which a staging directory is considered abandoned.
 const UNFINISHED_MAX: Duration = Duration::from_hours(24);
 
-/// See the [module](self).
+/// The root directory of a target.
 #[derive(Debug, Clone)]
 pub(super) struct Directory(PathBuf);
 
 impl Directory {
     pub(super) fn new(text: &str) -> Self {
-        // An absolute path helps people in other directories.
+        // Use an absolute path, so that messages do not depend on the working directory.
         Self(std::path::absolute(text).unwrap_or_else(|_| text.into()))
     }
 
@@ -38,7 +37,7 @@ impl Directory {
         self.0.join(path).display().to_string()
     }
 
-    /// Returns the names of the directories in the place.
+    /// Returns the names of the target's top-level entries.
     pub(super) fn top(&self) -> Result<Vec<String>> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -137,11 +136,11 @@ impl Directory {
         store().map_err(|error| failed("write", &to, &error))
     }
 
-    /// Makes the file at `path` readable at `to`. It may be the same file.
+    /// Makes the file at `path` readable at `to` through a symlink.
     pub(super) fn fetch(&self, path: &str, to: &Path) -> Result<()> {
         let from = self.0.join(path);
         let fetch = || {
-            // The link would be made all the same.
+            // Check that the file exists, because creating a dangling symlink would succeed.
             fs::metadata(&from)?;
             std::os::unix::fs::symlink(&from, to)
         };
@@ -151,7 +150,7 @@ impl Directory {
         })
     }
 
-    /// Removes files. Those that are gone already are fine.
+    /// Removes files, ignoring those that do not exist.
     pub(super) fn remove(&self, paths: &[String]) -> Result<()> {
         for path in paths {
             let file = self.0.join(path);
@@ -172,8 +171,7 @@ impl Directory {
         }
     }
 
-    /// Removes the workshops that are older than a day. Nothing depends on this, so errors are
-    /// ignored.
+    /// Removes staging directories older than a day. This is best effort, so errors are ignored.
     pub(super) fn remove_abandoned_workshops(&self) {
         for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
             if is_abandoned_workshop(&entry).unwrap_or(false) {
@@ -183,8 +181,8 @@ impl Directory {
     }
 }
 
-/// True if `entry` is an old directory with the name of a workshop and only workshop files in it:
-/// `list`, `NUMBER` and `NUMBER.sealed`.
+/// True if `entry` is an old directory that is named like a staging directory and contains only
+/// staging files: `list`, `NUMBER` and `NUMBER.sealed`.
 fn is_abandoned_workshop(entry: &fs::DirEntry) -> io::Result<bool> {
     let name = entry.file_name();
     let random = name.to_str().and_then(|name| name.strip_prefix(UNFINISHED)).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Places of each kind, with and without a key, keep files in the same way.
+//! All kinds of backup target behave the same, with and without encryption.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ fn key(number: u8) -> Key {
     Key::new([number; 32])
 }
 
-/// Opens the same place again and again, with the key that is asked for.
+/// Storage that can be reopened as a target with different keys.
 enum Again {
     Directory(TempDir),
     Memory(Arc<InMemory>),
@@ -32,7 +32,7 @@ impl Again {
 }
 
 #[tokio::test]
-async fn files_come_back_from_each_kind_of_place() {
+async fn files_round_trip_through_each_kind_of_target() {
     let cases = [None, Some(key(1))].into_iter();
     for (again, key) in cases.flat_map(|key| Again::all().map(|again| (again, key.clone()))) {
         let place = again.open(key).await.expect("opens");
@@ -45,7 +45,7 @@ async fn files_come_back_from_each_kind_of_place() {
         let file = workshop.path().join("0");
         std::fs::write(&file, &content).expect("writable");
         place.store("tables/00/t.sst", &file).await.expect("stores");
-        assert!(!file.exists(), "its room is free again");
+        assert!(!file.exists(), "the staged file is removed");
         let there = place.list("tables").await.expect("lists");
         let sizes: Vec<_> = there.iter().map(|(path, file)| (path.as_str(), file.bytes)).collect();
         assert_eq!(sizes, [("tables/00/t.sst", content.len() as u64)]);
