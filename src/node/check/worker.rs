@@ -25,7 +25,7 @@ use crate::raft::state::StateHasher;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::storage;
 
-/// Most checks in which a node takes part at once. Each may hold an engine view.
+/// Maximum number of concurrent checks on a node. Each may hold an engine view.
 const JOBS_MAX: usize = 8;
 
 /// Time without a poll after which a job is abandoned, in election timeouts.
