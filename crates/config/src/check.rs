@@ -1,4 +1,4 @@
-//! Checks combinations of values that cannot work together, and reads the secret from its file.
+//! Validates constraints that span several keys, and reads the cluster secret from its file.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -9,14 +9,14 @@ use std::path::Path;
 use super::settings::Config;
 use super::value;
 
-/// Longest secret, in bytes.
+/// Maximum length of the secret, in bytes.
 const SECRET_BYTES_MAX: usize = 1_024;
 
-/// A combination that cannot work: the key to blame first, and the reason.
+/// A violated constraint: the key that the error is reported for, and the message.
 pub(super) type Conflict = (&'static str, String);
 
-/// One rule: the keys that it reads (the first is to blame), a test for a violation, and the
-/// message.
+/// A constraint: the keys that it reads (the error is reported for the first), a predicate that is
+/// true on violation, and the message.
 type Rule = (&'static [&'static str], fn(&Config) -> bool, &'static str);
 
 const RULES: &[Rule] = &[
@@ -28,7 +28,7 @@ const RULES: &[Rule] = &[
     (
         &["kvstore.grpc.port", "server.port", "kvstore.grpc.enabled"],
         |c| c.grpc.enabled && c.grpc.port != 0 && c.grpc.port == c.server.port,
-        "is also server.port; the two ports have to differ",
+        "equals server.port; the two ports must differ",
     ),
     (
         &["kvstore.limits.page-items-default", "kvstore.limits.page-items"],
@@ -63,7 +63,7 @@ const RULES: &[Rule] = &[
     (
         &["kvstore.node.host", "kvstore.cluster.join"],
         |c| is_loopback(&c.node.host) && !c.cluster.join.iter().all(|seed| is_loopback(seed)),
-        "is reached from this machine only, but kvstore.cluster.join names others; set it (or NODE_HOST) to the name or address under which they reach this node",
+        "is a loopback address, but kvstore.cluster.join lists remote nodes; set it (or NODE_HOST) to a name or address at which they can reach this node",
     ),
     (
         &["kvstore.raft.enabled", "kvstore.cluster.join", "kvstore.cluster.members"],
@@ -73,7 +73,7 @@ const RULES: &[Rule] = &[
     (
         &["kvstore.grpc.enabled", "kvstore.cluster.join", "kvstore.cluster.members"],
         |c| !c.grpc.enabled && c.cluster.is_set(),
-        "is false, but the nodes of kvstore.cluster meet on the gRPC port",
+        "is false, but cluster nodes communicate over the gRPC port",
     ),
     (
         &["kvstore.cluster.members", "kvstore.node.id"],
@@ -115,26 +115,26 @@ const RULES: &[Rule] = &[
             let without = cluster.secret.is_empty() && cluster.secret_file.is_none();
             cluster.is_set() && open && without && !cluster.insecure
         },
-        "is not loopback, and without a secret whoever reaches it could pass for a node of the cluster; set the same kvstore.cluster.secret (or kvstore.cluster.secret-file) on all nodes, or, on a network that you trust, kvstore.cluster.insecure: true",
+        "is not loopback, and without a secret anyone who can reach it could impersonate a cluster node; set the same kvstore.cluster.secret (or kvstore.cluster.secret-file) on all nodes, or, on a network that you trust, kvstore.cluster.insecure: true",
     ),
     (
         &["kvstore.security.peer-certificates", "kvstore.security.dir"],
         |c| c.security.peer_certificates && c.security.dir.is_none(),
-        "is true, but there is no kvstore.security.dir with certificates",
+        "is true, but kvstore.security.dir, which holds the certificates, is not set",
     ),
     (
         &["kvstore.security.jwt.issuer", "kvstore.security.dir"],
         |c| !c.security.jwt.issuer.is_empty() && c.security.dir.is_none(),
-        "is set, but there is no kvstore.security.dir with its keys in jwks.json",
+        "is set, but kvstore.security.dir, which holds the issuer's keys in jwks.json, is not set",
     ),
     (
         &["kvstore.security.jwt.audience", "kvstore.security.jwt.issuer"],
         |c| !c.security.jwt.issuer.is_empty() && c.security.jwt.audience.is_empty(),
-        "is missing: tokens that the issuer made for other services would get in",
+        "is missing: without it, tokens that were issued for other services would be accepted",
     ),
 ];
 
-/// True if `host`, which may have a port, can only be this machine.
+/// True if `host`, which may include a port, is a loopback address or `localhost`.
 fn is_loopback(host: &str) -> bool {
     let name = host.rsplit_once(':').filter(|_| host.parse::<IpAddr>().is_err());
     value::address(name.map_or(host, |(name, _)| name)).is_some_and(|it| it.is_loopback())
@@ -145,7 +145,8 @@ fn all_differ<'a>(mut names: impl Iterator<Item = &'a str>) -> bool {
     names.all(|name| seen.insert(name))
 }
 
-/// Returns the broken rules, except those about keys that `is_bad` already reports.
+/// Returns the violated rules. Skips rules that read a key for which `is_bad` is true, because that
+/// key's error is already reported.
 pub(super) fn conflicts(config: &Config, is_bad: &dyn Fn(&str) -> bool) -> Vec<Conflict> {
     RULES
         .iter()
@@ -154,8 +155,8 @@ pub(super) fn conflicts(config: &Config, is_bad: &dyn Fn(&str) -> bool) -> Vec<C
         .collect()
 }
 
-/// Reads the secret from its file, relative to `working_dir`. No message repeats anything from the
-/// file.
+/// Reads the secret from its file, relative to `working_dir`. Error messages never include the
+/// file's contents.
 pub(super) fn read_secret(config: &mut Config, working_dir: &Path) -> Result<(), Conflict> {
     let Some(file) = &config.cluster.secret_file else { return Ok(()) };
     let fail = |why: String| Err(("kvstore.cluster.secret-file", why));

@@ -1,25 +1,26 @@
-//! Decodes the bytes of a configuration file, in the encodings in which people save them.
+//! Detects the encoding of a configuration file and decodes it.
 //!
-//! UTF-8 and UTF-16 are read, with and without a byte-order mark. Properties files fall back to
-//! ISO-8859-1, as Spring Boot reads them. Text copied from web pages may have no-break spaces in
-//! places where a space has a meaning. These become plain spaces.
+//! UTF-8 and UTF-16 are supported, with or without a byte-order mark. Properties files fall
+//! back to ISO-8859-1, the encoding that Spring Boot uses for them. Text copied from web pages
+//! may contain no-break spaces where whitespace is significant, so those are replaced with
+//! plain spaces.
 
 use std::borrow::Cow;
 
 use super::yaml::YamlError;
 use crate::util::text::{self, DecodeError};
 
-/// Text, and what a reader should know about its encoding.
+/// Decoded text, with an optional warning about its encoding.
 pub(super) struct DecodedText {
     pub text: String,
     pub note: Option<&'static str>,
 }
 
-/// Decodes a file. `latin` says that ISO-8859-1 is allowed where the bytes are not UTF-8.
+/// Decodes a file. If `latin` is true, input that is not valid UTF-8 is decoded as ISO-8859-1.
 pub(super) fn decode(bytes: &[u8], latin: bool) -> Result<DecodedText, YamlError> {
     match text::decode(bytes.to_vec()) {
         Ok(text) => {
-            let note = "its letters outside of ASCII are read as UTF-8, where Spring Boot reads ISO-8859-1; \\uXXXX is the same for both";
+            let note = "non-ASCII characters are read as UTF-8, whereas Spring Boot reads them as ISO-8859-1; \\uXXXX escapes work in both";
             let note = (latin && !text.is_ascii()).then_some(note);
             Ok(DecodedText { text, note })
         }
@@ -34,7 +35,7 @@ pub(super) fn decode(bytes: &[u8], latin: bool) -> Result<DecodedText, YamlError
     }
 }
 
-/// True for characters that look like a space and are none.
+/// True for Unicode space characters that YAML does not treat as whitespace.
 fn is_odd_space(c: char) -> bool {
     matches!(
         c,
@@ -42,8 +43,8 @@ fn is_odd_space(c: char) -> bool {
     )
 }
 
-/// Replaces odd spaces in the indentation of `yaml`, beside its punctuation and at the end of
-/// lines. Those inside of a value stay. Lines keep their numbers.
+/// Replaces Unicode spaces with ASCII spaces in indentation, next to YAML punctuation and at line
+/// ends. Spaces inside a value and line numbers are preserved.
 pub(super) fn plain_spaces(yaml: &str) -> Cow<'_, str> {
     if !yaml.contains(is_odd_space) {
         return Cow::Borrowed(yaml);
@@ -59,7 +60,7 @@ pub(super) fn plain_spaces(yaml: &str) -> Cow<'_, str> {
         if beside(plain.chars().next_back(), "\n\r:-,[{?")
             || beside(after.chars().next(), "\n\r:#,]}")
         {
-            // Spaces without width are dropped.
+            // Drop zero-width spaces.
             let widths = run.chars().filter(|c| !matches!(c, '\u{200b}' | '\u{feff}'));
             plain.extend(widths.map(|c| if is_odd_space(c) { ' ' } else { c }));
         } else {
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_name_their_line() {
+    fn invalid_encoding_reports_its_line() {
         let error = decode(b"a: 1\nb: K\xf6ln\n", false).err().expect("it is not UTF-8");
         assert_eq!(error.line, 2);
         assert!(error.why.contains("0xF6"), "{}", error.why);
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_spaces_with_a_meaning_become_spaces() {
+    fn significant_unicode_spaces_become_ascii_spaces() {
         assert_eq!(plain_spaces("a:\n\u{a0}\u{a0}b:\u{a0}1\u{a0}\n"), "a:\n  b: 1 \n");
         assert_eq!(plain_spaces("a: x\u{a0}y\u{a0}# z"), "a: x\u{a0}y # z");
         assert_eq!(plain_spaces("a: \u{200b}1"), "a: 1");
@@ -116,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_end_in_text_or_an_error(bytes: Vec<u8>, latin: bool) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>, latin: bool) {
             let _ = decode(&bytes, latin);
         }
 

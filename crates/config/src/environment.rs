@@ -1,4 +1,5 @@
-//! Variables of the environment as a layer: relaxed names, aliases, lists by element.
+//! The environment variable layer: supports Spring's relaxed names, aliases and indexed list
+//! elements.
 
 use super::keys::Key;
 use super::layers::{Item, Layers, Target, no_such};
@@ -8,12 +9,12 @@ use super::sanitize::unquoted;
 use super::table::KEYS;
 use super::{CLIENT_ENVIRONMENT, Config, TEST_ENVIRONMENT};
 
-/// Most elements of a list given as `NAME_0`, `NAME_1`, ...
+/// Maximum number of elements in a list given as `NAME_0`, `NAME_1`, ...
 const LIST_ITEMS_MAX: usize = 1_024;
 
 impl Layers {
-    /// Reads the variables that name keys. Empty ones count as absent: `NAME: ${NAME}` in a compose
-    /// file leaves them.
+    /// Reads the variables that correspond to keys. Empty variables count as unset, because
+    /// `NAME: ${NAME}` in a Compose file produces an empty variable when `NAME` is unset.
     pub(super) fn environment(&mut self, variables: &[(String, String)]) {
         let mut variables: Vec<&(String, String)> = variables
             .iter()
@@ -31,7 +32,8 @@ impl Layers {
         }
     }
 
-    /// Reads one key by its own name, as list elements, or by its alias, the strongest first.
+    /// Reads one key from, in order of precedence: its own variable, indexed list elements, or an
+    /// alias.
     fn environment_key(
         &mut self,
         index: usize,
@@ -92,8 +94,9 @@ impl Layers {
         }
     }
 
-    /// Returns false for variables of OpenTelemetry that the node cannot use. All programs of a
-    /// machine may have them, so they are no reason to refuse the start.
+    /// Returns false, with a warning, for an OpenTelemetry variable whose value is not supported.
+    /// Such variables may be set for every process on the machine, so they must not prevent
+    /// startup.
     fn is_meant_for_this_program(&mut self, name: &str, key: &Key, text: &str) -> bool {
         let is_legal =
             !name.starts_with("OTEL_") || key.apply(&mut Config::blank(), unquoted(text)).is_ok();
@@ -104,12 +107,12 @@ impl Layers {
         is_legal
     }
 
-    /// Reads a variable that names no row of the table.
+    /// Handles a variable that matches no key in the table.
     fn environment_other(&mut self, name: &str, value: &str) {
         if let Some(logger) =
             strip_environment(name, "logging.level.").filter(|rest| !rest.is_empty())
         {
-            // Spring's rule: case is lost, and `_` stands for a dot.
+            // As in Spring, the logger name is lowercased and `_` stands for a dot.
             let target = Target::Logger(logger.to_lowercase().replace('_', "::"));
             let origin = Origin::Environment(name.to_owned());
             let (key, text) = (name.to_owned(), value.to_owned());
@@ -125,7 +128,7 @@ impl Layers {
                 origin,
                 key,
                 text,
-                ignored: Some("TLS follows from kvstore.security.dir"),
+                ignored: Some("TLS is configured with kvstore.security.dir"),
             });
             return;
         }
@@ -140,7 +143,7 @@ impl Layers {
         } else if let Some(meant) = meant
             && ["SERVER_", "LOGGING_"].iter().any(|section| upper.starts_with(section))
         {
-            // Other programs have such variables, too.
+            // Only warn, because other programs also use these prefixes.
             self.warnings.push(format!("environment {name} has no effect; did you mean {meant}?"));
         } else if ["OTEL_EXPORTER_OTLP_PROTOCOL", "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"]
             .contains(&name)

@@ -1,10 +1,10 @@
-//! Configuration files as a layer. Decides which files are read, in which order, and which of their
-//! documents count.
+//! The configuration file layer: decides which files are read, in which order, and which of their
+//! documents are active.
 //!
-//! The order is Spring Boot's. Within a group of places the plain files come first, then those of
-//! each profile. A later document of a file wins over an earlier one, and an imported file over the
-//! document that names it. Reading is bounded: a file by [`FILE_BYTES_MAX`], imports by
-//! [`IMPORTS_MAX`].
+//! The precedence is Spring Boot's. Within a location group, the base files come first, then
+//! the files of each profile. A later document in a file overrides an earlier one, and an
+//! imported file overrides the importing document. File size is limited by [`FILE_BYTES_MAX`]
+//! and import depth by [`IMPORTS_MAX`].
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -19,13 +19,13 @@ use super::problem::Origin;
 use super::yaml::{Entry, YamlError};
 use super::{placeholder, profiles, properties, sanitize, value, yaml};
 
-/// Largest configuration file.
+/// Maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Most files that import each other.
+/// Maximum depth of nested imports, which also stops import cycles.
 const IMPORTS_MAX: usize = 8;
 
-/// Variables by which Spring Boot knows that it runs on a platform.
+/// The environment variables by which Spring Boot detects each cloud platform.
 const PLATFORMS: [(&str, &str); 4] = [
     ("kubernetes", "KUBERNETES_SERVICE_HOST"),
     ("cloudfoundry", "VCAP_APPLICATION"),
@@ -40,16 +40,16 @@ struct Document {
 }
 
 impl Document {
-    /// Returns the line and the items of one of Spring's properties.
+    /// Returns the line number and list items of a Spring property.
     fn property(&self, path: &str) -> Option<(u64, Vec<String>)> {
         let entry = self.entries.iter().find(|entry| canonical(&entry.path) == path)?;
         let items = value::list(&entry.value.text()?);
         Some((entry.line, items)).filter(|(_, items)| !items.is_empty())
     }
 
-    /// Returns the profile expressions of the document. It counts if one of them holds.
+    /// Returns the document's profile expressions. The document is active if any of them is true.
     fn condition(&self) -> Option<(u64, Vec<String>)> {
-        // Spring Boot 2 has the second name.
+        // `spring.profiles` is the name used by Spring Boot 2.
         self.property("spring.config.activate.onprofile")
             .or_else(|| self.property("spring.profiles"))
     }
@@ -66,7 +66,7 @@ impl Document {
     }
 }
 
-/// The facts that decide which files and documents count.
+/// The inputs that decide which files are read and which documents are active.
 struct FileSelection<'a> {
     said: &'a SpringProperties<'a>,
     names: Vec<String>,
@@ -87,7 +87,7 @@ impl Layers {
             self.notes.push(format!("no {names}.yml in {directory}: defaults are used"));
         }
         choice.profiles = self.profiles(said, &plain);
-        // A profile may live in a document instead of a file.
+        // A profile may be defined by a document instead of its own file.
         let conditions = plain.iter().flatten().filter_map(Document::condition);
         let mut known: Vec<String> = conditions.flat_map(|(_, expressions)| expressions).collect();
         for (group, documents) in groups.iter().zip(plain) {
@@ -108,7 +108,7 @@ impl Layers {
         }
     }
 
-    /// Returns the places to look at, the weakest first.
+    /// Returns the location groups to search, lowest precedence first.
     fn places(&mut self, said: &SpringProperties<'_>) -> Vec<Vec<Location>> {
         let working_dir = &said.sources.working_dir;
         let location = said.get("spring.config.location");
@@ -155,9 +155,9 @@ impl Layers {
         })
     }
 
-    /// Returns the active profiles, the weakest first.
+    /// Returns the active profiles, lowest precedence first.
     fn profiles(&mut self, said: &SpringProperties<'_>, plain: &[Vec<Document>]) -> Vec<String> {
-        // A document that depends on profiles cannot choose them.
+        // A profile-specific document cannot activate profiles.
         let free = || plain.iter().flatten().filter(|document| document.condition().is_none());
         let items: Vec<Item> = free()
             .flat_map(|document| document.entries.iter().filter_map(|entry| document.item(entry)))
@@ -193,7 +193,7 @@ impl Layers {
         let included: Vec<String> =
             included.drain(..).flat_map(|given| read(Some(given))).collect();
         if !chosen && included.is_empty() {
-            // Spring's name when no profile is chosen.
+            // Spring's profile name when none is selected.
             return vec!["default".to_owned()];
         }
         let mut groups: HashMap<String, Vec<String>> = HashMap::new();
@@ -208,7 +208,7 @@ impl Layers {
         profiles::expand(&included, &active, &groups)
     }
 
-    /// Returns the names in a list. Reports those that cannot be part of a file's name.
+    /// Parses a list of profile names. Reports and drops names that cannot be part of a file name.
     fn profile_names(&mut self, origin: &Origin, text: &str) -> Vec<String> {
         let mut names = value::list(sanitize::unquoted(text));
         names.retain(|name| {
@@ -226,7 +226,8 @@ impl Layers {
         names
     }
 
-    /// Reads the documents of a group of places: the plain ones, or those of a profile.
+    /// Reads the documents of a location group: from the base files, or from the files of
+    /// `profile`.
     fn documents(
         &mut self,
         choice: &FileSelection<'_>,
@@ -239,7 +240,7 @@ impl Layers {
             .collect()
     }
 
-    /// Reads a file. An absent file is a problem if it `must` exist.
+    /// Reads a file. A missing file is an error only if `must` is true.
     fn file(&mut self, working_dir: &Path, file: &Path, must: bool) -> Vec<Document> {
         // `.env[.properties]` is a file named `.env` that is read as properties.
         let name = file.to_string_lossy();
@@ -282,7 +283,7 @@ impl Layers {
         if is_properties { properties::parse(&decoded.text) } else { yaml::parse(&decoded.text) }
     }
 
-    /// Adds the documents that count.
+    /// Adds the entries of the active documents and follows their imports.
     fn take(&mut self, choice: &FileSelection<'_>, documents: Vec<Document>, depth: usize) {
         for mut document in documents {
             let origin = line_of(&document.file);
@@ -380,8 +381,8 @@ impl Layers {
     }
 }
 
-/// Gathers `key[0]`, `key[1]`, ... into one list each. Numbers with gaps stay as they are, and
-/// become unknown keys.
+/// Merges `key[0]`, `key[1]`, ... into one list per key. Entries whose indexes have gaps are left
+/// unchanged, and are later reported as unknown keys.
 fn elements(entries: Vec<Entry>) -> Vec<Entry> {
     let numbered = |path: &str| {
         let (head, number) = path.strip_suffix(']')?.rsplit_once('[')?;
@@ -412,7 +413,7 @@ fn elements(entries: Vec<Entry>) -> Vec<Entry> {
     gathered
 }
 
-/// Shortens a message of the parser, which may quote a whole line.
+/// Truncates a parser error message, which may quote an entire line.
 fn shown_long(text: &str) -> String {
     text.lines().map(str::trim).collect::<Vec<_>>().join(" ").chars().take(400).collect()
 }

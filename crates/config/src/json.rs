@@ -4,13 +4,13 @@ use serde_json::Value;
 
 use super::yaml::{Entry, RawValue};
 
-/// Reads an object. An error says why the text is none.
+/// Parses a JSON object into entries. Fails if `text` is not valid JSON or not an object.
 pub(super) fn parse(text: &str) -> Result<Vec<Entry>, String> {
-    // The parser bounds the nesting.
+    // `serde_json` limits the nesting depth, which bounds the recursion in `flatten`.
     let value: Value =
-        serde_json::from_str(text).map_err(|error| format!("is no JSON: {error}"))?;
+        serde_json::from_str(text).map_err(|error| format!("is not valid JSON: {error}"))?;
     if !value.is_object() {
-        return Err("is no JSON object".to_owned());
+        return Err("is not a JSON object".to_owned());
     }
     let mut entries = Vec::new();
     flatten(&value, "", &mut entries);
@@ -36,7 +36,7 @@ fn flatten(value: &Value, path: &str, entries: &mut Vec<Entry>) {
     entries.push(Entry { path: path.to_owned(), line: 1, value: given });
 }
 
-/// Returns a value without members as text.
+/// Returns a scalar value as text.
 fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_becomes_its_paths() {
+    fn object_is_flattened_into_dotted_paths() {
         let entries = parse(r#"{"a": {"b.c": 1, "d": ["x", 2]}, "e": true, "f": null}"#);
         let texts: Vec<_> = entries
             .expect("an object")
@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_ends_in_entries_or_an_error(text in "([a-b{}\\[\\]:,\"1 ]){0,40}") {
+        fn parsing_arbitrary_text_never_panics(text in "([a-b{}\\[\\]:,\"1 ]){0,40}") {
             let _ = parse(&text);
         }
     }

@@ -1,9 +1,8 @@
-//! Describes a configuration key: its path, how its value is read and bounded, its default, and one
-//! line of documentation.
+//! The definition of a configuration key: its path, type, bounds, default and one-line description.
 //!
-//! Everything about a key follows from its row in [`table`](super::table): reading, bounds, the
-//! names it has in the environment, the listing of `kvstore config`, the reference in the
-//! documentation.
+//! A key's row in [`table`](super::table) is the single source for parsing, validation,
+//! environment variable names, the output of `kvstore config`, and the generated configuration
+//! reference.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -13,9 +12,9 @@ use super::sanitize::unquoted;
 use super::settings::{Config, LogLevel};
 use super::value;
 
-/// One key of the configuration.
+/// A configuration key.
 pub struct Key {
-    /// As written in the documentation: `kvstore.storage.data-dir`.
+    /// The documented name, for example `kvstore.storage.data-dir`.
     pub path: &'static str,
     /// The text of the default value.
     pub default: &'static str,
@@ -23,8 +22,8 @@ pub struct Key {
     pub about: &'static str,
     /// True if the value is masked wherever it is shown.
     pub secret: bool,
-    /// Other names in the environment, the strongest first. The one that follows from the path
-    /// counts before them.
+    /// Alternative environment variable names, highest precedence first. The name derived from
+    /// `path` overrides all of them.
     pub aliases: &'static [&'static str],
     pub(super) kind: Kind,
 }
@@ -36,20 +35,19 @@ pub(super) enum Kind {
     Count(u64, u64, fn(&mut Config, u64)),
     Size(u64, u64, fn(&mut Config, u64)),
     Duration(u64, u64, fn(&mut Config, Duration)),
-    /// One of some words, in any case.
+    /// One of a fixed set of words, case-insensitive.
     Word(&'static [&'static str], fn(&mut Config, &str)),
     Level(fn(&mut Config, LogLevel)),
     Address(fn(&mut Config, IpAddr)),
     /// A path, and whether it is required.
     Path(bool, fn(&mut Config, Option<PathBuf>)),
-    /// Text: the allowed form in words, its check, and its place.
+    /// Text: a description of the allowed format, a validator and a setter.
     Text(&'static str, fn(&str) -> bool, fn(&mut Config, &str)),
-    /// A list: the allowed form of an item in words, the check of one item, and its place.
+    /// A list: a description of the allowed item format, an item validator and a setter.
     List(&'static str, fn(&str) -> bool, fn(&mut Config, Vec<String>)),
 }
 
-/// A value that is not allowed. Holds the allowed values in words, and the word that was perhaps
-/// meant.
+/// A validation error: a description of the allowed values, and a "did you mean" suggestion.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NotAllowed {
     pub allowed: String,
@@ -57,7 +55,7 @@ pub(super) struct NotAllowed {
 }
 
 impl Key {
-    /// Gives the key other names in the environment, the strongest first.
+    /// Sets the key's alternative environment variable names, highest precedence first.
     pub(super) const fn aliases(mut self, names: &'static [&'static str]) -> Self {
         self.aliases = names;
         self
@@ -99,7 +97,7 @@ impl Key {
         }
     }
 
-    /// Reads `text` and stores it in `config`.
+    /// Parses and validates `text`, and stores the value in `config`.
     pub(super) fn apply(&self, config: &mut Config, text: &str) -> Result<(), NotAllowed> {
         let within = |min: &u64, max: &u64, n: &u64| (*min..=*max).contains(n);
         let done = match &self.kind {
@@ -133,7 +131,7 @@ impl Key {
         done.ok_or_else(|| NotAllowed { allowed: self.allowed(), suggestion: self.suggest(text) })
     }
 
-    /// Returns the word that was perhaps meant by `text`.
+    /// Returns the allowed word that `text` is probably a misspelling of.
     fn suggest(&self, text: &str) -> Option<String> {
         let words = match &self.kind {
             Kind::Word(words, _) => words,
@@ -144,8 +142,8 @@ impl Key {
     }
 }
 
-/// Reads a level, also in Spring's words: `WARN`, `FATAL`, and `false` for off. YAML 1.1 turns off
-/// into false.
+/// Parses a log level. Also accepts Spring's spellings, such as `WARN` and `FATAL`, and `false` for
+/// `off`, because YAML 1.1 converts `off` to `false`.
 pub(super) fn level(text: &str) -> Option<LogLevel> {
     match text.to_ascii_lowercase().as_str() {
         "fatal" => Some(LogLevel::Error),
@@ -163,12 +161,12 @@ pub(super) fn any_of(words: &[&str]) -> String {
     }
 }
 
-/// Writes bytes in the largest unit that leaves no fraction.
+/// Formats a size in the largest unit that divides it exactly.
 pub(super) fn show_size(bytes: u64) -> String {
     show(bytes, &[("TB", 1 << 40), ("GB", 1 << 30), ("MB", 1 << 20), ("KB", 1 << 10)], "B")
 }
 
-/// Writes milliseconds in the largest unit that leaves no fraction.
+/// Formats milliseconds in the largest unit that divides them exactly.
 fn show_duration(millis: u64) -> String {
     show(millis, &[("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)], "ms")
 }
@@ -195,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_listed_as_one_says_them() {
+    fn words_are_joined_with_commas_and_or() {
         assert_eq!(any_of(&["a"]), "a");
         assert_eq!(any_of(&["a", "b"]), "a or b");
         assert_eq!(any_of(&["a", "b", "c"]), "a, b or c");

@@ -1,8 +1,8 @@
-//! The layers above the defaults, each turned into [`Item`]s in the order of precedence: files,
-//! environment, `SPRING_APPLICATION_JSON`, `--set`, options of the command line.
+//! Collects the layers that override the defaults as [`Item`]s, lowest precedence first: files,
+//! environment variables, `SPRING_APPLICATION_JSON`, `--set` and command-line options.
 //!
-//! This module turns names into keys, and reports unknown ones. Values are still text. `files`
-//! reads files, `environment` reads variables.
+//! This module resolves names to keys and reports unknown names. Values are not parsed yet. The
+//! `files` module reads files, and the `environment` module reads variables.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
@@ -16,28 +16,28 @@ use super::table::{FOREIGN, KEYS, REFUSED};
 use super::value;
 use super::yaml::{Entry, RawValue};
 
-/// The sections whose keys are this program's. An unknown key below them stops the start.
+/// The top-level sections that kvstore owns. An unknown key in one of them prevents startup.
 const SECTIONS: [&str; 3] = ["kvstore", "server", "logging"];
 
-/// The reason why a key of another program has no effect.
-pub(super) const OWN: &str = "no key of kvstore";
+/// The reason given for ignoring a key that belongs to another application.
+pub(super) const OWN: &str = "not a kvstore key";
 
 /// The variable that holds settings as a JSON object.
 const JSON: &str = "SPRING_APPLICATION_JSON";
 
-/// The target of a name.
+/// What a property name resolves to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Target {
-    /// The row of [`KEYS`].
+    /// An index into [`KEYS`].
     Key(usize),
-    /// The level of this logger, named as Rust modules are.
+    /// The level of a logger, named by its Rust module path.
     Logger(String),
-    /// A key that this program does not have, in canonical form.
+    /// A key that kvstore does not have, in canonical form.
     Foreign(String),
 }
 
 impl Target {
-    /// Returns the target that a placeholder means by `name`.
+    /// Resolves a property name, such as the name in a placeholder.
     pub(super) fn named(name: &str) -> Self {
         let wanted = canonical(name);
         let index = KEYS.iter().position(|key| canonical(key.path) == wanted);
@@ -57,7 +57,7 @@ pub(super) struct Item {
     pub ignored: Option<&'static str>,
 }
 
-/// All values of the layers, the weakest first, and the problems found in them.
+/// The values of all layers, lowest precedence first, and the problems found in them.
 #[derive(Default)]
 pub(super) struct Layers {
     pub items: Vec<Item>,
@@ -66,25 +66,25 @@ pub(super) struct Layers {
     pub warnings: Vec<String>,
 }
 
-/// The meaning of a path.
+/// The classification of a property path.
 enum PathKind {
     Target(Target, Option<&'static str>),
-    /// The beginning of some keys.
+    /// A prefix of known keys, such as `kvstore.storage`.
     Section,
     Refused(&'static str),
-    /// A key of another program, and the key of this one that was perhaps meant.
+    /// Another application's key, with the kvstore key that may have been intended.
     Own(Option<&'static str>),
     Unknown,
 }
 
-/// Spring's own properties from outside of files. They choose the files.
+/// Spring properties that are set outside of files, and that select which files are read.
 pub(super) struct SpringProperties<'a> {
     pub sources: &'a Sources,
     json: Vec<Entry>,
 }
 
 impl SpringProperties<'_> {
-    /// Returns the strongest value of `path` that is not empty.
+    /// Returns the non-empty value of `path` with the highest precedence.
     pub(super) fn get(&self, path: &str) -> Option<(Origin, String)> {
         let name = canonical(path);
         let set = self.sources.set.iter().rev().filter_map(|assignment| assignment.split_once('='));
@@ -106,7 +106,7 @@ impl SpringProperties<'_> {
     }
 }
 
-/// Returns the row of the documented `path`.
+/// Returns the index in the key table of `path`, which must be in its documented spelling.
 pub(super) fn row(path: &str) -> Option<usize> {
     KEYS.iter().position(|key| key.path == path)
 }
@@ -142,7 +142,7 @@ fn meaning(path: &str) -> PathKind {
     own_or_unknown(path, &name)
 }
 
-/// Tells a key of another program from a misspelled one of this program.
+/// Distinguishes another application's key from a misspelled kvstore key.
 fn own_or_unknown(path: &str, name: &str) -> PathKind {
     let root = name.split('.').next().unwrap_or_default();
     let near = nearest(root, SECTIONS.into_iter());
@@ -163,7 +163,7 @@ impl Layers {
         let said = SpringProperties { sources, json };
         layers.files(&said);
         layers.environment(&sources.environment);
-        // These values have chosen the files already.
+        // `spring.config.*` was already used to select the files.
         let json = said
             .json
             .into_iter()
@@ -205,8 +205,8 @@ impl Layers {
         })
     }
 
-    /// Adds the entries of one document. `origin` gives the origin of a line, and `name` names the
-    /// document.
+    /// Adds the entries of one document. `origin` maps a line number to its origin, and `name`
+    /// identifies the document in warnings.
     pub(super) fn entries(
         &mut self,
         origin: &dyn Fn(u64) -> Origin,
@@ -295,7 +295,7 @@ impl Layers {
         };
         let path = path.trim();
         if canonical(path).starts_with("spring.config.") {
-            // This value has chosen the files already.
+            // `spring.config.*` was already used to select the files.
             return;
         }
         if let Some((target, ignored)) = self.known(meaning(path), path, &origin) {
@@ -304,8 +304,8 @@ impl Layers {
         }
     }
 
-    /// Refuses the start if any layer asks for TLS. Clients would otherwise send in clear what they
-    /// think is encrypted.
+    /// Reports an error if any layer enables TLS through Spring's `server.ssl.*` keys. Ignoring
+    /// them would leave traffic in plaintext that the operator believes is encrypted.
     fn tls(&mut self, sources: &Sources) {
         let is = |item: &Item, test: &dyn Fn(&str) -> bool| matches!(&item.target, Target::Foreign(name) if test(name));
         let switch =
@@ -323,21 +323,21 @@ impl Layers {
             .map(|item| (item.origin.clone(), item.key.clone()))
             .collect();
         for (origin, key) in asked {
-            let message = "is not supported: TLS follows from kvstore.security.dir, whose files `kvstore cert create` makes";
+            let message = "is not supported: TLS is configured with kvstore.security.dir; create its files with `kvstore cert create`";
             self.problem(Some(origin), &key, message);
         }
     }
 }
 
-/// Writes `no such key`, with the key that was perhaps meant.
+/// Formats a `no such key` message, with a suggestion if there is one.
 pub(super) fn no_such(what: &str, meant: Option<&str>) -> String {
     meant.map_or_else(
-        || format!("no such {what}; `kvstore config` lists all"),
+        || format!("no such {what}; `kvstore config` lists all keys"),
         |name| format!("no such {what}; did you mean {name}?"),
     )
 }
 
-/// Returns a function that gives the origin of a line of `file`.
+/// Returns a function that maps a line number in `file` to its origin.
 pub(super) fn line_of(file: &Path) -> impl Fn(u64) -> Origin {
     let file = file.to_path_buf();
     move |line| Origin::File(file.clone(), line)

@@ -1,14 +1,18 @@
-//! Configuration: turns files, environment and command line into one typed [`Config`].
+//! Configuration loading: merges files, environment variables and command-line options into one
+//! typed [`Config`].
 //!
-//! Layers, of which the later one wins: defaults, `application.yml`, `application-{profile}.yml`,
-//! environment, `SPRING_APPLICATION_JSON`, `--set`, options such as `--port`. Files are found,
-//! ordered and read as Spring Boot 3 does.
+//! This crate is internal to kvstore. Use it through the `kvstore` crate.
 //!
-//! All keys stand in one table ([`KEYS`]). Unknown keys, values that are not allowed and
-//! combinations that cannot work refuse the start. All of them are reported at once.
+//! The layers are, from lowest to highest precedence: defaults, `application.yml`,
+//! `application-{profile}.yml`, environment variables, `SPRING_APPLICATION_JSON`, `--set`, and
+//! options such as `--port`. Files are located, ordered and parsed as in Spring Boot 3, so that
+//! the configuration of the Java system that kvstore replaces keeps working.
 //!
-//! This module is synchronous. The caller passes the environment and the working directory in, so
-//! that tests need no global state. The command line calls it before anything else starts.
+//! All keys are defined in one table ([`KEYS`]). Unknown keys, invalid values and conflicting
+//! settings prevent startup, and are all reported together.
+//!
+//! Loading is synchronous, and runs before anything else starts. The caller passes in the
+//! environment and the working directory, so that tests need no global state.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -55,7 +59,8 @@ pub use crate::compat::root::*;
 use layers::{Item, Layers, Target, row};
 use memory::DerivedSetting;
 
-/// Variables that begin as the server's do, but belong to the command line and the clients.
+/// Environment variables that share the server's `KVSTORE_` prefix, but configure the CLI and
+/// clients.
 pub const CLIENT_ENVIRONMENT: &[&str] = &[
     "KVSTORE_ENDPOINT",
     "KVSTORE_ENDPOINTS",
@@ -66,10 +71,10 @@ pub const CLIENT_ENVIRONMENT: &[&str] = &[
     "KVSTORE_PROFILE",
 ];
 
-/// Variables with this beginning belong to tests.
+/// The prefix of environment variables that are reserved for tests.
 pub const TEST_ENVIRONMENT: &str = "KVSTORE_TEST_";
 
-/// The log in the directory of `logging.file.path`.
+/// The name of the log file in the `logging.file.path` directory.
 const LOG_FILE: &str = "kvstore.log";
 
 /// Shown in place of a secret.
@@ -78,31 +83,32 @@ pub const MASK: &str = "******";
 /// The sources of a configuration.
 #[derive(Clone, Default)]
 pub struct Sources {
-    /// Directory of `application.yml` when `file` is absent, and of relative paths of `file`.
+    /// The directory that is searched for `application.yml` when `file` is unset, and against which
+    /// a relative `file` is resolved.
     pub working_dir: PathBuf,
     /// `--config FILE`; it must exist.
     pub file: Option<PathBuf>,
-    /// `--profile A,B`; stronger than `SPRING_PROFILES_ACTIVE`.
+    /// `--profile A,B`; overrides `SPRING_PROFILES_ACTIVE`.
     pub profile: Option<String>,
     /// `--set key=value`, in order.
     pub set: Vec<String>,
-    /// Options that stand for one key, stronger than `set`: the option, the key, the value.
+    /// Command-line options that each set one key, as (option, key, value). They override `set`.
     pub options: Vec<(&'static str, &'static str, String)>,
-    /// The environment, such as [`environment()`] gives it.
+    /// The environment variables, as returned by [`environment()`].
     pub environment: Vec<(String, String)>,
-    /// The memory of this machine, such as [`memory()`] finds it. `None`: as much as a node takes.
+    /// The available memory, as detected by [`memory()`]. `None` assumes that there is enough.
     pub memory: Option<DetectedMemory>,
 }
 
 impl Sources {
-    /// The variable `name`, unless it is empty.
+    /// Returns the value of the environment variable `name`, unless it is unset or empty.
     fn variable(&self, name: &str) -> Option<&str> {
         let found = self.environment.iter().find(|(variable, _)| variable == name);
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 }
 
-/// One effective value, for people. The value of a secret is [`MASK`].
+/// An effective value, for display. A secret's value is replaced with [`MASK`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
     /// The documented path.
@@ -111,7 +117,7 @@ pub struct Setting {
     pub value: String,
     /// The source of the value.
     pub origin: Origin,
-    /// The reason why a key of the replaced system has no effect.
+    /// For a key of the legacy Java system, the reason why it has no effect.
     pub ignored: Option<&'static str>,
 }
 
@@ -123,15 +129,15 @@ pub struct LoadedConfig {
     /// All values with their origin: the keys in the order of [`KEYS`], then loggers, then ignored
     /// keys.
     pub settings: Vec<Setting>,
-    /// Notes for the log on things that were read, looked for or ignored: files, profiles without a
-    /// file, keys of other programs.
+    /// Informational log messages about what was read, searched for or ignored: files, profiles
+    /// without a file, and other applications' keys.
     pub notes: Vec<String>,
-    /// Warnings for the log on values that were perhaps meant differently.
+    /// Warnings to log about values that may not do what the user intended.
     pub warnings: Vec<String>,
 }
 
-/// Returns the environment of this process. Leaves out variables whose name is not UTF-8, because
-/// no key has such a name.
+/// Returns this process's environment variables. Skips names that are not valid UTF-8, because they
+/// cannot match a key.
 pub fn environment() -> Vec<(String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| {
@@ -140,7 +146,8 @@ pub fn environment() -> Vec<(String, String)> {
         .collect()
 }
 
-/// Reads all layers. Returns all problems at once.
+/// Loads and validates the configuration from all layers. On failure, the error lists every
+/// problem.
 pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
     let Layers { items, mut problems, notes, mut warnings } = Layers::read(sources);
     let mut config = Config::default();
@@ -152,10 +159,10 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
     let mut values: HashMap<Target, Setting> = HashMap::new();
     for (index, item) in items.iter().enumerate() {
         let effective = last.get(&item.target) == Some(&index);
-        // A variable of one layer may be missing where another layer gives the value.
+        // An unresolved placeholder is not an error if a later layer overrides the value.
         let resolved = match placeholder::resolve(&item.text, &lookup) {
             Err(_) if !effective => continue,
-            // The program never reads a foreign value.
+            // Nor is it an error in an ignored key, whose value is never read.
             Err(_) if item.ignored.is_some() => Ok(item.text.clone()),
             other => other,
         };
@@ -203,8 +210,8 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
     Ok(LoadedConfig { config, settings: listing(values), notes, warnings })
 }
 
-/// Returns the text of a placeholder's name: a variable, else a key of any layer, else a key's
-/// default.
+/// Resolves a placeholder name to an environment variable, or else to a key's value in any layer,
+/// or else to the key's default.
 fn lookup(name: &str, sources: &Sources, items: &[Item]) -> Option<String> {
     let variable = sources.environment.iter().find(|(variable, _)| variable == name);
     if let Some((_, value)) = variable {
@@ -218,7 +225,7 @@ fn lookup(name: &str, sources: &Sources, items: &[Item]) -> Option<String> {
     })
 }
 
-/// Returns the value of a Java property that files of Java programs use.
+/// Emulates the Java system properties that Spring configuration files commonly reference.
 fn java_property(name: &str, sources: &Sources) -> Option<String> {
     let variable = |name: &str| sources.variable(name).map(str::to_owned);
     match name {
@@ -231,7 +238,7 @@ fn java_property(name: &str, sources: &Sources) -> Option<String> {
     }
 }
 
-/// Returns `text` without quotes around it, and a path with its home directory.
+/// Normalizes a value: strips surrounding quotes, and expands the home directory in a path.
 fn meant(
     item: &Item,
     text: String,
@@ -249,10 +256,10 @@ fn meant(
     let plain = sanitize::unquoted(literal);
     if key.secret {
         if plain != literal {
-            // Other nodes may have the same value, and have to keep it.
+            // Keep the quotes, because other nodes may use the secret with its quotes.
             let path = key.path;
             warnings.push(format!(
-                "{}: {path} has quotes around it, which are part of it",
+                "{}: {path} has quotes around it, which are kept as part of the value",
                 item.origin
             ));
         }
@@ -263,10 +270,11 @@ fn meant(
     }
     let path = sanitize::path(literal, sources.variable("HOME"));
     if path.as_deref() != Ok(literal) && sources.working_dir.join(literal).exists() {
-        // An earlier release made the directory, and keeps its data there.
-        let (origin, path) = (&item.origin, path.unwrap_or_else(|_| "its place".to_owned()));
+        // Use the literal path, because an earlier release created that directory and stored data
+        // in it.
+        let (origin, path) = (&item.origin, path.unwrap_or_else(|_| "the intended path".to_owned()));
         warnings.push(format!(
-            "{origin}: {} is {literal} as it is written, for there is such a path; move it to {path}",
+            "{origin}: {} uses {literal} literally, because that path exists; move it to {path}",
             key.path
         ));
         return Ok(literal.to_owned());
@@ -306,19 +314,19 @@ fn apply(config: &mut Config, item: &Item, text: &str) -> Result<(), String> {
     }
 }
 
-/// Returns the line of the listing for a given value.
+/// Builds the displayed setting for a value, masking secrets.
 fn setting(item: &Item, text: &str) -> Setting {
     let (key, secret) = match &item.target {
         Target::Key(index) => (KEYS[*index].path.to_owned(), KEYS[*index].secret),
         Target::Logger(logger) => (format!("logging.level.{logger}"), false),
-        // Passwords of the old system's data sources must not show either.
+        // Also mask secrets in ignored keys, such as the legacy system's datasource passwords.
         Target::Foreign(_) => (item.key.clone(), names::sounds_secret(&item.key)),
     };
     let value = if secret && !text.is_empty() { MASK.to_owned() } else { text.to_owned() };
     Setting { key, value, origin: item.origin.clone(), ignored: item.ignored }
 }
 
-/// Lists all keys in the order of the table, then loggers, then ignored keys, both by name.
+/// Lists all keys in table order, followed by loggers and then ignored keys, each sorted by name.
 fn listing(mut values: HashMap<Target, Setting>) -> Vec<Setting> {
     let mut settings: Vec<Setting> = KEYS
         .iter()

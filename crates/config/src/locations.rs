@@ -1,32 +1,33 @@
-//! Finds the places of configuration files in Spring Boot's terms: `SPRING_CONFIG_LOCATION` and its
-//! relatives.
+//! Resolves Spring Boot's configuration locations, such as those in `SPRING_CONFIG_LOCATION`, to
+//! files.
 //!
-//! A location is a directory or a file. Locations that `;` joins form a group. The plain files of a
-//! group come first, then those of each profile. Groups follow each other, the weakest first.
-//! `optional:` allows an absent location.
+//! A location is a directory or a file. Locations joined by `;` form a group. Within a group,
+//! the base files come first, then the files of each profile. Later groups override earlier
+//! ones. A location with the prefix `optional:` may be missing.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Endings of configuration files, the weakest first.
+/// Configuration file extensions, lowest precedence first.
 const ENDINGS: [&str; 3] = ["yaml", "yml", "properties"];
 
 /// The locations that Spring Boot uses by default.
 pub(super) const DEFAULT: &str = "optional:./;optional:./config/;optional:./config/*/";
 
-/// A place for configuration files.
+/// A location to search for configuration files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Location {
     /// All files of the configured names in a directory.
     Directory(PathBuf),
-    /// One file, and those of profiles beside it: `kv.yml`, `kv-prod.yml`.
+    /// A single file, and its profile variants in the same directory: `kv.yml`, `kv-prod.yml`.
     File { path: PathBuf, must: bool },
-    /// The file of `--config`; those of profiles are `application-{profile}` beside it.
+    /// The file given by `--config`. Its profile variants are named `application-{profile}`, in the
+    /// same directory.
     Chosen(PathBuf),
 }
 
 impl Location {
-    /// Returns the files to look for, the weakest first, and whether they have to exist.
+    /// Returns the candidate files, lowest precedence first, each with whether it must exist.
     pub(super) fn files(&self, names: &[String], profile: Option<&str>) -> Vec<(PathBuf, bool)> {
         let within = |directory: &Path, names: &[String]| {
             let tail = profile.map(|profile| format!("-{profile}")).unwrap_or_default();
@@ -53,8 +54,8 @@ impl Location {
     }
 }
 
-/// Reads a list of locations into groups, the weakest first. `skipped` gets a message for each
-/// location that is left out.
+/// Parses a list of locations into groups, lowest precedence first. Calls `skipped` with a message
+/// for each location that is skipped.
 pub(super) fn groups(
     text: &str,
     working_dir: &Path,
@@ -83,10 +84,10 @@ fn places_of(
     if let Some(inside) = rest.strip_prefix("classpath:") {
         if must && !inside.ends_with('/') {
             return Err(format!(
-                "{rest} stands in a Java archive; name a file on disk, as file:/etc/kvstore.yml"
+                "{rest} is in a Java archive; specify a file on disk, such as file:/etc/kvstore.yml"
             ));
         }
-        skipped(format!("{rest} is left out: it stands in a Java archive"));
+        skipped(format!("{rest} is skipped because it is in a Java archive"));
         return Ok(Vec::new());
     }
     let name = rest.strip_prefix("file:").unwrap_or(rest);
@@ -94,7 +95,7 @@ fn places_of(
     let name = name.strip_prefix("//").map_or(name, |rest| rest.trim_start_matches("localhost"));
     if let Some((scheme, _)) = name.split_once(':').filter(|(scheme, _)| !scheme.contains('/')) {
         let why =
-            format!("{scheme}: is no place that this program reads; name a file or a directory");
+            format!("{scheme}: is not a supported location type; specify a file or a directory");
         if must {
             return Err(why);
         }
@@ -127,8 +128,8 @@ fn places_of(
     Ok(vec![Location::File { path, must }])
 }
 
-/// Returns the directories directly below `path`, by name. Skips names that begin with `..`, in
-/// which Kubernetes keeps old versions of a volume.
+/// Returns the subdirectories of `path`, sorted by name. Skips names that start with `..`, because
+/// Kubernetes keeps old versions of a volume there.
 fn below(path: &Path, working_dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(working_dir.join(path)).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = entries
@@ -167,7 +168,7 @@ mod tests {
         for (text, why) in [
             ("/a/", "optional:/a/"),
             ("classpath:/x.yml", "Java archive"),
-            ("configserver:http://c", "no place that this program reads"),
+            ("configserver:http://c", "not a supported location type"),
         ] {
             let error = read(text).expect_err(text);
             assert!(error.contains(why), "{error}");
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_a_profile_stand_beside_the_plain_ones() {
+    fn profile_files_are_next_to_the_base_files() {
         let files = |place: Location, profile| {
             let found = place.files(&["kv".to_owned()], profile).into_iter();
             found.map(|(path, _)| path.display().to_string()).collect::<Vec<_>>()
@@ -188,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_ends_in_places_or_an_error(text in "(file:|optional:|classpath:|[a-c/*;,:.~ ]){0,20}") {
+        fn parsing_arbitrary_locations_never_panics(text in "(file:|optional:|classpath:|[a-c/*;,:.~ ]){0,20}") {
             let _ = read(&text);
         }
     }

@@ -1,7 +1,8 @@
-//! The memory of a node, and the budgets that follow from it.
+//! Detects the available memory and derives the node's memory budgets from it.
 //!
-//! A node may take [`Memory::USUAL`], or all that its machine, service or container has if that is
-//! less. `kvstore.memory` overrides both. Budgets that nobody has set take their part of it.
+//! A node uses [`Memory::USUAL`], or the limit of its machine, service or container if that is
+//! lower. `kvstore.memory` overrides both. Budgets that are not set explicitly are scaled to
+//! this amount.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,40 +11,40 @@ use super::keys::show_size;
 use super::problem::Origin;
 use super::settings::Config;
 
-/// The memory that a node may take, in bytes.
+/// The amount of memory that a node may use, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Memory(pub u64);
 
-/// The memory that this process can have.
+/// The memory available to this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DetectedMemory {
-    /// Its bytes.
+    /// The amount, in bytes.
     pub bytes: u64,
-    /// True if a limit of a container or service is lower than what the machine has.
+    /// True if a container or service (cgroup) limit is lower than the machine's memory.
     pub is_limited: bool,
 }
 
-/// The key that overrides what was found.
+/// The key that overrides the detected amount.
 const KEY: &str = "kvstore.memory";
 
 const MEMTABLE: &str = "kvstore.storage.memtable.max-size";
 const CACHE: &str = "kvstore.storage.block-cache.max-size";
 const IN_FLIGHT: &str = "kvstore.limits.in-flight-size";
 
-/// Memory of a node that stores nothing, with room for connections.
+/// Baseline memory use of an empty node, including headroom for connections.
 const BASE: u64 = 96 << 20;
 
 const MIB: u64 = 1 << 20;
 
 impl Memory {
-    /// The least with which a node works.
+    /// The minimum that a node needs.
     pub const LEAST: u64 = 128 << 20;
 
-    /// The memory for which the defaults of all budgets are made.
+    /// The amount that the default budgets are sized for.
     pub const USUAL: u64 = 2 << 30;
 
-    /// Returns the part of a budget that this memory has room for, in whole MiB. `usual` is for
-    /// nodes with the usual memory, and for larger ones.
+    /// Scales a budget down to this amount of memory, in whole MiB. `usual` is the budget for a
+    /// node with `Memory::USUAL` or more.
     pub fn share(self, usual: usize) -> usize {
         let room = u128::from(self.0.clamp(Self::LEAST, Self::USUAL) - BASE);
         let share = usual as u128 * room / u128::from(Self::USUAL - BASE);
@@ -51,23 +52,23 @@ impl Memory {
         if share == usual { usual } else { usual.min((share >> 20).max(1) << 20) }
     }
 
-    /// Returns the budget of the block cache. Half of what is above the usual memory is for it: the
-    /// other budgets need no more.
+    /// Returns the block cache budget. The cache also gets half of any memory above
+    /// `Memory::USUAL`, because the other budgets do not need more.
     fn cache(self, usual: usize) -> usize {
         let more = self.0.saturating_sub(Self::USUAL) / 2 / MIB * MIB;
         self.share(usual).saturating_add(usize::try_from(more).unwrap_or(usize::MAX))
     }
 }
 
-/// A value that follows from the memory.
+/// A setting that is derived from the available memory.
 pub(super) struct DerivedSetting {
     pub(super) key: &'static str,
     pub(super) text: String,
     pub(super) origin: Origin,
 }
 
-/// Returns the values of the keys that nobody has set, where they differ from the defaults in
-/// `config`.
+/// Derives values for the memory-related keys that are not set explicitly. Returns only those that
+/// differ from the defaults in `config`.
 pub(super) fn fit(
     config: &Config,
     found: Option<DetectedMemory>,
@@ -97,14 +98,14 @@ pub(super) fn fit(
     fitted
 }
 
-/// Returns a warning if budgets that were set do not fit into the memory that there is.
+/// Returns a warning if the available memory is below the minimum or below the configured budgets.
 pub(super) fn warn(config: &Config, found: Option<DetectedMemory>) -> Option<String> {
     let bytes = found?.bytes;
     let storage = &config.storage;
     let budgets = 4 * storage.memtable_max_size as u64 + storage.block_cache_max_size as u64;
     if bytes < Memory::LEAST {
         let (there, least) = (show_size(bytes), show_size(Memory::LEAST));
-        return Some(format!("there are {there} of memory; a node needs {least}"));
+        return Some(format!("only {there} of memory is available; a node needs at least {least}"));
     }
     (budgets > bytes).then(|| {
         format!(
@@ -115,8 +116,8 @@ pub(super) fn warn(config: &Config, found: Option<DetectedMemory>) -> Option<Str
     })
 }
 
-/// Finds the memory that this process can have: that of the machine, or the lowest limit of the
-/// control groups that the process is in. Returns `None` if the system does not say.
+/// Detects the memory available to this process: the machine's memory, or the lowest limit of the
+/// process's cgroups. Returns `None` if `/proc/meminfo` is unavailable.
 pub fn memory() -> Option<DetectedMemory> {
     memory_below(Path::new("/"))
 }
@@ -134,12 +135,12 @@ fn memory_below(root: &Path) -> Option<DetectedMemory> {
     Some(DetectedMemory { bytes, is_limited: bytes < machine })
 }
 
-/// A mounted hierarchy of control groups that may limit memory.
+/// A mounted cgroup hierarchy that may limit memory.
 struct Hierarchy {
     mounted: PathBuf,
-    /// The group of this process, below the mounted one.
+    /// This process's cgroup, relative to the mount point.
     group: PathBuf,
-    /// Files with limits in the directory of each group.
+    /// The names of the limit files in each cgroup directory.
     files: &'static [&'static str],
 }
 
@@ -151,7 +152,7 @@ impl Hierarchy {
         let mut fields = mount.split(' ').skip(3);
         let (mounted_group, mounted) = (fields.next()?, fields.next()?);
         let has_memory = |list: &str| list.split([',', ' ']).any(|name| name == "memory");
-        // Version 2 has one hierarchy, whose line names no controllers.
+        // cgroup v2 has a single hierarchy, whose line lists no controllers.
         let (controllers, files): (fn(&str) -> bool, _) = match kind {
             "cgroup2" => (str::is_empty, &["memory.max", "memory.high"][..]),
             "cgroup" if has_memory(options) => (
@@ -165,13 +166,14 @@ impl Hierarchy {
             let (list, group) = rest.split_once(':')?;
             controllers(list).then_some(group)
         })?;
-        // A container may see the group by its name on the host, and have only that one mounted.
+        // A container may see its cgroup's full path on the host, while only that cgroup is
+        // mounted.
         let group = Path::new(group).strip_prefix(mounted_group).unwrap_or(Path::new(""));
         Some(Self { mounted: mounted.into(), group: group.to_owned(), files })
     }
 
-    /// Returns the lowest limit of the group and of those around it. Groups without a limit have a
-    /// word or a huge number.
+    /// Returns the lowest limit of the cgroup and its ancestors. An unlimited cgroup reports `max`
+    /// (v2) or a huge number (v1).
     fn limit(&self, root: &Path) -> Option<u64> {
         let mounted = root.join(self.mounted.strip_prefix("/").ok()?);
         let directories = self.group.ancestors().map(|group| mounted.join(group));
@@ -187,7 +189,7 @@ mod tests {
 
     const MACHINE: &str = "MemTotal:       24684400 kB\nMemFree:        22265292 kB\n";
 
-    /// Returns the memory, in MiB, that is found where these files are, and who limits it.
+    /// Returns the memory detected from these files, in MiB, and whether a cgroup limits it.
     fn found(files: &[(&str, &str)]) -> Option<(u64, bool)> {
         let root = tempfile::tempdir().expect("a temporary directory");
         for (path, text) in files {
@@ -226,14 +228,14 @@ mod tests {
         ];
         assert_eq!(found(&files), Some((1024, true)));
         files.push(("sys/fs/cgroup/system.slice/memory.max", "536870912\n"));
-        assert_eq!(found(&files), Some((512, true)), "the one around it");
-        // Above this one the kernel slows the process down until it gives memory back.
+        assert_eq!(found(&files), Some((512, true)), "the parent cgroup's limit applies");
+        // Above `memory.high`, the kernel throttles the process until it releases memory.
         files.push(("sys/fs/cgroup/system.slice/kvstore.service/memory.high", "268435456\n"));
         assert_eq!(found(&files), Some((256, true)));
     }
 
     #[test]
-    fn a_container_sees_its_limit_at_the_top() {
+    fn container_limit_is_read_from_the_mount_root() {
         let v2 = [
             ("proc/meminfo", MACHINE),
             ("proc/self/cgroup", "0::/\n"),
@@ -241,7 +243,7 @@ mod tests {
             ("sys/fs/cgroup/memory.max", "268435456\n"),
         ];
         assert_eq!(found(&v2), Some((256, true)));
-        // Version 1 gives the names of the host, of which only the container's own is mounted.
+        // cgroup v1 reports host paths, but only the container's own cgroup is mounted.
         let v1 = [
             ("proc/meminfo", MACHINE),
             ("proc/self/cgroup", "5:cpu,cpuacct:/docker/7f\n4:memory:/docker/7f\n0::/\n"),
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_read_beside_version_2() {
+    fn cgroup_v1_limit_is_read_on_hybrid_hosts() {
         let mounts = "36 32 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
                       42 32 0:39 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
         let mut files = vec![
@@ -266,7 +268,7 @@ mod tests {
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
             ("sys/fs/cgroup/memory/a/b/memory.limit_in_bytes", "9223372036854771712\n"),
         ];
-        assert_eq!(found(&files), Some((24_105, false)), "a huge number is none");
+        assert_eq!(found(&files), Some((24_105, false)), "a huge number means no limit");
         files.push(("sys/fs/cgroup/memory/a/memory.limit_in_bytes", "1073741824\n"));
         assert_eq!(found(&files), Some((1024, true)));
     }

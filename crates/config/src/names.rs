@@ -1,15 +1,16 @@
-//! Matches the names that a key may have: Spring's relaxed binding in files and in the environment.
-//! Finds the nearest key for an unknown name.
+//! Key name matching: Spring's relaxed binding for files and environment variables, and "did you
+//! mean" suggestions for unknown names.
 
 use std::borrow::Cow;
 
-/// Returns the form in which names from files and `--set` are compared. `kvstore.storage.dataDir`,
-/// `data_dir` and `data-dir` are one.
+/// Returns the canonical form used to compare names from files and `--set`. For example, `dataDir`,
+/// `data_dir` and `data-dir` are equivalent.
 pub(super) fn canonical(path: &str) -> String {
     path.chars().filter(|c| !matches!(c, '-' | '_')).flat_map(char::to_lowercase).collect()
 }
 
-/// Returns the documented name in the environment: dots become `_`, dashes vanish.
+/// Returns a key's environment variable name: upper case, with dots replaced by `_` and dashes
+/// removed.
 pub fn environment_name(path: &str) -> String {
     path.chars()
         .filter(|c| *c != '-')
@@ -17,8 +18,8 @@ pub fn environment_name(path: &str) -> String {
         .collect()
 }
 
-/// Returns the rest of `name` after the environment form of `path`. Each dash may also be a `_`.
-/// Ignores case, as Spring does.
+/// Strips the environment variable form of `path` from the start of `name`, and returns the rest. A
+/// dash may be omitted or written as `_`. Ignores case, as Spring does.
 pub(super) fn strip_environment<'a>(name: &'a str, path: &str) -> Option<&'a str> {
     let mut rest = name;
     for wanted in path.bytes() {
@@ -55,14 +56,14 @@ pub(super) fn is_service_link(name: &str, value: &str) -> bool {
         || name.split("_PORT_").skip(1).any(names_protocol)
 }
 
-/// Returns the name that was most likely meant by `wrong`. It is at most two edits away (one in
-/// four letters for long names), or ends with `wrong` (`kvstore.grpc.port` for `grpc.port`).
+/// Returns the name that `wrong` is most likely a misspelling of: the closest within one edit per
+/// four characters (at least 1, at most 4), or else the only name that ends with `wrong`
+/// (`kvstore.grpc.port` for `grpc.port`).
 pub(super) fn nearest<'a>(
     wrong: &str,
     names: impl Iterator<Item = &'a str> + Clone,
 ) -> Option<&'a str> {
-    // A longer text is no misspelling of any name, and the distance costs the product of both
-    // lengths.
+    // Longer input cannot be a misspelled name, and computing the edit distance is quadratic.
     if wrong.is_empty() || wrong.len() > 128 {
         return None;
     }
@@ -81,8 +82,8 @@ pub(super) fn nearest<'a>(
         })
 }
 
-/// Counts the edits between two words: insert, delete, replace, or swap two neighbours (optimal
-/// string alignment).
+/// Returns the edit distance (optimal string alignment): the number of insertions, deletions,
+/// substitutions and adjacent transpositions.
 fn distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut before: Vec<usize> = Vec::new();
@@ -109,7 +110,7 @@ pub(super) fn sounds_secret(path: &str) -> bool {
         .any(|word| path.contains(word))
 }
 
-/// Returns `text` for a message: on one line, and shortened.
+/// Makes `text` fit for a message by replacing control characters and truncating it.
 pub(super) fn shown(text: &str) -> Cow<'_, str> {
     const CHARS_MAX: usize = 80;
     if text.chars().count() <= CHARS_MAX && !text.chars().any(char::is_control) {
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn environment_names_drop_dashes_or_turn_them() {
+    fn environment_names_omit_dashes_or_use_underscores() {
         let path = "kvstore.hash-ring.virtual-nodes-per-node";
         assert_eq!(environment_name(path), "KVSTORE_HASHRING_VIRTUALNODESPERNODE");
         for name in [
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn service_links_are_no_configuration() {
+    fn service_link_variables_are_ignored() {
         for (name, value) in [
             ("KVSTORE_SERVICE_HOST", "10.0.0.7"),
             ("KVSTORE_SERVICE_PORT", "9090"),
@@ -164,13 +165,13 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_name_is_one_that_a_hand_may_have_meant() {
+    fn nearest_suggests_plausible_typos_only() {
         let names = ["kvstore.grpc.port", "server.port", "kvstore.storage.engine"];
         let near = |wrong| nearest(wrong, names.iter().copied());
         assert_eq!(near("kvstore.storage.engnie"), Some("kvstore.storage.engine"));
         assert_eq!(near("server.prot"), Some("server.port"));
         assert_eq!(near("grpc.port"), Some("kvstore.grpc.port"));
-        assert_eq!(near("port"), None, "two keys end so");
+        assert_eq!(near("port"), None, "two keys have this suffix");
         assert_eq!(near("something.else"), None);
         assert_eq!(near(""), None);
     }

@@ -1,17 +1,17 @@
-//! Placeholders in values: `${NODE_PORT:8080}` is the variable `NODE_PORT`, else the key of that
-//! name, else `8080`.
+//! Expands placeholders in values: `${NODE_PORT:8080}` resolves to the environment variable
+//! `NODE_PORT`, or else the key with that name, or else `8080`.
 //!
-//! As in Spring, defaults may hold placeholders, `\${` is a plain `${`, and an unresolved
-//! placeholder is an error.
+//! As in Spring, a default may contain placeholders, `\${` escapes a literal `${`, and an
+//! unresolved placeholder is an error.
 
-/// Deepest nesting. It also stops a key that refers to itself.
+/// Maximum nesting depth, which also stops self-referential keys.
 const DEPTH_MAX: usize = 8;
 
-/// Most placeholders that one value may take, nested ones included.
+/// Maximum number of placeholders expanded for one value, including nested ones.
 const LOOKUPS_MAX: usize = 256;
 
-/// Replaces the placeholders in `text`. `lookup` gives the text of a name, which may hold
-/// placeholders itself.
+/// Expands the placeholders in `text`. `lookup` returns the value for a name, which may itself
+/// contain placeholders.
 pub(super) fn resolve(
     text: &str,
     lookup: &dyn Fn(&str) -> Option<String>,
@@ -37,12 +37,12 @@ fn expand(
             continue;
         }
         done.push_str(before);
-        let Some(end) = closing(from) else { return Err("a ${ without its }".to_owned()) };
+        let Some(end) = closing(from) else { return Err("a ${ has no closing }".to_owned()) };
         let (name, default) = halves(&from[2..end]);
         rest = &from[end + 1..];
         *lookups += 1;
         if depth >= DEPTH_MAX || *lookups > LOOKUPS_MAX {
-            return Err(format!("${{{name}}} refers to itself, or to too much"));
+            return Err(format!("${{{name}}} refers to itself or expands to too many placeholders"));
         }
         let name = expand(name, lookup, depth + 1, lookups)?;
         let value = match (lookup(name.trim()), default) {
@@ -74,7 +74,7 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
-/// Returns name and default, separated by the first colon outside of inner placeholders.
+/// Splits a placeholder into name and default at the first colon outside nested placeholders.
 fn halves(inside: &str) -> (&str, Option<&str>) {
     let mut open = 0_usize;
     for (at, byte) in inside.bytes().enumerate() {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_resolved_is_an_error() {
+    fn unresolvable_placeholders_are_errors() {
         for text in ["${NONE}", "${HOST", "${LOOP}", "${}"] {
             assert!(resolve(text, &lookup).is_err(), "{text}");
         }
@@ -134,7 +134,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_ends_in_text_or_an_error(text in "(\\$\\{|\\}|:|\\\\|HOST|REF|LOOP|é|[a-z]){0,40}") {
+        fn resolving_arbitrary_text_never_panics(text in "(\\$\\{|\\}|:|\\\\|HOST|REF|LOOP|é|[a-z]){0,40}") {
             let _ = resolve(&text, &lookup);
         }
     }

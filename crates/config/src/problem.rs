@@ -1,4 +1,5 @@
-//! Reports all problems of a configuration together, each on a line of its own.
+//! Configuration errors. All problems are reported together, one per line, so that they can be
+//! fixed in one pass.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,13 +9,13 @@ use std::path::PathBuf;
 pub enum Origin {
     /// The default.
     Default,
-    /// A line of a file, from 1.
+    /// A file and a 1-based line number.
     File(PathBuf, u64),
-    /// A variable of the environment, by name.
+    /// An environment variable, by name.
     Environment(String),
-    /// `--set` or another option of the command line, by name.
+    /// `--set` or another command-line option, by name.
     CommandLine(&'static str),
-    /// Follows from this key, or from what the machine has.
+    /// Derived from the named key, or detected from the machine or container.
     Found(&'static str),
 }
 
@@ -33,7 +34,7 @@ impl fmt::Display for Origin {
 /// One problem of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// The place of the problem; `None` when it concerns several places.
+    /// Where the problem is; `None` if it has no single location.
     pub origin: Option<Origin>,
     /// The key as it was written; empty when the problem concerns a whole file.
     pub key: String,
@@ -46,7 +47,7 @@ impl fmt::Display for Problem {
         if let Some(origin) = &self.origin {
             write!(f, "{origin}: ")?;
         }
-        // For a variable, the origin names the key already.
+        // An environment origin already includes the variable's name.
         let named = matches!(&self.origin, Some(Origin::Environment(name)) if *name == self.key);
         if !self.key.is_empty() && !named {
             write!(f, "{}: ", self.key)?;
@@ -55,7 +56,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The configuration cannot be used. Shows one problem on each line. Never empty.
+/// An invalid configuration. Contains at least one problem, and displays one per line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     /// All problems, in the order of the layers.

@@ -1,17 +1,18 @@
-//! Evaluates Spring's profiles: expressions such as `a & !b`, and the order of precedence.
+//! Spring profiles: evaluates expressions such as `a & !b`, and orders the active profiles by
+//! precedence.
 
 use std::collections::HashMap;
 
-/// Deepest nesting of an expression.
+/// Maximum nesting depth of an expression.
 const DEPTH_MAX: usize = 32;
 
-/// True if `expression` holds while the profiles in `active` are active. Names, `!`, `&`, `|` and
-/// parentheses are allowed. `&` and `|` beside each other need parentheses, as in Spring.
+/// Evaluates `expression` against the `active` profiles. Supports names, `!`, `&`, `|` and
+/// parentheses. As in Spring, mixing `&` and `|` requires parentheses.
 pub(super) fn holds(expression: &str, active: &[String]) -> Result<bool, String> {
     let mut reader = Reader { rest: expression.trim(), active };
     match reader.chain(0) {
         Some(value) if reader.rest.is_empty() => Ok(value),
-        _ => Err("is no profile expression: names with !, & or |, parentheses where & meets |"
+        _ => Err("is not a profile expression: use names with !, & or |, and parentheses to mix & and |"
             .to_owned()),
     }
 }
@@ -28,7 +29,7 @@ impl Reader<'_> {
         found.is_some()
     }
 
-    /// Reads terms that one kind of operator joins.
+    /// Evaluates a sequence of terms joined by the same operator.
     fn chain(&mut self, depth: usize) -> Option<bool> {
         let mut value = self.term(depth)?;
         let operator = self.rest.chars().next().filter(|c| matches!(c, '&' | '|'));
@@ -61,8 +62,8 @@ impl Reader<'_> {
     }
 }
 
-/// Returns the active profiles, the weakest first: included ones, then active ones, each followed
-/// by the members of its group.
+/// Returns the active profiles, lowest precedence first: `included`, then `active`, each profile
+/// followed by the members of its group.
 pub(super) fn expand(
     included: &[String],
     active: &[String],
@@ -124,11 +125,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_ends_in_an_answer(text in "[ab !&|()]{0,40}") {
+        fn evaluating_arbitrary_text_never_panics(text in "[ab !&|()]{0,40}") {
             let _ = holds(&text, &names("a"));
         }
 
-        /// Compares with the same expression, with values in place of the names.
+        /// Negating a valid expression inverts its result.
         #[test]
         fn a_negation_is_the_opposite(text in "[ab!&|()]{1,12}", active in "a?") {
             let active = names(&active);

@@ -1,7 +1,7 @@
-//! Reads `.properties` files into entries, as `java.util.Properties` and Spring Boot do.
+//! Parses `.properties` files into entries, as `java.util.Properties` and Spring Boot do.
 //!
-//! Escapes, continued lines, `key = value`, `key: value` and `key value` are understood. A line
-//! `#---` or `!---` begins another document. The last value of a repeated key counts.
+//! Supports escapes, line continuations, `key = value`, `key: value` and `key value`. A `#---`
+//! or `!---` line starts a new document. If a key is repeated, its last value wins.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -44,8 +44,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, YamlError> {
     Ok(documents)
 }
 
-/// True if the line separates two documents: it is `#---`, and its neighbours are no comments of
-/// the same kind.
+/// True if the line is a document separator: `#---` or `!---`, with no adjacent comment line that
+/// starts with the same character.
 fn is_separator(lines: &[&str], at: usize) -> bool {
     let line = lines[at].trim_end();
     let kind = &line[..line.len().min(1)];
@@ -73,7 +73,7 @@ fn entry(line: &str, number: u64) -> Result<Entry, String> {
 
 /// Returns the text up to the first unescaped character for which `end` is true.
 fn unescaped(rest: &mut Peekable<Chars<'_>>, end: fn(char) -> bool) -> Result<String, String> {
-    // \u escapes are halves of UTF-16 pairs.
+    // `\u` escapes are UTF-16 code units, so two of them may form a surrogate pair.
     let mut units: Vec<u16> = Vec::new();
     while let Some(c) = rest.next_if(|c| !end(*c)) {
         let c = match (c, if c == '\\' { rest.next() } else { None }) {
@@ -83,7 +83,7 @@ fn unescaped(rest: &mut Peekable<Chars<'_>>, end: fn(char) -> bool) -> Result<St
                     && digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
                 .then(|| u16::from_str_radix(&digits, 16).ok());
                 let wrong =
-                    || "\\u stands before four hexadecimal digits; a plain backslash is \\\\";
+                    || "\\u must be followed by four hex digits; a literal backslash is \\\\";
                 units.push(unit.flatten().ok_or_else(wrong)?);
                 continue;
             }
@@ -96,7 +96,7 @@ fn unescaped(rest: &mut Peekable<Chars<'_>>, end: fn(char) -> bool) -> Result<St
         };
         units.extend_from_slice(c.encode_utf16(&mut [0; 2]));
     }
-    String::from_utf16(&units).map_err(|_| "\\u gives half of a character".to_owned())
+    String::from_utf16(&units).map_err(|_| "\\u escape is an unpaired surrogate".to_owned())
 }
 
 #[cfg(test)]
@@ -151,12 +151,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_ends_in_entries_or_an_error(text in "([a-c=: #!\\\\\n\r-]|\\\\u00|é){0,60}") {
+        fn parsing_arbitrary_text_never_panics(text in "([a-c=: #!\\\\\n\r-]|\\\\u00|é){0,60}") {
             let _ = parse(&text);
         }
 
         #[test]
-        fn any_value_comes_back_when_it_is_escaped(value in "\\PC{0,40}") {
+        fn escaped_values_round_trip(value in "\\PC{0,40}") {
             let units: Vec<_> = value.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect();
             prop_assert_eq!(pairs(&format!("a={}", units.concat())), [("a".to_owned(), 1, value)]);
         }

@@ -1,9 +1,9 @@
-//! Cleans up values: removes quotes that a shell left around them, and replaces `~` by the home
-//! directory.
+//! Normalizes values: strips leftover quotes and expands `~` to the home directory.
 //!
-//! Docker's `--env-file` keeps quotes, and shells leave the `~` of `--data-dir=~/kv` as it is.
+//! This is needed because Docker's `--env-file` keeps quotes, and shells do not expand the `~`
+//! in `--data-dir=~/kv`.
 
-/// Quotes that people and word processors put around a value.
+/// Recognized quote pairs, including the typographic quotes that word processors insert.
 const QUOTES: [(char, char); 6] = [
     ('"', '"'),
     ('\'', '\''),
@@ -13,8 +13,8 @@ const QUOTES: [(char, char); 6] = [
     ('«', '»'),
 ];
 
-/// Returns `text` without the space and the one pair of quotes around it. Keeps further quotes,
-/// because they separate items.
+/// Trims `text` and strips one pair of surrounding quotes. Keeps the quotes if the same quote also
+/// occurs inside, because they then delimit list items, as in `"a","b"`.
 pub(super) fn unquoted(text: &str) -> &str {
     let text = text.trim();
     let within = |(open, close): &(char, char)| {
@@ -24,7 +24,8 @@ pub(super) fn unquoted(text: &str) -> &str {
     QUOTES.iter().find_map(within).unwrap_or(text)
 }
 
-/// Returns the path that `text` means. Fails when the home directory is unknown.
+/// Unquotes a path and expands a leading `~` or `$HOME`. Fails if the home directory is unknown, or
+/// if the path starts with `~user` or another unbraced variable.
 pub(super) fn path(text: &str, home: Option<&str>) -> Result<String, String> {
     let text = unquoted(text);
     let ends = |rest: &&str| rest.is_empty() || rest.starts_with('/');
@@ -32,13 +33,13 @@ pub(super) fn path(text: &str, home: Option<&str>) -> Result<String, String> {
     if let Some(rest) = below_home {
         let home = home.filter(|home| !home.is_empty());
         let home = home.ok_or_else(|| {
-            format!("\"{text}\" needs HOME, which is not set; write the whole path")
+            format!("\"{text}\" needs HOME, which is not set; use an absolute path")
         })?;
         return Ok(format!("{}{rest}", home.trim_end_matches('/')));
     }
     if text.starts_with('~') {
         return Err(format!(
-            "\"{text}\" is not replaced by a home directory; write the whole path"
+            "\"{text}\" is not expanded to a home directory; use an absolute path"
         ));
     }
     if text
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_pair_of_quotes_is_taken_off() {
+    fn one_pair_of_quotes_is_stripped() {
         for (text, meant) in [
             ("\"/data\"", "/data"),
             (" '/my data' ", "/my data"),
@@ -93,7 +94,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_in_quotes_is_what_stands_inside(text in "[^\"']{0,20}") {
+        fn unquoting_returns_the_inner_text(text in "[^\"']{0,20}") {
             let quoted = format!("\"{text}\"");
             prop_assert_eq!(unquoted(&quoted), text.trim());
             let _ = path(&text, Some("/home/ada"));

@@ -1,13 +1,13 @@
-//! The configuration as the program sees it: plain typed values, one struct for each section of the
-//! file.
+//! The typed configuration, with one struct per section of the configuration file.
 //!
-//! Field names follow the keys of `application.yml`, without the leading `kvstore.`
-//! (`kvstore.storage.data-dir` is `config.storage.data_dir`). Sizes are bytes. `table.rs`, the one
-//! list of all keys, has their meaning, default and bounds. Every value here has passed those
-//! bounds.
+//! Field names match the keys of `application.yml` without the leading `kvstore.`
+//! (`kvstore.storage.data-dir` is `config.storage.data_dir`). Sizes are in bytes. `table.rs`
+//! defines each key's description, default and bounds, and loaded values have been validated
+//! against those bounds.
 //!
-//! Invariant: a [`Config`] comes from [`Config::default`] or from loading. The `Default` of a
-//! section is only the blank form that the table fills.
+//! Invariant: a [`Config`] comes from [`Config::default`] or from loading. A section's
+//! `Default` is only a blank value for the table to fill in, and does not hold the documented
+//! defaults.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::num::NonZeroU64;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::memory::Memory;
 
-/// A choice between fixed words: the enum, its words, and the way back.
+/// Defines an enum for a setting with a fixed set of values, with conversions to and from strings.
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($(#[$about:meta])* $variant:ident = $word:literal,)+ }) => {
         $(#[$doc])*
@@ -24,15 +24,15 @@ macro_rules! words {
         pub enum $name { $($(#[$about])* $variant,)+ }
 
         impl $name {
-            /// The words of the configuration file, in the order of the variants.
+            /// The values accepted in configuration files, in variant order.
             pub const WORDS: &'static [&'static str] = &[$($word),+];
 
-            /// The word of the configuration file.
+            /// Returns the value as written in configuration files.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $word,)+ }
             }
 
-            /// Returns the choice for `word`.
+            /// Parses a value as written in configuration files.
             pub fn from_word(word: &str) -> Option<Self> {
                 match word { $($word => Some(Self::$variant),)+ _ => None }
             }
@@ -54,19 +54,19 @@ words! {
         Lsm = "lsm",
         /// The sled library.
         Sled = "sled",
-        /// An ordered map in memory: nothing survives a restart.
+        /// An in-memory ordered map. All data is lost on restart.
         Memory = "memory",
     }
 }
 
 words! {
-    /// The time at which a write reaches stable storage.
+    /// When writes are synced to stable storage.
     SyncMode {
-        /// Before it is acknowledged. Only this mode never loses an acknowledged write.
+        /// Before the write is acknowledged. Only this mode never loses an acknowledged write.
         #[default]
         Always = "always",
-        /// At most `kvstore.storage.sync-interval` later. A power cut loses the writes since the
-        /// last sync.
+        /// Within `kvstore.storage.sync-interval`. A power failure loses the writes since the last
+        /// sync.
         Interval = "interval",
         /// When the operating system decides.
         Never = "never",
@@ -74,29 +74,29 @@ words! {
 }
 
 words! {
-    /// Gives a node its name back whose data directory was wiped.
+    /// How a node whose data directory was wiped is allowed to rejoin under its old id.
     Renew {
-        /// An operator: `kvstore node renew`.
+        /// An operator runs `kvstore node renew`.
         #[default]
         Manual = "manual",
-        /// The member that the node asks.
+        /// The member that the node contacts renews it automatically.
         Auto = "auto",
     }
 }
 
 words! {
-    /// The form of log lines.
+    /// The log output format.
     LogFormat {
-        /// One line for people.
+        /// Human-readable text.
         #[default]
         Text = "text",
-        /// One JSON object for each line.
+        /// One JSON object per line.
         Json = "json",
     }
 }
 
 words! {
-    /// How much is logged. A release build holds no `debug` and `trace` lines.
+    /// The log level. `debug` and `trace` events are compiled out of release builds.
     LogLevel {
         /// Nothing.
         Off = "off",
@@ -107,7 +107,7 @@ words! {
         /// Changes of state.
         #[default]
         Info = "info",
-        /// Decisions, with keys.
+        /// Detailed decisions, which may include keys.
         Debug = "debug",
         /// Everything.
         Trace = "trace",
@@ -121,7 +121,7 @@ pub struct Config {
     pub server: Server,
     /// `logging.*`.
     pub logging: Logging,
-    /// `kvstore.memory`: most memory that this node should take.
+    /// `kvstore.memory`: the total memory budget of this node.
     pub memory: Memory,
     /// `kvstore.node.*`: the identity of this node.
     pub node: Node,
@@ -147,7 +147,7 @@ pub struct Config {
     pub http2: Http2,
     /// `kvstore.shutdown.*`.
     pub shutdown: Shutdown,
-    /// `kvstore.slow`: calls that take so long get a line in the log; `None` (when 0): none does.
+    /// `kvstore.slow`: the threshold for logging slow requests; `None` (set to 0) disables it.
     pub slow: Option<Duration>,
     /// `kvstore.cors.*`.
     pub cors: Cors,
@@ -166,7 +166,7 @@ pub struct Config {
 pub struct Server {
     /// `address`: the address on which both ports listen.
     pub address: IpAddr,
-    /// `port`: HTTP; 0 lets the system pick.
+    /// `port`: the HTTP port; 0 picks a free port.
     pub port: u16,
 }
 
@@ -179,18 +179,19 @@ impl Default for Server {
 /// `logging.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Logging {
-    /// `level` or `level.root`: of every logger that `levels` does not name.
+    /// `level` or `level.root`: the level of every logger that is not listed in `levels`.
     pub level: LogLevel,
-    /// `level.{logger}`: by logger, named as Rust modules are (`kvstore::raft`); dots of the file
-    /// have become `::`.
+    /// `level.{logger}`: per-logger levels, by Rust module path (`kvstore::raft`). Dots in the
+    /// configured name are converted to `::`.
     pub levels: Vec<(String, LogLevel)>,
     /// `format`.
     pub format: LogFormat,
-    /// `file.name`: a file that gets the log as well; `None` when the key is empty.
+    /// `file.name`: a file that also receives the log; `None` if empty.
     pub file: Option<PathBuf>,
     /// `file.path`: the directory of `file` when `file.name` is empty.
     pub directory: Option<PathBuf>,
-    /// `kvstore.audit.file`: a file of its own for the audit log; `None` leaves it in the log.
+    /// `kvstore.audit.file`: a separate file for the audit log; with `None`, audit events go to the
+    /// main log.
     pub audit: Option<PathBuf>,
 }
 
@@ -199,16 +200,16 @@ pub struct Logging {
 pub struct Node {
     /// `id`: the name of this node, 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
     pub id: String,
-    /// `host`: the name or address that this node tells other nodes.
+    /// `host`: the host name or address that this node advertises to other nodes.
     pub host: String,
-    /// `zone`: nodes of one zone may fail together; `None` when empty.
+    /// `zone`: the node's failure domain; `None` if empty.
     pub zone: Option<String>,
-    /// `weight`: the node's share of data compared with others; 100 is usual.
+    /// `weight`: the node's relative share of the data; 100 by default.
     pub weight: u16,
 }
 
 impl Node {
-    /// Returns the address at which others reach `port` of this node, as `host:port`.
+    /// Returns the advertised `host:port` address for `port` on this node.
     pub fn address(&self, port: u16) -> String {
         let host = &self.host;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
@@ -226,49 +227,49 @@ pub struct Storage {
     pub sync: SyncMode,
     /// `sync-interval`: for `sync: interval`.
     pub sync_interval: Duration,
-    /// `memtable.max-size`: bytes of one memtable.
+    /// `memtable.max-size`: maximum size of one memtable.
     pub memtable_max_size: usize,
-    /// `open-files-max`: table files that are open at once.
+    /// `open-files-max`: maximum number of open SSTable files.
     pub open_files_max: usize,
-    /// `sstable.max-size`: bytes of one table file.
+    /// `sstable.max-size`: maximum size of one SSTable.
     pub sstable_max_size: usize,
-    /// `block-cache.max-size`: bytes, for all shards of the node together.
+    /// `block-cache.max-size`: size of the block cache, which all shards on the node share.
     pub block_cache_max_size: usize,
-    /// `disk-free-min`: bytes; below it writes are refused and the health is DOWN.
+    /// `disk-free-min`: the free disk space below which writes are rejected and health is `DOWN`.
     pub disk_free_min: u64,
 }
 
 /// `kvstore.compaction.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Compaction {
-    /// `enabled`: true if tables are merged in the background.
+    /// `enabled`: true if background compaction runs.
     pub enabled: bool,
-    /// `interval`: longest time between two checks for work.
+    /// `interval`: maximum time between checks for compaction work.
     pub interval: Duration,
 }
 
 /// `kvstore.raft.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Raft {
-    /// `enabled`: false keeps this node by itself.
+    /// `enabled`: false keeps this node standalone.
     pub enabled: bool,
-    /// `election-timeout`: shortest silence of a leader before an election.
+    /// `election-timeout`: minimum time without leader contact before a follower starts an
+    /// election.
     pub election_timeout: Duration,
     /// `heartbeat-interval`.
     pub heartbeat_interval: Duration,
-    /// `leases`: true if callers may ask for reads that trust a leader's lease. Clocks must then
-    /// run at nearly one rate.
+    /// `leases`: true if clients may request lease reads, which assume bounded clock drift.
     pub leases: bool,
-    /// `follower-reads`: true if a replica that does not lead answers confirmed reads itself.
+    /// `follower-reads`: true if followers serve linearizable reads instead of forwarding them.
     pub follower_reads: bool,
-    /// `stale-max`: longest silence of a leader during which stale reads are still answered; `None`
-    /// when 0.
+    /// `stale-max`: how long after the last leader contact a replica still serves stale reads;
+    /// `None` (set to 0) means no limit.
     pub stale_max: Option<Duration>,
-    /// `log-keep`: entries that stay in a shard's log behind a snapshot.
+    /// `log-keep`: the number of entries kept in a shard's Raft log before the snapshot index.
     pub log_keep: u64,
     /// `snapshot-log-size`: bytes that a shard writes between two snapshots.
     pub snapshot_log_size: u64,
-    /// `log-max-size`: bytes of the whole log above which the oldest part has to go.
+    /// `log-max-size`: the size of the shared log above which its oldest part is compacted.
     pub log_max_size: u64,
 }
 
@@ -277,11 +278,11 @@ pub struct Raft {
 pub struct HashRing {
     /// `virtual-nodes-per-node`.
     pub virtual_nodes_per_node: u32,
-    /// `replication-factor`: nodes that hold each shard.
+    /// `replication-factor`: the number of replicas of each shard.
     pub replication_factor: u32,
     /// `shards`: fixed when the cluster is created.
     pub shards: u32,
-    /// `split-at-start`: false if a cluster begins with one shard, and gets the others when it has
+    /// `split-at-start`: if false, a cluster starts with one shard and splits it once there are
     /// more nodes than replicas.
     pub split_at_start: bool,
 }
@@ -291,42 +292,43 @@ pub struct HashRing {
 pub struct Grpc {
     /// `enabled`: true if the gRPC port is opened.
     pub enabled: bool,
-    /// `port`: gRPC and peers; 0 lets the system pick.
+    /// `port`: serves gRPC clients and peers; 0 picks a free port.
     pub port: u16,
 }
 
 /// A node's name and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its `kvstore.node.id`.
+    /// The node's `kvstore.node.id`.
     pub node: String,
-    /// `host:port` of its gRPC port.
+    /// The node's gRPC address, as `host:port`.
     pub address: String,
 }
 
 /// `kvstore.cluster.*`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// `members`: the nodes that create the cluster together, as `id=host:port`.
+    /// `members`: the initial members that bootstrap the cluster, as `id=host:port`.
     pub members: Vec<Member>,
     /// `join`: `host:port` of nodes of an existing cluster.
     pub join: Vec<String>,
-    /// `secret`, or the first line of `secret-file`: peers prove to each other that they know it;
-    /// empty means none.
+    /// `secret`, or the first line of `secret-file`: the shared secret with which peers
+    /// authenticate each other; empty if there is none.
     pub secret: String,
     /// `secret-file`: where the secret was read from.
     pub secret_file: Option<PathBuf>,
-    /// `insecure`: true if peers may do without a secret on an address that others reach.
+    /// `insecure`: true if peers may connect without a secret on a non-loopback address.
     pub insecure: bool,
-    /// `replace-after`: how long a member may be away before other nodes take over its replicas;
-    /// `None` (never) when 0.
+    /// `replace-after`: how long a member may be down before its replicas are rebuilt on other
+    /// nodes; `None` (set to 0) means never.
     pub replace_after: Option<Duration>,
-    /// `renew`: who gives a node whose data directory was wiped its name back.
+    /// `renew`: how a node whose data directory was wiped rejoins under its old id.
     pub renew: Renew,
-    /// `move-rate`: bytes a second of each transfer of a snapshot's files; `None` (unlimited) when
-    /// 0.
+    /// `move-rate`: the rate limit of each snapshot transfer, in bytes per second; `None` (set
+    /// to 0) means unlimited.
     pub move_rate: Option<NonZeroU64>,
-    /// `version-max`: the newest cluster version that the node speaks; `None`: that of its program.
+    /// `version-max`: the highest cluster version that the node advertises; `None` means the
+    /// highest that the binary supports.
     pub version_max: Option<u32>,
 }
 
@@ -357,96 +359,98 @@ impl std::fmt::Debug for Cluster {
 /// `kvstore.limits.*`: sizes in bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// `key-size`: longest key.
+    /// `key-size`: maximum key size.
     pub key_size: usize,
-    /// `value-size`: longest value.
+    /// `value-size`: maximum value size.
     pub value_size: usize,
-    /// `batch-entries`: most entries of a batch.
+    /// `batch-entries`: maximum number of entries in a batch.
     pub batch_entries: usize,
-    /// `batch-size`: most bytes of keys and values in a batch.
+    /// `batch-size`: maximum total size of the keys and values in a batch.
     pub batch_size: usize,
-    /// `page-items-default`: items of a page when the request names no limit.
+    /// `page-items-default`: the number of items per page if the request sets no limit.
     pub page_items_default: usize,
-    /// `page-items`: most items of a page.
+    /// `page-items`: maximum number of items in a page.
     pub page_items: usize,
-    /// `page-size`: most bytes of keys and values in a page.
+    /// `page-size`: maximum total size of the keys and values in a page.
     pub page_size: usize,
-    /// `request-size`: most bytes of a request after decompression.
+    /// `request-size`: maximum request size after decompression.
     pub request_size: usize,
-    /// `deadline-default`: deadline of a call that names none.
+    /// `deadline-default`: the deadline for requests that do not set one.
     pub deadline_default: Duration,
-    /// `deadline-max`: longer deadlines are cut to this.
+    /// `deadline-max`: longer deadlines are capped to this value.
     pub deadline_max: Duration,
-    /// `in-flight-requests`: most requests that are worked on at a time.
+    /// `in-flight-requests`: maximum number of concurrent requests.
     pub in_flight_requests: usize,
-    /// `in-flight-size`: most bytes of those requests.
+    /// `in-flight-size`: maximum total size of concurrent requests.
     pub in_flight_size: usize,
-    /// `session-operations`: most operations of a session that wait for their answer.
+    /// `session-operations`: maximum number of pending operations per session.
     pub session_operations: usize,
-    /// `session-size`: most bytes of those operations.
+    /// `session-size`: maximum total size of the pending operations per session.
     pub session_size: usize,
-    /// `watchers`: most callers that wait for changes.
+    /// `watchers`: maximum number of concurrent watchers.
     pub watchers: usize,
 }
 
-/// `kvstore.watch.*`: the changes that each shard keeps.
+/// `kvstore.watch.*`: retention of each shard's change log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Watch {
-    /// `history-time`: older changes go. With 0 new shards keep none, and nobody can watch them.
+    /// `history-time`: how long changes are retained. With 0, new shards keep no change log and
+    /// cannot be watched.
     pub history_time: Duration,
-    /// `history-size`: most bytes of changes of a shard.
+    /// `history-size`: maximum size of a shard's change log.
     pub history_size: u64,
 }
 
 /// `kvstore.http1.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Http1 {
-    /// `idle-timeout`: silence after which a connection is closed.
+    /// `idle-timeout`: idle time after which a connection is closed.
     pub idle_timeout: Duration,
 }
 
 /// `kvstore.http2.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Http2 {
-    /// `max-concurrent-streams`: of one connection.
+    /// `max-concurrent-streams`: the limit per connection.
     pub max_concurrent_streams: u32,
-    /// `keep-alive-interval`: silence before a ping; `None` when 0.
+    /// `keep-alive-interval`: idle time before a keepalive ping; `None` (set to 0) disables pings.
     pub keep_alive_interval: Option<Duration>,
-    /// `keep-alive-timeout`: wait for the answer before the connection is closed.
+    /// `keep-alive-timeout`: how long to wait for a ping response before closing the connection.
     pub keep_alive_timeout: Duration,
-    /// `connection-age`: age at which a connection is told to go away; `None` when 0.
+    /// `connection-age`: the age at which a connection is sent GOAWAY; `None` (set to 0) means
+    /// never.
     pub connection_age: Option<Duration>,
-    /// `connection-age-grace`: time that the calls of an old connection may still take.
+    /// `connection-age-grace`: how long in-flight requests may continue after that GOAWAY.
     pub connection_age_grace: Duration,
-    /// `connections-max`: open connections, both ports together.
+    /// `connections-max`: maximum number of open connections across both ports.
     pub connections_max: usize,
 }
 
 /// `kvstore.shutdown.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shutdown {
-    /// `timeout`: how long calls may still run after the signal to stop.
+    /// `timeout`: how long in-flight requests may continue after the shutdown signal.
     pub timeout: Duration,
 }
 
 /// `kvstore.cors.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cors {
-    /// `origins`: pages that may call from a browser, as `https://host[:port]`, or `*` for all;
-    /// none by default.
+    /// `origins`: the origins allowed to make browser requests, as `https://host[:port]` or `*` for
+    /// all; none by default.
     pub origins: Vec<String>,
-    /// `hosts`: further names by which browsers may reach a node on loopback.
+    /// `hosts`: additional host names that browsers may use for a node that listens on loopback.
     pub hosts: Vec<String>,
 }
 
 /// `kvstore.traces.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Traces {
-    /// `endpoint`: the collector; `None` (when empty): there are no traces.
+    /// `endpoint`: the OTLP collector; `None` (empty) disables tracing.
     pub endpoint: Option<String>,
     /// `headers`: headers for the collector, each `name=value`.
     pub headers: Vec<String>,
-    /// `sampled`: the part of the calls that is traced, of `u64::MAX`.
+    /// `sampled`: the fraction of requests to trace, scaled so that `u64::MAX` means all.
     pub sampled: u64,
     /// `service`: the name of the service.
     pub service: String,
@@ -455,14 +459,15 @@ pub struct Traces {
 /// `kvstore.backup.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backup {
-    /// `dir`: the only directory under which backups are written; `None` (when empty) refuses
-    /// backups.
+    /// `dir`: the only directory under which backups are written; with `None` (empty), such backups
+    /// are rejected.
     pub dir: Option<PathBuf>,
-    /// `url`: the place for backups by the cluster's schedule; `None` when empty.
+    /// `url`: the target for scheduled backups; `None` if empty.
     pub url: Option<String>,
-    /// `key-file`: the file with the key that encrypts them; `None` (when empty): nothing does.
+    /// `key-file`: the file with the encryption key for scheduled backups; `None` (empty) disables
+    /// encryption.
     pub key_file: Option<PathBuf>,
-    /// `rate`: the bytes a second that this node reads for all backups together.
+    /// `rate`: this node's read rate limit across all backups, in bytes per second.
     pub rate: u64,
 }
 
@@ -471,38 +476,38 @@ pub struct Backup {
 pub struct Check {
     /// `interval`: time between scheduled checks of a shard; `None` (when 0) disables the schedule.
     pub interval: Option<Duration>,
-    /// `start-delay`: time after its start during which a node starts no scheduled check.
+    /// `start-delay`: how long after startup a node waits before it starts scheduled checks.
     pub start_delay: Duration,
-    /// `rate`: the bytes per second that this node reads for all checks together.
+    /// `rate`: this node's read rate limit across all checks, in bytes per second.
     pub rate: u64,
 }
 
 /// `kvstore.security.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Security {
-    /// `dir`: the security directory; `None` (when empty): no TLS and no login.
+    /// `dir`: the security directory; `None` (empty) disables TLS and authentication.
     pub dir: Option<PathBuf>,
-    /// `required`: false if callers and nodes without TLS or credential are served as well.
+    /// `required`: if false, clients and nodes without TLS or credentials are also accepted.
     pub required: bool,
-    /// `peer-certificates`: true if nodes show certificates of `ca.crt` to each other.
+    /// `peer-certificates`: true if peers use mutual TLS, with certificates issued by `ca.crt`.
     pub peer_certificates: bool,
-    /// `jwt`: the issuer whose tokens are taken.
+    /// `jwt`: the trusted JWT issuer.
     pub jwt: Jwt,
 }
 
 /// `kvstore.security.jwt.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Jwt {
-    /// `issuer`: the claim `iss` of its tokens; empty for no issuer.
+    /// `issuer`: the required `iss` claim; empty disables JWT authentication.
     pub issuer: String,
-    /// `audience`: the claim `aud` of tokens for this cluster.
+    /// `audience`: the required `aud` claim.
     pub audience: String,
-    /// `roles-claim`: the claim with the names of roles.
+    /// `roles-claim`: the claim that lists the role names.
     pub roles_claim: String,
 }
 
 impl Security {
-    /// True if nobody gets in without a credential.
+    /// True if every client must present a credential.
     pub const fn keeps_out(&self) -> bool {
         self.dir.is_some() && self.required
     }

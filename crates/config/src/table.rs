@@ -1,9 +1,10 @@
-//! The one list of all keys, and of the foreign keys that a file of the replaced Java system may
-//! hold.
+//! The table of all configuration keys, and the lists of legacy Java (Spring Boot) keys that are
+//! ignored or rejected.
 //!
-//! To add a key, add a field in `settings.rs` and a row here. No other module lists keys. Each row
-//! stores through a function of the field's own type, so that a row cannot fill the wrong kind of
-//! field. A test stores the bounds of every row, so that [`narrow`] cannot fail.
+//! To add a key, add a field in `settings.rs` and a row here; no other module lists keys. The
+//! row's description appears in the generated configuration reference. Each row has a typed
+//! setter, so it cannot fill a field of the wrong type. A test applies the bounds of every row,
+//! which guarantees that [`narrow`] cannot fail.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -26,10 +27,10 @@ const DAY: u64 = 24 * HOUR;
 /// The default engine.
 const ENGINE_DEFAULT: Engine = Engine::Lsm;
 
-/// Form of the texts of a JWT.
+/// The allowed format of the JWT settings.
 const CLAIM: &str = "at most 512 characters without spaces";
 
-/// Most nodes that may hold one shard.
+/// Maximum number of replicas of a shard.
 pub const REPLICATION_FACTOR_MAX: u64 = 9;
 
 /// Every key, in the order of the documentation.
@@ -37,44 +38,44 @@ pub static KEYS: &[Key] = &[
     key(
         "server.address",
         "127.0.0.1",
-        "address on which both ports listen",
+        "IP address on which the HTTP and gRPC ports listen",
         Kind::Address(|c, v| c.server.address = v),
     ),
     key(
         "server.port",
         "8080",
-        "HTTP port: REST, gRPC-Web, actuator; 0 lets the system pick",
+        "HTTP port for REST, gRPC-Web and /actuator; 0 picks a free port",
         Kind::Count(0, 65_535, |c, v| c.server.port = narrow(v)),
     )
     .aliases(&["NODE_PORT"]),
     key(
         "logging.level",
         "info",
-        "what is logged; logging.level.{logger} for one logger, dots for its modules",
+        "default log level; override it per module with logging.level.{logger}, for example logging.level.kvstore.raft",
         Kind::Level(|c, v| c.logging.level = v),
     ),
     key(
         "logging.format",
         "text",
-        "form of log lines",
+        "log format: human-readable text, or one JSON object per line",
         Kind::Word(LogFormat::WORDS, |c, v| c.logging.format = word(LogFormat::from_word(v))),
     ),
     key(
         "logging.file.name",
         "",
-        "file that receives the log too; none when empty",
+        "file to write the log to, in addition to standard output; empty disables it",
         Kind::Path(false, |c, v| c.logging.file = v),
     ),
     key(
         "logging.file.path",
         "",
-        "directory that receives the log as kvstore.log, unless logging.file.name is set",
+        "directory in which to write the log as kvstore.log, unless logging.file.name is set",
         Kind::Path(false, |c, v| c.logging.directory = v),
     ),
     key(
         "kvstore.memory",
         "2GB",
-        "memory of this node: memtables, cache and requests take their parts of it; less where the machine or container has less",
+        "memory budget of this node, from which the memtable, block cache and in-flight request limits are derived; if unset, capped at the memory of the machine or container",
         Kind::Size(Memory::LEAST, TB, |c, v| c.memory = Memory(v)),
     ),
     key(
@@ -89,7 +90,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.node.host",
         "127.0.0.1",
-        "host name or address of this node that is told to others",
+        "host name or IP address that this node advertises to other nodes",
         Kind::Text("a host name or address without port", value::host, |c, v| {
             c.node.host = v.into();
         }),
@@ -98,7 +99,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.node.zone",
         "",
-        "what this node fails together with, as a rack or room; copies of a shard go to different ones; alone when empty",
+        "failure domain of this node, such as a rack or availability zone; a shard's replicas are spread across zones; if empty, the node is its own zone",
         Kind::Text(
             "1 to 64 characters of A-Z a-z 0-9 . _ -, or nothing",
             |v| v.is_empty() || is_name(v),
@@ -108,169 +109,169 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.node.weight",
         "100",
-        "how much this node carries compared with others: one with 200 carries twice",
+        "relative share of replicas placed on this node; weight 200 gets twice as many as weight 100",
         Kind::Count(1, Weight::MAX.0 as u64, |c, v| c.node.weight = narrow(v)),
     ),
     key(
         "kvstore.storage.engine",
         ENGINE_DEFAULT.as_str(),
-        "what keeps the data",
+        "storage engine; the memory engine loses all data on restart",
         Kind::Word(Engine::WORDS, |c, v| c.storage.engine = word(Engine::from_word(v))),
     ),
     key(
         "kvstore.storage.data-dir",
         "./data",
-        "directory of this node's data",
+        "directory in which this node stores its data",
         Kind::Path(true, |c, v| c.storage.data_dir = v.unwrap_or_default()),
     ),
     key(
         "kvstore.storage.sync",
         "always",
-        "when writes reach stable storage; only always loses nothing",
+        "when writes are synced to disk: before they are acknowledged (always), periodically (interval) or by the operating system (never); only always guarantees that acknowledged writes survive a power failure",
         Kind::Word(SyncMode::WORDS, |c, v| c.storage.sync = word(SyncMode::from_word(v))),
     ),
     key(
         "kvstore.storage.sync-interval",
         "100ms",
-        "most that a power cut costs with sync: interval",
+        "time between syncs if kvstore.storage.sync is interval; a power failure can lose the writes of this period",
         Kind::Duration(1, MINUTE, |c, v| c.storage.sync_interval = v),
     ),
     key(
         "kvstore.storage.memtable.max-size",
         "100MB",
-        "size at which a memtable of a shard is written to a table; all together take four times as much; less with less kvstore.memory",
+        "size at which a shard's memtable is flushed to an SSTable; all memtables together use up to four times this size; the default shrinks with kvstore.memory",
         Kind::Size(64 * KB, 2 * GB, |c, v| c.storage.memtable_max_size = narrow(v)),
     ),
     key(
         "kvstore.storage.sstable.max-size",
         "100MB",
-        "largest table file",
+        "maximum size of an SSTable file",
         Kind::Size(64 * KB, 2 * GB, |c, v| c.storage.sstable_max_size = narrow(v)),
     ),
     key(
         "kvstore.storage.block-cache.max-size",
         "256MB",
-        "cache of table blocks, for all shards together; follows kvstore.memory",
+        "size of the SSTable block cache, shared by all shards; the default scales with kvstore.memory",
         Kind::Size(0, TB, |c, v| c.storage.block_cache_max_size = narrow(v)),
     ),
     key(
         "kvstore.storage.open-files-max",
         "1000",
-        "table files that are open at once, for all shards together",
+        "maximum number of open SSTable files across all shards",
         Kind::Count(16, 1_000_000, |c, v| c.storage.open_files_max = narrow(v)),
     ),
     key(
         "kvstore.storage.disk-free-min",
         "100MB",
-        "free disk space below which writes are refused",
+        "free disk space below which writes are rejected",
         Kind::Size(0, TB, |c, v| c.storage.disk_free_min = v),
     ),
     key(
         "kvstore.compaction.enabled",
         "true",
-        "merge tables in the background",
+        "compact SSTables in the background",
         Kind::Switch(|c, v| c.compaction.enabled = v),
     ),
     key(
         "kvstore.compaction.interval",
         "300000ms",
-        "longest time between two looks for tables to merge",
+        "maximum time between checks for compaction work",
         Kind::Duration(SECOND, 7 * DAY, |c, v| c.compaction.interval = v),
     ),
     key(
         "kvstore.raft.enabled",
         "true",
-        "let other nodes join; false keeps this node by itself",
+        "allow this node to be part of a cluster; false keeps it standalone",
         Kind::Switch(|c, v| c.raft.enabled = v),
     ),
     key(
         "kvstore.raft.election-timeout",
         "1000ms",
-        "shortest silence of a leader before an election",
+        "minimum time without contact from the leader before a follower starts an election; at least three times kvstore.raft.heartbeat-interval",
         Kind::Duration(50, 5 * MINUTE, |c, v| c.raft.election_timeout = v),
     ),
     key(
         "kvstore.raft.heartbeat-interval",
         "150ms",
-        "time between two signs of life of a leader",
+        "time between a leader's heartbeats",
         Kind::Duration(10, MINUTE, |c, v| c.raft.heartbeat_interval = v),
     ),
     key(
         "kvstore.raft.leases",
         "false",
-        "allow reads that trust the leader's lease and so the clocks",
+        "allow LEASE reads, which skip the quorum round trip but assume bounded clock drift",
         Kind::Switch(|c, v| c.raft.leases = v),
     ),
     key(
         "kvstore.raft.follower-reads",
         "true",
-        "answer confirmed reads on replicas that do not lead, too; false passes them on to the leader",
+        "let followers serve linearizable reads using ReadIndex; false forwards these reads to the leader",
         Kind::Switch(|c, v| c.raft.follower_reads = v),
     ),
     key(
         "kvstore.raft.stale-max",
         "10m",
-        "longest silence of a leader after which stale reads are still answered; 0: any",
+        "how long after its last contact with the leader a replica still serves STALE reads; 0 means no limit",
         Kind::Duration(0, 7 * DAY, |c, v| c.raft.stale_max = (!v.is_zero()).then_some(v)),
     ),
     key(
         "kvstore.raft.log-keep",
         "10000",
-        "entries that stay in a shard's log behind a snapshot, for nodes that were away briefly",
+        "number of Raft log entries that a shard keeps after log compaction, so that a briefly unavailable follower can catch up without a snapshot",
         Kind::Count(0, 10_000_000, |c, v| c.raft.log_keep = v),
     ),
     key(
         "kvstore.raft.snapshot-log-size",
         "64MB",
-        "bytes that a shard writes between two snapshots, behind which its log is cut",
+        "amount of Raft log that a shard writes before it takes a snapshot and compacts its log",
         Kind::Size(KB, 64 * GB, |c, v| c.raft.snapshot_log_size = v),
     ),
     key(
         "kvstore.raft.log-max-size",
         "1GB",
-        "bytes of the log of all shards above which the shard that holds the oldest part makes a snapshot",
+        "size of the shared write-ahead log above which the shard with the oldest entries takes a snapshot to free space",
         Kind::Size(MB, TB, |c, v| c.raft.log_max_size = v),
     ),
     key(
         "kvstore.hash-ring.virtual-nodes-per-node",
         "150",
-        "points of each node on the hash ring",
+        "number of virtual nodes (points on the hash ring) per node",
         Kind::Count(1, 10_000, |c, v| c.hash_ring.virtual_nodes_per_node = narrow(v)),
     ),
     key(
         "kvstore.hash-ring.replication-factor",
         "3",
-        "nodes that hold each shard",
+        "number of replicas of each shard",
         Kind::Count(1, REPLICATION_FACTOR_MAX, |c, v| c.hash_ring.replication_factor = narrow(v)),
     ),
     key(
         "kvstore.hash-ring.shards",
         "16",
-        "slices of the data once a cluster has more nodes than replicas, fixed when it is created",
+        "number of shards that the data is split into once the cluster has more nodes than replicas; fixed when the cluster is created",
         Kind::Count(1, 4_096, |c, v| c.hash_ring.shards = narrow(v)),
     ),
     key(
         "kvstore.hash-ring.split-at-start",
         "false",
-        "make all shards when a cluster is created, although fewer are faster in a small one",
+        "create all shards at bootstrap instead of starting with one shard, which is faster in a small cluster",
         Kind::Switch(|c, v| c.hash_ring.split_at_start = v),
     ),
     key(
         "kvstore.grpc.enabled",
         "true",
-        "open the gRPC port",
+        "listen on the gRPC port; required in a cluster",
         Kind::Switch(|c, v| c.grpc.enabled = v),
     ),
     key(
         "kvstore.grpc.port",
         "9090",
-        "gRPC port: public API and peers; 0 lets the system pick",
+        "gRPC port for clients and peer traffic; 0 picks a free port",
         Kind::Count(0, 65_535, |c, v| c.grpc.port = narrow(v)),
     ),
     key(
         "kvstore.cluster.members",
         "",
-        "nodes that create the cluster together",
+        "initial members that bootstrap a new cluster, including this node; cannot be combined with kvstore.cluster.join",
         Kind::List(
             "id=host:port",
             |item| value::member(item).is_some(),
@@ -280,13 +281,13 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.cluster.join",
         "",
-        "nodes of the cluster that this node joins",
+        "gRPC addresses of nodes in an existing cluster for this node to join",
         Kind::List("host:port", value::endpoint, |c, v| c.cluster.join = v),
     ),
     key(
         "kvstore.cluster.secret",
         "",
-        "what peers prove to each other; none when empty",
+        "shared secret with which nodes authenticate each other; must be the same on all nodes; empty means no secret",
         Kind::Text(
             "text of at most 1024 bytes",
             |v| v.len() <= 1_024,
@@ -297,37 +298,37 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.cluster.secret-file",
         "",
-        "file whose first line is the secret",
+        "file whose first line is the cluster secret; an alternative to kvstore.cluster.secret",
         Kind::Path(false, |c, v| c.cluster.secret_file = v),
     ),
     key(
         "kvstore.cluster.insecure",
         "false",
-        "let peers do without a secret on an address that is not loopback",
+        "allow a cluster without a secret on a non-loopback address; use only on a trusted network",
         Kind::Switch(|c, v| c.cluster.insecure = v),
     ),
     key(
         "kvstore.cluster.replace-after",
         "30m",
-        "time that a node may be away before others take over what it holds; 0 never",
+        "how long a node may be down before its replicas are rebuilt on other nodes; 0 disables automatic replacement",
         Kind::Duration(0, 365 * DAY, |c, v| c.cluster.replace_after = above_zero(v)),
     ),
     key(
         "kvstore.cluster.renew",
         "manual",
-        "whether a node whose data directory was wiped gets its name back by kvstore node renew, or by itself after 30 s",
+        "how a node that lost its data directory rejoins under its old id: through `kvstore node renew` (manual), or automatically after 30 s (auto)",
         Kind::Word(Renew::WORDS, |c, v| c.cluster.renew = word(Renew::from_word(v))),
     ),
     key(
         "kvstore.cluster.move-rate",
         "64MB",
-        "bytes a second of each copy of a shard that is sent to another node; 0 as fast as it goes",
+        "rate limit for each snapshot transfer to another node, in bytes per second; 0 means unlimited",
         Kind::Size(0, TB, |c, v| c.cluster.move_rate = NonZeroU64::new(v)),
     ),
     key(
         "kvstore.cluster.version-max",
         "0",
-        "newest cluster version that this node speaks, to try an upgrade; 0 that of its program",
+        "highest cluster version that this node advertises, to try a new release before enabling its features; 0 means the highest that the binary supports",
         Kind::Count(0, 1_000_000, |c, v| {
             c.cluster.version_max = Some(narrow(v)).filter(|version| *version > 0);
         }),
@@ -335,181 +336,181 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.limits.key-size",
         "4KiB",
-        "longest key",
+        "maximum key size",
         Kind::Size(1, 4 * KB, |c, v| c.limits.key_size = narrow(v)),
     ),
     key(
         "kvstore.limits.value-size",
         "1MiB",
-        "longest value",
+        "maximum value size",
         Kind::Size(1, 64 * MB, |c, v| c.limits.value_size = narrow(v)),
     ),
     key(
         "kvstore.limits.batch-entries",
         "10000",
-        "most entries of a batch",
+        "maximum number of entries in a batch",
         Kind::Count(1, 1_000_000, |c, v| c.limits.batch_entries = narrow(v)),
     ),
     key(
         "kvstore.limits.batch-size",
         "8MiB",
-        "most bytes of keys and values in a batch",
+        "maximum total size of the keys and values in a batch",
         Kind::Size(1, 256 * MB, |c, v| c.limits.batch_size = narrow(v)),
     ),
     key(
         "kvstore.limits.page-items-default",
         "1000",
-        "items of a page when the request does not say",
+        "number of items per page of results if the request sets no limit",
         Kind::Count(1, 1_000_000, |c, v| c.limits.page_items_default = narrow(v)),
     ),
     key(
         "kvstore.limits.page-items",
         "10000",
-        "most items of a page",
+        "maximum number of items in a page of results",
         Kind::Count(1, 1_000_000, |c, v| c.limits.page_items = narrow(v)),
     ),
     key(
         "kvstore.limits.page-size",
         "4MiB",
-        "most bytes of keys and values in a page",
+        "maximum total size of the keys and values in a page of results",
         Kind::Size(KB, 256 * MB, |c, v| c.limits.page_size = narrow(v)),
     ),
     key(
         "kvstore.limits.request-size",
         "16MiB",
-        "most bytes of a request after decompression",
+        "maximum request size after decompression",
         Kind::Size(KB, 512 * MB, |c, v| c.limits.request_size = narrow(v)),
     ),
     key(
         "kvstore.limits.deadline-default",
         "30s",
-        "deadline of a call that names none",
+        "deadline for requests that do not set one",
         Kind::Duration(1, HOUR, |c, v| c.limits.deadline_default = v),
     ),
     key(
         "kvstore.limits.deadline-max",
         "60s",
-        "longest deadline; longer ones are cut",
+        "maximum request deadline; longer deadlines are capped to this value",
         Kind::Duration(1, HOUR, |c, v| c.limits.deadline_max = v),
     ),
     key(
         "kvstore.limits.in-flight-requests",
         "16384",
-        "most requests worked on at a time",
+        "maximum number of requests that this node processes concurrently",
         Kind::Count(1, 1_000_000, |c, v| c.limits.in_flight_requests = narrow(v)),
     ),
     key(
         "kvstore.limits.in-flight-size",
         "256MiB",
-        "most bytes of the requests worked on; less with less kvstore.memory",
+        "maximum total size of in-flight requests; the default shrinks with kvstore.memory",
         Kind::Size(KB, TB, |c, v| c.limits.in_flight_size = narrow(v)),
     ),
     key(
         "kvstore.limits.session-operations",
         "1024",
-        "most operations of a session that wait for their answer",
+        "maximum number of pending operations per session stream",
         Kind::Count(1, 1_000_000, |c, v| c.limits.session_operations = narrow(v)),
     ),
     key(
         "kvstore.limits.session-size",
         "8MiB",
-        "most bytes of a session's waiting operations",
+        "maximum total size of the pending operations per session stream",
         Kind::Size(KB, GB, |c, v| c.limits.session_size = narrow(v)),
     ),
     key(
         "kvstore.limits.watchers",
         "100000",
-        "most callers that wait for changes; they are no requests in flight",
+        "maximum number of concurrent watchers on this node; they do not count as in-flight requests",
         Kind::Count(1, 1_000_000, |c, v| c.limits.watchers = narrow(v)),
     ),
     key(
         "kvstore.watch.history-time",
         "10m",
-        "time for which a shard keeps changes, for watchers that come back; a little more is kept; 0: none, so nobody can watch",
+        "how long each shard retains its change log so that watches can resume; slightly more may be kept; 0 disables watches",
         Kind::Duration(0, DAY, |c, v| c.watch.history_time = v),
     ),
     key(
         "kvstore.watch.history-size",
         "64MiB",
-        "most bytes of changes that a shard keeps; a little more is kept",
+        "size limit of each shard's change log; may be exceeded slightly",
         Kind::Size(KB, TB, |c, v| c.watch.history_size = v),
     ),
     key(
         "kvstore.http1.idle-timeout",
         "90s",
-        "silence after which an HTTP/1.1 connection is closed; longer than a load balancer keeps its own",
+        "idle time after which an HTTP/1.1 connection is closed; should exceed the idle timeout of your load balancer",
         Kind::Duration(SECOND, DAY, |c, v| c.http1.idle_timeout = v),
     ),
     key(
         "kvstore.http2.max-concurrent-streams",
         "1024",
-        "calls at a time on one connection",
+        "maximum number of concurrent requests per HTTP/2 connection",
         Kind::Count(1, 1_000_000, |c, v| c.http2.max_concurrent_streams = narrow(v)),
     ),
     key(
         "kvstore.http2.keep-alive-interval",
         "20s",
-        "silence before a connection is probed; 0 never",
+        "idle time before a keepalive ping is sent on an HTTP/2 connection; 0 disables pings",
         Kind::Duration(0, DAY, |c, v| c.http2.keep_alive_interval = above_zero(v)),
     ),
     key(
         "kvstore.http2.keep-alive-timeout",
         "20s",
-        "wait for the answer to a probe",
+        "how long to wait for the response to a keepalive ping before closing the connection",
         Kind::Duration(SECOND, HOUR, |c, v| c.http2.keep_alive_timeout = v),
     ),
     key(
         "kvstore.http2.connection-age",
         "4h",
-        "age at which a connection is told to go; 0 never",
+        "age at which an HTTP/2 connection is closed gracefully with GOAWAY; 0 means no limit",
         Kind::Duration(0, 365 * DAY, |c, v| c.http2.connection_age = above_zero(v)),
     ),
     key(
         "kvstore.http2.connection-age-grace",
         "1m",
-        "time its calls then still have",
+        "how long in-flight requests may continue after their connection reaches kvstore.http2.connection-age",
         Kind::Duration(0, DAY, |c, v| c.http2.connection_age_grace = v),
     ),
     key(
         "kvstore.http2.connections-max",
         "10000",
-        "open connections, both ports together",
+        "maximum number of open connections across the HTTP and gRPC ports",
         Kind::Count(1, 1_000_000, |c, v| c.http2.connections_max = narrow(v)),
     ),
     key(
         "kvstore.shutdown.timeout",
         "20s",
-        "time that calls still have after the signal to stop",
+        "how long in-flight requests may continue after a shutdown signal",
         Kind::Duration(0, HOUR, |c, v| c.shutdown.timeout = v),
     ),
     key(
         "kvstore.slow",
         "100ms",
-        "calls that take so long get a line in the log, at most one a second; none does when 0",
+        "requests that take at least this long are logged, at most one per second; 0 disables slow request logging",
         Kind::Duration(0, HOUR, |c, v| c.slow = above_zero(v)),
     ),
     key(
         "kvstore.cors.origins",
         "",
-        "pages that may call from a browser",
+        "origins that may send cross-origin (CORS) requests from a browser",
         Kind::List("https://host[:port], or *", value::origin, |c, v| c.cors.origins = v),
     ),
     key(
         "kvstore.cors.hosts",
         "",
-        "further names by which browsers may reach a node on loopback",
+        "additional host names that browsers may use to reach a node that listens on loopback",
         Kind::List("a host name without port", value::host, |c, v| c.cors.hosts = v),
     ),
     key(
         "kvstore.audit.file",
         "",
-        "file for the calls of admins and for refusals, as JSON lines; the log has them when empty",
+        "audit log file for administrative and denied requests, one JSON object per line; if empty, they go to the main log",
         Kind::Path(false, |c, v| c.logging.audit = v),
     ),
     key(
         "kvstore.traces.endpoint",
         "",
-        "collector that gets traces, by OTLP over gRPC; none are made when empty",
+        "OpenTelemetry collector to which traces are exported with OTLP over gRPC; empty disables tracing",
         Kind::Text(
             "http://HOST:PORT or https://HOST:PORT, or nothing",
             |v| v.is_empty() || value::address_of_url(v),
@@ -520,7 +521,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.traces.headers",
         "",
-        "headers for the collector, such as its key; values may be percent-encoded",
+        "headers sent to the trace collector, such as an API key; values may be percent-encoded",
         Kind::List("NAME=VALUE", |v| v.contains('='), |c, v| c.traces.headers = v),
     )
     .aliases(&["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"])
@@ -528,7 +529,7 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.traces.sampled",
         "0",
-        "part of the calls that is traced; callers who ask for it are traced in any case, 100 times a second",
+        "fraction of requests to trace; requests that the client marks as sampled are traced regardless, up to 100 per second",
         Kind::Text(
             "a number from 0 to 1",
             |v| value::part(v).is_some(),
@@ -539,20 +540,20 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.traces.service",
         "kvstore",
-        "name of the service in traces",
+        "service name reported in traces",
         Kind::Text("a name", some, |c, v| c.traces.service = v.into()),
     )
     .aliases(&["OTEL_SERVICE_NAME"]),
     key(
         "kvstore.backup.dir",
         "./backups",
-        "the only directory for backups; none are taken when empty",
+        "the only directory under which this node writes requested backups; if empty, such backups are rejected",
         Kind::Path(false, |c, v| c.backup.dir = v),
     ),
     key(
         "kvstore.backup.url",
         "",
-        "place for backups by `kvstore backup schedule`: s3://, gs://, az://, or a directory that all nodes share",
+        "target for scheduled backups (`kvstore backup schedule`): an s3://, gs:// or az:// URL, or a directory shared by all nodes",
         Kind::Text(
             "s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH, a directory, or nothing",
             |v| v.split_once("://").is_none_or(|(kind, _)| ["s3", "gs", "az"].contains(&kind)),
@@ -562,13 +563,13 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.backup.key-file",
         "",
-        "file with the 32 bytes that encrypt these backups; they are not encrypted when empty",
+        "file with the 32-byte key that encrypts backups to kvstore.backup.url; empty disables encryption",
         Kind::Path(false, |c, v| c.backup.key_file = v),
     ),
     key(
         "kvstore.backup.rate",
         "64MB",
-        "bytes a second that this node reads for all backups together",
+        "rate limit for this node's reads across all backups, in bytes per second",
         Kind::Size(MB, TB, |c, v| c.backup.rate = v),
     ),
     key(
@@ -580,60 +581,60 @@ pub static KEYS: &[Key] = &[
     key(
         "kvstore.check.start-delay",
         "5m",
-        "time after its start during which this node starts no scheduled consistency check",
+        "how long after startup this node waits before it starts scheduled consistency checks",
         Kind::Duration(0, DAY, |c, v| c.check.start_delay = v),
     ),
     key(
         "kvstore.check.rate",
         "32MB",
-        "bytes per second that this node reads for all consistency checks together",
+        "rate limit for this node's reads across all consistency checks, in bytes per second",
         Kind::Size(MB, GB, |c, v| c.check.rate = v),
     ),
     key(
         "kvstore.security.dir",
         "",
-        "directory with certificates and secrets: both ports then speak TLS; none when empty",
+        "directory with certificates and secrets; enables TLS and authentication on both ports; empty disables them",
         Kind::Path(false, |c, v| c.security.dir = v),
     ),
     key(
         "kvstore.security.required",
         "true",
-        "refuse callers and nodes without TLS or credential; false while a running cluster changes over",
+        "reject clients and nodes without TLS or credentials if kvstore.security.dir is set; use false while enabling security on a running cluster",
         Kind::Switch(|c, v| c.security.required = v),
     ),
     key(
         "kvstore.security.peer-certificates",
         "false",
-        "nodes also show each other certificates of the CAs in the directory",
+        "require mutual TLS between nodes, with certificates issued by a CA in kvstore.security.dir",
         Kind::Switch(|c, v| c.security.peer_certificates = v),
     ),
     key(
         "kvstore.security.jwt.issuer",
         "",
-        "issuer (iss) whose tokens, JWT, are taken; jwks.json in the directory has its keys; none when empty",
+        "issuer (iss) whose JWTs are accepted, verified with the keys in jwks.json in kvstore.security.dir; empty disables JWT authentication",
         Kind::Text(CLAIM, is_claim, |c, v| c.security.jwt.issuer = v.into()),
     ),
     key(
         "kvstore.security.jwt.audience",
         "",
-        "audience (aud) that its tokens have to name",
+        "audience (aud) that JWTs must contain; required if kvstore.security.jwt.issuer is set",
         Kind::Text(CLAIM, is_claim, |c, v| c.security.jwt.audience = v.into()),
     ),
     key(
         "kvstore.security.jwt.roles-claim",
         "roles",
-        "claim of its tokens with the names of roles; dots lead into objects",
+        "JWT claim that lists the client's roles; use dots for nested claims, for example realm_access.roles",
         Kind::Text(CLAIM, is_claim, |c, v| c.security.jwt.roles_claim = v.into()),
     ),
 ];
 
-/// Keys of the replaced system and its frameworks that have no effect here, by prefix, and their
-/// replacement. A key matches when it equals a prefix or continues it after a dot.
+/// Keys of the legacy Java system and its frameworks that are ignored, each with the reason or its
+/// replacement. A key matches if it equals the prefix, or continues it after a dot.
 pub(super) static FOREIGN: &[(&str, &str)] = &[
-    ("spring.profiles", "it chose the profiles"),
+    ("spring.profiles", "only used to select profiles"),
     ("spring", "Spring Boot only"),
     ("management", "all of /actuator is always served on server.port"),
-    ("info", "/actuator/info tells about this program"),
+    ("info", "/actuator/info has fixed content"),
     ("springdoc", "/openapi.json is always served"),
     ("server.shutdown", "always graceful, see kvstore.shutdown.timeout"),
     ("server.compression", "compression follows the request's headers"),
@@ -641,7 +642,7 @@ pub(super) static FOREIGN: &[(&str, &str)] = &[
     ("server.forward-headers-strategy", "X-Forwarded-Proto and -Host are always honoured"),
     ("server.max-http-request-header-size", "fixed"),
     ("server.max-http-header-size", "fixed"),
-    ("server.ssl", "TLS follows from kvstore.security.dir"),
+    ("server.ssl", "TLS is configured with kvstore.security.dir"),
     ("server.server-header", "Java only"),
     ("server.reactive", "Java only"),
     ("server.error", "errors have the form of google.rpc.Status"),
@@ -650,12 +651,12 @@ pub(super) static FOREIGN: &[(&str, &str)] = &[
     ("server.netty", "Java only, see kvstore.limits and kvstore.http2"),
     ("server.jetty", "Java only, see kvstore.limits and kvstore.http2"),
     ("server.undertow", "Java only, see kvstore.limits and kvstore.http2"),
-    ("logging.pattern", "the form follows logging.format"),
-    ("logging.logback", "the log file grows; rotate it with logrotate"),
-    ("logging.file.max-size", "the log file grows; rotate it with logrotate"),
-    ("logging.file.max-history", "the log file grows; rotate it with logrotate"),
-    ("logging.file.clean-history-on-start", "the log file grows; rotate it with logrotate"),
-    ("logging.file.total-size-cap", "the log file grows; rotate it with logrotate"),
+    ("logging.pattern", "see logging.format"),
+    ("logging.logback", "no built-in log rotation; use logrotate"),
+    ("logging.file.max-size", "no built-in log rotation; use logrotate"),
+    ("logging.file.max-history", "no built-in log rotation; use logrotate"),
+    ("logging.file.clean-history-on-start", "no built-in log rotation; use logrotate"),
+    ("logging.file.total-size-cap", "no built-in log rotation; use logrotate"),
     ("logging.config", "Java only, see logging.level and logging.format"),
     ("logging.structured", "see logging.format"),
     ("logging.console", "standard output always receives the log"),
@@ -669,9 +670,9 @@ pub(super) static FOREIGN: &[(&str, &str)] = &[
     ("logging.group", "name the loggers in logging.level"),
 ];
 
-/// Keys of the replaced system that refuse the start, because ignoring them would surprise.
+/// Legacy keys that prevent startup, because silently ignoring them would be surprising.
 pub(super) static REFUSED: &[(&str, &str)] = &[
-    ("spring.config", "files are chosen outside of files: SPRING_CONFIG_LOCATION or --config"),
+    ("spring.config", "select configuration files with SPRING_CONFIG_LOCATION or --config"),
     ("management.server", "/actuator is served on server.port"),
 ];
 

@@ -1,5 +1,5 @@
-//! Configuration as stories: the outcome of files, environments and command lines, and the messages
-//! for wrong ones.
+//! Tests of configuration loading: the result of combining files, environment variables and
+//! command-line options, and the error messages for invalid input.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -85,8 +85,8 @@ fn every_row_of_the_table_takes_its_default_and_its_bounds() {
         else {
             continue;
         };
-        assert!(key.apply(&mut config, &min.to_string()).is_ok(), "least of {}", key.path);
-        assert!(key.apply(&mut config, &max.to_string()).is_ok(), "most of {}", key.path);
+        assert!(key.apply(&mut config, &min.to_string()).is_ok(), "minimum of {}", key.path);
+        assert!(key.apply(&mut config, &max.to_string()).is_ok(), "maximum of {}", key.path);
         assert!(key.apply(&mut config, &(max + 1).to_string()).is_err(), "above {}", key.path);
     }
 }
@@ -105,7 +105,7 @@ fn no_two_keys_share_a_name() {
 }
 
 #[test]
-fn nothing_given_means_the_documented_defaults() {
+fn empty_configuration_uses_the_documented_defaults() {
     let loaded = World::new().load();
     let config = &loaded.config;
     assert_eq!(config, &Config::default());
@@ -179,7 +179,7 @@ fn the_three_node_script_of_the_readme_works() {
 }
 
 #[test]
-fn a_file_of_the_replaced_system_starts_as_it_is() {
+fn legacy_spring_file_loads_unchanged() {
     let world = World::with(
         "server:\n  port: ${NODE_PORT:8080}\n  shutdown: graceful\n\
          spring:\n  application:\n    name: distributed-kv-store\n  profiles:\n    active: node1\n  \
@@ -238,7 +238,7 @@ fn relaxed_names_lists_and_elements_are_understood() {
 }
 
 #[test]
-fn the_environment_has_spellings_aliases_and_foreigners() {
+fn environment_supports_relaxed_names_and_aliases_and_ignores_unrelated_variables() {
     let world = World::new()
         .env("NODE_ID", "weak")
         .env("KVSTORE_NODE_ID", "strong")
@@ -264,7 +264,7 @@ fn the_environment_has_spellings_aliases_and_foreigners() {
 }
 
 #[test]
-fn all_problems_are_told_at_once_with_their_places() {
+fn all_problems_are_reported_together_with_their_origins() {
     let world = World::with(
         "kvstore:\n  storage:\n    engnie: lsm\n    sync: alwyas\n    memtable: 100MB\n    block-cache:\n      \
          max-size: 5 elephants\n  node:\n    id: \"a b\"\n    id: c\n  hash-ring:\n    shards: [1, 2]\n\
@@ -285,7 +285,7 @@ application.yml:12: kvstore.hash-ring.shards: a list is not allowed: a whole num
 environment KVSTORE_STORAGE_SYNK: no such key; did you mean KVSTORE_STORAGE_SYNC?
 --set: kvstore.raft.lease: no such key; did you mean kvstore.raft.leases?
 --set: nothing: is not of the form key=value
-application.yml:16: server.ssl.enabled: is not supported: TLS follows from kvstore.security.dir, whose files `kvstore cert create` makes
+application.yml:16: server.ssl.enabled: is not supported: TLS is configured with kvstore.security.dir; create its files with `kvstore cert create`
 application.yml:4: kvstore.storage.sync: \"alwyas\" is not allowed: always, interval or never; did you mean always?
 application.yml:7: kvstore.storage.block-cache.max-size: \"5 elephants\" is not allowed: a size from 0B to 1TB
 application.yml:9: kvstore.node.id: \"a b\" is not allowed: 1 to 64 characters of A-Z a-z 0-9 . _ -
@@ -297,7 +297,7 @@ environment KVSTORE_CLUSTER_SECRET: the value is not allowed: text of at most 10
 }
 
 #[test]
-fn what_a_node_is_in_its_cluster_can_be_said() {
+fn placement_settings_are_parsed_and_validated() {
     let config = World::new().load().config;
     assert_eq!((config.node.weight, config.node.zone), (100, None));
     assert_eq!(config.cluster.replace_after, Some(Duration::from_mins(30)));
@@ -347,7 +347,7 @@ fn combinations_that_cannot_work_are_refused() {
         ),
         (
             "server.port: 9090",
-            "default: kvstore.grpc.port: is also server.port; the two ports have to differ",
+            "default: kvstore.grpc.port: equals server.port; the two ports must differ",
         ),
         (
             "kvstore.limits.page-items: 10",
@@ -367,11 +367,11 @@ fn combinations_that_cannot_work_are_refused() {
         ),
         (
             "kvstore.cluster: { join: ['127.0.0.1:1', 'a:1'] }",
-            "default: kvstore.node.host: is reached from this machine only, but kvstore.cluster.join names others; set it (or NODE_HOST) to the name or address under which they reach this node",
+            "default: kvstore.node.host: is a loopback address, but kvstore.cluster.join lists remote nodes; set it (or NODE_HOST) to a name or address at which they can reach this node",
         ),
         (
             "kvstore: { node.host: '::1', cluster: { join: '[::2]:1' } }",
-            "application.yml:1: kvstore.node.host: is reached from this machine only, but kvstore.cluster.join names others; set it (or NODE_HOST) to the name or address under which they reach this node",
+            "application.yml:1: kvstore.node.host: is a loopback address, but kvstore.cluster.join lists remote nodes; set it (or NODE_HOST) to a name or address at which they can reach this node",
         ),
         (
             "kvstore: { raft.enabled: no, node.host: b, cluster: { join: 'a:1' } }",
@@ -390,7 +390,7 @@ fn combinations_that_cannot_work_are_refused() {
 fn reachable_peers_need_a_secret_unless_insecure_is_set() {
     let members = "kvstore.cluster.members: node1=a:1, node2=b:1\n";
     let open = format!("server.address: 0.0.0.0\n{members}");
-    let refusal = "application.yml:1: server.address: is not loopback, and without a secret whoever reaches it could pass for a node of the cluster; set the same kvstore.cluster.secret (or kvstore.cluster.secret-file) on all nodes, or, on a network that you trust, kvstore.cluster.insecure: true";
+    let refusal = "application.yml:1: server.address: is not loopback, and without a secret anyone who can reach it could impersonate a cluster node; set the same kvstore.cluster.secret (or kvstore.cluster.secret-file) on all nodes, or, on a network that you trust, kvstore.cluster.insecure: true";
     assert_eq!(World::with(&open).refusal(), refusal);
     let join = "server.address: '::'\nkvstore.node.host: b\nkvstore.cluster.join: a:1\n";
     assert_eq!(World::with(join).refusal(), refusal);
@@ -405,7 +405,7 @@ fn reachable_peers_need_a_secret_unless_insecure_is_set() {
     for loopback in ["127.0.0.1", "127.8.0.1", "'::1'", "localhost"] {
         World::with(&format!("server.address: {loopback}\n{members}")).load();
     }
-    // A lone node has no peers, so it needs no secret.
+    // A standalone node has no peers, so it needs no secret.
     World::with("server.address: 0.0.0.0\n").load();
 }
 
@@ -429,7 +429,7 @@ fn secrets_are_never_shown() {
 }
 
 #[test]
-fn budgets_follow_from_the_memory_unless_they_are_set() {
+fn budgets_are_derived_from_memory_unless_set() {
     let found =
         |mebibytes: u64, is_limited| Some(DetectedMemory { bytes: mebibytes << 20, is_limited });
     let with = |memory, assignments: &[&str]| {
@@ -488,13 +488,13 @@ fn a_placeholder_that_is_overridden_need_not_resolve() {
 
 proptest! {
     #[test]
-    fn any_text_as_a_value_is_taken_or_refused(row in 0..KEYS.len(), text in "\\PC{0,40}") {
+    fn arbitrary_values_never_panic(row in 0..KEYS.len(), text in "\\PC{0,40}") {
         let mut config = Config::default();
         let _ = KEYS[row].apply(&mut config, &text);
     }
 
     #[test]
-    fn any_assignment_is_taken_or_refused(text in "\\PC{0,40}") {
+    fn arbitrary_assignments_never_panic(text in "\\PC{0,40}") {
         let sources = Sources { set: vec![text.clone()], environment: vec![(text, "1".into())], ..Sources::default() };
         let _ = load(&sources);
     }

@@ -1,8 +1,8 @@
-//! Reads the text of values: sizes, durations, switches, lists, addresses.
+//! Parsers for setting values: sizes, durations, booleans, lists and addresses.
 //!
-//! The rules are Spring Boot's. Sizes count in 1024, a bare number is bytes or milliseconds, and a
-//! switch is `true`, `on` or `yes`. Every reader returns `None` for text that it cannot read. The
-//! caller knows the key and names the allowed values.
+//! The rules are Spring Boot's: size units are powers of 1024, a bare number means bytes or
+//! milliseconds, and `true`, `on` and `yes` all mean true. Parsers return `None` for invalid
+//! input, and the caller, which knows the key, reports the allowed values.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -23,7 +23,7 @@ const SIZES: [(&str, u64); 9] = [
     ("b", 1),
 ];
 
-/// Units of durations in microseconds. A unit that ends like another one comes first.
+/// Duration units in microseconds. `us` and `ms` come before `s` because they end in `s`.
 const DURATIONS: [(&str, u64); 6] = [
     ("us", 1),
     ("ms", 1_000),
@@ -49,8 +49,8 @@ pub fn duration(text: &str) -> Option<Duration> {
     with_unit(text, &DURATIONS, 1_000).map(Duration::from_micros)
 }
 
-/// Reads a whole number with a unit, or in units of `bare` without one. `None` also when it does
-/// not fit.
+/// Parses an integer with a unit suffix. A number without a suffix is multiplied by `bare`. Returns
+/// `None` for invalid input or on overflow.
 fn with_unit(text: &str, units: &[(&str, u64)], bare: u64) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let (number, unit) = units
@@ -60,13 +60,13 @@ fn with_unit(text: &str, units: &[(&str, u64)], bare: u64) -> Option<u64> {
     count(number.trim_end())?.checked_mul(unit)
 }
 
-/// Reads a whole number in digits, without sign.
+/// Parses an unsigned decimal integer, without a sign.
 pub(super) fn count(text: &str) -> Option<u64> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if digits { text.parse().ok() } else { None }
 }
 
-/// Reads Spring's words for a switch.
+/// Parses a boolean, accepting Spring's spellings.
 pub(super) fn switch(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => Some(true),
@@ -84,12 +84,12 @@ pub(super) fn address(text: &str) -> Option<IpAddr> {
     bare.parse().ok()
 }
 
-/// Returns the items of a comma list, trimmed. Leaves out empty ones.
+/// Splits a comma-separated list, trimming items and dropping empty ones.
 pub(super) fn list(text: &str) -> Vec<String> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
-/// True for a host name or address without port. An IPv6 address stands without brackets.
+/// True for a host name or IP address without a port. An IPv6 address must not have brackets.
 pub(super) fn host(text: &str) -> bool {
     let name = |text: &str| {
         text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
@@ -97,7 +97,7 @@ pub(super) fn host(text: &str) -> bool {
     (1..=253).contains(&text.len()) && (name(text) || text.parse::<IpAddr>().is_ok())
 }
 
-/// True for `host:port` with a port of 1 to 65535. An IPv6 address stands in brackets.
+/// True for `host:port` with a port from 1 to 65535. An IPv6 address must be in brackets.
 pub fn endpoint(text: &str) -> bool {
     let Some((name, port)) = text.rsplit_once(':') else { return false };
     let bracketed = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
@@ -115,12 +115,12 @@ pub(super) fn address_of_url(text: &str) -> bool {
     endpoint(rest.strip_suffix('/').unwrap_or(rest))
 }
 
-/// Reads a number from 0 to 1. Returns that part of `u64::MAX`.
+/// Parses a fraction from 0 to 1, and scales it so that 1 is `u64::MAX`.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_precision_loss,
     clippy::cast_sign_loss,
-    reason = "a part needs few digits, and is neither negative nor above 1"
+    reason = "the fraction is between 0 and 1, and needs little precision"
 )]
 pub(super) fn part(text: &str) -> Option<u64> {
     let part: f64 = text.parse().ok()?;
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_count_in_1024() {
+    fn size_units_are_powers_of_1024() {
         for (text, bytes) in [
             ("0", 0),
             ("512", 512),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_take_springs_words() {
+    fn booleans_accept_spring_spellings() {
         assert!(["true", "ON", "yes", "1"].iter().all(|text| switch(text) == Some(true)));
         assert!(["false", "Off", "no", "0"].iter().all(|text| switch(text) == Some(false)));
         assert!(["", "2", "truee", "y"].iter().all(|text| switch(text).is_none()));

@@ -1,20 +1,22 @@
-//! Reads YAML into a flat list of entries: dotted path, value as written, line.
+//! Parses YAML into a flat list of entries, each with a dotted path, the raw value and a line
+//! number.
 //!
-//! This module reads the parser's events instead of using serde. A setting needs its text as
-//! written (`00123`, `1.10` and `off` stay as they are) and its line. Dotted keys and nesting mix
-//! freely: `kvstore.node: { id: n1 }`. Anchors, aliases and merge keys work as in YAML 1.1. A file
-//! may hold several documents, each a list of its own.
+//! This module consumes parser events instead of using serde, because a setting needs its line
+//! number and its exact text (`00123`, `1.10` and `off` must not be converted). Dotted keys and
+//! nesting can be mixed: `kvstore.node: { id: n1 }`. Anchors, aliases and merge keys work as in
+//! YAML 1.1. Each document in a file yields its own list.
 //!
-//! Any text ends in entries or in an error, because nesting, nodes and alias expansion are bounded.
+//! Nesting depth, node count and alias expansion are limited, so parsing terminates on any
+//! input.
 
 use std::collections::HashMap;
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
-/// Deepest nesting, through aliases too. The configuration needs five.
+/// Maximum nesting depth, including through aliases. The configuration needs five levels.
 const DEPTH_MAX: usize = 32;
 
-/// Most nodes after aliases are expanded.
+/// Maximum number of nodes after alias expansion.
 const NODES_MAX: usize = 20_000;
 
 /// A value with the path to it.
@@ -22,15 +24,15 @@ const NODES_MAX: usize = 20_000;
 pub(super) struct Entry {
     /// Keys joined by dots, as written.
     pub path: String,
-    /// The line on which the value begins, from 1.
+    /// The 1-based line on which the value starts.
     pub line: u64,
     pub value: RawValue,
 }
 
-/// A value as it stands in the file.
+/// A value as written in the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RawValue {
-    /// Nothing, `~`, `null` or `{}`.
+    /// An empty value, `~`, `null` or `{}`.
     Nothing,
     Text(String),
     List(Vec<String>),
@@ -51,7 +53,7 @@ impl RawValue {
     }
 }
 
-/// The text cannot be read. Holds the line, from 1, and the reason.
+/// A parse error, with its 1-based line number and reason.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct YamlError {
     pub line: u64,
@@ -76,7 +78,7 @@ enum Content {
     Map(Vec<(YamlNode, YamlNode)>),
 }
 
-/// A list or mapping whose end has not come yet. Keys and values of a mapping alternate in `items`.
+/// A list or mapping that is still being parsed. For a mapping, `items` alternates keys and values.
 struct OpenCollection {
     line: u64,
     anchor: usize,
@@ -147,7 +149,7 @@ impl Builder {
                     let node = node.clone();
                     self.node(node, 0)
                 }
-                None => unreadable(line, "an alias inside of what it stands for"),
+                None => unreadable(line, "an alias refers to a node that contains it"),
             },
             _ => Ok(()),
         }
@@ -161,9 +163,9 @@ impl Builder {
         Ok(())
     }
 
-    /// Adds a complete node to the list or mapping around it.
+    /// Adds a complete node to the enclosing list or mapping.
     fn node(&mut self, node: YamlNode, anchor: usize) -> Result<(), YamlError> {
-        // Inner nodes are counted again in each node around them, at most once for each level.
+        // A node is counted again in each of its ancestors, so at most once per level.
         self.nodes = self.nodes.saturating_add(node.size);
         if self.nodes > NODES_MAX * DEPTH_MAX || node.size > NODES_MAX {
             return unreadable(node.line, format!("more than {NODES_MAX} values"));
@@ -226,13 +228,13 @@ fn key_text(node: &YamlNode) -> Option<&str> {
     Some(bare.trim())
 }
 
-/// Appends the values below `node`. The recursion ends at [`DEPTH_MAX`].
+/// Appends the values under `node`. The recursion depth is limited by [`DEPTH_MAX`].
 fn flatten(node: &YamlNode, prefix: &str, entries: &mut Vec<Entry>) -> Result<(), YamlError> {
     let value = match &node.content {
         Content::Map(pairs) if !pairs.is_empty() => {
             for (key, value) in pairs {
                 let Some(text) = key_text(key).filter(|text| !text.is_empty()) else {
-                    return unreadable(key.line, "a key is not a word");
+                    return unreadable(key.line, "a key must be a non-empty string");
                 };
                 let path =
                     if prefix.is_empty() { text.to_owned() } else { format!("{prefix}.{text}") };
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn merge_keys_bring_what_is_not_said_otherwise() {
+    fn merge_keys_do_not_override_explicit_keys() {
         let text = "base: &b { x: 1, y: 2 }\nuse:\n  <<: *b\n  y: 3\n";
         let found = lines(text);
         assert!(found.contains(&entry("use.y", 4, "3")), "{found:?}");
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_are_lists_of_their_own() {
+    fn each_document_has_its_own_entries() {
         let documents = parse("a: 1\n---\n# nothing\n---\na: 2\n").expect("three documents");
         let lines: Vec<Vec<u64>> = documents
             .iter()
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_text_names_its_line() {
+    fn syntax_errors_report_their_line() {
         for (text, line) in [("a: 1\nb: [1, 2\n", 2), ("a: 1\n\tb: 2\n", 1), ("a: b: c\n", 1)] {
             assert_eq!(parse(text).expect_err(text).line, line, "{text:?}");
         }
@@ -357,12 +359,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_ends_in_entries_or_an_error(text in "\\PC*") {
+        fn parsing_arbitrary_text_never_panics(text in "\\PC*") {
             let _ = parse(&text);
         }
 
         #[test]
-        fn any_yaml_like_text_ends_in_entries_or_an_error(
+        fn parsing_yaml_like_text_never_panics(
             text in "([a-c<&*!?|>~%#'\"\\[\\]{},:.\\- \n\t0-9]|: |- |<<: |\\*a|&a |---\n|\n  ){0,60}"
         ) {
             let _ = parse(&text);

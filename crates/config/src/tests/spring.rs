@@ -1,5 +1,4 @@
-//! Files and variables from Spring Boot, and values in the forms that shells and containers give
-//! them.
+//! Tests of Spring Boot compatibility, and of values as shells and containers pass them.
 
 use super::*;
 
@@ -8,7 +7,7 @@ fn id(world: &World) -> String {
 }
 
 impl World {
-    /// Writes a file into a directory of its own.
+    /// Writes a file into a subdirectory, creating the directory if needed.
     fn file_in(self, directory: &str, name: &str, text: impl AsRef<[u8]>) -> Self {
         fs::create_dir_all(self.dir.path().join(directory)).expect("a temporary directory");
         self.file(&format!("{directory}/{name}"), text)
@@ -20,7 +19,7 @@ impl World {
 }
 
 #[test]
-fn documents_count_when_their_profiles_are_on() {
+fn documents_apply_when_their_profiles_are_active() {
     let yaml = "kvstore.node.id: plain\n---\nspring.config.activate.on-profile: dev\nkvstore.node.id: dev\n\
         ---\nspring:\n  config.activate.on-profile: ['prod & !dev', live]\nkvstore:\n  node.id: prod\n\
         ---\nspring.profiles: old\nkvstore.node.id: old\n";
@@ -38,7 +37,7 @@ fn documents_count_when_their_profiles_are_on() {
         "kvstore.node.id: a\n---\nspring.config.activate.on-profile: '!dev'\nkvstore.node.id: b\n";
     assert_eq!(id(&World::with(not)), "b");
     assert_eq!(id(&World::with(not).profile("dev")), "a");
-    // The profile's own file is stronger than any document of the plain one.
+    // A profile's own file overrides every document of the base file.
     let world =
         World::with(yaml).profile("dev").file("application-dev.yml", "kvstore.node.id: file\n");
     assert_eq!(id(&world), "file");
@@ -53,7 +52,7 @@ fn documents_count_when_their_profiles_are_on() {
 }
 
 #[test]
-fn included_and_grouped_profiles_are_on() {
+fn included_and_grouped_profiles_are_active() {
     let yaml = "spring.profiles: { active: prod, include: base, group: { prod: 'db, mq' } }\n";
     let world = World::with(yaml)
         .file(
@@ -95,7 +94,7 @@ fn files_win_in_the_order_of_spring_boot() {
     world.sources.options.push(("--node-id", "kvstore.node.id", "option".to_owned()));
     assert_eq!(shown(&world.load(), "kvstore.node.id"), ("option".into(), "--node-id".into()));
     let refusal = World::new().env("SPRING_APPLICATION_JSON", "{").refusal();
-    assert!(refusal.starts_with("environment SPRING_APPLICATION_JSON: is no JSON"), "{refusal}");
+    assert!(refusal.starts_with("environment SPRING_APPLICATION_JSON: is not valid JSON"), "{refusal}");
 }
 
 #[test]
@@ -122,7 +121,7 @@ fn locations_and_names_choose_the_files() {
             "environment SPRING_CONFIG_LOCATION: spring.config.location: there is no directory",
         ),
         ("none.yml", "none.yml: cannot be read: "),
-        ("classpath:/kv.yml", "stands in a Java archive"),
+        ("classpath:/kv.yml", "is in a Java archive"),
     ] {
         let refusal = world().env("SPRING_CONFIG_LOCATION", location).refusal();
         assert!(refusal.contains(why), "{refusal}");
@@ -152,11 +151,11 @@ fn imported_files_win_over_the_document_that_names_them() {
     let refusal = World::with("spring.config.import: application.yml\n").refusal();
     assert!(refusal.contains("files import each other"), "{refusal}");
     let refusal = World::with("spring.config.import: 'configserver:http://c'\n").refusal();
-    assert!(refusal.contains("no place that this program reads"), "{refusal}");
+    assert!(refusal.contains("not a supported location type"), "{refusal}");
 }
 
 #[test]
-fn properties_files_have_lists_and_other_letters() {
+fn properties_files_support_lists_and_non_ascii_text() {
     let text = "kvstore.node.host = c\nkvstore.cluster.join[1]=b:2\nkvstore.cluster.join[0]=a:1\n\
         logging.file.name=K\\u00f6ln.log\nkvstore.storage.dataDir: /data\\\n   /kv\n";
     let config = World::new().file("application.properties", text).load().config;
@@ -176,7 +175,7 @@ fn properties_files_have_lists_and_other_letters() {
 }
 
 #[test]
-fn keys_of_other_programs_are_ignored_in_one_line() {
+fn keys_of_other_applications_are_ignored_with_one_warning() {
     let yaml = "debug: true\njwt: { secret: hunter2 }\nshop:\n  servers: [{ name: a }]\n  base: /srv\n\
         service.port: 1\ngrpc.port: 7\nkvstore.storage.data-dir: ${shop.base}/kv\n";
     let world = World::with(yaml);
@@ -202,8 +201,8 @@ fn keys_of_other_programs_are_ignored_in_one_line() {
 }
 
 #[test]
-fn tls_that_is_asked_for_stops_the_start() {
-    let why = "is not supported: TLS follows from kvstore.security.dir, whose files `kvstore cert create` makes";
+fn spring_ssl_settings_prevent_startup() {
+    let why = "is not supported: TLS is configured with kvstore.security.dir; create its files with `kvstore cert create`";
     let world = World::new().env("SERVER_SSL_ENABLED", "true");
     assert_eq!(world.refusal(), format!("environment SERVER_SSL_ENABLED: {why}"));
     let key_store = "server.ssl.key-store: k.p12\n";
@@ -245,7 +244,7 @@ fn springs_durations_and_log_directory_are_read() {
 }
 
 #[test]
-fn quotes_and_home_directories_are_what_was_meant() {
+fn quotes_are_stripped_and_home_directories_expanded() {
     let home = || World::new().env("HOME", "/home/ada");
     let dir = |world: World| world.load().config.storage.data_dir.display().to_string();
     for (text, meant) in [
@@ -270,11 +269,11 @@ fn quotes_and_home_directories_are_what_was_meant() {
     assert_eq!(config.cluster.members.len(), 2);
     assert_eq!(config.backup.dir, Some("/home/ada/backups".into()));
     let refusal = World::new().env("KVSTORE_STORAGE_DATADIR", "~bob/kv").refusal();
-    assert!(refusal.ends_with("write the whole path"), "{refusal}");
+    assert!(refusal.ends_with("use an absolute path"), "{refusal}");
 }
 
 #[test]
-fn what_an_earlier_release_stored_is_still_found() {
+fn literal_paths_and_quoted_secrets_of_earlier_releases_still_work() {
     // The directory is named literally `~`, and every node has the secret with quotes.
     let world = World::new().env("HOME", "/home/ada").env("KVSTORE_STORAGE_DATADIR", "~/kv");
     let world = world.file_in("~/kv", "identity.json", "{}").env("KVSTORE_CLUSTER_SECRET", "\"s\"");

@@ -1,4 +1,4 @@
-//! Variables of OpenTelemetry, and the keys that they set.
+//! Tests of the standard OpenTelemetry environment variables and the keys that they set.
 
 use super::*;
 
