@@ -1,4 +1,4 @@
-//! The arguments of `kvstore bench`, and the checked plan that follows from them.
+//! The arguments of `kvstore bench`, and their validation into a `Plan`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::workload::Mix;
 use crate::net::Endpoint;
 use crate::net::tls::CallerSecurity;
 
-/// Bounds of the client's memory.
+/// Argument limits, which bound the client's memory use.
 const IN_FLIGHT_MAX: usize = 100_000;
 const CONNECTIONS_MAX: usize = 10_000;
 const THREADS_MAX: usize = 256;
@@ -21,7 +21,7 @@ const KEY_BYTES_MAX: usize = crate::types::KEY_BYTES_MAX;
 const ROUNDS_MAX: u32 = 1_000;
 const RATE_MAX: f64 = 1e8;
 
-/// Measures a running server, or one of its own, under load.
+/// Benchmark a running server, or a temporary one started with `--self`.
 #[derive(Debug, Clone, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "switches of a command line")]
 pub struct Args {
@@ -38,94 +38,93 @@ pub struct Args {
         default_value = "http://127.0.0.1:8080"
     )]
     pub http_endpoint: Vec<Endpoint>,
-    /// Start a server of this program for the measurement, on free ports of this machine: the
-    /// memory engine and a temporary directory, unless `--set` says otherwise.
+    /// Start a temporary local server on free ports and benchmark it. It uses the memory engine and
+    /// a temporary directory, unless overridden with `--set`.
     #[arg(long = "self")]
     pub own_server: bool,
-    /// Secure that server, and compare TLS with plain connections to it, in alternating rounds.
+    /// Enable TLS on the `--self` server, and compare TLS with plaintext in alternating rounds.
     #[arg(long, requires = "own_server", conflicts_with = "echo")]
     pub secure: bool,
-    /// Directory with your certificate or token, for nodes at https://.
+    /// Directory with your certificate or token, for `https://` endpoints.
     #[arg(long, env = "KVSTORE_SECURITY_DIR", value_name = "DIR", value_parser = security)]
     pub security: Option<CallerSecurity>,
-    /// A setting of that server.
+    /// Override a setting of the `--self` server; may be repeated.
     #[arg(long, value_name = "KEY=VALUE", requires = "own_server")]
     pub set: Vec<String>,
-    /// Process of a server on this machine, to tell its CPU time for an operation.
+    /// Process id of a local server, to report its CPU time per operation.
     #[arg(long, value_name = "PID", conflicts_with = "own_server")]
     pub server_pid: Option<u32>,
-    /// How operations travel.
+    /// Protocol used to send operations.
     #[arg(long, value_enum, default_value_t = Transport::Unary)]
     pub transport: Transport,
     /// Operations to run.
     #[arg(long, value_enum, default_value_t = Workload::Get)]
     pub workload: Workload,
-    /// Run the same load against a no-op on the same stack, in alternating rounds, and print the
-    /// ratio.
+    /// Also run the same load against a no-op endpoint on the same stack, in alternating rounds,
+    /// and print the ratio.
     #[arg(long)]
     pub echo: bool,
-    /// Keys in the store before the measurement.
+    /// Number of keys to preload.
     #[arg(long, default_value_t = 100_000)]
     pub keys: u64,
-    /// Take the keys as they are instead of storing them first; they must come from a run with the
-    /// same sizes.
+    /// Skip the preload. The keys must exist from an earlier run with the same key and value sizes.
     #[arg(long)]
     pub no_preload: bool,
-    /// Bytes of a key.
+    /// Key size in bytes.
     #[arg(long, default_value_t = 16)]
     pub key_size: usize,
-    /// Bytes of a value, which is JSON text of exactly that size; takes units.
+    /// Value size, such as 100 or 4KB. Values are JSON text of exactly this size.
     #[arg(long, value_name = "SIZE", default_value = "100", value_parser = size)]
     pub value_size: u64,
-    /// How keys are chosen; by default as YCSB does for the workload, uniform for the others.
+    /// Key distribution. Defaults to YCSB's choice for YCSB workloads, and to uniform otherwise.
     #[arg(long, value_enum)]
     pub distribution: Option<Distribution>,
-    /// Longest range, in items; the lengths are uniform from 1 to this.
+    /// Maximum number of items per range read. Lengths are uniform from 1 to this value.
     #[arg(long, value_name = "ITEMS", default_value_t = 100)]
     pub range_max: u32,
-    /// Make the write of a read-modify-write depend on the version that was read. A mismatch counts
-    /// as a conflict, not as an error.
+    /// Make the write of a read-modify-write conditional on the version that was read. A mismatch
+    /// counts as a conflict, not as an error.
     #[arg(long)]
     pub if_version: bool,
-    /// Connections, over all threads. REST has one for each operation in flight instead.
+    /// Total number of connections. REST instead uses one connection per in-flight operation.
     #[arg(long, default_value_t = 1)]
     pub connections: usize,
-    /// Operations in flight, over all connections together. In an open loop: at most so many.
+    /// Total number of operations in flight. With `--rate`, this is an upper limit.
     #[arg(long, default_value_t = 64)]
     pub in_flight: usize,
-    /// Open loop: operations in a second, over all connections together. Absent: closed loop.
+    /// Run an open loop at this total number of operations per second. The default is a closed
+    /// loop.
     #[arg(long, value_name = "PER_SECOND")]
     pub rate: Option<f64>,
-    /// Threads of the client.
+    /// Number of client threads.
     #[arg(long, default_value_t = 1)]
     pub threads: usize,
-    /// Time of a round; takes units.
+    /// Duration of each round, such as 500ms or 5s.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub duration: Duration,
-    /// Rounds, whose median is told.
+    /// Number of rounds. The median is reported.
     #[arg(long, default_value_t = 3)]
     pub rounds: u32,
-    /// Time of the round before the first, which does not count; takes units.
+    /// Duration of the unmeasured warm-up round.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration)]
     pub warmup: Duration,
-    /// Where the random choices begin; the same number makes the same choices. Absent: another one
-    /// each time, which is printed.
+    /// Random seed, to reproduce a run. By default, a new seed is chosen and printed.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Fail when more operations than this did.
+    /// Exit with an error if more than this many operations fail.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub errors_max: u64,
-    /// How the figures are printed.
+    /// Output format.
     #[arg(long, short, env = "KVSTORE_OUTPUT", value_enum, default_value_t = Output::Text)]
     pub output: Output,
 }
 
-/// How operations travel.
+/// The protocol used to send operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Transport {
-    /// A gRPC call for each.
+    /// One gRPC call per operation.
     Unary,
-    /// One gRPC stream of operations for each connection.
+    /// One gRPC session stream per connection.
     Session,
     /// HTTP/1.1 with JSON.
     Rest,
@@ -138,17 +137,17 @@ pub enum Workload {
     Get,
     /// Overwrites only.
     Put,
-    /// Short ranges only.
+    /// Short range reads only.
     Range,
     /// Half reads, half updates.
     YcsbA,
     /// 95 % reads, 5 % updates.
     YcsbB,
-    /// Reads only, of skewed keys.
+    /// Reads only, with a skewed key distribution.
     YcsbC,
-    /// 95 % reads of the newest keys, 5 % new keys.
+    /// 95 % reads of the newest keys, 5 % inserts.
     YcsbD,
-    /// 95 % short ranges, 5 % new keys.
+    /// 95 % short range reads, 5 % inserts.
     YcsbE,
     /// Half reads, half read-modify-writes.
     YcsbF,
@@ -157,17 +156,17 @@ pub enum Workload {
 /// How keys are chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Distribution {
-    /// All equally often.
+    /// All keys are equally likely.
     Uniform,
-    /// A few very often: Zipf's law with theta 0.99, scattered over all keys.
+    /// Zipfian with theta 0.99, with the hot keys scattered over the key space.
     Zipfian,
-    /// One after the other.
+    /// Keys in ascending order.
     Sequential,
-    /// The newest most often.
+    /// The newest keys are the most likely.
     Latest,
 }
 
-/// How figures are printed.
+/// The output format of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
     /// A table.
@@ -188,7 +187,7 @@ fn size(text: &str) -> Result<u64, String> {
     crate::config::size(text).ok_or_else(|| "expected bytes, such as 100 or 4KB".to_owned())
 }
 
-/// Reads a duration as the other commands do: a bare number counts seconds.
+/// Parses a duration as the other commands do: a bare number means seconds.
 fn duration(text: &str) -> Result<Duration, String> {
     let bare = text.bytes().all(|byte| byte.is_ascii_digit());
     let text = if bare { format!("{text}s") } else { text.to_owned() };
@@ -203,23 +202,23 @@ pub(super) struct ServerAddresses {
     pub(super) http: Vec<Endpoint>,
 }
 
-/// Checked arguments that fit together.
+/// The validated arguments of a run.
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "switches of a command line")]
 pub(super) struct Plan {
     pub(super) place: ServerAddresses,
-    /// Settings of the server to start; `None` if the server runs already.
+    /// Settings for the server to start; `None` to use a running server.
     pub(super) own_server: Option<Vec<String>>,
     pub(super) transport: Transport,
     pub(super) workload: Workload,
     pub(super) mix: Mix,
     pub(super) distribution: Distribution,
     pub(super) echo: bool,
-    /// True if the load is compared with the same one without TLS.
+    /// True if the load is compared with and without TLS.
     pub(super) secure: bool,
     pub(super) security: Option<CallerSecurity>,
     pub(super) keys: u64,
-    /// Most keys with a text, new ones included.
+    /// The number of distinct keys that fit in the key size, which also limits inserts.
     pub(super) keys_max: u64,
     pub(super) preload: bool,
     pub(super) key_bytes: usize,
@@ -237,7 +236,7 @@ pub(super) struct Plan {
 }
 
 impl Args {
-    /// Returns the plan. Refuses wrong arguments.
+    /// Validates the arguments and returns the plan.
     pub(super) fn plan(&self) -> Result<Plan, Error> {
         within("--keys", self.keys, 1, 1_000_000_000_000)?;
         within("--key-size", self.key_size, KEY_PREFIX.len() + 1, KEY_BYTES_MAX)?;
@@ -264,20 +263,20 @@ impl Args {
             return Err(Error::Usage(message.to_owned()));
         }
         if rest && self.secure {
-            let message = "--secure: it is measured over --transport unary and session";
+            let message = "--secure is only supported over --transport unary or session";
             return Err(Error::Usage(message.to_owned()));
         }
         let connections = if rest { self.in_flight } else { self.connections };
         within("--connections", connections, 1, CONNECTIONS_MAX)?;
         if connections > self.in_flight {
             return Err(Error::Usage(format!(
-                "--connections {connections} are more than the operations of --in-flight {}, which are spread over them",
+                "--connections {connections} exceeds --in-flight {}; each connection needs at least one operation in flight",
                 self.in_flight
             )));
         }
         if self.threads > connections {
             return Err(Error::Usage(format!(
-                "--threads {} are more than the {connections} connections that are spread over them",
+                "--threads {} exceeds the {connections} connections; each thread needs at least one connection",
                 self.threads
             )));
         }
@@ -325,7 +324,7 @@ fn within<T: Copy + PartialOrd + std::fmt::Debug>(
     Err(Error::Usage(format!("{name} is {value:?}; allowed is {least:?} to {most:?}")))
 }
 
-/// Returns a directory for the server that this program starts.
+/// Returns a unique temporary path for the `--self` server.
 pub(super) fn temporary_directory() -> PathBuf {
     let unique: u64 = rand::random();
     std::env::temp_dir().join(format!("kvstore-bench-{unique:016x}"))
@@ -351,7 +350,7 @@ mod tests {
 
     #[test]
     fn the_defaults_are_one_connection_with_64_gets_in_flight() {
-        let plan = plan(&[]).expect("legal");
+        let plan = plan(&[]).expect("valid arguments");
         assert_eq!((plan.connections, plan.in_flight, plan.rate), (1, 64, None));
         assert_eq!((plan.key_bytes, plan.value_bytes, plan.rounds), (16, 100, 3));
         assert_eq!(plan.distribution, Distribution::Uniform);
@@ -360,14 +359,14 @@ mod tests {
 
     #[test]
     fn times_take_units_and_bare_seconds() {
-        let of = |text| plan(&["--duration", text]).expect("legal").duration;
+        let of = |text| plan(&["--duration", text]).expect("valid arguments").duration;
         assert_eq!((of("2"), of("2s")), (Duration::from_secs(2), Duration::from_secs(2)));
         assert_eq!(of("250ms"), Duration::from_millis(250));
     }
 
     #[test]
     fn ycsb_workload_sets_the_distribution_unless_one_is_given() {
-        let of = |words| plan(words).expect("legal").distribution;
+        let of = |words| plan(words).expect("valid arguments").distribution;
         assert_eq!(of(&["--workload", "ycsb-a"]), Distribution::Zipfian);
         assert_eq!(of(&["--workload", "ycsb-d"]), Distribution::Latest);
         assert_eq!(
@@ -378,12 +377,12 @@ mod tests {
 
     #[test]
     fn rest_has_a_connection_for_each_operation_in_flight() {
-        let plan = plan(&["--transport", "rest", "--in-flight", "7"]).expect("legal");
+        let plan = plan(&["--transport", "rest", "--in-flight", "7"]).expect("valid arguments");
         assert_eq!(plan.connections, 7);
     }
 
     #[test]
-    fn what_cannot_be_is_refused_with_what_is_allowed() {
+    fn invalid_arguments_report_the_allowed_range() {
         for (words, why) in [
             (&["--value-size", "0"][..], "--value-size is 0"),
             (&["--value-size", "2MB"], "allowed is 1 to 1048576"),

@@ -1,5 +1,4 @@
-//! An HTTP/2 connection with the parts that gRPC adds: paths, headers, and the status in the
-//! trailers.
+//! A minimal gRPC client on top of `h2`: method paths, headers, and the status in the trailers.
 
 use bytes::{Bytes, BytesMut};
 use h2::client::SendRequest;
@@ -10,11 +9,11 @@ use super::tally::Failure;
 use crate::net::Endpoint;
 use crate::net::tls::{CallerSecurity, connect_as};
 
-/// Large enough that no answer of this load waits for a window.
+/// Large enough that flow control never delays a response.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
-/// Most open calls until the server has told its own limit.
+/// The concurrent stream limit that is assumed until the server sends its own.
 const STREAMS_MAX: usize = 1 << 20;
 
 /// An open connection. Clones share it.
@@ -33,8 +32,8 @@ pub(super) struct Method {
 }
 
 impl Connection {
-    /// Connects to `endpoint` as the caller of `security`. The connection lives on a task of this
-    /// runtime.
+    /// Connects to `endpoint` with the client credentials in `security`. The connection runs as a
+    /// task on the current runtime.
     pub(super) async fn open(
         endpoint: &Endpoint,
         security: Option<&CallerSecurity>,
@@ -57,7 +56,7 @@ impl Connection {
             .handshake(connected.stream)
             .await
             .map_err(|error| failed(&error))?;
-        // Every call that the connection breaks gets its error.
+        // Ignore connection errors here, because every affected call reports them.
         tokio::spawn(async move {
             let _ = connection.await;
         });
@@ -80,15 +79,15 @@ impl Connection {
         }
     }
 
-    /// Checks that the server accepts `streams` calls at a time. Its limit is known after the first
-    /// answer.
+    /// Checks that the server allows `streams` concurrent calls. Its limit is known only after the
+    /// first response.
     pub(super) fn check_streams(&self, streams: usize) -> Result<(), Error> {
         let max = self.sender.current_max_send_streams();
         if streams <= max {
             return Ok(());
         }
         Err(Error::Usage(format!(
-            "{streams} calls in flight on one connection; {} takes {max} (kvstore.http2.max-concurrent-streams): use more --connections",
+            "{streams} calls in flight on one connection; {} allows {max} (kvstore.http2.max-concurrent-streams): use more --connections",
             self.endpoint.url()
         )))
     }
@@ -107,8 +106,8 @@ impl Method {
         Ok(self.connection.sender.clone().send_request(request, false)?)
     }
 
-    /// Sends one frame and returns the frame that answers it. The usual answer comes in one piece
-    /// and is not copied.
+    /// Makes a unary call with one request frame, and returns the response frame. A response that
+    /// arrives in one chunk, as is usual, is not copied.
     pub(super) async fn call(&self, frame: Bytes) -> Result<Bytes, Failure> {
         let (response, mut stream) = self.open()?;
         stream.send_data(frame, true)?;
@@ -130,7 +129,7 @@ impl Method {
     }
 }
 
-/// Returns the body of an answer, unless its head refuses the call.
+/// Returns the response body, or the error if the headers already contain one.
 pub(super) fn accept(response: Response<h2::RecvStream>) -> Result<h2::RecvStream, Failure> {
     if response.status() != http::StatusCode::OK {
         return Err(Failure::Http(response.status().as_u16(), String::new()));
@@ -144,7 +143,7 @@ pub(super) fn accept(response: Response<h2::RecvStream>) -> Result<h2::RecvStrea
 /// Reads the status from the trailers.
 pub(super) fn finish(trailers: Option<&HeaderMap>) -> Result<(), Failure> {
     let Some(status) = trailers.and_then(|trailers| trailers.get("grpc-status")) else {
-        return Err(Failure::Transport("an answer ended without its status".to_owned()));
+        return Err(Failure::Transport("the response ended without a gRPC status".to_owned()));
     };
     if status == "0" {
         return Ok(());

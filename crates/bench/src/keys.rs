@@ -1,36 +1,35 @@
-//! Chooses the next key: uniform, zipfian, sequential or latest, as YCSB defines them.
+//! Key distributions as defined by YCSB: uniform, zipfian, sequential and latest.
 //!
-//! * Zipfian is Gray's method with theta 0.99 (Gray et al., "Quickly generating billion-record
-//!   synthetic databases", SIGMOD '94). It is drawn over 10^10 ranks and **scrambled** by FNV-1
-//!   over the keys, as in YCSB's `ScrambledZipfianGenerator`. The hot keys then lie scattered over
-//!   the key space.
-//! * Latest is the same curve, unscrambled, counted back from the newest key.
+//! * Zipfian uses Gray's method with theta 0.99 (Gray et al., "Quickly generating
+//!   billion-record synthetic databases", SIGMOD '94). As in YCSB's
+//!   `ScrambledZipfianGenerator`, a rank is drawn from 10^10 ranks and **scrambled** with
+//!   FNV-1a, which scatters the hot keys over the key space.
+//! * Latest is the same distribution, unscrambled and counted back from the newest key.
 //!
-//! Keys are numbers here, and [`super::wire::Messages`] gives them their text. The same seed gives
-//! the same keys.
+//! Keys are numbers here, and [`super::wire::Messages`] formats them. The same seed gives the
+//! same keys.
 
 use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::Distribution;
 
-/// YCSB's constant for the unevenness.
+/// YCSB's skew constant.
 const THETA: f64 = 0.99;
 
-/// Ranks of the scrambled curve, and their zeta, which YCSB computed once.
+/// The number of ranks in the scrambled distribution, and YCSB's precomputed zeta for it.
 const SCRAMBLED_RANKS: f64 = 10_000_000_000.0;
 const SCRAMBLED_ZETA: f64 = 26.469_028_201_783_02;
 
-/// Terms of zeta that are summed one by one. The rest is an integral, exact to more digits than an
-/// `f64` has.
+/// The number of zeta terms that are summed directly. The rest is approximated by an integral.
 const ZETA_SUMMED: u64 = 10_000;
 
-/// Draws key numbers for one lane.
+/// Draws key numbers for one worker.
 #[derive(Debug, Clone)]
 pub(super) enum Chooser {
     Uniform,
     Scrambled(Zipfian),
-    /// Counts up from `next` in steps, so that the lanes together go through all keys.
+    /// Counts up from `next` by `step`, so that the workers together cover all keys.
     Sequential {
         next: u64,
         step: u64,
@@ -39,7 +38,7 @@ pub(super) enum Chooser {
 }
 
 impl Chooser {
-    /// Creates the chooser of lane `lane` of `lanes`, over `keys` keys.
+    /// Creates the chooser for worker number `lane` out of `lanes`, over `keys` keys.
     pub(super) fn new(distribution: Distribution, keys: u64, lane: u64, lanes: u64) -> Self {
         match distribution {
             Distribution::Uniform => Self::Uniform,
@@ -113,7 +112,7 @@ fn zeta(count: u64) -> f64 {
     if summed == count {
         return sum;
     }
-    // Euler and Maclaurin: the integral, and half of the difference at its ends.
+    // Euler-Maclaurin approximation: the integral plus half the difference of the end terms.
     let (from, to) = (summed as f64, count as f64);
     let integral = (to.powf(1.0 - THETA) - from.powf(1.0 - THETA)) / (1.0 - THETA);
     sum + integral + (to.powf(-THETA) - from.powf(-THETA)) / 2.0
@@ -217,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn sequential_lanes_cover_all_keys_together() {
+    fn sequential_workers_cover_all_keys_together() {
         let mut random = SmallRng::seed_from_u64(1);
         let mut seen = vec![0; 10];
         for lane in 0..5 {

@@ -1,24 +1,28 @@
-//! `kvstore bench`: a load generator for honest measurements. It also shows the distance to the
-//! limit of the transport itself.
+//! `kvstore bench`: a YCSB-style load generator that can also compare the store with the limit of
+//! its transport.
+//!
+//! This crate is internal to kvstore. Use it through the `kvstore` crate, whose command line
+//! calls it.
 //!
 //! * **Closed loop** (the default): a fixed number of operations is always in flight.
-//! * **Open loop** (`--rate`): operations are due at fixed times, whatever the server does. Latency
-//!   counts from the due time, so a stall shows in every operation that it delays (`schedule`).
-//! * The client is lean (`wire`, `unary`, `session`, `rest`), so that the measurement shows the
-//!   server. It still checks every answer. A wrong answer counts as an error, not as an operation.
-//! * `--echo` runs the same load against a no-op on the same stack. Its rounds alternate with the
-//!   product's, so that both meet the same noise. The report has the ratio of medians, and the
-//!   spread over the pairs of rounds. `--secure` compares with the same load without TLS.
-//! * The report also has the CPU time for an operation, of this process and of the server. That
-//!   figure is steadier than the rate.
+//! * **Open loop** (`--rate`): operations are due at fixed times, regardless of the server's
+//!   speed. Latency is measured from the due time, which avoids coordinated omission
+//!   (`schedule`).
+//! * The client is lightweight (`wire`, `unary`, `session`, `rest`), so that the server is the
+//!   bottleneck. It still validates every response, and counts an invalid one as an error.
+//! * `--echo` runs the same load against a no-op endpoint on the same stack. Its rounds
+//!   alternate with those of the real workload, so that both see the same noise. The report
+//!   shows the ratio of the medians, and the spread over paired rounds. Similarly, `--secure`
+//!   compares the load with and without TLS.
+//! * The report also shows client and server CPU time per operation, which is more stable than
+//!   throughput.
 //!
-//! Each client thread has a single-threaded runtime and a few lanes (`worker`). A lane is a
-//! connection, or a pool of them, with its own keys, schedule and window. The window, the
-//! histograms and one batch of the preload bound the memory.
+//! Each client thread runs a few workers on a single-threaded runtime (`worker`). A worker,
+//! also called a lane in the code, has a connection or connection pool, a key generator, a
+//! schedule and a window of in-flight operations. Memory use is bounded by the windows, the
+//! histograms and the preload batches.
 //!
-//! Keys are `bench` and a number. They stay in the store afterwards.
-//!
-//! Callers: the command line.
+//! Keys are `bench` followed by a number, and remain in the store after the run.
 
 mod args;
 mod http2;
@@ -52,19 +56,19 @@ use self::process::{OwnServer, ServerCpu};
 use self::report::Report;
 use self::round::{Bench, Contestant, RoundResult};
 
-/// The reason why there are no figures, or why they do not count.
+/// Why a benchmark could not run, or why its results are invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The arguments contradict each other or ask for something impossible.
+    /// The arguments are invalid or conflict with each other.
     #[error("{0}")]
     Usage(String),
-    /// The server cannot be reached, or failed in the preparation.
+    /// The server is unreachable, or failed during setup.
     #[error("{0}")]
     Server(String),
-    /// The operating system gives no threads, timers or sockets.
+    /// The operating system could not provide a resource such as a thread, timer or socket.
     #[error("the operating system refused {what}: {source}")]
     System {
-        /// The refused resource.
+        /// The resource that was requested.
         what: &'static str,
         /// The operating system's error.
         source: std::io::Error,
@@ -90,11 +94,12 @@ fn system(what: &'static str) -> impl Fn(std::io::Error) -> Error {
     move |source| Error::System { what, source }
 }
 
-/// Runs the load, and writes the report to `out` in one piece at the end.
+/// Runs the benchmark, and writes the report to `out` when it has finished.
 ///
 /// # Errors
 ///
-/// See [`enum@Error`].
+/// Returns an [`enum@Error`] if the arguments are invalid, setup fails, or too many operations
+/// fail.
 pub fn run(args: &Args, out: &mut impl Write) -> Result<(), Error> {
     let mut plan = args.plan()?;
     let interrupt = Interrupt::watch()?;
@@ -115,7 +120,7 @@ pub fn run(args: &Args, out: &mut impl Write) -> Result<(), Error> {
         Output::Text => report.to_text(),
         Output::Json => report.to_json(),
     };
-    // A closed pipe, as with `head`, is no failure.
+    // Ignore write errors, such as a pipe closed by `head`.
     let _ = writeln!(out, "{text}");
     let errors = report.errors();
     if errors > args.errors_max {
@@ -141,7 +146,7 @@ fn measure(plan: &Plan, server: Option<ServerCpu>, stop: &AtomicBool) -> Result<
     }
     let mut report = Report::new(plan);
     for round in 1..=plan.rounds {
-        // They take turns to go first, so that a drift of the machine favours neither.
+        // Alternate which side goes first, so that drift in machine performance favours neither.
         let mut measured: Vec<(Contestant, RoundResult)> = Vec::new();
         let order = rivals.iter().copied();
         let order: Vec<Contestant> =
@@ -160,12 +165,12 @@ fn measure(plan: &Plan, server: Option<ServerCpu>, stop: &AtomicBool) -> Result<
     Ok(report)
 }
 
-/// Notes the first Ctrl-C or SIGTERM. The report then shows the measurements until that time. The
-/// second signal ends the program at once.
+/// Handles Ctrl-C and SIGTERM. The first signal stops the run and reports the results so far. The
+/// second exits immediately.
 #[derive(Clone, Default)]
 struct Interrupt {
     stop: Arc<AtomicBool>,
-    /// Process of a server that must not outlive this one; 0: none.
+    /// The pid of a child server that must not outlive this process; 0 if there is none.
     owned: Arc<AtomicU32>,
 }
 
@@ -178,7 +183,8 @@ impl Interrupt {
             .build()
             .map_err(system("an event loop"))?;
         let watch = move || {
-            // A system without signal handlers keeps its default: the program ends.
+            // If the handlers cannot be installed, the default action of terminating the process
+            // remains.
             let _ = runtime.block_on(seen.signals());
         };
         let named = std::thread::Builder::new().name("interrupt".to_owned());

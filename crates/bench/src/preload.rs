@@ -1,4 +1,4 @@
-//! Stores the keys that the load expects, in batches whose answers are checked.
+//! Preloads the keys that the workload expects, using batched writes whose responses are validated.
 
 use std::io::IsTerminal as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,14 +14,14 @@ use super::tally::Failure;
 use super::wire::{self, Frames, InvalidResponse, Messages};
 use super::{Error, system};
 
-/// Entries and bytes of a batch: well below the server's defaults of 10,000 and 8 MiB.
+/// Batch size limits, well below the server's defaults of 10,000 entries and 8 MiB.
 const BATCH_ENTRIES_MAX: u64 = 1_000;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Batches in flight, so that a server that syncs can group them.
+/// The number of concurrent batches, which lets the server group their syncs.
 const BATCHES_IN_FLIGHT: usize = 4;
 
-/// Time between two messages about the progress.
+/// The interval between progress updates.
 const TELL_EVERY: Duration = Duration::from_secs(1);
 
 /// Stores keys 0 to `plan.keys`.
@@ -84,13 +84,13 @@ async fn put(
     let mut frame = BytesMut::new();
     wire::write_frame_head(entries.len(), &mut frame);
     frame.unsplit(entries);
-    let mut count = Err(InvalidResponse("the answer to a batch has no message"));
+    let mut count = Err(InvalidResponse("the batch response has no message"));
     Frames::default().feed(&method.call(Bytes::from(frame)).await?, |message| {
         count = wire::read_count(message);
         Ok(())
     })?;
     match count? {
         count if count == expected => Ok(count),
-        _ => Err(Failure::Wrong(InvalidResponse("a batch stored another number of entries"))),
+        _ => Err(Failure::Wrong(InvalidResponse("a batch stored the wrong number of entries"))),
     }
 }

@@ -1,4 +1,5 @@
-//! Reads the CPU time of this process and of the server, and starts a server to measure.
+//! Measures the CPU time of the client and server processes, and manages the server that `--self`
+//! starts.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -18,14 +19,14 @@ use super::{Error, system};
 use crate::net::Endpoint;
 use crate::net::tls::CallerSecurity;
 
-/// Time that a server may take to start and to stop.
+/// The timeout for the server to start or stop.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Directory with the certificates of a server, and the server's name there.
+/// The server's certificate directory, and its node name in that directory.
 const SECURED: &str = "security";
 const NODE: &str = "node1";
 
-/// Ticks of `/proc/PID/stat` in a second: fixed at 100 in the interface to programs (`USER_HZ`).
+/// The unit of CPU times in `/proc/PID/stat`. `USER_HZ` is fixed at 100 in the Linux ABI.
 const TICK: Duration = Duration::from_millis(10);
 
 /// Returns the CPU time that this process has used.
@@ -47,18 +48,18 @@ impl ServerCpu {
         Ok(server)
     }
 
-    /// Returns the CPU time of the server since its start, exact to 10 ms. It includes all threads,
-    /// ended ones too.
+    /// Returns the server's total CPU time, with 10 ms resolution. Includes threads that have
+    /// exited.
     pub(super) fn used(&self) -> Result<Duration, Error> {
         let path = format!("/proc/{}/stat", self.pid);
         let stat = fs::read_to_string(&path)
             .map_err(|error| Error::Server(format!("cannot read {path}: {error}")))?;
-        cpu_of(&stat).ok_or_else(|| Error::Server(format!("{path} is not as proc(5) says")))
+        cpu_of(&stat).ok_or_else(|| Error::Server(format!("{path} does not have the format described in proc(5)")))
     }
 }
 
-/// Returns user and system time from a line of `/proc/PID/stat`: fields 14 and 15. The name, in
-/// parentheses, may hold any characters.
+/// Returns the sum of user and system time (fields 14 and 15) from `/proc/PID/stat`. The process
+/// name, in parentheses, may contain any characters.
 fn cpu_of(stat: &str) -> Option<Duration> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);
@@ -67,20 +68,20 @@ fn cpu_of(stat: &str) -> Option<Duration> {
     Some(TICK * user + TICK * system)
 }
 
-/// A server of this program, as a child process. Dropping it stops the server and removes its
+/// A server running as a child process of this binary. Dropping it stops the server and removes its
 /// directory.
 pub(super) struct OwnServer {
     child: Child,
     directory: PathBuf,
     pub(super) grpc: Endpoint,
     pub(super) http: Endpoint,
-    /// The security of a caller, if the server is secured.
+    /// The client credentials, if the server uses TLS.
     pub(super) security: Option<CallerSecurity>,
 }
 
 impl OwnServer {
-    /// Starts a server on free ports and waits until it is ready. If it is `secure`, it speaks TLS
-    /// and still takes plain calls.
+    /// Starts a server on free ports and waits until it is ready. If `secure` is true, the server
+    /// accepts both TLS and plaintext connections.
     pub(super) fn start(settings: &[String], secure: bool) -> Result<Self, Error> {
         let program = std::env::current_exe().map_err(system("the path of this program"))?;
         Self::start_program(&program, settings, secure)
@@ -103,7 +104,8 @@ impl OwnServer {
             "kvstore.grpc.port=0".to_owned(),
             "kvstore.storage.engine=memory".to_owned(),
             format!("kvstore.storage.data-dir={}", directory.join("data").display()),
-            // The variable for this would name the directory of the caller.
+            // Always set this, because an inherited `KVSTORE_SECURITY_DIR` is the client's
+            // directory.
             format!("kvstore.security.dir={}", node.display()),
             "kvstore.security.required=false".to_owned(),
         ];
@@ -112,15 +114,15 @@ impl OwnServer {
             ["logging.file.name=", "logging.level=info", "logging.format=json"].map(str::to_owned),
         );
         command.arg("serve").args(set.iter().flat_map(|setting| ["--set", setting]));
-        // Run in another directory, so that no application.yml of the caller counts. Use another
-        // process group, so that Ctrl-C reaches only this process.
+        // Run in another directory so that the user's `application.yml` is not loaded, and in
+        // another process group so that Ctrl-C reaches only this process.
         command.current_dir(&directory).process_group(0);
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let child = command.spawn().map_err(|error| {
             let _ = fs::remove_dir_all(&directory);
             system("to start the server")(error)
         })?;
-        // Dropping cleans up from here on.
+        // From here on, `Drop` cleans up on failure.
         let nowhere: Endpoint = Endpoint::DEFAULT.parse().expect("the default is legal");
         let mut server =
             Self { child, directory, grpc: nowhere.clone(), http: nowhere, security: None };
@@ -137,7 +139,7 @@ impl OwnServer {
                 Ok(server)
             }
             Err(_) => Err(Error::Server(
-                "the server did not become ready; its reason stands above".to_owned(),
+                "the server did not become ready; see its error above".to_owned(),
             )),
         }
     }
@@ -147,7 +149,7 @@ impl OwnServer {
     }
 }
 
-/// Gives the admin of the server at `grpc` a token. Returns the security of a caller who shows it.
+/// Creates an admin token on the server at `grpc`, and returns client credentials that use it.
 fn make_token(program: &Path, secured: &Path, grpc: &Endpoint) -> Result<CallerSecurity, Error> {
     let (out, endpoint) = (secured.join("caller"), grpc.clone().secured().url());
     let words = ["token", "create", "admin", "--endpoint", &endpoint, "--out"].map(OsStr::new);
@@ -155,7 +157,7 @@ fn make_token(program: &Path, secured: &Path, grpc: &Endpoint) -> Result<CallerS
     CallerSecurity::read(&out).map_err(|unfit| Error::Server(unfit.to_string()))
 }
 
-/// Runs a command of this program that prepares the server.
+/// Runs a subcommand of this binary to set up the server's security.
 fn run(program: &Path, security: &Path, words: &[&OsStr]) -> Result<(), Error> {
     let mut command = Command::new(program);
     command.args(words).env("KVSTORE_SECURITY_DIR", security).stdout(Stdio::null());
@@ -163,10 +165,11 @@ fn run(program: &Path, security: &Path, words: &[&OsStr]) -> Result<(), Error> {
     if ended.success() {
         return Ok(());
     }
-    Err(Error::Server("the server was not secured; the reason stands above".to_owned()))
+    Err(Error::Server("failed to set up the server's security; see the error above".to_owned()))
 }
 
-/// Reads the log to its end, so that the pipe never fills. Sends the addresses once.
+/// Sends the server's addresses once it is ready, and keeps draining its log so that the pipe never
+/// fills.
 fn watch(log: ChildStdout, ready: &SyncSender<(Endpoint, Endpoint)>) {
     for line in BufReader::new(log).lines().map_while(Result::ok) {
         if let Some(addresses) = addresses(&line) {
@@ -175,7 +178,7 @@ fn watch(log: ChildStdout, ready: &SyncSender<(Endpoint, Endpoint)>) {
     }
 }
 
-/// Returns the addresses in the line of the log that says "ready".
+/// Parses the gRPC and HTTP addresses from the `ready` log line.
 fn addresses(line: &str) -> Option<(Endpoint, Endpoint)> {
     let line: serde_json::Value = serde_json::from_str(line).ok()?;
     if line["message"] != "ready" {
@@ -213,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_stands_behind_a_name_that_may_hold_anything() {
+    fn cpu_time_is_parsed_after_an_arbitrary_process_name() {
         let stat = "77 (a ) b) S 1 2 3 4 5 6 7 8 9 10 150 250 0 0 20 0 9 0 1 2 3";
         assert_eq!(cpu_of(stat), Some(Duration::from_secs(4)));
         for broken in ["", "77 (a) S 1 2", "77 (a) S 1 2 3 4 5 6 7 8 9 10 x 1"] {
@@ -247,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_ends_at_once_is_no_server_and_leaves_nothing() {
+    fn server_that_exits_immediately_is_reported_as_not_ready() {
         let error =
             OwnServer::start_program(Path::new("true"), &[], false).err().expect("no server");
         assert!(error.to_string().contains("did not become ready"), "{error}");

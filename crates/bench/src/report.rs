@@ -1,4 +1,4 @@
-//! Prints the figures: one table for people, or one JSON object for programs. Both have the same
+//! Formats the benchmark results as a human-readable table or as a JSON object with the same
 //! content.
 
 use std::collections::BTreeMap;
@@ -40,24 +40,24 @@ struct Settings {
     connections: usize,
     in_flight: usize,
     threads: usize,
-    /// Operations in a second of the open loop; absent: a closed loop.
+    /// The open-loop rate in operations per second; `None` for a closed loop.
     rate: Option<f64>,
     duration_seconds: f64,
     warmup_seconds: f64,
 }
 
-/// The figures of one target.
+/// The results for one side of the comparison.
 #[derive(Debug, Clone, Default, Serialize)]
 struct Side {
     operations: u64,
     errors: BTreeMap<String, FailureCount>,
     conflicts: u64,
-    /// Operations that were due and never sent. Their wait counts as latency, but they are no
-    /// operations.
+    /// The number of operations that were due but never sent. Their wait is recorded as latency,
+    /// but they do not count as completed.
     unsent: u64,
-    /// Operations in a second.
+    /// Operations per second.
     rate: Spread,
-    /// Microseconds for an operation.
+    /// CPU microseconds per operation.
     client_cpu_us: Spread,
     server_cpu_us: Option<Spread>,
     /// The latencies of all rounds together, by kind.
@@ -67,7 +67,7 @@ struct Side {
     tally: Tally,
 }
 
-/// A figure over the rounds.
+/// The median and range of a metric across rounds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
 struct Spread {
     median: f64,
@@ -98,7 +98,7 @@ struct RoundFigures {
     p99_us: f64,
 }
 
-/// The ratio of the medians, and the smallest and largest ratio of neighbouring rounds.
+/// Ratios between the two sides: of their medians, and the minimum and maximum over paired rounds.
 #[derive(Debug, Clone, Copy, Serialize)]
 struct Ratios {
     rate: Ratio,
@@ -139,7 +139,7 @@ impl Report {
         }
     }
 
-    /// Adds the figures of one round, for each target.
+    /// Adds one round's results for each side.
     pub(super) fn add(&mut self, measured: Vec<(Contestant, RoundResult)>) {
         for (rival, measured) in measured {
             match rival {
@@ -207,7 +207,7 @@ impl Report {
             }
         }
         if self.interrupted {
-            out.push_str("\ninterrupted: these are the figures until then\n");
+            out.push_str("\ninterrupted: these results are partial\n");
         }
         out.truncate(out.trim_end().len());
         out
@@ -275,7 +275,7 @@ fn write_failures(out: &mut String, name: &str, side: &Side) {
     }
 }
 
-/// Writes a whole number with separated thousands.
+/// Formats a number as an integer with thousands separators.
 fn whole(number: f64) -> String {
     let digits = format!("{number:.0}");
     let mut out = String::new();
@@ -381,7 +381,7 @@ fn micros(nanos: u64) -> f64 {
     round(nanos as f64 / 1e3)
 }
 
-/// Rounds to three digits after the point: more would only look exact.
+/// Rounds to three decimal places, because more would be false precision.
 fn round(figure: f64) -> f64 {
     (figure * 1e3).round() / 1e3
 }
@@ -399,8 +399,8 @@ mod tests {
             args: super::super::Args,
         }
         let program =
-            <Program as clap::Parser>::try_parse_from(["bench", "--seed", "7"]).expect("legal");
-        program.args.plan().expect("legal")
+            <Program as clap::Parser>::try_parse_from(["bench", "--seed", "7"]).expect("valid arguments");
+        program.args.plan().expect("valid arguments")
     }
 
     fn measured(operations: u64, server_micros: u64) -> RoundResult {
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ratio_is_of_medians_and_its_spread_of_pairs() {
+    fn ratio_uses_medians_and_its_spread_uses_paired_rounds() {
         let ratio = report().ratio.expect("both were measured");
         assert_eq!(ratio.rate, Ratio { of_medians: 0.8, min: 0.8, max: 0.9 });
         let cpu = ratio.server_cpu.expect("it was measured");
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_has_these_members() {
+    fn json_report_has_the_expected_fields() {
         let mut report = report();
         let mut failed = measured(10, 1);
         failed.tally.fail(&Failure::Status(5, "not there".to_owned()));
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_tells_rate_cpu_latency_ratio_and_seed() {
+    fn text_report_shows_rate_cpu_latency_ratio_and_seed() {
         let text = report().to_text();
         for part in [
             "get over unary",
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_a_single_operation_is_a_report_too() {
+    fn run_without_operations_still_produces_a_report() {
         let mut report = Report::new(&plan());
         report.add(vec![
             (Contestant::Product, RoundResult::default()),
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_stand_apart() {
+    fn numbers_have_thousands_separators() {
         for (number, text) in
             [(0.0, "0"), (999.4, "999"), (1_000.0, "1,000"), (1_234_567.0, "1,234,567")]
         {

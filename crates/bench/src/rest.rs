@@ -1,5 +1,5 @@
-//! Sends each operation as an HTTP/1.1 call with JSON, one at a time on each connection, like most
-//! programs.
+//! The REST transport: HTTP/1.1 requests with JSON bodies, one at a time per connection, as most
+//! HTTP clients send them.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -21,7 +21,7 @@ use crate::net::{self, Endpoint};
 /// A pool of connections.
 pub(super) struct Rest<'a> {
     messages: &'a Messages,
-    /// Connections that no call uses.
+    /// Idle connections.
     idle: RefCell<Vec<PooledConnection>>,
 }
 
@@ -31,7 +31,7 @@ struct PooledConnection {
     sender: SendRequest<Full<Bytes>>,
 }
 
-/// The answer to a read. Other members are ignored.
+/// The response to a read. Other JSON fields are ignored.
 #[derive(Deserialize)]
 struct Item<'a> {
     #[serde(borrow)]
@@ -54,7 +54,7 @@ struct PutResponse<'a> {
     version: Cow<'a, str>,
 }
 
-/// The answer to a refused call.
+/// The body of an error response.
 #[derive(Deserialize)]
 struct ErrorResponse {
     message: String,
@@ -64,7 +64,7 @@ async fn open(endpoint: &Endpoint) -> std::io::Result<SendRequest<Full<Bytes>>> 
     let stream = net::connect(endpoint).await?;
     let (sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(std::io::Error::other)?;
-    // The call that the connection breaks gets its error.
+    // Ignore connection errors here, because the affected call reports them.
     tokio::spawn(async move {
         let _ = connection.await;
     });
@@ -77,7 +77,7 @@ impl<'a> Rest<'a> {
         let mut idle = Vec::with_capacity(endpoints.len());
         for endpoint in endpoints {
             if endpoint.is_secure() {
-                let message = "--transport rest: it is measured without TLS only";
+                let message = "--transport rest does not support TLS";
                 return Err(Error::Usage(message.to_owned()));
             }
             let failed = |error: &dyn std::fmt::Display| {
@@ -167,7 +167,7 @@ impl<'a> Rest<'a> {
 
     async fn exchange(&self, pooled: &mut PooledConnection, ask: &BenchOp) -> Result<u64, Failure> {
         let broken = |error: &dyn std::fmt::Display| Failure::Transport(error.to_string());
-        // A server may close a connection between two calls. That breaks none of them.
+        // The server may close an idle connection, which is not a failure, so reconnect.
         if pooled.sender.is_closed() {
             pooled.sender = open(&pooled.endpoint).await.map_err(|error| broken(&error))?;
         }
@@ -187,20 +187,20 @@ impl<'a> Rest<'a> {
 
 fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, InvalidResponse> {
     serde_json::from_slice(body)
-        .map_err(|_| InvalidResponse("the answer is not the JSON of the API"))
+        .map_err(|_| InvalidResponse("the response is not the expected JSON"))
 }
 
 fn version(text: &str) -> Result<u64, InvalidResponse> {
     text.parse()
         .ok()
         .filter(|&version| version > 0)
-        .ok_or(InvalidResponse("the answer has no version"))
+        .ok_or(InvalidResponse("the response has no version"))
 }
 
 impl Caller for Rest<'_> {
     async fn call(&self, ask: BenchOp) -> Result<u64, Failure> {
         let idle = self.idle.borrow_mut().pop();
-        let mut pooled = idle.expect("a lane has as many connections as calls in flight");
+        let mut pooled = idle.expect("a worker has as many connections as calls in flight");
         let outcome = self.exchange(&mut pooled, &ask).await;
         self.idle.borrow_mut().push(pooled);
         outcome

@@ -1,5 +1,5 @@
-//! Runs one round: opens the connections, starts all lanes together, and measures time and CPU
-//! until the last answer.
+//! Runs one benchmark round: opens the connections, starts all workers together, and measures
+//! elapsed and CPU time until the last response.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +23,7 @@ use super::wire::{Messages, Target};
 use super::workload::{KnownKeys, Source};
 use super::{Error, system, worker};
 
-/// The parts that all rounds of a run share.
+/// State shared by all rounds of a run.
 pub(super) struct Bench<'a> {
     plan: &'a Plan,
     stop: &'a AtomicBool,
@@ -32,14 +32,14 @@ pub(super) struct Bench<'a> {
     known: KnownKeys,
 }
 
-/// The sides of a comparison, whose rounds take turns.
+/// The sides of a comparison, which run in alternating rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Contestant {
-    /// The operations of the load.
+    /// The real workload.
     Product,
     /// A no-op on the same stack.
     Echo,
-    /// The same operations without TLS and credential.
+    /// The same workload without TLS or credentials.
     Plain,
 }
 
@@ -52,17 +52,17 @@ impl Contestant {
     }
 }
 
-/// The figures of a round.
+/// The measurements of a round.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RoundResult {
     pub(super) tally: Tally,
-    /// From the start to the last answer.
+    /// The time from the start to the last response.
     pub(super) time: Duration,
     pub(super) client_cpu: Duration,
     pub(super) server_cpu: Option<Duration>,
 }
 
-/// The points where the threads of a round wait for each other.
+/// The barriers that synchronize the start of a round's threads.
 struct RoundBarrier {
     /// Every thread is connected, or has failed.
     ready: Barrier,
@@ -72,7 +72,7 @@ struct RoundBarrier {
     failed: AtomicBool,
 }
 
-/// A round as its threads see it.
+/// The parameters of a round, shared by its threads.
 #[derive(Clone, Copy)]
 struct Round<'a> {
     rival: Contestant,
@@ -81,7 +81,7 @@ struct Round<'a> {
     meeting: &'a RoundBarrier,
 }
 
-/// An open lane.
+/// A connected worker.
 struct Worker<'a> {
     carrier: WorkerTransport<'a>,
     number: usize,
@@ -150,8 +150,8 @@ impl<'a> Bench<'a> {
         })
     }
 
-    /// Runs a thread with its part of the connections. Returns its counts, and the end of its last
-    /// lane.
+    /// Runs one thread's share of the workers. Returns their results and the time at which the last
+    /// one finished.
     fn run_thread(&self, thread: usize, round: Round<'_>) -> Result<(Tally, Instant), Error> {
         let opened = self.open(thread, round.rival);
         if opened.is_err() {
@@ -169,7 +169,7 @@ impl<'a> Bench<'a> {
         Ok((tally.into_inner(), Instant::now()))
     }
 
-    /// Returns a runtime with the lanes of thread `thread`.
+    /// Creates the runtime and connects the workers for thread `thread`.
     fn open(&self, thread: usize, rival: Contestant) -> Result<(Runtime, Vec<Worker<'_>>), Error> {
         let runtime =
             Builder::new_current_thread().enable_all().build().map_err(system("an event loop"))?;
@@ -196,7 +196,7 @@ impl<'a> Bench<'a> {
         let (plan, messages) = (self.plan, &self.messages);
         let places = &plan.place.grpc;
         let mut endpoint = places[number % places.len()].clone();
-        // A plain connection has neither TLS nor a credential: the ratio is the price of both.
+        // The plain side uses neither TLS nor credentials, so the ratio shows the cost of both.
         let security = plan.security.as_ref().filter(|_| rival != Contestant::Plain);
         if plan.secure && rival != Contestant::Plain {
             endpoint = endpoint.secured();

@@ -1,21 +1,21 @@
-//! Computes the time at which an operation is due, and waits for it.
+//! Schedules operations for closed-loop and open-loop load, avoiding coordinated omission.
 //!
-//! Closed loop: an operation is due whenever a slot is free. Open loop: operations are due at fixed
-//! times, whatever the server does. Latency counts from the time at which an operation was **due**,
-//! not from when it could be sent. Otherwise a server that stalls would also stop the clock of
-//! every operation that waits behind the stall (coordinated omission).
+//! In a closed loop, an operation is due whenever a slot is free. In an open loop, operations
+//! are due at fixed times, regardless of the server's speed. Latency is measured from when an
+//! operation was **due**, not from when it was sent. Otherwise, a server stall would be missing
+//! from the latency of every operation queued behind it.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Longest wait of a lane. An interrupt then ends it although nothing is due.
+/// The longest that a worker sleeps, so that it notices an interrupt even if nothing is due.
 const LOOK_UP: Duration = Duration::from_millis(50);
 
-/// Approximate limit of the groups in which unsent operations are counted.
+/// The approximate maximum number of groups in which unsent operations are recorded.
 const OVERDUE_GROUPS_MAX: u64 = 10_000;
 
-/// The next step of a lane.
+/// What a worker should do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NextStep {
     /// Start an operation that was due at this time.
@@ -26,31 +26,31 @@ pub(super) enum NextStep {
     Over,
 }
 
-/// The due times of one lane.
+/// The schedule of one worker.
 #[derive(Debug, Clone)]
 pub(super) struct Schedule<'a> {
     began: Instant,
     ends: Instant,
-    /// Seconds between operations and before the first; `None`: a closed loop.
+    /// The open-loop pace; `None` for a closed loop.
     pace: Option<Pace>,
     issued: u64,
     stop: &'a AtomicBool,
 }
 
-/// The lane's part of the rate over all lanes.
+/// One worker's share of the total rate.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Pace {
-    /// Operations in a second, over all lanes.
+    /// Operations per second, across all workers.
     pub(super) rate: f64,
-    /// The number of the lane, from 0.
+    /// The zero-based index of this worker.
     pub(super) lane: u64,
-    /// The number of lanes.
+    /// The number of workers.
     pub(super) lanes: u64,
 }
 
 impl Pace {
-    /// Returns the time from the start at which operation `number` of the lane is due. The lanes
-    /// take turns.
+    /// Returns when this worker's operation `number` is due, relative to the start. Operations are
+    /// assigned to workers round-robin.
     #[expect(clippy::cast_precision_loss, reason = "a run has far less than 2^53 operations")]
     fn offset(&self, number: u64) -> Duration {
         Duration::from_secs_f64((self.lane + number * self.lanes) as f64 / self.rate)
@@ -67,7 +67,7 @@ impl<'a> Schedule<'a> {
         Self { began, ends: began + duration, pace, issued: 0, stop }
     }
 
-    /// Returns the time at which the lane stops starting operations.
+    /// Returns the time at which the worker stops starting operations.
     pub(super) fn ends(&self) -> Instant {
         self.ends
     }
@@ -86,13 +86,13 @@ impl<'a> Schedule<'a> {
         NextStep::Since(due)
     }
 
-    /// Returns the waits of the operations that were due before `now` and never issued, each with
-    /// their number. Combines neighbours where there are very many.
+    /// Returns (wait, count) pairs for the operations that were due before `now` but never issued.
+    /// If there are very many, consecutive operations are grouped.
     #[expect(
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "a run has far less than 2^53 operations, and not less than none"
+        reason = "a run has far less than 2^53 operations, and the count is not negative"
     )]
     pub(super) fn overdue(&self, now: Instant) -> Vec<(Duration, u64)> {
         let Some(pace) = self.pace else { return Vec::new() };
@@ -110,8 +110,8 @@ impl<'a> Schedule<'a> {
     }
 }
 
-/// Waits until points in time, exact to some microseconds. The runtime's own timers count in
-/// milliseconds.
+/// A timer with microsecond precision on Linux, because Tokio's timers only have millisecond
+/// resolution.
 pub(super) struct Timer {
     #[cfg(target_os = "linux")]
     timer: tokio::io::unix::AsyncFd<std::os::fd::OwnedFd>,
@@ -134,7 +134,7 @@ impl Timer {
     /// Waits until `at`. May return early after an earlier wait was dropped.
     pub(super) fn until(&self, at: Instant) -> impl Future<Output = ()> + use<'_> {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
-        // Zero would switch the timer off.
+        // A zero duration would disarm the timer.
         let left = at.saturating_duration_since(Instant::now()).max(Duration::from_nanos(1));
         let once = Itimerspec {
             it_interval: Timespec::default(),
@@ -160,7 +160,7 @@ impl Timer {
         Ok(Self {})
     }
 
-    /// Waits until `at`, exact to a millisecond.
+    /// Waits until `at`, with millisecond precision.
     pub(super) fn until(&self, at: Instant) -> impl Future<Output = ()> + use<'_> {
         tokio::time::sleep_until(at.into())
     }
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_loop_keeps_its_times_however_late_it_is_asked() {
+    fn open_loop_keeps_due_times_when_polled_late() {
         let stop = AtomicBool::new(false);
         let began = Instant::now();
         let pace = |lane| Some(Pace { rate: 100.0, lane, lanes: 2 });
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_due_and_never_sent_is_told_with_its_wait() {
+    fn unsent_operations_are_reported_with_their_wait() {
         let stop = AtomicBool::new(false);
         let began = Instant::now();
         let pace = Some(Pace { rate: 10.0, lane: 0, lanes: 1 });
@@ -212,7 +212,7 @@ mod tests {
         let waits: Vec<u128> = overdue.iter().map(|(wait, _)| wait.as_millis()).collect();
         assert_eq!(waits, [900, 800, 700, 600, 500, 400, 300, 200, 100]);
         assert!(overdue.iter().all(|&(_, count)| count == 1));
-        // Very many are counted in groups, and none is lost.
+        // A large backlog is grouped without losing any operations.
         let pace = Some(Pace { rate: 1e7, lane: 3, lanes: 7 });
         let overdue = Schedule::new(began, SECOND, pace, &stop).overdue(began + SECOND);
         let all: u64 = overdue.iter().map(|&(_, count)| count).sum();
@@ -221,14 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupt_ends_a_lane() {
+    fn interrupt_ends_the_schedule() {
         let stop = AtomicBool::new(true);
         let mut schedule = Schedule::new(Instant::now(), SECOND, None, &stop);
         assert_eq!(schedule.next(Instant::now()), NextStep::Over);
     }
 
     #[tokio::test]
-    async fn a_timer_waits_until_its_time_and_can_be_given_up() {
+    async fn timer_waits_until_its_deadline_and_can_be_cancelled() {
         let timer = Timer::new().expect("the system has timers");
         drop(timer.until(Instant::now() + Duration::from_hours(1)));
         let at = Instant::now() + Duration::from_millis(3);

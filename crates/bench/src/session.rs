@@ -1,8 +1,8 @@
-//! Many operations on one gRPC stream.
+//! The session transport, which pipelines many operations on one gRPC stream.
 //!
-//! A lane is a loop over the answers of the stream. Every answer frees its slot. All free slots are
-//! filled and sent as one piece. A busy stream then needs one system call for many operations, as
-//! on the server.
+//! The worker loops over the stream's responses. Each response frees a slot, and all free slots
+//! are refilled and sent in one write. A busy stream therefore needs only one system call for
+//! many operations, as on the server.
 
 use std::cell::RefCell;
 use std::time::Instant;
@@ -44,8 +44,8 @@ impl<'a> Session<'a> {
         Ok(Self { target, messages, requests, answers })
     }
 
-    /// Runs a lane until its schedule ends, every operation is answered, and the stream has ended
-    /// without an error.
+    /// Runs a worker until its schedule has ended, all operations have completed, and the stream
+    /// has closed cleanly.
     pub(super) async fn drive(
         mut self,
         source: Source<'_>,
@@ -79,7 +79,7 @@ impl<'a> Session<'a> {
         loop {
             let wake = slots.fill(self.target, self.messages, &mut out);
             if !out.is_empty() {
-                // The slots bound the operations in flight, and so this queue.
+                // The send queue is bounded, because the slots limit the operations in flight.
                 self.requests.send_data(out.split().freeze(), false)?;
             }
             if slots.over && slots.in_flight() == 0 {
@@ -93,7 +93,7 @@ impl<'a> Session<'a> {
             };
             let Some(chunk) = chunk else {
                 http2::finish(self.answers.trailers().await?.as_ref())?;
-                return Err(Failure::Transport("the stream ended before its answers".to_owned()));
+                return Err(Failure::Transport("the stream ended before all responses arrived".to_owned()));
             };
             let chunk = chunk?;
             self.answers.flow_control().release_capacity(chunk.len())?;
@@ -104,7 +104,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Closes this half and waits for the server's.
+    /// Half-closes the stream and waits for the server to close its side.
     async fn end(&mut self) -> Result<(), Failure> {
         self.requests.send_data(Bytes::new(), true)?;
         let rest = async {
@@ -117,13 +117,13 @@ impl<'a> Session<'a> {
     }
 }
 
-/// The operations of a stream in flight. The number of its slot is the id of an operation.
+/// The in-flight operations of a stream. An operation's id is its slot index.
 struct Slots<'a> {
     source: Source<'a>,
     jobs: Vec<Option<Job>>,
     free: Vec<usize>,
     over: bool,
-    /// Read once for each batch: reading the clock costs more than an operation's other work.
+    /// Read once per batch, because reading the clock costs more than generating an operation.
     now: Instant,
 }
 
@@ -142,7 +142,8 @@ impl<'a> Slots<'a> {
         self.jobs.len() - self.free.len()
     }
 
-    /// Starts the due operations. Returns the time until which nothing more is due.
+    /// Starts the operations that are due. If a slot remains free, returns the time at which to try
+    /// again.
     fn fill(&mut self, target: Target, messages: &Messages, out: &mut BytesMut) -> Option<Instant> {
         self.now = Instant::now();
         while !self.over
@@ -161,7 +162,8 @@ impl<'a> Slots<'a> {
         None
     }
 
-    /// Takes an answer. Writes the second half of an operation that has one.
+    /// Handles a response. For a read-modify-write, a successful read is followed by encoding the
+    /// write.
     fn answer(
         &mut self,
         target: Target,
@@ -174,7 +176,7 @@ impl<'a> Slots<'a> {
         let answer = read_answer(target, message)?;
         let slot = usize::try_from(answer.id).unwrap_or(usize::MAX);
         let Some(place @ Some(_)) = self.jobs.get_mut(slot) else {
-            return Err(InvalidResponse("an answer to an operation that is not in flight"));
+            return Err(InvalidResponse("the response matches no in-flight operation"));
         };
         let mut job = place.take().expect("it was just seen");
         let outcome = match answer.body {
@@ -224,8 +226,8 @@ mod tests {
             args: super::super::Args,
         }
         let words = ["bench", "--seed", "1", "--if-version", "--workload", workload];
-        let program = <Program as clap::Parser>::try_parse_from(words).expect("legal");
-        program.args.plan().expect("legal")
+        let program = <Program as clap::Parser>::try_parse_from(words).expect("valid arguments");
+        program.args.plan().expect("valid arguments")
     }
 
     fn requests(out: &mut BytesMut) -> Vec<SessionRequest> {
@@ -262,8 +264,8 @@ mod tests {
         let first = requests(&mut out);
         assert_eq!((first.len(), slots.in_flight()), (16, 16));
 
-        // Every read is answered. The reads of read-modify-writes continue as conditional writes
-        // under the same id.
+        // Answer every read. The read-modify-writes continue with a conditional write under the
+        // same id.
         let mut answer = |slots: &mut Slots<'_>, message: &[u8], out: &mut BytesMut| {
             slots.answer(Target::Product, &messages, message, Instant::now(), out, &mut tally)
         };
@@ -282,7 +284,7 @@ mod tests {
             answer(&mut slots, &message, &mut out).expect("right");
         }
         assert_eq!(slots.in_flight(), 0);
-        // An answer without a waiting operation is an error.
+        // A response that matches no in-flight operation is an error.
         let late = got(&messages, 0, "bench00000000001");
         assert!(answer(&mut slots, &late, &mut out).is_err());
         assert!(answer(&mut slots, &got(&messages, 99, "bench00000000001"), &mut out).is_err());

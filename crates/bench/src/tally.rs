@@ -1,4 +1,5 @@
-//! Counts the outcomes of a round's operations: latencies by kind, and failures by cause.
+//! Collects the results of a round: HDR latency histograms by operation kind, and failure counts by
+//! cause.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,34 +9,34 @@ use hdrhistogram::Histogram;
 use super::wire::InvalidResponse;
 use super::workload::Kind;
 
-/// Shortest latency that is distinguished, in nanoseconds.
+/// The smallest distinguishable latency, in nanoseconds.
 const LATENCY_MIN: u64 = 64;
 
-/// Longest latency; longer ones count as this. No call may last longer
-/// (`kvstore.limits.deadline-max`).
+/// The largest recorded latency, in nanoseconds; higher values are clamped. It exceeds the default
+/// of `kvstore.limits.deadline-max`.
 const LATENCY_MAX: u64 = 120_000_000_000;
 
 /// Significant digits of a latency.
 const DIGITS: u8 = 3;
 
-/// Longest example of a failure, in characters.
+/// Maximum length of an example failure message, in characters.
 const EXAMPLE_CHARS: usize = 200;
 
-/// Most failures with different names. Servers cannot send more names than there are codes.
+/// Maximum number of distinct failure names, which is more than the number of gRPC status codes.
 const NAMES_MAX: usize = 64;
 
-/// The reason why an operation does not count.
+/// Why an operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// The server refused, with a code of gRPC.
+    /// The server returned a gRPC error status.
     Status(i32, String),
-    /// The server answered with another HTTP status than 200.
+    /// The server returned an HTTP status other than 200.
     Http(u16, String),
-    /// The answer is wrong.
+    /// The response failed validation.
     Wrong(InvalidResponse),
     /// The connection broke, or could not be opened.
     Transport(String),
-    /// No answer came in time.
+    /// No response arrived in time.
     Unanswered,
 }
 
@@ -52,15 +53,15 @@ impl From<h2::Error> for Failure {
 }
 
 impl Failure {
-    /// The code for a condition that did not hold.
+    /// The status code for a failed version condition.
     const ABORTED: i32 = tonic::Code::Aborted as i32;
 
-    /// True if a condition on a version did not hold.
+    /// True if a version condition failed.
     pub(super) const fn is_conflict(&self) -> bool {
         matches!(self, Self::Status(Self::ABORTED, _) | Self::Http(409, _))
     }
 
-    /// True if the connection is broken, and brings no more answers.
+    /// True if the connection is broken, so no more responses will arrive.
     pub(super) const fn is_final(&self) -> bool {
         matches!(self, Self::Transport(_))
     }
@@ -79,13 +80,13 @@ impl Failure {
         let text = match self {
             Self::Status(_, text) | Self::Http(_, text) | Self::Transport(text) => text,
             Self::Wrong(InvalidResponse(text)) => *text,
-            Self::Unanswered => "no answer after the end of the round",
+            Self::Unanswered => "no response within the grace period after the round",
         };
         text.chars().take(EXAMPLE_CHARS).collect()
     }
 }
 
-/// A code of gRPC in its usual form: `NOT_FOUND`.
+/// Returns the canonical name of a gRPC status code, such as `NOT_FOUND`.
 fn code_name(code: i32) -> String {
     let words = format!("{:?}", tonic::Code::from_i32(code));
     let mut name = String::new();
@@ -105,20 +106,20 @@ pub(super) struct FailureCount {
     pub(super) example: String,
 }
 
-/// All counts. They can be merged.
+/// The results of a worker or round. Tallies can be merged.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tally {
     latencies: [Option<Histogram<u64>>; Kind::ALL.len()],
     pub(super) failures: BTreeMap<String, FailureCount>,
-    /// Conditions that did not hold. Their operations count.
+    /// The number of failed version conditions. These still count as completed operations.
     pub(super) conflicts: u64,
-    /// Operations that were due and never sent. Their wait until the end counts as latency, but
-    /// they are no operations.
+    /// The number of operations that were due but never sent. Their wait until the end of the round
+    /// is recorded as latency, but they do not count as completed.
     pub(super) unsent: u64,
 }
 
 impl Tally {
-    /// Counts the outcome of an operation, `latency` after it was due.
+    /// Records the outcome of an operation that finished `latency` after it was due.
     pub(super) fn record(&mut self, kind: Kind, latency: Duration, outcome: Result<(), Failure>) {
         match outcome {
             Ok(()) => self.record_latency(kind, latency),
@@ -136,8 +137,8 @@ impl Tally {
         histogram.saturating_record(nanos);
     }
 
-    /// Counts operations that were due and never sent, with their wait so far. Their latency would
-    /// have been longer.
+    /// Records operations that were due but never sent. Their wait so far is a lower bound on their
+    /// latency.
     pub(super) fn record_unsent(&mut self, kind: Kind, wait: Duration, count: u64) {
         let nanos = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
         self.unsent += count;
@@ -221,7 +222,7 @@ mod tests {
     const MILLI: Duration = Duration::from_millis(1);
 
     #[test]
-    fn merged_tallies_are_as_one_that_saw_all() {
+    fn merged_tallies_equal_a_single_tally() {
         let (mut one, mut other, mut both) = (Tally::default(), Tally::default(), Tally::default());
         for number in 1..=1_000_u32 {
             let kind = if number % 3 == 0 { Kind::Put } else { Kind::Get };
@@ -245,14 +246,14 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_no_operations_and_stand_under_their_code() {
+    fn failures_are_grouped_by_code_and_not_counted_as_operations() {
         let mut tally = Tally::default();
         for failure in [
             Failure::Status(5, "the key does not exist".to_owned()),
             Failure::Status(5, "another".to_owned()),
             Failure::Status(4, "x".repeat(1_000)),
             Failure::Http(429, String::new()),
-            Failure::Wrong(InvalidResponse("the answer has another key")),
+            Failure::Wrong(InvalidResponse("the response has the wrong key")),
             Failure::Unanswered,
         ] {
             tally.record(Kind::Get, MILLI, Err(failure));

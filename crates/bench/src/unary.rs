@@ -1,4 +1,4 @@
-//! Makes one gRPC call for each operation.
+//! The unary transport, which makes one gRPC call per request.
 
 use std::cell::RefCell;
 
@@ -18,12 +18,12 @@ pub(super) struct Unary<'a> {
     put: Method,
     range: Method,
     echo: Method,
-    /// Frames are cut from this buffer. Its memory is used again once they are sent.
+    /// Request frames are split off this buffer, whose memory is reused once they are sent.
     buffer: RefCell<BytesMut>,
 }
 
 impl<'a> Unary<'a> {
-    /// Makes calls over `connection`, after checking that it accepts `window` calls at a time.
+    /// Creates the transport, and checks that `connection` allows `window` concurrent calls.
     pub(super) async fn new(
         connection: &Connection,
         target: Target,
@@ -39,7 +39,7 @@ impl<'a> Unary<'a> {
             echo: connection.method("/kvstore.admin.v1.AdminService/Echo"),
             buffer: RefCell::new(BytesMut::new()),
         };
-        // The first answer, whatever it is, proves that the server's settings have arrived.
+        // Any response guarantees that the server's HTTP/2 settings have arrived.
         match unary.call(BenchOp::Get { key: 0 }).await {
             Err(failure @ (Failure::Transport(_) | Failure::Http(..))) => {
                 return Err(Error::Server(format!("the first call failed: {failure:?}")));
@@ -65,7 +65,7 @@ impl Caller for Unary<'_> {
         };
         let answer = method.call(frame).await?;
         let mut frames = Frames::default();
-        let mut version = Err(InvalidResponse("an answer without a message"));
+        let mut version = Err(InvalidResponse("the response has no message"));
         frames.feed(&answer, |message| {
             version = Ok(self.messages.check(self.target, &ask, message)?);
             Ok(())

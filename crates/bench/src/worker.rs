@@ -1,8 +1,8 @@
-//! One lane of single calls. It keeps its window full (closed loop) or its times (open loop), and
-//! records the outcome of each call.
+//! A benchmark worker that makes individual calls. It keeps its window of in-flight calls full
+//! (closed loop) or follows a schedule (open loop), and records each outcome.
 //!
-//! [`Caller`] hides the transport: gRPC (`unary`), HTTP (`rest`), and in tests a server that stalls
-//! on purpose.
+//! [`Caller`] abstracts the transport: gRPC (`unary`), HTTP (`rest`), or in tests a mock server
+//! that stalls.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -16,16 +16,17 @@ use super::tally::{Failure, Tally};
 use super::wire::BenchOp;
 use super::workload::{Job, Next, Source};
 
-/// Time for answers after the end of a round.
+/// How long to wait for outstanding responses after a round ends.
 pub(super) const GRACE: Duration = Duration::from_secs(10);
 
-/// Carries calls over a connection, many at a time.
+/// A transport that makes concurrent calls.
 pub(super) trait Caller {
-    /// Makes one call and checks its answer. Returns the version in it, or 0 without one.
+    /// Makes a call and validates the response. Returns the version in the response, or 0 if it has
+    /// none.
     fn call(&self, ask: BenchOp) -> impl Future<Output = Result<u64, Failure>>;
 }
 
-/// Runs a lane until its schedule ends and every call is answered.
+/// Runs a worker until its schedule has ended and all calls have completed.
 pub(super) async fn drive<C: Caller>(
     caller: &C,
     mut source: Source<'_>,
@@ -71,7 +72,7 @@ pub(super) async fn drive<C: Caller>(
     record_unsent(&source, tally);
 }
 
-/// Counts the operations that the lane did not send by the end of an open loop.
+/// Records the operations that were due but still unsent when an open-loop round ended.
 pub(super) fn record_unsent(source: &Source<'_>, tally: &RefCell<Tally>) {
     let kind = source.main_kind();
     let mut tally = tally.borrow_mut();
@@ -80,7 +81,7 @@ pub(super) fn record_unsent(source: &Source<'_>, tally: &RefCell<Tally>) {
     }
 }
 
-/// Does one operation, which may be two calls.
+/// Runs one operation, which takes two calls for a read-modify-write.
 async fn operate<C: Caller>(caller: &C, job: Job) -> (Job, Result<(), Failure>) {
     let outcome = match caller.call(job.ask).await {
         Ok(version) => match job.then {
@@ -109,11 +110,11 @@ mod tests {
             args: super::super::Args,
         }
         let words = ["bench", "--seed", "1", "--keys", "1000"].iter().chain(words);
-        let program = <Program as clap::Parser>::try_parse_from(words).expect("legal");
-        program.args.plan().expect("legal")
+        let program = <Program as clap::Parser>::try_parse_from(words).expect("valid arguments");
+        program.args.plan().expect("valid arguments")
     }
 
-    /// Answers at once, except during one stall.
+    /// A mock server that responds immediately, except during one stall.
     struct Server {
         stall_begins: Instant,
         stall_ends: Instant,
@@ -149,7 +150,7 @@ mod tests {
         }
     }
 
-    /// Runs one lane against a server, and returns its counts.
+    /// Runs one worker against a mock server, and returns its results.
     async fn run(
         plan: &Plan,
         server: impl FnOnce(Instant) -> Server,
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn failures_are_counted_and_a_broken_connection_ends_the_lane() {
+    async fn failures_are_counted_and_a_broken_connection_stops_the_worker() {
         let plan = plan(&["--duration", "1h", "--in-flight", "3"]);
         let broken = |began| Server {
             fails: Some(Failure::Transport("reset".to_owned())),

@@ -1,4 +1,5 @@
-//! Chooses the next operation: the mix of kinds, the key, and the new keys.
+//! Generates each worker's operations: picks the kind from the workload's mix, picks the key, and
+//! tracks inserted keys.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -12,7 +13,7 @@ use super::keys::Chooser;
 use super::schedule::{NextStep, Pace, Schedule};
 use super::wire::BenchOp;
 
-/// Kinds of operations. The report distinguishes them.
+/// The kinds of operations, which are reported separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Get,
@@ -23,7 +24,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// All kinds, in the order of their numbers.
+    /// All kinds, in discriminant order.
     pub(super) const ALL: [Self; 5] =
         [Self::Get, Self::Put, Self::Insert, Self::Range, Self::ReadModifyWrite];
 
@@ -39,7 +40,7 @@ impl Kind {
     }
 }
 
-/// Two kinds and the share of the first, in percent.
+/// An operation mix: two kinds, and the percentage of the first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mix {
     first: Kind,
@@ -85,7 +86,7 @@ pub(super) struct Job {
     pub(super) ask: BenchOp,
     /// The second request of a read-modify-write.
     pub(super) then: Option<FollowUpWrite>,
-    /// The time at which it was due. Its latency counts from then.
+    /// The time at which the operation was due, from which its latency is measured.
     pub(super) due: Instant,
 }
 
@@ -98,15 +99,15 @@ pub(super) struct FollowUpWrite {
 }
 
 impl FollowUpWrite {
-    /// Returns the write, after `version` was read.
+    /// Returns the write request, given the `version` that was read.
     pub(super) fn ask(self, version: u64) -> BenchOp {
         let if_version = self.conditional.then_some(version);
         BenchOp::Put { key: self.key, revision: self.revision, if_version }
     }
 }
 
-/// The keys that exist: those of the preload, and new ones up to the first that is not acknowledged
-/// yet. No operation then asks for a key that is still being stored.
+/// Tracks which keys exist: the preloaded keys, and inserted keys up to the first unacknowledged
+/// one. This keeps operations from reading a key whose insert is still in flight.
 #[derive(Debug)]
 pub(super) struct KnownKeys {
     inner: Mutex<KeyCounts>,
@@ -117,7 +118,7 @@ pub(super) struct KnownKeys {
 struct KeyCounts {
     /// All keys below this exist.
     known: u64,
-    /// The keys from `known` on: true if stored. At most as long as the operations in flight.
+    /// For each key starting at `known`, whether its insert has finished.
     pending: VecDeque<bool>,
 }
 
@@ -130,7 +131,7 @@ impl KnownKeys {
         self.inner.lock().known
     }
 
-    /// Returns a new key. Returns the last one again when there are no more.
+    /// Allocates a key to insert. Reuses the last key once the key space is exhausted.
     fn begin(&self) -> u64 {
         let mut inner = self.inner.lock();
         let key = inner.known + inner.pending.len() as u64;
@@ -141,7 +142,8 @@ impl KnownKeys {
         key
     }
 
-    /// Notes that the operation that stored `key` has ended. A failure was counted elsewhere.
+    /// Records that the insert of `key` has finished, even if it failed; failures are counted
+    /// elsewhere.
     pub(super) fn end(&self, key: u64) {
         let mut inner = self.inner.lock();
         let place = key.checked_sub(inner.known).and_then(|place| usize::try_from(place).ok());
@@ -155,7 +157,7 @@ impl KnownKeys {
     }
 }
 
-/// The operations of one lane.
+/// The operation generator of one worker.
 pub(super) struct Source<'a> {
     mix: Mix,
     range_max: u32,
@@ -164,22 +166,22 @@ pub(super) struct Source<'a> {
     chooser: Chooser,
     pub(super) schedule: Schedule<'a>,
     known: &'a KnownKeys,
-    /// The number of known keys, if the workload adds none. Reading it for each operation would
-    /// take a lock.
+    /// The cached key count, if the workload has no inserts. Avoids taking a lock for every
+    /// operation.
     fixed: Option<u64>,
     revision: u64,
 }
 
-/// The next operation of a lane.
+/// What a worker should do next.
 pub(super) enum Next {
     Job(Job),
-    /// Nothing before this time.
+    /// No operation is due before this time.
     At(Instant),
     Over,
 }
 
 impl<'a> Source<'a> {
-    /// Creates the source of lane `lane` of `lanes` in round `round`.
+    /// Creates the generator for worker number `lane` out of `lanes`, in round `round`.
     pub(super) fn new(
         plan: &Plan,
         known: &'a KnownKeys,
@@ -188,7 +190,7 @@ impl<'a> Source<'a> {
         lane: u64,
         lanes: u64,
     ) -> Self {
-        // Neighbouring seeds give different streams, because the generator mixes its seed.
+        // Adjacent seeds give unrelated streams, because the generator mixes its seed.
         let seed = plan.seed.wrapping_add(u64::from(round) << 32).wrapping_add(lane);
         let inserts = plan.mix.first == Kind::Insert || plan.mix.second == Kind::Insert;
         Self {
@@ -204,7 +206,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Returns the pace of lane `lane` of `lanes`.
+    /// Returns the open-loop pace of worker number `lane` out of `lanes`; `None` in a closed loop.
     pub(super) fn pace(plan: &Plan, lane: u64, lanes: u64) -> Option<Pace> {
         plan.rate.map(|rate| Pace { rate, lane, lanes })
     }
@@ -248,12 +250,12 @@ impl<'a> Source<'a> {
         Job { kind, ask, then, due }
     }
 
-    /// Returns the kind of most operations.
+    /// Returns the most frequent kind of operation.
     pub(super) const fn main_kind(&self) -> Kind {
         self.mix.first
     }
 
-    /// Notes that a job has ended. Called for each job.
+    /// Records that a job has finished. Must be called for every job.
     pub(super) fn ended(&self, job: &Job) {
         if let (Kind::Insert, BenchOp::Put { key, .. }) = (job.kind, job.ask) {
             self.known.end(key);
@@ -275,8 +277,8 @@ mod tests {
             args: super::super::Args,
         }
         let words = ["bench", "--seed", "1", "--keys", "1000"].iter().chain(words);
-        let program = <Program as clap::Parser>::try_parse_from(words).expect("legal");
-        program.args.plan().expect("legal")
+        let program = <Program as clap::Parser>::try_parse_from(words).expect("valid arguments");
+        program.args.plan().expect("valid arguments")
     }
 
     fn jobs(words: &[&str], round: u32, count: usize) -> Vec<Job> {
@@ -335,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_expects_what_must_be_there() {
+    fn range_expects_the_keys_known_to_exist() {
         for job in jobs(&["--workload", "range", "--range-max", "50"], 1, 2_000) {
             let BenchOp::Range { first, limit, least } = job.ask else { panic!("a range") };
             assert!((1..=50).contains(&limit) && first < 1_000);
@@ -354,7 +356,7 @@ mod tests {
         assert_eq!(known.count(), 12);
         known.end(12);
         assert_eq!(known.count(), 13);
-        assert_eq!(known.begin(), 12, "no more keys have a text: the last one again");
+        assert_eq!(known.begin(), 12, "the key space is exhausted, so the last key is reused");
         known.end(12);
         assert_eq!(known.count(), 13);
     }

@@ -1,24 +1,24 @@
-//! gRPC frames: one byte of flags (0: not compressed), four bytes of length, big endian, and the
+//! gRPC message framing: a flags byte (0 for uncompressed), a 4-byte big-endian length, and the
 //! message.
 
 use bytes::{BufMut as _, BytesMut};
 
 use super::{InvalidResponse, Read};
 
-/// Bytes of a frame before its message.
+/// The size of a frame header.
 const FRAME_HEAD_BYTES: usize = 5;
 
-/// Longest accepted frame. No answer of this load is longer.
+/// The maximum accepted frame size, which no benchmark response should exceed.
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// Writes a frame's head for a message of `bytes`.
+/// Writes the frame header for a message of size `bytes`.
 pub(crate) fn write_frame_head(bytes: usize, out: &mut BytesMut) {
     out.reserve(FRAME_HEAD_BYTES + bytes);
     out.put_u8(0);
     out.put_u32(u32::try_from(bytes).expect("messages are bounded by the sizes of the arguments"));
 }
 
-/// Splits a stream into frames, however the network cuts it.
+/// Reassembles frames from arbitrarily split chunks of a stream.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
     /// The beginning of a frame that is still incomplete.
@@ -52,17 +52,17 @@ impl Frames {
     }
 }
 
-/// Returns how many of `bytes` are complete frames.
+/// Passes each complete frame in `bytes` to `each`, and returns the number of bytes consumed.
 fn take_frames(bytes: &[u8], each: &mut impl FnMut(&[u8]) -> Read<()>) -> Read<usize> {
     let mut taken = 0;
     while let Some((head, rest)) = bytes[taken..].split_first_chunk::<FRAME_HEAD_BYTES>() {
         let [flags, length @ ..] = *head;
         if flags != 0 {
-            return Err(InvalidResponse("an answer is compressed although nobody asked for it"));
+            return Err(InvalidResponse("the response is compressed, but compression was not requested"));
         }
         let length = u32::from_be_bytes(length) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(InvalidResponse("an answer of more than 64 MiB"));
+            return Err(InvalidResponse("the response is larger than 64 MiB"));
         }
         let Some(message) = rest.get(..length) else { break };
         each(message)?;

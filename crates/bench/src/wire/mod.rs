@@ -1,10 +1,11 @@
-//! The bytes of requests and answers: protobuf messages inside gRPC frames, written and read
-//! without building messages.
+//! A hand-written codec for the benchmark's gRPC requests and responses, which avoids building
+//! message structs.
 //!
-//! A generated client would cost more than the server that it measures. So requests are written
-//! straight into the buffer that is sent. Of an answer, only the parts that prove it right are
-//! read: the key and the value's length and mark of a Get, the version of a Put, the number and
-//! beginning of a range. `protobuf.rs` has the form of messages, `frames.rs` that of frames.
+//! A generated client would use more CPU than the server being measured, so requests are
+//! encoded directly into the send buffer. Responses are decoded only as far as needed to
+//! validate them: the key and the value's length and marker for a Get, the version for a Put,
+//! and the item count and first item for a range. `protobuf.rs` handles protobuf fields, and
+//! `frames.rs` handles gRPC framing.
 
 mod frames;
 mod protobuf;
@@ -19,13 +20,14 @@ use self::protobuf::{Content, field_bytes, fields, varint_bytes, write_head, wri
 /// The prefix of every key.
 pub(super) const KEY_PREFIX: &str = "bench";
 
-/// Bytes at the beginning of a value that identify its key.
+/// The length of the marker at the start of a value, which identifies its key.
 const MARK_BYTES: usize = 16;
 
-/// Bytes of the text from which values are cut. It is long, so that compression finds little in it.
+/// The size of the random text from which values are sliced. It is large so that values compress
+/// poorly.
 const NOISE_BYTES: usize = 64 << 10;
 
-/// The request of one operation, or of one half of it.
+/// A single request: a whole operation, or one half of a read-modify-write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BenchOp {
     Get { key: u64 },
@@ -42,13 +44,13 @@ pub(super) enum Target {
     Echo,
 }
 
-/// The reason why an answer is wrong.
+/// The reason why a response failed validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct InvalidResponse(pub(super) &'static str);
 
 type Read<T> = Result<T, InvalidResponse>;
 
-/// Writes requests and checks answers, for keys and values of fixed sizes.
+/// Encodes requests and validates responses, for keys and values of fixed sizes.
 #[derive(Debug)]
 pub(super) struct Messages {
     key_bytes: usize,
@@ -57,8 +59,8 @@ pub(super) struct Messages {
 }
 
 impl Messages {
-    /// Creates messages. `key_bytes` must have room for the prefix and all numbers of keys.
-    /// `value_bytes` is at least 1.
+    /// Creates a codec. `key_bytes` must fit the prefix and the largest key number, and
+    /// `value_bytes` must be at least 1.
     pub(super) fn new(key_bytes: usize, value_bytes: usize) -> Self {
         const ALPHABET: &[u8; 64] =
             b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -72,13 +74,14 @@ impl Messages {
         Self { key_bytes, value_bytes, noise: (0..NOISE_BYTES).map(|_| draw()).collect() }
     }
 
-    /// Returns the largest number of keys whose text fits this size.
+    /// Returns how many distinct keys fit in `key_bytes`.
     pub(super) fn keys_max(key_bytes: usize) -> u64 {
         let digits = key_bytes.saturating_sub(KEY_PREFIX.len()).min(19);
         10_u64.saturating_pow(u32::try_from(digits).unwrap_or(u32::MAX)) * u64::from(digits > 0)
     }
 
-    /// Returns the bytes of an echo: as many as a Get's answer or a Put's request.
+    /// Returns the size of an echo payload, which matches the data in a Get response or a Put
+    /// request.
     pub(super) fn payload_bytes(&self) -> usize {
         self.key_bytes + self.value_bytes
     }
@@ -116,8 +119,8 @@ impl Messages {
         }) == Some(key)
     }
 
-    /// Writes a value of exactly the configured size: a JSON string that begins with the key's
-    /// mark, or one digit.
+    /// Writes a value of exactly the configured size: a JSON string that starts with the key's
+    /// marker, or a single digit if the size is 1.
     pub(super) fn write_value(&self, key: u64, revision: u64, out: &mut BytesMut) {
         let Some(inside) = self.value_bytes.checked_sub(2) else {
             out.put_bytes(b'1', self.value_bytes);
@@ -145,7 +148,7 @@ impl Messages {
             && (marked == 0 || value.get(1..=marked) == Some(&mark(key)[..marked]))
     }
 
-    /// Returns the bytes of the message of `ask`.
+    /// Returns the encoded size of the request `ask`.
     fn ask_bytes(&self, ask: &BenchOp) -> usize {
         let key = field_bytes(self.key_bytes);
         match ask {
@@ -199,7 +202,7 @@ impl Messages {
         }
     }
 
-    /// Writes the frame of an operation of a stream.
+    /// Writes the frame for an operation on a stream.
     pub(super) fn write_operation(
         &self,
         target: Target,
@@ -239,12 +242,13 @@ impl Messages {
         }
     }
 
-    /// Checks the message that answers a unary call. Returns the version in it, or 0 without one.
+    /// Validates the response to a unary call. Returns the version in the response, or 0 if it has
+    /// none.
     pub(super) fn check(&self, target: Target, ask: &BenchOp, message: &[u8]) -> Read<u64> {
         if target == Target::Echo {
             return match fields(message).next() {
                 Some(Ok((1, Content::Bytes(payload)))) => self.check_payload(payload),
-                _ => Err(InvalidResponse("an echo without its payload")),
+                _ => Err(InvalidResponse("the echo response has no payload")),
             };
         }
         match *ask {
@@ -256,7 +260,7 @@ impl Messages {
         }
     }
 
-    /// Does the same as [`Self::check`] for the content of a stream's answer.
+    /// Like [`Self::check`], for the content of a response on a stream.
     pub(super) fn check_operation(
         &self,
         target: Target,
@@ -271,7 +275,7 @@ impl Messages {
 
     fn check_payload(&self, payload: &[u8]) -> Read<u64> {
         let right = payload.len() == self.payload_bytes() && payload.first() == self.noise.first();
-        if right { Ok(0) } else { Err(InvalidResponse("an echo of something else")) }
+        if right { Ok(0) } else { Err(InvalidResponse("the echo response has the wrong payload")) }
     }
 
     fn check_item(&self, key: u64, message: &[u8]) -> Read<u64> {
@@ -285,11 +289,11 @@ impl Messages {
             }
         }
         match (key_is_right, value_is_right, version) {
-            (false, _, _) => Err(InvalidResponse("the answer has another key")),
+            (false, _, _) => Err(InvalidResponse("the response has the wrong key")),
             (_, false, _) => {
-                Err(InvalidResponse("the value has another length or belongs to another key"))
+                Err(InvalidResponse("the value has the wrong length or belongs to another key"))
             }
-            (_, _, 0) => Err(InvalidResponse("the answer has no version")),
+            (_, _, 0) => Err(InvalidResponse("the response has no version")),
             _ => Ok(version),
         }
     }
@@ -307,19 +311,19 @@ impl Messages {
         check_count(count, limit, least)
     }
 
-    /// Checks the JSON answer to a REST read: one item.
+    /// Validates the key and value of an item in a REST response.
     pub(super) fn check_text(&self, key: u64, key_text: &str, value: &str) -> Read<()> {
         if !self.is_key(key, key_text.as_bytes()) {
-            return Err(InvalidResponse("the answer has another key"));
+            return Err(InvalidResponse("the response has the wrong key"));
         }
         if !self.is_value(key, value.as_bytes()) {
-            return Err(InvalidResponse("the value has another length or belongs to another key"));
+            return Err(InvalidResponse("the value has the wrong length or belongs to another key"));
         }
         Ok(())
     }
 }
 
-/// The answer to an operation of a stream.
+/// The response to an operation on a stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SessionResult<'a> {
     pub(super) id: u64,
@@ -329,13 +333,13 @@ pub(super) struct SessionResult<'a> {
 /// The outcome of an operation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SessionOutcome<'a> {
-    /// The message of the operation's kind, still unchecked.
+    /// The operation's response message, not yet validated.
     Message(&'a [u8]),
-    /// Code and text of a refusal.
+    /// An error's status code and message.
     Status(i32, &'a [u8]),
 }
 
-/// Reads a message of a stream.
+/// Decodes a response on a stream.
 pub(super) fn read_answer(target: Target, message: &[u8]) -> Read<SessionResult<'_>> {
     let (mut id, mut body) = (0, None);
     for field in fields(message) {
@@ -349,7 +353,7 @@ pub(super) fn read_answer(target: Target, message: &[u8]) -> Read<SessionResult<
         }
     }
     body.map(|body| SessionResult { id, body })
-        .ok_or(InvalidResponse("an answer of a stream without result"))
+        .ok_or(InvalidResponse("a stream response has no result"))
 }
 
 fn read_status(message: &[u8]) -> Read<SessionOutcome<'_>> {
@@ -367,14 +371,14 @@ fn read_status(message: &[u8]) -> Read<SessionOutcome<'_>> {
 fn check_version(message: &[u8]) -> Read<u64> {
     match fields(message).next() {
         Some(Ok((1, Content::Number(version)))) if version > 0 => Ok(version),
-        _ => Err(InvalidResponse("the answer has no version")),
+        _ => Err(InvalidResponse("the response has no version")),
     }
 }
 
 /// Checks the number of items of a range.
 pub(super) fn check_count(count: u32, limit: u32, least: u32) -> Read<u64> {
     if count < least {
-        return Err(InvalidResponse("a range leaves keys out"));
+        return Err(InvalidResponse("a range response is missing keys"));
     }
     if count > limit {
         return Err(InvalidResponse("a range has more items than asked for"));
@@ -386,11 +390,11 @@ pub(super) fn check_count(count: u32, limit: u32, least: u32) -> Read<u64> {
 pub(super) fn read_count(message: &[u8]) -> Read<u64> {
     match fields(message).next() {
         Some(Ok((1, Content::Number(count)))) => Ok(count),
-        _ => Err(InvalidResponse("the answer to a batch has no count")),
+        _ => Err(InvalidResponse("the batch response has no count")),
     }
 }
 
-/// Writes one entry of a BatchPutRequest. Returns its size in bytes.
+/// Writes one entry of a `BatchPutRequest`.
 pub(super) fn write_entry(messages: &Messages, key: u64, out: &mut BytesMut) {
     let bytes = field_bytes(messages.key_bytes) + field_bytes(messages.value_bytes);
     write_head(1, bytes, out);
@@ -400,13 +404,14 @@ pub(super) fn write_entry(messages: &Messages, key: u64, out: &mut BytesMut) {
     messages.write_value(key, 0, out);
 }
 
-/// Writes that each shard may store its part of a BatchPutRequest by itself.
+/// Writes the `BatchPutRequest` field that lets each shard apply its entries independently, instead
+/// of atomically.
 pub(super) fn write_per_shard(out: &mut BytesMut) {
     out.extend_from_slice(&[4 << 3, 1]);
 }
 
-/// Returns sixteen hexadecimal digits of a key's number. The lowest come first, so that a few
-/// digits distinguish keys.
+/// Returns a key's marker: its number as 16 hex digits, least significant first, so that a
+/// truncated marker still distinguishes keys.
 fn mark(key: u64) -> [u8; MARK_BYTES] {
     std::array::from_fn(|digit| b"0123456789abcdef"[((key >> (4 * digit)) & 15) as usize])
 }

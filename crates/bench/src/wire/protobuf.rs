@@ -1,5 +1,5 @@
-//! The fields of a protobuf message: a varint of `number << 3 | kind`, and the content. Only kinds
-//! 0 (a varint) and 2 (length and bytes) occur.
+//! Minimal protobuf encoding and decoding. A field is a varint tag, `number << 3 | wire type`,
+//! followed by its content. Only wire types 0 (varint) and 2 (length-delimited) are supported.
 
 use bytes::{BufMut as _, BytesMut};
 
@@ -27,7 +27,8 @@ pub(super) const fn varint_bytes(number: u64) -> usize {
     (u64::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize
 }
 
-/// Returns the bytes of a field with a number below 16 and `bytes` of content.
+/// Returns the encoded size of a length-delimited field with a field number below 16 and `bytes` of
+/// content.
 pub(super) const fn field_bytes(bytes: usize) -> usize {
     1 + varint_bytes(bytes as u64) + bytes
 }
@@ -48,7 +49,7 @@ pub(super) fn fields(mut rest: &[u8]) -> impl Iterator<Item = Read<(u64, Content
         if field.is_none() {
             rest = &[];
         }
-        Some(field.ok_or(InvalidResponse("an answer is not protobuf")))
+        Some(field.ok_or(InvalidResponse("the response is not valid protobuf")))
     })
 }
 

@@ -1,4 +1,4 @@
-//! Tests against the generated code: it reads the requests, and its answers are read.
+//! Tests the hand-written codec against the generated protobuf code, in both directions.
 
 use prost::Message as _;
 
@@ -24,7 +24,7 @@ fn value(messages: &Messages, key: u64) -> String {
     String::from_utf8(out.to_vec()).expect("text")
 }
 
-/// The message of a frame.
+/// Encodes a unary request and decodes it with the generated code.
 fn call<M: prost::Message + Default>(target: Target, ask: &BenchOp) -> M {
     let mut out = BytesMut::new();
     messages().write_call(target, ask, &mut out);
@@ -130,7 +130,7 @@ fn answer_check_returns_the_version_or_an_error() {
 }
 
 #[test]
-fn a_range_must_begin_with_its_key_and_have_all_that_is_there() {
+fn range_check_verifies_the_first_key_and_the_item_count() {
     let messages = messages();
     let item = |key: u64| v1::Item {
         key: format!("bench{key:011}"),
@@ -176,7 +176,7 @@ fn answers_of_a_stream_carry_their_id_or_a_status() {
 }
 
 #[test]
-fn frames_come_out_whole_however_they_are_cut() {
+fn frames_are_reassembled_from_any_chunking() {
     let mut stream = Vec::new();
     let sent: Vec<Vec<u8>> = vec![vec![1; 3], vec![], vec![2; 300], vec![3]];
     for message in &sent {
@@ -201,7 +201,7 @@ fn frames_come_out_whole_however_they_are_cut() {
 }
 
 #[test]
-fn garbage_is_told_and_never_panics() {
+fn garbage_is_rejected_without_panicking() {
     let mut frames = Frames::default();
     assert!(frames.feed(&[1, 0, 0, 0, 0], |_| Ok(())).is_err());
     let mut frames = Frames::default();
