@@ -1,10 +1,11 @@
-//! The side that is asked to put a node on the list of members. The node may be new, or a member
-//! with a new address.
+//! The server side of joining: handles a request to add a node to the member list, or to update a
+//! member's address.
 //!
-//! The handshake has proven the name of the node. This module checks what the node says of itself.
-//! [`AdmissionHandler`] decides if the cluster takes it, and keeps the list of members.
+//! The handshake has already authenticated the node. This module validates the details in its
+//! request. [`AdmissionHandler`] decides whether to admit the node, and maintains the member
+//! list.
 //!
-//! Callers: `service`. The side that asks is `join`.
+//! Used by `service`. The client side is in `join`.
 
 use std::collections::BTreeMap;
 
@@ -20,43 +21,46 @@ use crate::cluster::{
 use crate::net::Endpoint;
 use crate::proto::raft::{JoinRequest, JoinResponse, MemberAddress};
 
-/// Longest address: a host name, a colon and a port.
+/// Maximum length of an address: a host name, a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 253 + 6;
 
-/// The cluster with a newcomer in it.
+/// The membership after a node has been admitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmissionResult {
-    /// The number of this list of members: see [`revision`](crate::cluster::Formed::revision). It
-    /// is larger than that of the last list without the newcomer.
+    /// The [`revision`](crate::cluster::ClusterIdentity::revision) of this member list. It is
+    /// higher than that of the last list without the new node.
     pub revision: u64,
-    /// All members, including the newcomer, and their addresses.
+    /// All members, including the new node, with their incarnations and addresses.
     pub members: BTreeMap<NodeName, (Incarnation, String)>,
-    /// The number of the newcomer's replica in the group that keeps the list.
+    /// The id of the new node's replica in the metadata group, which stores the member list.
     pub meta_replica: u64,
 }
 
-/// Puts nodes on the list of members.
+/// Adds nodes to the member list.
 ///
 /// # Contract
 ///
-/// * The newcomer has proven its name, its incarnation and that it knows the secret. What it says
-///   of itself is within its limits. A member may have its name with another incarnation.
-/// * It answers once the list is durable in the cluster, here or through another node. A newcomer
-///   that is a member already gets the same answer as before; its other details are updated.
-/// * [`Reason::NotAdmitted`] ends the node that asks with the sentence. After other reasons it asks
-///   again, here or elsewhere. [`Reason::AnotherIncarnation`] means that a member has its name.
-/// * It is called on a runtime, and dropped when the caller leaves or time is up. Work that it has
-///   begun may still be finished.
+/// * The joining node's name, incarnation and knowledge of the secret are authenticated, and
+///   its other details are validated. A member with the same name and a different incarnation
+///   may exist.
+/// * The handler responds once the member list is durable in the cluster, whether it was
+///   written by this node or through another. Admission is idempotent: an existing member gets
+///   the same response as before, and its details are updated.
+/// * [`Reason::NotAdmitted`] makes the joining node exit with the message. For other reasons
+///   the node retries, here or on another node. [`Reason::AnotherIncarnation`] means that a
+///   member already has its name.
+/// * The handler is called on a Tokio runtime, and its future is dropped if the client
+///   disconnects or the request times out. Work that it has started may still complete.
 pub trait AdmissionHandler: Send + Sync + 'static {
-    /// Puts `newcomer` on the list, or says why not.
+    /// Adds `newcomer` to the member list, or returns the reason for rejecting it.
     fn admit(
         &self,
         newcomer: JoiningNode,
     ) -> BoxFuture<'static, Result<AdmissionResult, PeerRejection>>;
 }
 
-/// The node behind `session`, which describes itself in `request`. Fails if it may not be a member,
-/// as far as this node knows.
+/// Validates the join `request` of the node authenticated by `session`. Fails if the request is
+/// invalid, or if the local member list rules out admission.
 pub(super) fn newcomer(
     session: Session,
     standing: &MembershipState,
@@ -64,14 +68,14 @@ pub(super) fn newcomer(
 ) -> Result<JoiningNode, PeerRejection> {
     session.check(standing)?;
     let refuse = |why: String| {
-        let message = format!("node {} is not taken in: {why}", session.node);
+        let message = format!("node {} was not admitted: {why}", session.node);
         Err(PeerRejection::new(Reason::NotAdmitted, message))
     };
     if let MembershipState::Formed(ours) = standing
         && ours.members.len() >= MEMBERS_MAX
         && !ours.members.contains_key(&session.node)
     {
-        return refuse(format!("the cluster has {MEMBERS_MAX} members, as many as it can have"));
+        return refuse(format!("the cluster has {MEMBERS_MAX} members, which is the maximum"));
     }
     let JoinRequest { address, weight, zone, program, lost_meta_replica, returns } = request;
     if address.len() > ADDRESS_BYTES_MAX {
@@ -104,7 +108,7 @@ pub(super) fn newcomer(
         newest: program.newest,
     });
     if program.release.len() > NAME_BYTES_MAX || program.oldest > program.newest {
-        return refuse("its program names no release and no range of cluster versions".to_owned());
+        return refuse("its release name or range of cluster versions is invalid".to_owned());
     }
     let program = Some(program);
     let Session { node: name, incarnation, .. } = session;

@@ -1,18 +1,17 @@
-//! Frames that travel in one message: those that wait together share one write, whichever group
-//! they belong to.
+//! Batches frames, so that queued messages share one write regardless of their Raft group.
 
 use crate::proto::raft::Frame;
 
-/// Most frames of a batch.
+/// Maximum number of frames in a batch.
 const FRAMES_MAX: usize = 1_024;
 
 /// Size at which a batch is full. A frame is never split.
 const BATCH_BYTES_FULL: usize = 1 << 20;
 
-/// Bytes that a frame costs beside its message, on the wire and in memory.
+/// The overhead of a frame in addition to its message, on the wire and in memory.
 pub(super) const FRAME_OVERHEAD_BYTES: usize = 64;
 
-/// Frames that go together.
+/// Frames that are sent together.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     frames: Vec<Frame>,
@@ -25,7 +24,7 @@ impl Batch {
         self.frames.len() < FRAMES_MAX && self.bytes < BATCH_BYTES_FULL
     }
 
-    /// True if a message of `bytes` may be added. A large one goes by itself.
+    /// True if a message of size `bytes` fits. An oversized message gets a batch of its own.
     pub(super) const fn has_room_for(&self, bytes: usize) -> bool {
         self.frames.is_empty() || (self.has_room() && self.bytes + bytes <= BATCH_BYTES_FULL)
     }

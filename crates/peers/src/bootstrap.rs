@@ -1,18 +1,19 @@
-//! Forms a new cluster: its members meet, and one of them decides.
+//! Bootstraps a new cluster: the initial members contact each other, and one of them decides the
+//! cluster's identity.
 //!
-//! Every node is started with the same list of members, in any order. In rounds it shakes hands
-//! with all others.
+//! Every node is started with the same member list, in any order, and runs rounds of handshakes
+//! with all other members.
 //!
-//! * **The member whose name sorts first decides.** Once all others have answered in one round and
-//!   wait as well, their data directories are the cluster.
-//! * The others take over the answer of a node whose cluster is formed. So there is one decision,
-//!   and two nodes cannot come to different ones.
-//! * A cluster exists only after all its members have met once. From then on any of them may be
-//!   down.
-//! * A node ends if another data directory has its name, or if the lists of members differ.
+//! * **The member whose name sorts first decides.** Once all other members respond in the same
+//!   round and are also bootstrapping, it forms the cluster from their incarnations.
+//! * The other members adopt the result from any node whose cluster is formed. Because there is
+//!   only one decision, nodes cannot disagree.
+//! * Bootstrap therefore needs all initial members to be up at once. Afterwards, any of them
+//!   may be down.
+//! * A node fails if its name belongs to another incarnation, or if the member lists differ.
 //!
-//! The result has to be durable before [`LocalPeer::set_formed`] tells others, because they will not
-//! forget it. A node that ends earlier just begins again, even the one that decides.
+//! The result must be durable before [`LocalPeer::set_formed`] exposes it, because other nodes
+//! persist it. A node that crashes earlier simply starts over, even if it is the deciding node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,21 +27,21 @@ use super::local::LocalPeer;
 use super::rejection::{PeerRejection, Reason};
 use crate::cluster::{ClusterIdentity, MembershipState, NodeName};
 
-/// Longest wait between two rounds. The shortest is half of it.
+/// Maximum delay between rounds. The actual delay is random, between half of this and all of it.
 const ROUND_WAIT: Duration = Duration::from_millis(300);
 
-/// Meets the other members until the cluster is formed, however long that takes. Dropping the
-/// future cancels it.
+/// Contacts the other initial members until the cluster is formed, without a timeout. Dropping the
+/// future cancels the attempt.
 ///
 /// # Errors
 ///
-/// The refusal of another node, if this one cannot become a member as it is set up.
+/// Returns a rejection if this node cannot become a member with its current configuration.
 pub async fn form(local: &LocalPeer) -> Result<ClusterIdentity, PeerRejection> {
     let members = match local.standing() {
         MembershipState::Forming(members) => members,
         MembershipState::Formed(formed) => return Ok(formed),
         MembershipState::Joining => {
-            let message = format!("node {} joins a cluster and founds none", local.who.node);
+            let message = format!("node {} is joining a cluster, so it cannot bootstrap one", local.who.node);
             return Err(PeerRejection::new(Reason::NotReady, message));
         }
     };
@@ -59,7 +60,7 @@ pub async fn form(local: &LocalPeer) -> Result<ClusterIdentity, PeerRejection> {
     }
 }
 
-/// The answers of the other members.
+/// The handshake results of one round, by member.
 type Round = BTreeMap<NodeName, Result<Peer, DialError>>;
 
 async fn meet(local: &LocalPeer, members: &BTreeSet<NodeName>) -> Round {
@@ -76,7 +77,7 @@ async fn meet(local: &LocalPeer, members: &BTreeSet<NodeName>) -> Round {
     .collect()
 }
 
-/// The cluster, if the round decides it.
+/// Returns the cluster, if this round's results are enough to form or adopt it.
 fn conclude(
     local: &LocalPeer,
     members: &BTreeSet<NodeName>,
@@ -118,14 +119,14 @@ fn conclude(
     Ok((decides && all_met).then(|| ClusterIdentity::new(met, local.who.shards)))
 }
 
-/// The nodes that the cluster still waits for, and why.
+/// Describes which nodes bootstrap is still waiting for, and why.
 fn waits_for(round: &Round) -> String {
     let missing: Vec<String> = round
         .iter()
         .filter_map(|(node, answer)| Some(format!("node {node}: {}", answer.as_ref().err()?)))
         .collect();
     if missing.is_empty() {
-        return "all members are there; the first one by name decides".to_owned();
+        return "all members are reachable; waiting for the first member by name to form the cluster".to_owned();
     }
     missing.join("; ")
 }

@@ -1,7 +1,8 @@
-//! Reaches a node: opens a connection and shakes hands over it.
+//! Connects to a peer and runs the client side of the handshake.
 //!
-//! A node with a security directory speaks TLS. While its cluster changes over, it also reaches
-//! nodes that speak no TLS yet. It never turns to plain because a proof or certificate was wrong.
+//! A node with a security directory uses TLS. While a cluster is migrating to TLS, the node
+//! falls back to plaintext for peers that do not support TLS yet. It never falls back because
+//! of an invalid proof or certificate.
 
 use std::fmt;
 use std::time::Duration;
@@ -28,20 +29,20 @@ use crate::proto::raft::{
     ExchangeResponse, HandshakeRequest, HandshakeResponse, handshake_request, handshake_response,
 };
 
-/// Time for a connection and its handshake, and then for a stream.
+/// The timeout for connecting and completing the handshake, and separately for opening a stream.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Silence after which a direct lane is given up.
+/// A direct lane is closed after this long without data.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// gRPC finds a silent node in the same time.
+/// HTTP/2 keepalive settings that detect an unresponsive node as quickly as a direct lane does.
 const KEEP_ALIVE: KeepAlive = KeepAlive {
     interval: Duration::from_secs(1),
     timeout: Duration::from_secs(1),
     while_idle: true,
 };
 
-/// A node that was reached.
+/// An authenticated gRPC connection to a peer.
 pub(super) struct PeerConnection {
     pub(super) client: RaftServiceClient<Channel>,
     pub(super) peer: Peer,
@@ -54,14 +55,14 @@ pub(super) struct DirectStream {
     pub(super) peer: Peer,
 }
 
-/// The reason for which a node was not reached.
+/// Why connecting to a node failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum DialError {
-    /// There was no connection, or it broke, for this reason.
+    /// The connection could not be opened or broke, for the given reason.
     Unreachable(String),
-    /// The node did not answer in time.
+    /// The attempt timed out.
     Late,
-    /// One of the two nodes refused the other.
+    /// One of the two nodes rejected the other.
     Refused(PeerRejection),
 }
 
@@ -88,8 +89,8 @@ impl From<Status> for DialError {
     }
 }
 
-/// Connects to `node`, or to whichever node answers at `endpoint`, by gRPC. Both prove who they
-/// are.
+/// Opens a mutually authenticated gRPC connection to `endpoint`. If `node` is given, the server
+/// must be that node.
 pub(super) async fn dial(
     local: &LocalPeer,
     node: Option<&NodeName>,
@@ -110,8 +111,8 @@ pub(super) async fn dial(
     .await
 }
 
-/// Opens a direct lane to `node`. Both prove who they are. Returns `None` if the server at
-/// `endpoint` knows no direct lanes.
+/// Opens a mutually authenticated direct lane to `node`. Returns `None` if the server at `endpoint`
+/// does not support direct lanes.
 pub(super) async fn dial_direct(
     local: &LocalPeer,
     node: &NodeName,
@@ -133,7 +134,7 @@ pub(super) async fn dial_direct(
     .await
 }
 
-/// Opens a connection to a node, over TLS if both have it.
+/// Opens a connection to a node, using TLS if both sides support it.
 async fn open(
     local: &LocalPeer,
     endpoint: &Endpoint,
@@ -146,7 +147,7 @@ async fn open(
             }
             Err(error) if !speaks_no_tls(&error) => return Err(error.to_string()),
             Err(_) if security.expected().is_required => {
-                let why = "it speaks no TLS, and this node has kvstore.security.required: true";
+                let why = "the peer does not support TLS, but this node has kvstore.security.required: true";
                 return Err(why.to_owned());
             }
             Err(_) => {}
@@ -156,16 +157,17 @@ async fn open(
     Ok((Box::new(stream), None))
 }
 
-/// Waits for `step` of reaching a node, within its time limit.
+/// Runs one `step` of connecting with the dial timeout.
 pub(super) async fn within<T>(
     step: impl Future<Output = Result<T, DialError>>,
 ) -> Result<T, DialError> {
     timeout(DIAL_TIMEOUT, step).await.unwrap_or(Err(DialError::Late))
 }
 
-/// Carries the steps of a handshake.
+/// A transport for handshake messages.
 trait Steps {
-    /// Sends a step and returns its answer; `None` if the other side ends without one.
+    /// Sends a handshake message and returns the response; `None` if the server closes the stream
+    /// instead.
     async fn ask(&mut self, step: HandshakeRequest) -> Result<Option<HandshakeResponse>, Status>;
 }
 
@@ -176,7 +178,7 @@ impl Steps for (Reader, Writer) {
     }
 }
 
-/// The call `Handshake`, which begins with the first step.
+/// Handshake messages over the `Handshake` RPC, which is started by the first message.
 struct GrpcSteps {
     client: RaftServiceClient<Channel>,
     steps: mpsc::Sender<HandshakeRequest>,
@@ -231,8 +233,9 @@ async fn handshake(
     Ok(peer)
 }
 
-/// Takes the other node's error. Only the other node can tell that this one was removed: a refusal
-/// by this one says the same of the other.
+/// Converts an error from the server, and checks whether it means that this node was removed.
+/// Locally generated rejections must not pass through here, because their reasons describe the
+/// other node.
 fn refused(local: &LocalPeer, status: Status) -> DialError {
     let error = DialError::from(status);
     if let DialError::Refused(refusal) = &error {
@@ -242,7 +245,7 @@ fn refused(local: &LocalPeer, status: Status) -> DialError {
 }
 
 impl PeerConnection {
-    /// A request that opens the stream or makes the call that the handshake allowed.
+    /// Wraps `message` in a request that carries the session token from the handshake.
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let token = MetadataValue::from_bytes(&self.peer.token);

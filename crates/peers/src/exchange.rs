@@ -1,16 +1,17 @@
-//! The receiving end of a lane: takes messages in order, works on them at the same time, and
-//! answers each when it is done.
+//! The server side of a lane: starts handling messages in order, runs the handlers concurrently,
+//! and sends each reply as soon as it is ready.
 //!
-//! The connection asks this stream for replies, and that drives it. Each time it begins new
-//! messages, then gives out finished replies.
+//! The connection drives this stream by polling it for replies. Each poll first starts new
+//! messages, then yields the finished replies.
 //!
-//! * The future of a message is polled once before the next message's is made. So order is kept up
-//!   to the point where the work on a message first waits.
-//! * Messages of at most [`IN_FLIGHT_BYTES_MAX`] are worked on. Above that none is read, and flow
-//!   control holds the sender back.
-//! * When the sender ends its side, messages that were begun are answered, then the stream ends.
-//! * When this node stops, or the sender was removed from the cluster, no more messages are read.
-//!   Those that were begun are answered, and the stream ends with the reason.
+//! * A message's future is polled once before the next message's future is created, so order is
+//!   preserved up to each handler's first suspension point.
+//! * At most [`IN_FLIGHT_BYTES_MAX`] bytes of messages are handled at once. Beyond that,
+//!   reading stops and flow control applies backpressure to the sender.
+//! * When the sender closes its side, the stream ends after the started messages have been
+//!   answered.
+//! * When this node stops or the sender is removed from the cluster, reading stops. Started
+//!   messages are answered, and the stream then ends with the reason.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -32,22 +33,22 @@ use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
 use crate::telemetry::Tracer;
 use crate::transport::{IN_FLIGHT_BYTES_MAX, Receiver};
 
-/// The replies to one peer's messages `M`, as a stream.
+/// The stream of replies to one peer's message stream `M`.
 pub struct Exchange<M> {
     from: NodeName,
     receiver: Arc<dyn Receiver>,
     tracer: Tracer,
     messages: M,
-    /// Messages that have arrived and are not begun yet.
+    /// Messages that were received but not started yet.
     arrived: vec::IntoIter<Frame>,
     working: FuturesUnordered<PendingRequest>,
     working_bytes: usize,
-    /// Ends when the peer must not be served further.
+    /// Completes when the peer may no longer be served.
     over: BoxFuture<'static, PeerRejection>,
     end: Option<Result<(), Status>>,
 }
 
-/// A message that is being worked on.
+/// A message whose handler is running.
 struct PendingRequest {
     id: u64,
     bytes: usize,
@@ -91,7 +92,8 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
         }
     }
 
-    /// The next message that may begin. Pending while there is none, or too much is worked on.
+    /// Polls for the next message to start. Pending if there is none, or if the in-flight limit is
+    /// reached.
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame>> {
         loop {
             if self.working_bytes >= IN_FLIGHT_BYTES_MAX {
@@ -112,7 +114,7 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
         }
     }
 
-    /// Begins with a message. Returns the reply if it is there at once.
+    /// Starts handling a message. Returns the reply if it is ready immediately.
     fn begin(&mut self, frame: Frame, context: &mut Context<'_>) -> Option<Frame> {
         let bytes = frame.message.len() + FRAME_OVERHEAD_BYTES;
         let work = || self.receiver.receive(&self.from, frame.message);

@@ -1,5 +1,6 @@
-//! [`Transport`] over the gRPC port. Each node and lane has a [`Link`] with a connection of its
-//! own, so no lane can hold up another. Each transfer of files has one, too.
+//! The [`Transport`] implementation over the gRPC port. Each pair of node and lane has a [`Link`]
+//! with its own connection, so that one lane cannot block another. Each file transfer also gets its
+//! own connection.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -21,10 +22,10 @@ use crate::cluster::NodeName;
 use crate::transport::{Failure, Lane, Transport};
 use crate::util::fs::FileSystem;
 
-/// Time for the first answer of a node that was not called before.
+/// The timeout for probing a node to which there is no connection yet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Sends to the other nodes of the cluster.
+/// Sends messages and files to the other nodes of the cluster.
 pub struct PeerTransport {
     local: Arc<LocalPeer>,
     runtime: Handle,
@@ -33,8 +34,8 @@ pub struct PeerTransport {
     sent: Arc<SentBytes>,
 }
 
-/// Bytes that were sent to other nodes since this one started, including those that never arrived.
-/// Any thread may read and count them.
+/// Thread-safe counters of the bytes sent to other nodes since startup, including bytes that never
+/// arrived.
 #[derive(Debug, Default)]
 pub struct SentBytes {
     messages: AtomicU64,
@@ -42,12 +43,12 @@ pub struct SentBytes {
 }
 
 impl SentBytes {
-    /// Bytes of messages and their frames: entries, heartbeats, forwarded requests.
+    /// Bytes of messages, including framing: log entries, heartbeats and forwarded requests.
     pub fn messages(&self) -> u64 {
         self.messages.load(Ordering::Relaxed)
     }
 
-    /// Bytes of snapshots' files.
+    /// Bytes of snapshot files.
     pub fn files(&self) -> u64 {
         self.files.load(Ordering::Relaxed)
     }
@@ -62,8 +63,9 @@ impl SentBytes {
 }
 
 impl PeerTransport {
-    /// Sends as the node `local`. Files come from `fs`, at most `files_rate` bytes a second for
-    /// each transfer. Connections live on the runtime of this thread and end when this is dropped.
+    /// Creates a transport for the node `local`. Files are read from `fs`, and each transfer is
+    /// limited to `files_rate` bytes per second. Connections run on the current Tokio runtime, and
+    /// close when the transport is dropped.
     pub fn new(
         local: Arc<LocalPeer>,
         fs: Arc<dyn FileSystem>,
@@ -74,7 +76,7 @@ impl PeerTransport {
         Self { local, runtime: Handle::current(), links: Mutex::default(), sending, sent }
     }
 
-    /// True if a stream to `node` is open, and so the member itself is there.
+    /// True if an authenticated stream to `node` is open.
     pub fn is_connected(&self, node: &NodeName) -> bool {
         self.links.lock().iter().any(|((other, _), link)| other == node && link.is_open())
     }
@@ -84,12 +86,12 @@ impl PeerTransport {
         &self.sent
     }
 
-    /// The time that a short message to each node and its reply were on their way lately.
+    /// Returns the recent round-trip time to each node, measured on the control lane.
     pub fn round_trips(&self) -> Vec<(NodeName, Duration)> {
         self.of_each_node(Link::round_trip)
     }
 
-    /// The seconds by which the time of day of each node is ahead of this one's.
+    /// Returns how many seconds each node's clock is ahead of this node's.
     pub fn clock_offsets(&self) -> Vec<(NodeName, f64)> {
         self.of_each_node(Link::clock_offset)
     }
@@ -116,7 +118,7 @@ impl PeerTransport {
                 let why = format!("node {node}: its address is not known");
                 return Box::pin(std::future::ready(Err(Failure::Unreachable(why))));
             }
-            // Removes the links of nodes that have gone.
+            // Drop the links to nodes that are no longer members.
             links.retain(|(node, _), _| addresses.contains_key(node));
         }
         let link = links.entry(key).or_insert_with(|| {
@@ -128,7 +130,7 @@ impl PeerTransport {
 }
 
 impl Transport for PeerTransport {
-    /// Opens a stream if none is open or being made.
+    /// Also starts connecting if no stream is open or being opened.
     fn reaches(&self, node: &NodeName) -> bool {
         let (idle, open, down) = {
             let links = self.links.lock();
@@ -138,7 +140,7 @@ impl Transport for PeerTransport {
             })
         };
         if idle {
-            // The stream is open then, whatever the answer is.
+            // Send an empty probe to open the stream. The reply does not matter.
             self.runtime.spawn(self.call(node, Lane::Control, Bytes::new(), PROBE_TIMEOUT));
         }
         open || !down

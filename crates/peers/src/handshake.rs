@@ -1,43 +1,45 @@
-//! The handshake: both sides prove who they are. Pure: messages in, messages or a [`PeerRejection`] out.
+//! The peer handshake: mutual challenge-response authentication with HMAC-SHA256 over a shared
+//! secret. This module does no I/O; each step returns the next message or a [`PeerRejection`].
 //!
 //! ```text
-//! caller                                            callee
-//!   hello: who, to whom, cluster, 32 random bytes ->
-//!                                                 <- challenge: 32 random bytes
+//! caller (client)                                   callee (server)
+//!   hello: identity, target, cluster, nonce       ->
+//!                                                 <- challenge: nonce
 //!   proof: HMAC(secret, "caller", hello, challenge) ->
-//!                                                 <- welcome: who, cluster, members, token,
+//!                                                 <- welcome: identity, cluster, members, token,
 //!                                                    HMAC(secret, "callee", hello,
 //!                                                         challenge, welcome)
 //! ```
 //!
-//! * A node learns nothing, not even who is a member, before it has proven that it knows the
-//!   secret.
-//! * Both proofs cover random bytes of both sides, so none can be used twice. They begin with the
-//!   side, so none can be sent back.
-//! * Proofs are compared in constant time. Without a secret the same is done with an empty one.
-//! * A node that joins, or that only knows an address, does not say whom it calls. It may ask to be
-//!   put on the list of members (`admit`), and opens no stream.
-//! * A node that joins under a member's name may ask as well: its data directory may have been
-//!   wiped. The cluster decides if it gets the name (`cluster/state/wiped`).
-//! * A member that is not on this node's list is let in if it knows a newer one, with a larger
-//!   revision. So a node that was away can hear from members that joined meanwhile.
-//! * Over TLS the proofs also cover the key of the channel, which only its two ends know. A relay
-//!   between two connections can prove nothing to either side.
-//! * Without TLS the secret keeps strangers out. It does not help against somebody who can read or
-//!   change the traffic between nodes.
+//! * The server reveals nothing, not even the member list, until the client has proven that it
+//!   knows the secret.
+//! * Both proofs cover a 32-byte nonce from each side, which prevents replay. They start with a
+//!   label for their side, which prevents reflection.
+//! * Proofs are compared in constant time. If no secret is configured, an empty one is used.
+//! * A client that is joining, or that only knows an address, names no target. It may request
+//!   admission (`admit`), but cannot open a stream.
+//! * A node may request admission under an existing member's name, because its data directory
+//!   may have been wiped. The cluster decides whether it gets the name.
+//! * A peer that is missing from this node's member list is accepted if it claims a higher
+//!   revision of the list. This lets a node that was down catch up from members that joined in
+//!   the meantime.
+//! * Over TLS, the proofs also cover the channel binding key, which only the two endpoints
+//!   know. A man in the middle therefore cannot authenticate to either side.
+//! * Without TLS, the secret keeps unauthorized nodes out, but does not protect against an
+//!   attacker who can read or modify the traffic between nodes.
 //!
-//! # What is proven
+//! # Proof format
 //!
-//! HMAC-SHA256 of, in this order:
+//! A proof is the HMAC-SHA256 of the following, in order:
 //!
-//! 1. `kvstore peer 2 caller` or `kvstore peer 2 callee`; over TLS with a 3.
-//! 2. Of hello: version, node, incarnation, to, nonce, cluster, number of members, the members,
-//!    shards, revision.
-//! 3. The nonce of the challenge, and over TLS the key of the channel.
-//! 4. For the callee, of welcome: node, incarnation, cluster, number of members, name and
-//!    incarnation of each, token, age, revision.
+//! 1. `kvstore peer 2 caller` or `kvstore peer 2 callee`, with 3 instead of 2 over TLS.
+//! 2. From the hello: version, node, incarnation, to, nonce, cluster, number of members, the
+//!    members, shards, revision.
+//! 3. The challenge's nonce and, over TLS, the channel binding key.
+//! 4. For the callee only, from the welcome: node, incarnation, cluster, number of members,
+//!    each member's name and incarnation, token, age, revision.
 //!
-//! Texts and bytes are slices, numbers varints (`util/coding`).
+//! Strings and bytes are encoded with `put_slice` (length-prefixed), and numbers as varints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -63,29 +65,29 @@ const SECURED: u32 = 3;
 /// Length of nonces and tokens.
 const RANDOM_BYTES: usize = 32;
 
-/// Most members that a message may name.
+/// Maximum number of members in a message.
 pub(super) const MEMBERS_MAX: usize = 1_024;
 
-/// The sides of a handshake, as the proofs name them: plain, and over TLS.
+/// The labels that start each side's proof, for plaintext and for TLS connections.
 const CALLER: [&[u8]; 2] = [b"kvstore peer 2 caller", b"kvstore peer 3 caller"];
 const CALLEE: [&[u8]; 2] = [b"kvstore peer 2 callee", b"kvstore peer 3 callee"];
 
-/// The identity of a node. It is fixed for as long as the node runs.
+/// The identity of a node, which does not change while the node runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// Its name.
+    /// The node's name.
     pub node: NodeName,
-    /// Its data directory.
+    /// The unique id of the node's data directory.
     pub incarnation: Incarnation,
-    /// Number of shards of its cluster.
+    /// The number of shards in the node's cluster.
     pub shards: u32,
 }
 
-/// The secret that all nodes of a cluster share. It is shown nowhere.
+/// The secret that all nodes of a cluster share. Its `Debug` output is masked.
 #[derive(Clone)]
 pub struct Secret {
     text: String,
-    /// The key of the channel over which it is proven; `None` without TLS.
+    /// The TLS channel binding key that proofs include; `None` without TLS.
     channel: Option<[u8; 32]>,
 }
 
@@ -95,7 +97,7 @@ impl Secret {
         Self { text: text.into(), channel: None }
     }
 
-    /// The secret as it is proven over the TLS channel with the key `channel`, and nowhere else.
+    /// Binds the secret to a TLS connection, so that its proofs are only valid on that connection.
     pub(super) fn over(self, channel: [u8; 32]) -> Self {
         Self { channel: Some(channel), ..self }
     }
@@ -145,13 +147,13 @@ impl Secret {
         mac
     }
 
-    /// The refusal of a node that has proven another secret.
+    /// Returns the rejection for a peer whose proof does not match this secret.
     fn differs(&self) -> PeerRejection {
         if self.channel.is_none() {
             return secrets_differ();
         }
         let message = format!(
-            "the cluster secrets differ, or something between the two nodes ends TLS; have one line of {} in kvstore.security.dir in common on all nodes, and let them reach each other directly",
+            "the cluster secrets differ, or a proxy between the two nodes terminates TLS; all nodes must share a line of {} in kvstore.security.dir, and must connect to each other directly",
             crate::net::tls::SECRET
         );
         PeerRejection::new(Reason::SecretsDiffer, message)
@@ -164,26 +166,27 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// The caller's side of one handshake.
+/// The client side of a handshake.
 pub(super) struct ClientHandshake {
     hello: Hello,
 }
 
-/// The node that was reached.
+/// The authenticated server, as seen by the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Peer {
     pub(super) node: NodeName,
     pub(super) incarnation: Incarnation,
-    /// Its cluster, once that is formed.
+    /// The server's cluster, if it is formed.
     pub(super) formed: Option<ClusterIdentity>,
-    /// Opens one stream, or allows one call.
+    /// The session token, valid for one stream or one call.
     pub(super) token: Bytes,
     /// How long the stream may last.
     pub(super) stream_age: Option<Duration>,
 }
 
 impl ClientHandshake {
-    /// `who`, in `standing`, calls the node `to`, or whichever node answers.
+    /// Starts a handshake as `who`, in the membership state `standing`. `to` is the expected
+    /// server; `None` accepts any node.
     pub(super) fn new(
         who: &PeerIdentity,
         standing: &MembershipState,
@@ -211,7 +214,7 @@ impl ClientHandshake {
         Self { hello }
     }
 
-    /// The same over TLS.
+    /// Switches to the handshake version for TLS connections.
     pub(super) fn over_tls(mut self) -> Self {
         self.hello.version = SECURED;
         self
@@ -221,7 +224,7 @@ impl ClientHandshake {
         self.hello.clone()
     }
 
-    /// Makes the second step.
+    /// Computes the client's proof for `challenge`.
     pub(super) fn prove(
         &self,
         secret: &Secret,
@@ -234,7 +237,8 @@ impl ClientHandshake {
         Ok(Proof { proof: Bytes::copy_from_slice(&proof) })
     }
 
-    /// Checks the answer: the node must belong to this cluster, and be the one that was meant.
+    /// Verifies the welcome: the server must know the secret, be the intended node, and belong to
+    /// this cluster.
     pub(super) fn check(
         &self,
         secret: &Secret,
@@ -275,7 +279,7 @@ impl ClientHandshake {
     }
 }
 
-/// The callee's side of one handshake.
+/// The server side of a handshake.
 #[derive(Debug)]
 pub(super) struct ServerHandshake {
     hello: Hello,
@@ -285,7 +289,7 @@ pub(super) struct ServerHandshake {
     claims: Claims,
 }
 
-/// The caller's cluster, as the caller describes it.
+/// The membership state that the client claims.
 #[derive(Debug)]
 enum Claims {
     Forming(BTreeSet<NodeName>),
@@ -296,19 +300,19 @@ enum Claims {
 /// The role that a node claims in an existing cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// It founds the cluster.
+    /// An initial member that is still bootstrapping.
     Founder,
-    /// It wants to be a member.
+    /// A node that wants to join.
     Candidate,
-    /// It is a member, by this list of members or a later one.
+    /// A member, according to the given revision of the member list or a later one.
     Member {
-        /// The list that it knows.
+        /// The revision of the member list that the node has.
         revision: u64,
     },
 }
 
 impl ServerHandshake {
-    /// Reads the first step, which came over TLS if `is_secured`.
+    /// Validates the client's hello. `is_secured` is true if it arrived over TLS.
     pub(super) fn new(hello: Hello, is_secured: bool) -> Result<Self, PeerRejection> {
         let malformed = || PeerRejection::malformed("the hello");
         let version = if is_secured { SECURED } else { PLAIN };
@@ -326,7 +330,7 @@ impl ServerHandshake {
             let cluster = read_uuid(&hello.cluster).ok_or_else(malformed)?;
             Claims::Formed { cluster, revision: hello.revision }
         } else if hello.members.is_empty() {
-            // It would learn from no answer whom it means.
+            // A joining node knows only addresses, so it cannot name a target.
             if !hello.to.is_empty() {
                 return Err(malformed());
             }
@@ -346,12 +350,13 @@ impl ServerHandshake {
         self.challenge.clone()
     }
 
-    /// True if the caller has proven `secret`.
+    /// True if `proof` shows that the client knows `secret`.
     pub(super) fn proves(&self, secret: &Secret, proof: &Proof) -> bool {
         secret.caller(&self.hello, &self.challenge).verify_slice(&proof.proof).is_ok()
     }
 
-    /// Checks that the caller knows the secret, means this node, and may speak to it.
+    /// Checks that the client knows the secret, intended to reach this node, and is authorized to
+    /// connect.
     pub(super) fn check(
         &self,
         secret: &Secret,
@@ -385,7 +390,7 @@ impl ServerHandshake {
         check(ours, &self.node, self.incarnation, self.claim())
     }
 
-    /// Checks that the two found the same cluster.
+    /// Checks that two bootstrapping nodes agree on the members and the shard count.
     fn check_founders(
         &self,
         who: &PeerIdentity,
@@ -409,7 +414,7 @@ impl ServerHandshake {
         ))
     }
 
-    /// The role that the caller claims.
+    /// Returns the role that the client claims.
     pub(super) const fn claim(&self) -> Claim {
         match self.claims {
             Claims::Forming(_) => Claim::Founder,
@@ -418,12 +423,12 @@ impl ServerHandshake {
         }
     }
 
-    /// True if the caller meant this node by name.
+    /// True if the client named its target node.
     pub(super) const fn is_addressed(&self) -> bool {
         !self.hello.to.is_empty()
     }
 
-    /// Makes the last step.
+    /// Builds the welcome, the last message of the handshake, including the server's proof.
     pub(super) fn welcome(
         &self,
         secret: &Secret,
@@ -440,7 +445,7 @@ impl ServerHandshake {
                 (uuid_bytes(formed.cluster), members, formed.revision)
             }
         };
-        // 0 means no limit. No stream could have so short an age.
+        // 0 means no limit, so round shorter ages up to 1 ms.
         let age = stream_age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(0).max(1));
         let mut welcome = Welcome {
             node: who.node.0.clone(),
@@ -458,8 +463,7 @@ impl ServerHandshake {
     }
 }
 
-/// Checks that `node`, with this data directory, may have the role that it claims, according to
-/// `ours`.
+/// Checks the role that `node` claims, and its incarnation, against the member list `ours`.
 pub(super) fn check(
     ours: &ClusterIdentity,
     node: &NodeName,
@@ -472,14 +476,14 @@ pub(super) fn check(
         |message| Err(PeerRejection::new(Reason::AnotherIncarnation, message));
     match (ours.members.get(node), claim) {
         (Some(known), _) if *known == incarnation => Ok(()),
-        // This node has yet to learn the list on which it is.
+        // The peer has a newer member list than this node, so accept its claim.
         (_, Claim::Member { revision }) if revision > ours.revision => Ok(()),
         (_, Claim::Candidate) => Ok(()),
         (Some(known), Claim::Founder) => another_incarnation(format!(
-            "node {node} presents incarnation {incarnation} but this cluster knows it as {known}: its data directory was wiped or replaced, with all that it has voted for. To give it its name back, run: kvstore node renew {node}"
+            "node {node} presents incarnation {incarnation} but this cluster knows it as {known}: its data directory was wiped or replaced, so its Raft votes are lost. To let it rejoin under its old id, run: kvstore node renew {node}"
         )),
         (Some(known), Claim::Member { .. }) => another_incarnation(format!(
-            "node {node} presents incarnation {incarnation} but this cluster knows it as {known}: another data directory has got its name while this one was away, so this one is out of date"
+            "node {node} presents incarnation {incarnation} but this cluster knows it as {known}: it was replaced by a node with another data directory while it was down, so its data is out of date"
         )),
         (None, Claim::Founder) => not_a_member(format!(
             "node {node} is not a member of this cluster (members: {}); empty its data directory and start it with kvstore.cluster.join to add it",
@@ -506,7 +510,7 @@ fn another_node(reached: &NodeName, meant: &NodeName) -> PeerRejection {
 
 fn another_cluster(node: &NodeName, its: Uuid, this: &NodeName, ours: Uuid) -> PeerRejection {
     let message = format!(
-        "node {node} belongs to cluster {its}, node {this} to cluster {ours}; correct kvstore.cluster.members, or kvstore.storage.data-dir of the node that is wrong here"
+        "node {node} belongs to cluster {its}, node {this} to cluster {ours}; correct kvstore.cluster.members, or kvstore.storage.data-dir of the misconfigured node"
     );
     PeerRejection::new(Reason::AnotherCluster, message)
 }
@@ -527,9 +531,9 @@ fn joins(node: &NodeName) -> PeerRejection {
     PeerRejection::new(Reason::NotReady, format!("node {node} is about to join a cluster itself"))
 }
 
-/// The cluster of the node that answered, if it is formed. The outer `None` means that the message
-/// is malformed.
-#[expect(clippy::option_option, reason = "malformed, absent, there")]
+/// Parses the server's cluster from a welcome. Returns `Some(None)` if the cluster is not formed,
+/// and `None` if the message is malformed.
+#[expect(clippy::option_option, reason = "distinguishes malformed, absent and present")]
 fn read_formed(welcome: &Welcome) -> Option<Option<ClusterIdentity>> {
     if welcome.cluster.is_empty() {
         return welcome.members.is_empty().then_some(None);
@@ -561,7 +565,7 @@ fn uuid_bytes(uuid: Uuid) -> Bytes {
     Bytes::copy_from_slice(uuid.as_bytes())
 }
 
-/// Random bytes that nobody can guess.
+/// Returns cryptographically secure random bytes for a nonce or token.
 pub(super) fn random_bytes() -> Bytes {
     Bytes::copy_from_slice(&rand::random::<[u8; RANDOM_BYTES]>())
 }

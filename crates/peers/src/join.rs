@@ -1,16 +1,16 @@
-//! Joins an existing cluster: asks the configured nodes (seeds), one after the other, until one
-//! says that this node is a member.
+//! Joins an existing cluster by contacting the configured seed nodes in turn until one admits this
+//! node.
 //!
-//! * This node decides nothing. The answer comes once the list of members with this node is durable
-//!   in the cluster. A later question gets the same answer, so a node that ends in between just
-//!   begins again.
-//! * A node that does not fit hears so from the first seed that it reaches, and ends with that.
-//! * A node whose data directory was wiped waits until the cluster has given it its name back
-//!   (`cluster/state/wiped`).
-//! * A member asks in the same way when its address has changed, or when it has forgotten the
-//!   answer.
+//! * The cluster makes the decision, and responds only once the new member list is durable.
+//!   Joining is idempotent, so a node that crashes partway through simply retries.
+//! * An incompatible node is rejected by the first seed that it reaches, and fails with that
+//!   error.
+//! * A node whose data directory was wiped waits until the cluster renews it, which lets it
+//!   rejoin under its old id.
+//! * An existing member sends the same request when its address has changed, or when it has
+//!   lost the earlier response.
 //!
-//! The result has to be durable before [`LocalPeer::set_formed`], as with `form`.
+//! As with `form`, the result must be durable before it is passed to [`LocalPeer::set_formed`].
 
 use std::time::Duration;
 
@@ -26,55 +26,56 @@ use crate::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
 use crate::net::Endpoint;
 use crate::proto::raft::{self, JoinRequest, JoinResponse};
 
-/// Longest wait between two rounds. The shortest is half of it.
+/// Maximum delay between rounds. The actual delay is random, between half of this and all of it.
 const ROUND_WAIT: Duration = Duration::from_millis(500);
 
-/// Time for an answer: the longest time of the other side, and its way.
+/// The response timeout: the server's admission timeout plus an allowance for network delay.
 const ANSWER_TIMEOUT: Duration = ADMIT_TIMEOUT.saturating_add(Duration::from_secs(1));
 
-/// The details that a node tells of itself.
+/// The details that a node sends about itself when it joins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinInfo {
-    /// Where others reach it, `host:port`.
+    /// The node's advertised address, as `host:port`.
     pub address: String,
-    /// Its share of the load compared with others: 1 to 1000.
+    /// The node's relative share of the load, from 1 to 1000.
     pub weight: u16,
-    /// The zone: nodes of one zone may fail together.
+    /// The node's failure domain.
     pub zone: Option<String>,
-    /// Its program.
+    /// The node's release and supported cluster versions.
     pub program: Release,
-    /// Its replica of the group that keeps the list of members, if that has lost its data.
+    /// The id of the node's replica in the metadata group, if that replica has lost its data.
     pub lost_meta: Option<u64>,
 }
 
-/// The answer to a node that is a member now.
+/// The result of a successful join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinResult {
     /// The cluster and its members, including this node.
     pub formed: ClusterIdentity,
-    /// Their addresses.
+    /// The members' addresses.
     pub addresses: Addresses,
-    /// The number of this node's replica in the group that keeps the list of members.
+    /// The id of this node's replica in the metadata group, which stores the member list.
     pub meta_replica: u64,
     /// The node that answered.
     pub via: NodeName,
 }
 
-/// Asks to be put on the list of members until a node has done so.
+/// Requests admission to the cluster, retrying until a node grants it.
 ///
-/// It asks the other members whose addresses are known, then `seeds`. A node that joins knows no
-/// members yet. Dropping the future cancels it.
+/// Contacts the other members whose addresses are known (a new node knows none), and then
+/// `seeds`. Dropping the future cancels the attempt.
 ///
 /// # Errors
 ///
-/// The refusal of another node, if this one cannot be a member as it is set up.
+/// Returns a peer's rejection if this node cannot become a member with its current
+/// configuration.
 pub async fn join(
     local: &LocalPeer,
     seeds: &[Endpoint],
     about: &JoinInfo,
 ) -> Result<JoinResult, PeerRejection> {
     let mut told = String::new();
-    // True once a member knows this node's name with another data directory.
+    // True once a member has reported that this node's name belongs to another incarnation.
     let mut returns = false;
     loop {
         let mut waits = Vec::new();
@@ -88,9 +89,9 @@ pub async fn join(
                 Err(DialError::Refused(refusal)) if is_wiped(&refusal) => {
                     returns = true;
                     if local.note_waiting(Some(refusal.message.clone())) {
-                        tracing::warn!("this node waits to get its name back: {refusal}");
+                        tracing::warn!("waiting to rejoin under this node's old id: {refusal}");
                     }
-                    // The others know the same.
+                    // Skip the remaining nodes, because they would give the same response.
                     waits.clear();
                     break;
                 }
@@ -100,7 +101,7 @@ pub async fn join(
         let waits = waits.join("; ");
         if waits != told && !waits.is_empty() {
             if matches!(local.standing(), MembershipState::Formed(_)) {
-                tracing::info!("no member knows yet where this one is reached now: {waits}");
+                tracing::info!("could not announce this node's address to any member yet: {waits}");
             } else {
                 tracing::info!("this node has not joined the cluster yet: {waits}");
             }
@@ -110,7 +111,7 @@ pub async fn join(
     }
 }
 
-/// The nodes to ask, each once.
+/// Returns the addresses to contact, without duplicates.
 fn endpoints(local: &LocalPeer, seeds: &[Endpoint]) -> Vec<Endpoint> {
     let addresses = local.addresses();
     let others = addresses.keys().filter(|node| **node != local.who.node);
@@ -123,24 +124,24 @@ fn endpoints(local: &LocalPeer, seeds: &[Endpoint]) -> Vec<Endpoint> {
     endpoints
 }
 
-/// True if there is no use in asking again.
+/// True if the rejection is permanent, so retrying is pointless.
 fn ends(local: &LocalPeer, refusal: &PeerRejection) -> bool {
     let is_member = matches!(local.standing(), MembershipState::Formed(_));
     match refusal.reason {
-        // A seed that leads a member to another cluster is wrong itself.
+        // If this node is already a member, the address is what is wrong, so try the others.
         Reason::AnotherCluster => !is_member,
-        // Another data directory has got the member's name.
+        // A member has been replaced for good, whereas a wiped node can wait to be renewed.
         Reason::AnotherIncarnation => is_member,
         reason => reason.is_final(),
     }
 }
 
-/// True if the cluster knows this node's name with another data directory.
+/// True if the cluster has a different incarnation on record for this node's name.
 fn is_wiped(refusal: &PeerRejection) -> bool {
     refusal.reason == Reason::AnotherIncarnation
 }
 
-/// Calls `endpoint`, and returns true if this node answers there. `None` if no answer came in time.
+/// Connects to `endpoint` and returns whether it reaches this node itself, or `None` on timeout.
 pub async fn leads_here(local: &LocalPeer, endpoint: &Endpoint) -> Option<bool> {
     match dial(local, Some(&local.who.node), endpoint).await {
         Ok(_) => Some(true),
@@ -149,7 +150,8 @@ pub async fn leads_here(local: &LocalPeer, endpoint: &Endpoint) -> Option<bool> 
     }
 }
 
-/// Asks the node at `endpoint`. A node that `returns` gets its name back or nothing.
+/// Sends a join request to `endpoint`. If `returns` is true, the node may only rejoin under its
+/// existing membership, and is not added as a new member.
 async fn ask(
     local: &LocalPeer,
     endpoint: &Endpoint,
@@ -179,7 +181,8 @@ async fn ask(
     Ok(joined.ok_or_else(malformed)?)
 }
 
-/// Reads the answer of `via` to `who`; `None` if it is no list with `who` on it.
+/// Parses the join response from `via`. Returns `None` if it is malformed or does not list `who` as
+/// a member.
 fn read(
     who: &PeerIdentity,
     cluster: Uuid,

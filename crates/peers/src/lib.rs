@@ -1,47 +1,50 @@
-//! Connections between the nodes of a cluster, on the gRPC port. They decide who may speak to whom,
-//! and carry messages and files. The layers above send through [`transport`].
+//! Node-to-node networking on the gRPC port: peer authentication, cluster bootstrap and joining,
+//! and the transport for messages and snapshot files.
 //!
-//! | file | what |
+//! This crate is internal to kvstore. Use it through the `kvstore` crate.
+//!
+//! | module | purpose |
 //! |---|---|
-//! | `transport` | the traits that the layers above send and receive with; a simulated network implements them, too |
-//! | `handshake` | what both sides prove, and what they conclude: pure |
-//! | `rejection` | the reasons for which a node does not speak to another |
-//! | `tls_info` | the facts of a TLS connection, which the proofs cover |
-//! | `local` | this node: its name, its cluster, the addresses of the others |
-//! | `dial`, `link`, `grpc` | the side that sends: [`PeerTransport`] |
-//! | `sessions`, `exchange`, `service` | the side that is called: [`PeerService`] |
-//! | `wire` | the bytes of a direct lane |
-//! | `files/` | files from one node to another |
-//! | `bootstrap` | the first meeting of a cluster's members: [`form()`] |
-//! | `join` | a node that becomes a member of an existing cluster: [`join()`] |
-//! | `admit` | the side that is asked to let it in: [`AdmissionHandler`] |
-//! | `batch` | frames that travel together |
-//! | `progress` | the progress of a transfer of files |
-//! | `round_trip` | how far away a node is |
-//! | `traced` | this node's part in traced calls of others |
+//! | [`transport`] | the traits through which higher layers send and receive; also implemented
+//! by the simulated network |
+//! | `handshake` | mutual challenge-response authentication, without I/O |
+//! | `rejection` | the errors with which a node rejects a peer |
+//! | `tls_info` | the channel binding and certificate names of a TLS connection |
+//! | `local` | this node's identity, membership state and peer addresses |
+//! | `dial`, `link`, `grpc` | the client side: [`PeerTransport`] |
+//! | `sessions`, `exchange`, `service` | the server side: [`PeerService`] |
+//! | `wire` | the wire protocol of direct lanes, which bypass HTTP/2 |
+//! | `files/` | resumable file transfers |
+//! | `bootstrap` | forming a new cluster: [`form()`] |
+//! | `join` | joining an existing cluster: [`join()`] |
+//! | `admit` | the server side of joining: [`AdmissionHandler`] |
+//! | `batch` | batching of frames |
+//! | `progress` | the progress of a file transfer |
+//! | `round_trip` | round-trip time estimation |
+//! | `traced` | spans for traced requests that other nodes forward |
 //!
-//! # A stream, step by step
+//! # Opening a stream
 //!
-//! 1. The sender opens a connection for each node and lane.
-//! 2. It greets as a **direct lane** does (`wire`). An older node, or a proxy for HTTP/2, answers
-//!    otherwise. The sender then opens another connection, and speaks gRPC.
-//! 3. Both sides shake hands. The handshake ends with a token, which opens one stream. From then on
-//!    both sides know each other, and messages need no proof.
+//! 1. The sender opens one connection per node and lane (traffic class).
+//! 2. It sends the **direct lane** greeting (`wire`). If the response differs, as it does from
+//!    an older node or an HTTP/2 proxy, the sender opens a new connection and uses gRPC.
+//! 3. The handshake authenticates both sides and yields a token that opens one stream. Messages
+//!    on that stream need no further authentication.
 //!
-//! Messages are opaque here (`raft/message.rs`). Each names cluster, group, sender and receiver,
-//! and the receiver checks them once more.
+//! Messages are opaque to this crate. The Raft layer encodes the cluster, group, sender and
+//! receiver in each message, and validates them again on receipt.
 //!
-//! # Wiring
+//! # Startup
 //!
-//! 1. [`LocalPeer`] is made from the data directory's identity and the configuration.
-//! 2. [`PeerService`] answers on the gRPC port.
-//! 3. If the node belongs to no cluster yet, [`form()`] or [`join()`] finds one. The result goes to
-//!    disk first, then to [`LocalPeer::set_formed`].
-//! 4. The replicas start with a [`PeerTransport`], [`PeerService::receive_with`] and
+//! 1. [`LocalPeer`] is created from the data directory's identity and the configuration.
+//! 2. [`PeerService`] starts serving on the gRPC port.
+//! 3. If the node has no cluster yet, [`form()`] bootstraps one or [`join()`] joins one. The
+//!    result is persisted, and then passed to [`LocalPeer::set_formed`].
+//! 4. The replicas start, using a [`PeerTransport`], [`PeerService::receive_with`] and
 //!    [`PeerService::admit_with`].
 //!
-//! Whenever the list of members changes, it goes to disk first, then to [`LocalPeer::set_formed`] and
-//! [`LocalPeer::set_addresses`].
+//! Every later change to the member list is also persisted first, and then passed to
+//! [`LocalPeer::set_formed`] and [`LocalPeer::set_addresses`].
 
 mod admit;
 mod batch;
@@ -84,10 +87,10 @@ pub use self::transport::RequestHandler;
 pub use self::wire::{GREETING, Io};
 pub use crate::compat::root::*;
 
-/// Largest message on the wire: the bytes that may be in flight, and what is around them.
+/// Maximum size of a message on the wire: the in-flight limit plus framing overhead.
 const MESSAGE_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX + (1 << 20);
 
-/// Largest message of a handshake. Each member of a cluster takes less than a hundred bytes.
+/// Maximum size of a handshake message. Each cluster member takes less than 100 bytes.
 const HANDSHAKE_BYTES_MAX: usize = 128 << 10;
 
 /// The metadata key of a stream's token.

@@ -1,23 +1,22 @@
-//! The sending end of a lane to one node: one stream carries calls in order, and replies come back
-//! by number.
+//! The client side of a lane to one node: pipelines calls in order over one stream, and matches
+//! replies by id.
 //!
 //! ```text
-//! call -> waiting -> (a batch, when the stream takes one) -> in flight -> reply
+//! call -> waiting -> (batched when the stream is writable) -> in flight -> reply
 //!            |                                                  |
-//!            +- not written: Unreachable                        +- stream broke, or late: Lost
+//!            +- not written: Unreachable                        +- broken or timed out: Lost
 //! ```
 //!
-//! * The moment of a call decides its position in the order. Its timeout runs from that moment,
-//!   too.
-//! * Messages of at most [`IN_FLIGHT_BYTES_MAX`] are in flight. Above that calls wait, but no more
-//!   than [`WAITING_BYTES_MAX`] of them.
-//! * The stream is made when a call waits, and after it broke. While it cannot be made, calls fail
-//!   at once, and attempts have pauses between them.
-//! * A stream is given up if a call is late and nothing came back for [`STALL`].
-//! * A stream that reaches the age limit of the callee ends without a loss: it writes no more and
-//!   waits for replies. Then a new one is made.
+//! * A call's position in the order and its timeout are both fixed when the call is made.
+//! * At most [`IN_FLIGHT_BYTES_MAX`] bytes are in flight. Further calls are queued, up to
+//!   [`WAITING_BYTES_MAX`] bytes.
+//! * The stream is opened on demand, and reopened after it breaks. While the node is
+//!   unreachable, calls fail immediately and reconnects use exponential backoff.
+//! * A stream is closed if a call times out and no reply has arrived for [`STALL`].
+//! * A stream that reaches the server's age limit is drained without losing messages: it stops
+//!   writing, waits for the outstanding replies, and is then replaced.
 //!
-//! Lock: `state`, a leaf; never held across an await.
+//! Locking: `state` is a leaf lock, and is never held across an await.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::{Pin, pin};
@@ -48,20 +47,20 @@ use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
 use crate::transport::{Failure, IN_FLIGHT_BYTES_MAX, Lane};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
-/// A late call ends the stream after this silence.
+/// A call that times out closes the stream if no reply has arrived for this long.
 const STALL: Duration = Duration::from_secs(2);
 
-/// Most bytes of calls that wait to be written. Above that they fail at once. Calls in flight do
-/// not count.
+/// Maximum total size of queued calls, excluding those in flight. Beyond it, calls fail
+/// immediately.
 const WAITING_BYTES_MAX: usize = 2 * IN_FLIGHT_BYTES_MAX;
 
-/// Pause after the first failure to make a stream. It doubles each time.
+/// The initial reconnect backoff, which doubles after each failure.
 const WAIT_FIRST: Duration = Duration::from_millis(50);
 
-/// Longest pause between two attempts.
+/// The maximum reconnect backoff.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A lane to one node. Dropping it ends it, and calls in flight are lost.
+/// A lane to one node. Dropping it closes the lane, and in-flight calls fail as lost.
 pub(super) struct Link {
     shared: Arc<Shared>,
     task: AbortHandle,
@@ -73,9 +72,9 @@ struct Shared {
     lane: Lane,
     sent: Arc<SentBytes>,
     state: Mutex<State>,
-    /// Wakes when a call waits.
+    /// Notified when a call is queued.
     wanted: Notify,
-    /// Wakes when the open stream has stalled.
+    /// Notified when the open stream has stalled.
     stalled: Notify,
 }
 
@@ -84,20 +83,20 @@ struct State {
     /// Calls that are not written yet, in order.
     waiting: VecDeque<Call>,
     waiting_bytes: usize,
-    /// Calls that were written, by number.
+    /// Calls that were written and await a reply, by id.
     in_flight: HashMap<u64, (Reply, usize)>,
     in_flight_bytes: usize,
     next_id: u64,
-    /// The number of streams that were made, which is that of the newest.
+    /// The generation number of the current stream, incremented whenever a stream ends.
     streams: u64,
-    /// The moment since which nothing came back although calls are in flight.
+    /// Since when calls have been in flight without any reply arriving.
     silent_since: Instant,
     round_trip: RoundTrip,
-    /// Seconds by which the node's time of day is ahead, as its last sign of life told.
+    /// How many seconds the peer's clock is ahead, according to its last keepalive.
     clock_offset: Option<f64>,
     /// The waker of a stream that waits for something to write.
     writer: Option<Waker>,
-    /// True if the last attempt to make a stream has failed.
+    /// True if the last connection attempt failed.
     failed: bool,
 }
 
@@ -105,15 +104,15 @@ struct State {
 enum Phase {
     /// There is no stream, and none is needed.
     Idle,
-    /// A stream is being made.
+    /// A stream is being opened.
     Connecting,
-    /// The newest stream is open.
+    /// The current stream is open.
     Open,
-    /// The newest stream takes no more calls, and waits for replies.
+    /// The current stream accepts no more calls, and is waiting for outstanding replies.
     Draining,
-    /// The stream could not be made, for this reason. The next attempt follows soon.
+    /// Connecting failed for the given reason, and will be retried after a backoff.
     Down(String),
-    /// The lane has ended.
+    /// The lane is closed.
     Closed,
 }
 
@@ -133,7 +132,8 @@ impl Call {
 }
 
 impl Link {
-    /// The lane `lane` to `node`. Its task runs on `runtime`, and `sent` counts its bytes.
+    /// Creates a link for `lane` to `node`. Its task runs on `runtime`, and `sent` counts its
+    /// bytes.
     pub(super) fn new(
         local: Arc<LocalPeer>,
         node: NodeName,
@@ -173,7 +173,7 @@ impl Link {
         matches!(self.shared.state.lock().phase, Phase::Open | Phase::Draining)
     }
 
-    /// True if it has no stream and makes none.
+    /// True if no stream is open or being opened.
     pub(super) fn is_idle(&self) -> bool {
         self.shared.state.lock().phase == Phase::Idle
     }
@@ -183,17 +183,19 @@ impl Link {
         self.shared.state.lock().failed
     }
 
-    /// The time that a message and its reply were on their way lately.
+    /// Returns the recent round-trip time.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         self.shared.state.lock().round_trip.get()
     }
 
-    /// Seconds by which the node's time of day is ahead of this one's. Only a direct lane knows it.
+    /// Returns how many seconds the peer's clock is ahead of this node's. Only available on a
+    /// direct lane.
     pub(super) fn clock_offset(&self) -> Option<f64> {
         self.shared.state.lock().clock_offset
     }
 
-    /// See [`Transport::call_for`](crate::transport::Transport::call_for).
+    /// Queues a message and returns a future for its reply, as specified by
+    /// [`Transport::call_for`](crate::transport::Transport::call_for).
     pub(super) fn call(
         &self,
         message: Bytes,
@@ -218,22 +220,22 @@ impl Link {
 impl Drop for Link {
     fn drop(&mut self) {
         self.task.abort();
-        self.shared.end(Phase::Closed, &self.shared.sentence("the node stops"));
+        self.shared.end(Phase::Closed, &self.shared.sentence("the local node is stopping"));
     }
 }
 
-/// A caller that waits for a reply. Dropping it takes the call back, if that was not written.
+/// A guard for a pending call. Dropping it cancels the call if it has not been written yet.
 struct Waiter {
     shared: Arc<Shared>,
     id: u64,
 }
 
 impl Waiter {
-    /// The failure of a call whose time is over.
+    /// Returns the failure for a call that timed out, and signals a stalled stream.
     fn late(&self, timeout: Duration) -> Failure {
         let mut state = self.shared.state.lock();
         if state.take_back(self.id) {
-            let why = format!("it took no message within {timeout:?}");
+            let why = format!("the message could not be sent within {timeout:?}");
             return Failure::Unreachable(self.shared.sentence(&why));
         }
         if !state.in_flight.is_empty() && state.silent_since.elapsed() >= STALL {
@@ -261,7 +263,7 @@ impl Shared {
     ) -> Result<(Waiter, oneshot::Receiver<Result<Bytes, Failure>>), Failure> {
         if message.len() > IN_FLIGHT_BYTES_MAX {
             let why = format!(
-                "a message has {} bytes, at most {IN_FLIGHT_BYTES_MAX} are taken",
+                "a message has {} bytes, at most {IN_FLIGHT_BYTES_MAX} are allowed",
                 message.len()
             );
             return Err(Failure::Unreachable(self.sentence(&why)));
@@ -275,7 +277,7 @@ impl Shared {
             Phase::Idle | Phase::Connecting | Phase::Open | Phase::Draining => {}
         }
         if state.waiting_bytes >= WAITING_BYTES_MAX {
-            let why = format!("{} bytes wait for it already", state.waiting_bytes);
+            let why = format!("{} bytes are already queued", state.waiting_bytes);
             return Err(Failure::Unreachable(self.sentence(&why)));
         }
         let id = state.next_id;
@@ -292,7 +294,8 @@ impl Shared {
         Ok((Waiter { shared: Arc::clone(self), id }, receiver))
     }
 
-    /// True if a stream has to be made now: if a call waits, or the last stream `broke`.
+    /// Returns true if a stream should be opened now, because a call is queued or the last stream
+    /// `broke`. Sets the phase accordingly.
     fn begin(&self, broke: bool) -> bool {
         let mut state = self.state.lock();
         let wanted = broke || !state.waiting.is_empty();
@@ -300,7 +303,7 @@ impl Shared {
         wanted
     }
 
-    /// Notes that the stream is open, so that calls may be written.
+    /// Marks the stream as open and wakes the writer.
     fn open(&self) {
         let mut state = self.state.lock();
         state.phase = Phase::Open;
@@ -310,7 +313,7 @@ impl Shared {
         }
     }
 
-    /// Notes the time of day that the node has sent half a round trip ago.
+    /// Updates the clock offset from a timestamp that the peer sent about half a round trip ago.
     fn note_clock(&self, theirs: Timestamp) {
         let mut state = self.state.lock();
         let way = state.round_trip.get().unwrap_or_default() / 2;
@@ -319,7 +322,7 @@ impl Shared {
         state.clock_offset = Some(ahead.as_secs_f64() - behind.as_secs_f64());
     }
 
-    /// Hands out replies.
+    /// Delivers replies to their callers.
     fn complete(&self, frames: Vec<Frame>) {
         let mut state = self.state.lock();
         state.silent_since = Instant::now();
@@ -327,7 +330,7 @@ impl Shared {
             state.round_trip.end(frame.id);
             if let Some((reply, bytes)) = state.in_flight.remove(&frame.id) {
                 state.in_flight_bytes -= bytes;
-                // The caller may have gone.
+                // The caller may have dropped its future.
                 let _ = reply.send(Ok(frame.message));
             }
         }
@@ -338,8 +341,8 @@ impl Shared {
         }
     }
 
-    /// Notes that the stream has ended. Calls that were written are lost; the others were certainly
-    /// not delivered.
+    /// Ends the current stream. Calls that were written fail as `Lost`, and queued calls as
+    /// `Unreachable`.
     fn end(&self, phase: Phase, why: &str) {
         let mut state = self.state.lock();
         state.failed |= matches!(phase, Phase::Down(_));
@@ -360,7 +363,7 @@ impl Shared {
         }
     }
 
-    /// Ends a draining stream once all replies are there.
+    /// Ends a draining stream and returns true if all its replies have arrived.
     fn drained(&self) -> bool {
         let mut state = self.state.lock();
         let drained = state.phase == Phase::Draining && state.in_flight.is_empty();
@@ -372,7 +375,7 @@ impl Shared {
 }
 
 impl State {
-    /// Takes back a call. Returns false if it was written already.
+    /// Removes a call from the queue. Returns false if it was already written.
     fn take_back(&mut self, id: u64) -> bool {
         let found = self.waiting.binary_search_by_key(&id, |call| call.id);
         let Some(call) = found.ok().and_then(|position| self.waiting.remove(position)) else {
@@ -382,7 +385,8 @@ impl State {
         true
     }
 
-    /// The next calls to write. Empty if none waits, or too much is in flight.
+    /// Takes the next batch of calls to write. The batch is empty if no call is queued or the
+    /// in-flight limit is reached.
     fn take_batch(&mut self) -> Batch {
         let mut batch = Batch::default();
         while let Some(call) = self.waiting.front() {
@@ -406,13 +410,13 @@ impl State {
     }
 }
 
-/// The calls that go out over one stream.
+/// The outgoing half of one stream, which yields batches of calls.
 struct Outgoing {
     shared: Arc<Shared>,
     stream: u64,
-    /// The moment after which it writes no more, so that a new stream is made.
+    /// The time after which the stream stops writing, so that it can be replaced.
     until: Option<Instant>,
-    /// True if it has let other tasks go first, which may have more to send.
+    /// True once the stream has yielded to other tasks, so that they can add calls to the batch.
     gathered: bool,
 }
 
@@ -453,21 +457,21 @@ impl Stream for Outgoing {
     }
 }
 
-/// The end of a stream.
+/// How a stream ended.
 enum StreamEnd {
     /// The stream was drained. A new one may follow at once.
     Drained,
-    /// The stream broke, for this reason. True if it had ever brought a reply.
+    /// The stream broke for the given reason. The flag is true if it delivered at least one reply.
     Broken(String, bool),
 }
 
-/// Makes one stream after the other, for as long as the lane exists.
+/// Opens and serves successive streams for the lifetime of the lane.
 async fn run(shared: Arc<Shared>) {
     let mut wait = WAIT_FIRST;
     let mut last = None;
-    // The number of addresses in a row at which the node was not.
+    // The number of consecutive failed attempts, used to rotate through the node's addresses.
     let mut misses = 0;
-    // A stream that broke is made anew at once. So this node soon knows if the other one has gone.
+    // Reconnect immediately after a stream breaks, to detect quickly whether the peer is down.
     let mut broke = false;
     loop {
         while !shared.begin(std::mem::take(&mut broke)) {
@@ -485,7 +489,7 @@ async fn run(shared: Arc<Shared>) {
                 misses = 0;
                 shared.local.answered(&shared.node, &endpoint);
                 if last.take().is_some() {
-                    tracing::info!(node = %shared.node, lane = ?shared.lane, "reached again");
+                    tracing::info!(node = %shared.node, lane = ?shared.lane, "reconnected to peer");
                 }
                 match serve(&shared, &endpoint, replies).await {
                     StreamEnd::Drained => continue,
@@ -503,7 +507,7 @@ async fn run(shared: Arc<Shared>) {
             Err(error) => error.to_string(),
         };
         let why = format!("node {} at {endpoint}: {why}", shared.node);
-        // Log it once for each node, until the node is reached again.
+        // Log only the first failure, until the node is reachable again.
         if last.is_none() {
             tracing::warn!(lane = ?shared.lane, "no connection to {why}");
             last = Some(());
@@ -520,7 +524,7 @@ async fn run(shared: Arc<Shared>) {
 
 type Replies = BoxStream<'static, Result<ExchangeResponse, Status>>;
 
-/// Makes a stream and returns its replies: over a direct lane, or else over gRPC.
+/// Opens a stream and returns its replies. Prefers a direct lane, and falls back to gRPC.
 async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, DialError> {
     let outgoing = |age: Option<Duration>| Outgoing {
         shared: Arc::clone(shared),
@@ -532,7 +536,7 @@ async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, D
         let DirectStream { mut reader, mut writer, peer } = direct;
         let (calls, noting) = (outgoing(peer.stream_age).map(Ok), Arc::clone(shared));
         reader.tell_clock(move |theirs| noting.note_clock(theirs));
-        // The task that reads replies writes the calls, too.
+        // Polling the reply stream also drives the writes, so one task does both.
         let sending = stream::once(async move { writer.send_all(calls).await });
         let sending = sending.filter_map(|sent| std::future::ready(sent.err().map(Err)));
         let replies = stream::poll_fn(move |context| reader.poll_message(context));
@@ -544,7 +548,7 @@ async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, D
     within(async { Ok(client.exchange(request).await?.into_inner().boxed()) }).await
 }
 
-/// Hands out replies until the stream ends.
+/// Delivers replies until the stream ends.
 async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) -> StreamEnd {
     shared.open();
     let mut moved = pin!(shared.local.left(&shared.node, endpoint));
@@ -557,13 +561,13 @@ async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) 
                     shared.complete(response.frames);
                 }
                 Ok(None) if shared.drained() => return StreamEnd::Drained,
-                Ok(None) => break "it ended the stream".to_owned(),
+                Ok(None) => break "the peer closed the stream".to_owned(),
                 Err(status) => break describe(&status),
             },
             () = shared.stalled.notified() => {
                 let state = shared.state.lock();
                 if !state.in_flight.is_empty() && state.silent_since.elapsed() >= STALL {
-                    break format!("no sign of life for {STALL:?}");
+                    break format!("no data received for {STALL:?}");
                 }
             }
             () = &mut moved => break "its address has changed".to_owned(),
@@ -574,8 +578,7 @@ async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) 
 
 #[cfg(test)]
 impl Link {
-    /// The bytes of messages that wait for their reply, and the number of calls that are not
-    /// written.
+    /// Returns the number of bytes in flight and the number of queued calls.
     pub(super) fn load(&self) -> (usize, usize) {
         let state = self.shared.state.lock();
         (state.in_flight_bytes, state.waiting.len())

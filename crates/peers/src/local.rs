@@ -1,9 +1,10 @@
-//! This node among its peers: its name, its cluster, and the addresses of the others. Both
-//! directions share it.
+//! The local node's identity, membership state and peer addresses, shared by the client and server
+//! sides.
 //!
-//! A node may move before the cluster's list follows. So each node has up to three addresses: that
-//! of the list, the one that the node named lately, and that of this node's configuration. All are
-//! tried. None is trusted, because the handshake proves who answers.
+//! A node may change its address before the member list is updated, so up to three addresses
+//! are tried for each peer: the one on the member list, the one that the peer last announced,
+//! and the one in this node's configuration. Trying a stale address is safe, because the
+//! handshake authenticates the node that responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -24,11 +25,11 @@ pub type Addresses = BTreeMap<NodeName, Endpoint>;
 /// All addresses at which nodes may be reached.
 #[derive(Debug, Clone, Default)]
 struct KnownAddresses {
-    /// Those of the cluster's list.
+    /// Addresses from the member list.
     listed: Arc<Addresses>,
-    /// Those that the nodes named themselves.
+    /// Addresses that the nodes announced themselves.
     named: Addresses,
-    /// Those of this node's configuration.
+    /// Addresses from this node's configuration.
     configured: Addresses,
 }
 
@@ -48,29 +49,29 @@ impl KnownAddresses {
     }
 }
 
-/// This node among its peers.
+/// The local node's identity and its view of the cluster.
 #[derive(Debug)]
 pub struct LocalPeer {
     pub(super) who: PeerIdentity,
     pub(super) secret: Secret,
-    /// The reason for which this node lets no other one in.
+    /// If set, the reason why this node does not admit joining nodes.
     pub(super) closed: Option<String>,
     standing: watch::Sender<MembershipState>,
     places: watch::Sender<KnownAddresses>,
-    /// The address at which each node answered last.
+    /// The address at which each node was last reached.
     answered: Mutex<Addresses>,
     expelled: watch::Sender<Option<Reason>>,
-    /// The reason for which this node is no member yet, in the words of one.
+    /// The reason, as given by a member, why this node has not been admitted yet.
     waits: Mutex<Option<String>>,
-    /// Members whose name came with another data directory since they last answered.
+    /// Members whose name was presented with a different incarnation since they were last reached.
     wiped: Mutex<BTreeSet<NodeName>>,
     /// Set on a node with a security directory.
     security: OnceLock<Arc<NodeSecurity>>,
 }
 
 impl LocalPeer {
-    /// The node `who`. Its configuration has the addresses `addresses`. `closed` tells why it lets
-    /// no other node in, if it does not.
+    /// Creates the local peer `who`, with the peer `addresses` from its configuration. If `closed`
+    /// is set, joining nodes are rejected with that message.
     pub fn new(
         who: PeerIdentity,
         secret: Secret,
@@ -96,19 +97,20 @@ impl LocalPeer {
         })
     }
 
-    /// Speaks TLS with other nodes from now on. To be called once, before any of them is called.
+    /// Enables TLS for peer connections. Must be called at most once, before any peer is contacted.
     pub fn secure_with(&self, security: Arc<NodeSecurity>) {
         let first = self.security.set(security).is_ok();
         assert!(first, "a node has one security directory");
     }
 
-    /// The security of a node that has a directory for it.
+    /// Returns the TLS configuration, if the node has a security directory.
     pub(super) fn security(&self) -> Option<&Arc<NodeSecurity>> {
         self.security.get()
     }
 
-    /// The secrets that nodes may prove over a connection: this node proves the first. A plain
-    /// connection has one of its own, so that the two may differ while a cluster changes over.
+    /// Returns the secrets that are accepted on a connection. As a client, this node uses the
+    /// first. Plaintext connections have a separate secret, so that the two can differ while a
+    /// cluster migrates to TLS.
     pub(super) fn secrets(&self, secured: Option<&TlsInfo>) -> Vec<Secret> {
         match (self.security.get(), secured) {
             (Some(security), Some(secured)) => {
@@ -120,7 +122,7 @@ impl LocalPeer {
         }
     }
 
-    /// Checks the certificate that `node` has shown, if this node asks for one.
+    /// Checks the certificate that `node` presented, if peer certificates are required.
     pub(super) fn check_certificate(
         &self,
         node: &NodeName,
@@ -130,28 +132,28 @@ impl LocalPeer {
         secured.filter(|_| asks).map_or(Ok(()), |secured| secured.check(node))
     }
 
-    /// The name and data directory of this node.
+    /// Returns this node's identity.
     pub fn who(&self) -> &PeerIdentity {
         &self.who
     }
 
-    /// The reason for which it lets no other node in, if it does not.
+    /// Returns the reason why this node does not admit joining nodes, if any.
     pub fn closed(&self) -> Option<&str> {
         self.closed.as_deref()
     }
 
-    /// The state of its membership.
+    /// Returns this node's membership state.
     pub fn standing(&self) -> MembershipState {
         self.standing.borrow().clone()
     }
 
-    /// Sets the cluster, or its new members. From now on its members are told, and may open
-    /// streams. Call it once this is durable.
+    /// Sets the cluster identity and member list, which are then shared in handshakes and allow
+    /// members to open streams. Call this only after they are durable.
     pub fn set_formed(&self, formed: ClusterIdentity) {
         self.standing.send_replace(MembershipState::Formed(formed));
     }
 
-    /// Asks an existing cluster for admission from now on, instead of founding one.
+    /// Switches from bootstrapping a new cluster to joining an existing one.
     pub fn set_joining(&self) {
         self.standing.send_if_modified(|standing| {
             let founds = matches!(standing, MembershipState::Forming(_));
@@ -162,12 +164,12 @@ impl LocalPeer {
         });
     }
 
-    /// The reason for which this node is no member yet, in the words of one.
+    /// Returns the reason, as given by a member, why this node has not been admitted yet.
     pub fn waits(&self) -> Option<String> {
         self.waits.lock().clone()
     }
 
-    /// Notes the reason for which this node is no member yet. Returns false if it is known.
+    /// Records why this node has not been admitted yet. Returns false if the reason is unchanged.
     pub(super) fn note_waiting(&self, why: Option<String>) -> bool {
         let mut waits = self.waits.lock();
         let is_new = *waits != why;
@@ -175,17 +177,18 @@ impl LocalPeer {
         is_new
     }
 
-    /// Sets the addresses of the cluster's list. Connections to other addresses are made again.
+    /// Sets the addresses from the member list. Connections to outdated addresses are
+    /// reestablished.
     pub fn set_addresses(&self, addresses: Addresses) {
         self.places.send_modify(|places| places.listed = Arc::new(addresses));
     }
 
-    /// The addresses of the cluster's list.
+    /// Returns the addresses from the member list.
     pub fn addresses(&self) -> Arc<Addresses> {
         Arc::clone(&self.places.borrow().listed)
     }
 
-    /// Notes that `node`, which has proven its name, is reached at `endpoint`.
+    /// Records the address that the authenticated `node` announced for itself.
     pub fn names_itself(&self, node: &NodeName, endpoint: Endpoint) {
         self.places.send_if_modified(|places| {
             let is_known = places.of(node).contains(&endpoint);
@@ -196,33 +199,33 @@ impl LocalPeer {
         });
     }
 
-    /// True if a member has said that this node was removed while it was away. A removed node never
-    /// comes back.
+    /// True if a member reported that this node has been removed from the cluster. Removal is
+    /// permanent.
     pub fn is_expelled(&self) -> bool {
         self.expelled.borrow().is_some()
     }
 
-    /// True if it was removed because another data directory has its name.
+    /// True if this node was removed because a node with another data directory took over its name.
     pub fn is_replaced(&self) -> bool {
         *self.expelled.borrow() == Some(Reason::AnotherIncarnation)
     }
 
     /// Returns once [`Self::is_expelled`] is true.
     pub async fn expelled(&self) {
-        // The sender is in `self`.
+        // Cannot fail, because `self` owns the sender.
         let _ = self.expelled.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// True if the member `node` was refused because its data directory was wiped: the cluster
-    /// knows another one.
+    /// True if the member `node` has connected with a different incarnation than the cluster has on
+    /// record, which means that its data directory was wiped.
     pub fn is_wiped(&self, node: &NodeName) -> bool {
         self.wiped.lock().contains(node)
     }
 
-    /// Notes that `node` came with this data directory and does not know that it is a member. If it
-    /// is one with another directory, that was wiped.
+    /// Records the incarnation of a `node` that connected without claiming membership. If a member
+    /// with that name has a different incarnation, it is marked as wiped.
     pub(super) fn note_directory(&self, node: &NodeName, incarnation: Incarnation) {
-        // Only members are noted, so they are few.
+        // Only members are recorded, which bounds the set.
         if let MembershipState::Formed(formed) = &*self.standing.borrow()
             && formed.members.get(node).is_some_and(|known| *known != incarnation)
         {
@@ -230,8 +233,9 @@ impl LocalPeer {
         }
     }
 
-    /// Notes that a peer refused this node. A peer with an older list of members would let it in.
-    /// So a peer that does not know this member has a newer list, without it.
+    /// Handles a rejection from a peer, marking this node as expelled if the peer does not
+    /// recognize it as a member. A peer with an older member list would have accepted this node, so
+    /// the rejection proves that a newer list excludes it.
     pub(super) fn heed(&self, refusal: &PeerRejection) {
         let removed = matches!(refusal.reason, Reason::NotAMember | Reason::AnotherIncarnation);
         if removed && matches!(&*self.standing.borrow(), MembershipState::Formed(_)) {
@@ -243,7 +247,8 @@ impl LocalPeer {
         }
     }
 
-    /// The addresses of `node`: first that of its last answer, then the most likely.
+    /// Returns the addresses of `node` in the order to try them, starting with the last one that
+    /// worked.
     pub(super) fn places(&self, node: &NodeName) -> Vec<Endpoint> {
         let mut places = self.places.borrow().of(node);
         let last = self.answered.lock().get(node).cloned();
@@ -253,27 +258,27 @@ impl LocalPeer {
         places
     }
 
-    /// Notes that `node` has proven that it is at `endpoint`.
+    /// Records a successful handshake with `node` at `endpoint`.
     pub(super) fn answered(&self, node: &NodeName, endpoint: &Endpoint) {
         self.answered.lock().insert(node.clone(), endpoint.clone());
         self.wiped.lock().remove(node);
     }
 
-    /// Returns once `endpoint` is no address of `node`.
+    /// Waits until `endpoint` is no longer an address of `node`.
     pub(super) async fn left(&self, node: &NodeName, endpoint: &Endpoint) {
         let mut places = self.places.subscribe();
-        // The sender is in `self`.
+        // Cannot fail, because `self` owns the sender.
         let _ = places.wait_for(|now| !now.of(node).contains(endpoint)).await;
     }
 
-    /// Returns once `node` has other addresses than `known`, in any order.
+    /// Waits until the addresses of `node` differ from `known`, ignoring order.
     pub(super) async fn moved(&self, node: &NodeName, known: &[Endpoint]) {
         let mut places = self.places.subscribe();
         let differ = |now: &KnownAddresses| {
             let now = now.of(node);
             now.len() != known.len() || now.iter().any(|place| !known.contains(place))
         };
-        // The sender is in `self`.
+        // Cannot fail, because `self` owns the sender.
         let _ = places.wait_for(differ).await;
     }
 

@@ -1,7 +1,7 @@
-//! The progress of a transfer of files, and an estimate of its end.
+//! Tracks the progress of a file transfer and estimates the remaining time.
 //!
-//! The transport counts, and anybody may read at any time. The figures are for people: they need
-//! not be of one moment.
+//! The transport updates the counters, and any thread may read them. They are only displayed,
+//! so reads need not be a consistent snapshot.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,50 +12,52 @@ use tokio::time::Instant;
 /// The counters of one transfer.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Bytes of all files.
+    /// The total size of all files.
     total: AtomicU64,
     /// Bytes that the receiver has, counted from the beginning of the first file.
     there: AtomicU64,
-    /// Bytes that were sent. They are fewer if the receiver had some of an earlier attempt.
+    /// Bytes sent in this attempt, which excludes data that the receiver kept from an earlier
+    /// attempt.
     sent: AtomicU64,
     begun: OnceLock<Instant>,
 }
 
-/// The progress at some moment.
+/// A snapshot of a transfer's progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TransferStatus {
     /// Bytes that the receiver has.
     pub bytes: u64,
-    /// Bytes that the receiver will have at the end.
+    /// The total size of the transfer.
     pub of: u64,
-    /// Time until it has them; `None` before anything was sent.
+    /// The estimated time remaining; `None` until something has been sent.
     pub left: Option<Duration>,
 }
 
 impl Progress {
-    /// Notes the bytes of all files.
+    /// Records the start of the transfer and the total size of its files.
     pub fn begin(&self, total: u64) {
         self.total.store(total, Ordering::Relaxed);
         self.begun.get_or_init(Instant::now);
     }
 
-    /// Notes that the receiver has everything before `position`.
+    /// Records that the transfer resumes at `position`, because the receiver has everything before
+    /// it.
     pub fn goes_on_at(&self, position: u64) {
         self.there.store(position, Ordering::Relaxed);
     }
 
-    /// Notes bytes that were sent.
+    /// Records sent bytes.
     pub fn send(&self, bytes: u64) {
         self.there.fetch_add(bytes, Ordering::Relaxed);
         self.sent.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// The progress; `None` before the transfer has begun.
+    /// Returns the current progress; `None` before the transfer has started.
     pub fn copied(&self) -> Option<TransferStatus> {
         let begun = self.begun.get()?;
         let [bytes, of, sent] =
             [&self.there, &self.total, &self.sent].map(|count| count.load(Ordering::Relaxed));
-        #[expect(clippy::cast_precision_loss, reason = "an estimate, for people")]
+        #[expect(clippy::cast_precision_loss, reason = "only an estimate for display")]
         let times = of.saturating_sub(bytes) as f64 / sent as f64;
         let left = (sent > 0)
             .then(|| Duration::try_from_secs_f64(begun.elapsed().as_secs_f64() * times).ok());

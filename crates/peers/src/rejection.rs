@@ -1,5 +1,5 @@
-//! The reasons for which a node does not speak to another. Programs read the reason; people read a
-//! sentence that says what to do. It travels as `google.rpc.Status` with `google.rpc.ErrorInfo`.
+//! Errors with which a node rejects a peer. Each has a machine-readable reason and a message that
+//! says what to do. Over gRPC, it is sent as `google.rpc.Status` with `google.rpc.ErrorInfo`.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -7,42 +7,42 @@ use std::fmt;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-/// `ErrorInfo.domain` of all refusals of a node.
+/// The `ErrorInfo.domain` of all peer rejections.
 const DOMAIN: &str = "kvstore";
 
-/// The reason, for programs.
+/// The machine-readable reason for a rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
     /// The message does not follow the protocol.
     Malformed,
-    /// A proof is wrong.
+    /// A handshake proof is invalid.
     SecretsDiffer,
-    /// The node has shown no certificate of its own, and the other asks for one.
+    /// The node did not present a certificate for its name, which the peer requires.
     NoCertificate,
-    /// The node that was called is not the one that was meant.
+    /// The address belongs to a different node than the intended one.
     AnotherNode,
-    /// The two belong to different clusters.
+    /// The two nodes belong to different clusters.
     AnotherCluster,
-    /// The node that called does not belong to the cluster.
+    /// The connecting node is not a member of the cluster.
     NotAMember,
-    /// The node has another data directory than the cluster knows it with.
+    /// The node's incarnation (the identity of its data directory) differs from the one on the
+    /// member list.
     AnotherIncarnation,
-    /// Nodes that want to form a cluster disagree about what it is.
+    /// Bootstrapping nodes disagree about the initial members or the shard count.
     MembersDiffer,
-    /// A node wants to join a cluster that has another number of shards.
+    /// A joining node is configured with a different shard count than the cluster.
     ShardsDiffer,
-    /// The cluster does not take the node as a member, because of the node or of what it says of
-    /// itself.
+    /// The cluster does not admit the node, for example because its join request is invalid.
     NotAdmitted,
-    /// The cluster of the node that was called is not formed yet, or it is starting or stopping.
+    /// The server's cluster is not formed yet, or the server is starting or stopping.
     NotReady,
-    /// The stream has no token that was given out for it.
+    /// The request has no valid session token.
     NoSession,
-    /// A limit on number or time is reached.
+    /// A concurrency limit or timeout was reached.
     Busy,
-    /// A file or its name is not what was announced, or is not allowed.
+    /// A file does not match what was announced, or its name is invalid.
     BadFile,
-    /// The disk of the node that was called does not take files.
+    /// The server cannot store the files because of an I/O error or lack of disk space.
     Disk,
 }
 
@@ -106,8 +106,7 @@ impl Reason {
         }
     }
 
-    /// True if a node that forms or joins its cluster has to be set up in another way. To ask again
-    /// would not help.
+    /// True if retrying a bootstrap or join cannot succeed until the node is reconfigured.
     pub(super) const fn is_final(self) -> bool {
         matches!(
             self,
@@ -121,43 +120,43 @@ impl Reason {
     }
 }
 
-/// A refusal.
+/// An error with which one node rejects another.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct PeerRejection {
     /// The reason.
     pub reason: Reason,
-    /// The sentence.
+    /// The human-readable message.
     pub message: String,
 }
 
 impl PeerRejection {
-    /// A refusal for `reason`; `message` says what to do.
+    /// Creates a rejection. `message` should say what to do.
     pub fn new(reason: Reason, message: impl fmt::Display) -> Self {
         Self { reason, message: message.to_string() }
     }
 
     pub(super) fn malformed(what: &str) -> Self {
         let message =
-            format!("{what} is not what this version speaks; run one version on all nodes");
+            format!("{what} is malformed or from an incompatible version; run the same version on all nodes");
         Self::new(Reason::Malformed, message)
     }
 
-    /// The refusal as gRPC carries it.
+    /// Converts the rejection to a gRPC status.
     pub(super) fn to_status(&self) -> Status {
         let details =
             ErrorDetails::with_error_info(self.reason.as_str(), DOMAIN, HashMap::default());
         Status::with_error_details(self.reason.code(), self.message.clone(), details)
     }
 
-    /// The refusal in `status`, if there is one.
+    /// Extracts the rejection from `status`, if it contains one.
     pub(super) fn of_status(status: &Status) -> Option<Self> {
         let details = status.get_error_details();
         let info = details.error_info().filter(|info| info.domain == DOMAIN)?;
         Some(Self::new(Reason::named(&info.reason)?, status.message()))
     }
 
-    /// The refusal as a direct lane carries it: the name of the reason, a space, and the sentence.
+    /// Encodes the rejection for a direct lane: the reason's name, a space, and the message.
     pub(super) fn encode(&self) -> String {
         format!("{} {}", self.reason.as_str(), self.message)
     }
@@ -175,7 +174,7 @@ impl From<PeerRejection> for Status {
     }
 }
 
-/// One sentence about `status`: the refusal, or what happened to the connection.
+/// Describes `status` in one line: the rejection message, or the root cause of a connection error.
 pub(super) fn describe(status: &Status) -> String {
     let mut deepest: &dyn std::error::Error = status;
     while let Some(source) = deepest.source() {
@@ -183,7 +182,7 @@ pub(super) fn describe(status: &Status) -> String {
     }
     match status.code() {
         Code::Unimplemented => {
-            "the node there serves no peers; is it started with kvstore.cluster.members or kvstore.cluster.join?".to_owned()
+            "the server does not accept peer connections; was it started with kvstore.cluster.members or kvstore.cluster.join?".to_owned()
         }
         _ if std::error::Error::source(status).is_some() => deepest.to_string(),
         _ => status.message().to_owned(),
@@ -195,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusal_is_the_same_on_the_other_side() {
+    fn rejection_round_trips_through_both_encodings() {
         for reason in Reason::ALL {
             let refusal = PeerRejection::new(reason, "no: try n2");
             assert_eq!(PeerRejection::decode(refusal.encode().as_bytes()).as_ref(), Some(&refusal));

@@ -1,19 +1,19 @@
-//! Measures how long a message to another node and its reply are on their way.
+//! Estimates the round-trip time to another node with a windowed minimum.
 //!
-//! Some replies wait for other nodes or for the disk. So the shortest time of the last seconds
-//! counts. One message at a time is measured.
+//! The minimum is used because some replies also wait for other nodes or for the disk. Only one
+//! message is timed at a time.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The shortest time of this span, and of the one before, counts.
+/// The window length. The estimate is the minimum over the current and the previous window.
 const SPAN: Duration = Duration::from_secs(10);
 
-/// See the [module](self).
+/// The minimum round-trip time observed on a link in the last two windows.
 #[derive(Debug)]
 pub(super) struct RoundTrip {
-    /// The number of the message that is measured, and the moment at which it was sent.
+    /// The id and send time of the message being timed.
     sent: Option<(u64, Instant)>,
     span_began: Instant,
     shortest: Option<Duration>,
@@ -26,14 +26,14 @@ impl RoundTrip {
         Self { sent: None, span_began, shortest: None, shortest_before: None }
     }
 
-    /// Notes that the message `id` was sent.
+    /// Records that message `id` was sent.
     pub(super) fn begin(&mut self, id: u64) {
         if self.sent.is_none() {
             self.sent = Some((id, Instant::now()));
         }
     }
 
-    /// Notes that the reply to the message `id` came.
+    /// Records the reply to message `id`.
     pub(super) fn end(&mut self, id: u64) {
         let Some((_, sent)) = self.sent.take_if(|(measured, _)| *measured == id) else { return };
         self.turn();
@@ -41,18 +41,18 @@ impl RoundTrip {
         self.shortest = Some(self.shortest.map_or(took, |shortest| shortest.min(took)));
     }
 
-    /// Notes that no reply will come.
+    /// Abandons the current measurement, because no reply will arrive.
     pub(super) fn give_up(&mut self) {
         self.sent = None;
     }
 
-    /// The time, if there was any reply lately.
+    /// Returns the estimate, or `None` if there was no recent reply.
     pub(super) fn get(&mut self) -> Option<Duration> {
         self.turn();
         self.shortest.into_iter().chain(self.shortest_before).min()
     }
 
-    /// Begins the next span if this one is over.
+    /// Starts a new window if the current one has ended.
     fn turn(&mut self) {
         let passed = self.span_began.elapsed();
         if passed >= SPAN {
@@ -72,7 +72,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[tokio::test(start_paused = true)]
-    async fn the_shortest_time_of_the_last_seconds_counts() {
+    async fn estimate_is_the_minimum_of_recent_windows() {
         let mut trip = RoundTrip::new();
         assert_eq!(trip.get(), None);
         for (id, ms) in [(1, 5), (2, 3), (3, 9)] {
@@ -87,11 +87,11 @@ mod tests {
         trip.begin(4);
         advance(MS * 7).await;
         trip.end(4);
-        assert_eq!(trip.get(), Some(MS * 3), "it was a moment ago");
+        assert_eq!(trip.get(), Some(MS * 3), "the previous window still counts");
         advance(SPAN).await;
         assert_eq!(trip.get(), Some(MS * 7));
         advance(SPAN * 2).await;
-        assert_eq!(trip.get(), None, "nothing was heard for long");
+        assert_eq!(trip.get(), None, "both windows have expired");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,11 +1,12 @@
-//! The service for peers: handshakes, and the streams and calls that they allow.
+//! The peer gRPC service: handshakes, and the streams and calls that they authorize.
 //!
-//! It is on the gRPC port beside the public API. It answers as soon as the port is open, because
-//! nodes have to meet before their cluster is formed. It refuses streams until
-//! [`PeerService::receive_with`], and nodes that join until [`PeerService::admit_with`].
+//! The service shares the gRPC port with the public API. It handles handshakes as soon as the
+//! port is open, because nodes must connect in order to bootstrap their cluster. It rejects
+//! streams until [`PeerService::receive_with`] is called, and join requests until
+//! [`PeerService::admit_with`] is called.
 //!
-//! The limits of public calls do not count these requests. Members are few, and this module bounds
-//! what they have in flight.
+//! Peer requests do not count toward the limits on client requests, because there are few
+//! members and this module has its own in-flight limits.
 
 mod direct;
 mod handshakes;
@@ -48,19 +49,19 @@ use crate::telemetry::Tracer;
 use crate::transport::Receiver;
 use crate::util::fs::FileSystem;
 
-/// Most nodes that join at a time.
+/// Maximum number of concurrent join requests.
 const ADMISSIONS_MAX: usize = 8;
 
-/// Time limit for the decision about a node that joins.
+/// The timeout for deciding a join request.
 pub(super) const ADMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time for which the same refusal is not logged again.
+/// Identical rejections are logged at most once in this interval.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Most refusals that are remembered, so that they are not logged again.
+/// Maximum number of rejections remembered for log deduplication.
 const REFUSALS_MAX: usize = 64;
 
-/// Serves peers. Clones are the same service.
+/// The service that handles requests from peers. Clones share their state.
 #[derive(Clone)]
 pub struct PeerService(Arc<Inner>);
 
@@ -73,19 +74,19 @@ struct Inner {
     handshakes: Arc<Semaphore>,
     admissions: Semaphore,
     receiving: Arc<IncomingTransfers>,
-    /// Time for which callers should keep a stream.
+    /// How long clients should use a stream before replacing it.
     stream_age: Option<Duration>,
     stopping: CancellationToken,
-    /// Refusals that were logged lately.
+    /// Recently logged rejections.
     logged: Mutex<HashMap<String, Instant>>,
 }
 
 type Steps<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl PeerService {
-    /// Serves the peers of `local` until `stopping`. Their files go to `fs`. The port closes
-    /// connections at the age `connection_age`. Streams are made again well before, so nothing is
-    /// lost.
+    /// Creates a service that serves the peers of `local` until `stopping` is cancelled, and writes
+    /// received files to `fs`. `connection_age` is the age at which the server closes connections.
+    /// Peers are asked to replace their streams at half that age, so that no message is lost.
     pub fn new(
         local: Arc<LocalPeer>,
         fs: Arc<dyn FileSystem>,
@@ -107,25 +108,25 @@ impl PeerService {
         }))
     }
 
-    /// Takes messages from now on and hands them to `receiver`. To be called once.
+    /// Starts accepting messages and passing them to `receiver`. Must be called at most once.
     pub fn receive_with(&self, receiver: Arc<dyn Receiver>) {
         let first = self.0.receiver.set(receiver).is_ok();
         assert!(first, "a node has one receiver");
     }
 
-    /// Asks `admits` from now on about nodes that want to be members. To be called once.
+    /// Starts passing join requests to `admits`. Must be called at most once.
     pub fn admit_with(&self, admits: Arc<dyn AdmissionHandler>) {
         let first = self.0.admits.set(admits).is_ok();
         assert!(first, "a node has one list of members");
     }
 
-    /// Tells `tracer` from now on of traced calls that other nodes pass on. To be called once.
+    /// Starts recording spans for forwarded requests with `tracer`. Must be called at most once.
     pub fn trace_with(&self, tracer: Tracer) {
         let first = self.0.tracer.set(tracer).is_ok();
         assert!(first, "a node has one tracer");
     }
 
-    /// The service for tonic.
+    /// Converts this into a tonic service.
     pub fn into_server(self) -> PeerServer {
         let server = |bytes_max| {
             RaftServiceServer::new(self.clone())
@@ -136,12 +137,12 @@ impl PeerService {
         PeerServer { calls, streams, secured: None }
     }
 
-    /// The service for the node at the other end of one TLS connection.
+    /// Converts this into a tonic service for one TLS connection.
     pub fn into_secured(self, secured: TlsInfo) -> PeerServer {
         PeerServer { secured: Some(secured), ..self.into_server() }
     }
 
-    /// The sender of a stream and the receiver of its messages, if the stream is allowed.
+    /// Authorizes a stream, and returns the peer's session and the receiver for its messages.
     fn enter(&self, token: &[u8]) -> Result<(Session, Arc<dyn Receiver>), PeerRejection> {
         let session = self.0.sessions.open(token)?;
         let receiver = self.0.receiver.get().ok_or_else(|| self.0.starts())?;
@@ -167,8 +168,8 @@ fn token(metadata: &MetadataMap) -> Bytes {
     token.unwrap_or_default()
 }
 
-/// [`PeerService`] with its limits. A caller that has not proven who it is makes this node use no
-/// more memory than a handshake needs. The request of a call is read before its token is checked.
+/// [`PeerService`] with message size limits. `Handshake` and `Join` get a small limit, because
+/// their requests are read before the client is authenticated.
 #[derive(Clone)]
 pub struct PeerServer {
     calls: RaftServiceServer<PeerService>,
@@ -207,7 +208,8 @@ where
 }
 
 impl Inner {
-    /// Ends when `session` must not be served further.
+    /// Returns a future that completes when `session` must end, because this node is stopping or
+    /// the peer is no longer a member.
     fn over(self: &Arc<Self>, session: Session) -> BoxFuture<'static, PeerRejection> {
         let this = Arc::clone(self);
         Box::pin(async move {
@@ -221,7 +223,7 @@ impl Inner {
         })
     }
 
-    /// Puts the node of `session` on the list of members.
+    /// Adds the session's node to the member list.
     async fn admit(
         &self,
         session: Session,
@@ -256,7 +258,7 @@ impl Inner {
         PeerRejection::new(Reason::NotReady, format!("node {} is stopping", self.local.who.node))
     }
 
-    /// Logs a refusal, unless it was logged lately: refused nodes come again.
+    /// Logs a rejection unless it was logged recently, because rejected nodes keep retrying.
     fn log(&self, refusal: &PeerRejection) {
         let now = Instant::now();
         let mut logged = self.logged.lock();
@@ -329,7 +331,7 @@ impl RaftService for PeerService {
 
 #[cfg(test)]
 impl PeerService {
-    /// The refusals that were logged lately.
+    /// Returns the recently logged rejections.
     pub(super) fn refusals(&self) -> Vec<String> {
         self.0.logged.lock().keys().cloned().collect()
     }
@@ -349,7 +351,7 @@ mod tests {
     use crate::util::fs::RealFileSystem;
     use crate::{AdmissionResult, PeerIdentity, Secret};
 
-    /// Decides about no node until the test lets it.
+    /// An admission handler that blocks until the test releases it.
     #[derive(Default)]
     struct Slow {
         asked: watch::Sender<usize>,
@@ -357,7 +359,7 @@ mod tests {
     }
 
     impl Slow {
-        /// Returns when `count` nodes wait.
+        /// Waits until `count` join requests have arrived.
         async fn came(&self, count: usize) {
             self.asked.subscribe().wait_for(|now| *now >= count).await.expect("it lives");
         }
@@ -481,7 +483,7 @@ mod tests {
             let refused = service.0.admit(joins("n9", 9), change).await;
             let refused = refused.expect_err("it is none");
             assert_eq!(refused.reason, Reason::NotAdmitted);
-            assert_eq!(refused.message, format!("node n9 is not taken in: {why}"));
+            assert_eq!(refused.message, format!("node n9 was not admitted: {why}"));
         }
         assert_eq!(*slow.asked.borrow(), 0);
     }

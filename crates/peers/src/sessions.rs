@@ -1,5 +1,5 @@
-//! Tokens from handshakes. Each opens one stream or allows one call, once and soon, and tells who
-//! is at the other end.
+//! Session tokens issued by handshakes. A token is single-use and short-lived. It authorizes one
+//! stream or one call, and identifies the authenticated peer.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,30 +12,30 @@ use super::handshake::{Claim, check, random_bytes};
 use super::rejection::{PeerRejection, Reason};
 use crate::cluster::{Incarnation, MembershipState, NodeName};
 
-/// Most unused tokens. The oldest is dropped. Only nodes that know the secret get any.
+/// Maximum number of unused tokens; beyond it, the oldest is evicted. Only nodes that know the
+/// secret can obtain tokens.
 const TOKENS_MAX: usize = 256;
 
-/// Time for which an unused token holds.
+/// The time after which an unused token expires.
 const TOKEN_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The node that proved to be at the other end.
+/// An authenticated peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Session {
     pub(super) node: NodeName,
     pub(super) incarnation: Incarnation,
     /// The role that it claims in the cluster.
     pub(super) claim: Claim,
-    /// True if it meant this node by name. Otherwise it may only ask to be put on the list of
-    /// members.
+    /// True if the peer addressed this node by name. Otherwise it may only request to join.
     pub(super) addressed: bool,
 }
 
 impl Session {
-    /// Fails if the caller has lost the role that it claims.
+    /// Fails if the member list no longer supports the peer's claimed role.
     pub(super) fn check(&self, standing: &MembershipState) -> Result<(), PeerRejection> {
         match standing {
             MembershipState::Formed(ours) => check(ours, &self.node, self.incarnation, self.claim),
-            // Sessions begin when the cluster is formed, and a formed cluster stays formed.
+            // Sessions are only created after bootstrap, and a formed cluster stays formed.
             MembershipState::Forming(_) | MembershipState::Joining => {
                 Err(PeerRejection::new(Reason::NotReady, "no cluster is formed"))
             }
@@ -43,12 +43,12 @@ impl Session {
     }
 }
 
-/// Tokens that are not used yet.
+/// The issued tokens that have not been used yet.
 #[derive(Debug, Default)]
 pub(super) struct Sessions(Mutex<HashMap<Bytes, (Session, Instant)>>);
 
 impl Sessions {
-    /// A token for one stream or call of `session`.
+    /// Issues a token for one stream or call of `session`.
     pub(super) fn begin(&self, session: Session) -> Bytes {
         let token = random_bytes();
         let now = Instant::now();
@@ -64,16 +64,16 @@ impl Sessions {
         token
     }
 
-    /// Uses `token` for a stream, and returns its session. It opens no other.
+    /// Consumes `token` to open a stream, and returns its session.
     pub(super) fn open(&self, token: &[u8]) -> Result<Session, PeerRejection> {
         self.take(token)
             .filter(|session| session.addressed)
-            .ok_or_else(|| no_session("no handshake allowed this stream"))
+            .ok_or_else(|| no_session("the stream has no valid handshake token"))
     }
 
-    /// Uses `token` to ask for a place on the list of members. It allows nothing else.
+    /// Consumes `token` for a join request, and returns its session.
     pub(super) fn admit(&self, token: &[u8]) -> Result<Session, PeerRejection> {
-        self.take(token).ok_or_else(|| no_session("no handshake allowed this call"))
+        self.take(token).ok_or_else(|| no_session("the request has no valid handshake token"))
     }
 
     fn take(&self, token: &[u8]) -> Option<Session> {
@@ -83,7 +83,7 @@ impl Sessions {
 }
 
 fn no_session(why: &str) -> PeerRejection {
-    PeerRejection::new(Reason::NoSession, format!("only peers are served here: {why}"))
+    PeerRejection::new(Reason::NoSession, format!("this service is for peers only: {why}"))
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn token_opens_one_stream_within_its_time() {
+    async fn token_opens_one_stream_before_it_expires() {
         let sessions = Sessions::default();
         let token = sessions.begin(session(1));
         assert_eq!(sessions.open(&token), Ok(session(1)));

@@ -1,15 +1,16 @@
-//! The facts of a TLS connection between two nodes.
+//! The properties of a TLS connection that peer authentication uses.
 
 use crate::cluster::NodeName;
 use crate::net::tls::{Stream, facts, is_of_node, key_of};
 use crate::rejection::{PeerRejection, Reason};
 
-/// The facts of a TLS connection to or from a node.
+/// The channel binding and peer certificate names of a TLS connection between nodes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TlsInfo {
-    /// The key of the channel. Proofs cover it, so nobody can stand between the two nodes.
+    /// The channel binding key. Handshake proofs include it, which prevents man-in-the-middle
+    /// attacks.
     pub key: [u8; 32],
-    /// The names in the certificate that the other side has shown.
+    /// The names in the peer's certificate.
     pub names: Vec<String>,
 }
 
@@ -20,27 +21,27 @@ impl std::fmt::Debug for TlsInfo {
 }
 
 impl TlsInfo {
-    /// The facts of a connection that this node opened.
+    /// Extracts the properties of an outgoing connection.
     ///
     /// # Errors
     ///
-    /// When the other side speaks TLS, but not as a node.
+    /// Fails if the server supports TLS but did not negotiate the peer protocol.
     pub(super) fn of(stream: &Stream) -> Result<Self, String> {
         let session = stream.get_ref().1;
         let key = key_of(stream).filter(|_| session.alpn_protocol().is_some());
-        let key = key.ok_or("it speaks TLS, but not as a node of kvstore")?;
+        let key = key.ok_or("the server supports TLS but is not a kvstore node")?;
         let shown = session.peer_certificates().and_then(<[_]>::first);
         let names = shown.map(facts).transpose()?.map(|facts| facts.names).unwrap_or_default();
         Ok(Self { key, names })
     }
 
-    /// Checks that the certificate of the other side is that of `node`.
+    /// Checks that the peer's certificate was issued for `node`.
     pub(super) fn check(&self, node: &NodeName) -> Result<(), PeerRejection> {
         if is_of_node(&self.names, &node.0) {
             return Ok(());
         }
         let message = format!(
-            "node {node} has shown no certificate with the name URI:kvstore:node:{node}, which kvstore.security.peer-certificates asks for"
+            "node {node} did not present a certificate with the name URI:kvstore:node:{node}, which kvstore.security.peer-certificates requires"
         );
         Err(PeerRejection::new(Reason::NoCertificate, message))
     }

@@ -1,4 +1,4 @@
-//! This node's part in traced calls that another node has passed on.
+//! Records this node's spans for traced requests that another node forwarded.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -8,8 +8,8 @@ use crate::telemetry::Tracer;
 use crate::telemetry::traces::current::Call;
 use crate::telemetry::traces::{ActiveSpan, AttributeValue, SpanId, TraceContext};
 
-/// Does `work` for a message of the node `from`. It is a span of each call in `traced`. A message
-/// for no traced call costs one comparison.
+/// Runs `work` for a message from node `from`, recording a span for each trace context in `traced`.
+/// An untraced message costs only one comparison.
 pub(super) fn work_for(
     traced: &[u8],
     tracer: &Tracer,
@@ -27,7 +27,7 @@ pub(super) fn work_for(
     };
     let calls = TraceContext::read(traced);
     let running: Vec<_> = calls.iter().map(begin).collect();
-    // Work for several calls at a time is about none of them.
+    // Set the current trace id only if the message belongs to exactly one traced request.
     let reply: BoxFuture<'static, Bytes> = if let [call] = &calls[..] {
         let call = Call::new(Some(call.trace), None);
         let reply = call.run(work);
@@ -53,7 +53,7 @@ mod tests {
         TraceContext { trace: TraceId::random(), span: SpanId::random(), state: "a=1".to_owned() }
     }
 
-    /// Answers with the id under which it runs.
+    /// Returns the current trace id as the reply.
     fn answer() -> BoxFuture<'static, Bytes> {
         Box::pin(async {
             let id = current::known_trace_id();
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_call_of_a_message_gets_a_span_below_its_own() {
+    async fn each_traced_request_in_a_message_gets_a_child_span() {
         let dropped = IntCounter::new("dropped", "spans").expect("a name");
         let (tracer, mut queue) = Tracer::new(0, dropped);
         let from = NodeName::from("n1");
@@ -79,7 +79,7 @@ mod tests {
             }
             assert!(queue.try_recv().is_err());
         }
-        // A node that sends no traces answers all the same.
+        // A node that does not export traces still replies, and still sets the trace id.
         let traced = TraceContext::write([&call()].into_iter());
         assert_eq!(work_for(&traced, &Tracer::default(), &from, answer).await.len(), 32);
     }

@@ -1,21 +1,21 @@
-//! Sends messages to other nodes and receives theirs. Simulations replace this with a network of
-//! their own.
+//! The traits for sending messages to other nodes and receiving theirs. Simulation tests implement
+//! them with a simulated network.
 //!
-//! Replicas send through a [`Transport`]. A [`Receiver`] takes what arrives at a node. Both use
-//! bytes (`raft/message.rs`) and names of nodes. A transport finds the address of a node, and both
-//! sides prove who they are. It does not look into messages.
+//! Replicas send through a [`Transport`], and a [`Receiver`] handles incoming messages.
+//! Messages are opaque bytes, encoded by the Raft layer, and are addressed by node name. The
+//! transport resolves addresses and authenticates both sides.
 //!
 //! # Contract
 //!
-//! * Messages of one [`Lane`] to one node reach [`Receiver::receive`] in the order of the calls,
-//!   unless one of them fails. The future of each message is polled before the next one's is made.
-//!   Replies may come in any order.
-//! * A lost message ends in an error. A message may arrive although the sender got an error. It is
-//!   never delivered twice.
-//! * [`Failure::Unreachable`] means that the message certainly did not arrive. [`Failure::Lost`]
-//!   means that nobody knows.
-//! * At most [`IN_FLIGHT_BYTES_MAX`] to one node on one lane wait for their reply. Above that
-//!   `call` waits, within its timeout.
+//! * Messages on one [`Lane`] to one node reach [`Receiver::receive`] in call order, unless one
+//!   of them fails. Each message's future is polled before the next message's future is
+//!   created. Replies may arrive in any order.
+//! * Delivery is at most once. A lost message results in an error, but a message may also have
+//!   been delivered although the sender got an error.
+//! * [`Failure::Unreachable`] means that the message was definitely not delivered.
+//!   [`Failure::Lost`] means that the outcome is unknown.
+//! * At most [`IN_FLIGHT_BYTES_MAX`] bytes per node and lane can be awaiting replies. Beyond
+//!   that, `call` waits for capacity, up to its timeout.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,35 +28,37 @@ use crate::cluster::NodeName;
 pub use crate::compat::transport::*;
 use crate::progress::Progress;
 
-/// Most bytes of requests to one node on one lane that wait for their reply.
+/// Maximum total size of the requests awaiting replies, per node and lane.
 pub const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 
-/// Messages of one lane do not wait for those of another.
+/// An independent ordered channel to a peer. Separate lanes avoid head-of-line blocking between
+/// traffic classes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
-    /// Entries of the log.
+    /// Raft log entries.
     Entries,
-    /// Heartbeats, votes, reads, transfers. They are small, and a late one causes an election.
+    /// Heartbeats, votes, reads and leadership transfers. These are small and latency-sensitive,
+    /// because a delay can cause an election.
     Control,
-    /// Requests of another node's callers.
+    /// Client requests forwarded to another node.
     Callers,
 }
 
-/// The reason for which there is no reply.
+/// Why a call got no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The node cannot be reached, or refuses this one: certainly not delivered.
+    /// The node is unreachable or rejected this node. The message was definitely not delivered.
     #[error("{0}")]
     Unreachable(String),
-    /// The connection broke or time was up before the reply came: may have been delivered.
+    /// The connection broke or the call timed out. The message may have been delivered.
     #[error("{0}")]
     Lost(String),
 }
 
-/// Sends to other nodes. Can be called from any thread at any time.
+/// Sends messages to other nodes. May be called from any thread at any time.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends `message` to `node` and waits at most `timeout` for the reply. Messages of a lane keep
-    /// the order of the calls, whenever their futures are polled.
+    /// Sends `message` to `node` and waits up to `timeout` for the reply. Messages on a lane are
+    /// sent in call order, regardless of when their futures are polled.
     fn call(
         &self,
         node: &NodeName,
@@ -65,8 +67,9 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Failure>>;
 
-    /// As [`Self::call`], for callers of this node. `traced` names those of their calls that are
-    /// traced, so that the other node can add its part ([`traces`](crate::telemetry::traces)).
+    /// Like [`Self::call`], for forwarding client requests. `traced` holds the trace contexts of
+    /// the traced requests, so that the remote node can add its spans
+    /// ([`traces`](crate::telemetry::traces)).
     fn call_for(
         &self,
         node: &NodeName,
@@ -77,17 +80,17 @@ pub trait Transport: Send + Sync + 'static {
         self.call(node, Lane::Callers, message, timeout)
     }
 
-    /// False if the last attempt to reach `node` has failed. The call is cheap, and may begin an
+    /// False if the last attempt to connect to `node` failed. This is cheap, and may start a new
     /// attempt.
     fn reaches(&self, _node: &NodeName) -> bool {
         true
     }
 
-    /// Sends `header`, then the files in `directory`, which is flat, and waits for the receiver's
-    /// reply.
+    /// Sends `header` and the files in `directory`, which must have no subdirectories, and waits
+    /// for the receiver's reply.
     ///
-    /// It goes on where an earlier attempt with the same header stopped, if the receiver still has
-    /// its files. `progress` counts the bytes. Dropping the future ends the transfer.
+    /// Resumes an earlier attempt with the same header if the receiver still has its files.
+    /// `progress` counts the bytes. Dropping the future cancels the transfer.
     fn send_files(
         &self,
         node: &NodeName,
@@ -97,23 +100,25 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, Failure>>;
 }
 
-/// Answers questions of other nodes. Only the layers above understand them.
+/// Handles requests from other nodes that are opaque to this layer.
 pub trait RequestHandler: Send + Sync + 'static {
-    /// Answers `from`, whose name is proven. It must not ask another node: a question goes one hop.
+    /// Handles a request from the authenticated node `from`. The handler must not send requests to
+    /// other nodes, because a request may travel only one hop.
     fn answer(&self, from: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes>;
 }
 
-/// Takes the messages and files of other nodes. The name `from` is proven.
+/// Handles messages and files from other nodes. The sender `from` is always authenticated.
 pub trait Receiver: Send + Sync + 'static {
     /// Handles a message and returns the bytes of the reply.
     fn receive(&self, from: &NodeName, message: Bytes) -> BoxFuture<'static, Bytes>;
 
-    /// The directory for the files that `header` announces; `Err` is the reply that refuses them.
-    /// It may hold files of an earlier attempt. Each header has one transfer at a time.
+    /// Returns the staging directory for the files announced by `header`, or `Err` with a reply
+    /// that rejects them. The directory may contain files from an earlier attempt. Only one
+    /// transfer per header runs at a time.
     fn staging(&self, from: &NodeName, header: &Bytes) -> Result<PathBuf, Bytes>;
 
-    /// Takes the files of `header` in `directory`, which are checked and synced. Returns the bytes
-    /// of the reply. The receiver removes the directory.
+    /// Handles a completed transfer, whose files in `directory` are verified and synced, and
+    /// returns the encoded reply. The receiver is responsible for removing the directory.
     fn received_files(
         &self,
         from: &NodeName,

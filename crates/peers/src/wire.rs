@@ -1,20 +1,22 @@
-//! The bytes of a direct lane: messages between two nodes, without HTTP/2 around them.
+//! The wire protocol of a direct lane: length-prefixed packets between two nodes, without HTTP/2.
 //!
-//! gRPC costs a message between nodes more than the work that it asks for. A direct lane uses the
-//! same port, TLS, handshake and protobuf messages. Both sides begin with [`GREETING`]. Packets
-//! follow: the length of the rest (4 bytes, big-endian), a kind (1 byte), and a body.
+//! Direct lanes exist because gRPC's overhead per message exceeds the work that a typical peer
+//! message causes. They use the same port, TLS, handshake and protobuf messages as gRPC. Both
+//! sides first send [`GREETING`]. Each following packet consists of the length of the rest (4
+//! bytes, big-endian), a kind (1 byte) and a body.
 //!
 //! | kind | body |
 //! |---|---|
-//! | 0, message | a protobuf message: first those of `Handshake`, then those of `Exchange` |
-//! | 1, sign of life | the sender's time of day in milliseconds (8 bytes, big-endian) |
-//! | 2, end | none; the sender has no more messages |
-//! | 3, refusal | see [`PeerRejection::encode`]; nothing follows |
+//! | 0, message | a protobuf message of the `Handshake` RPC, and later of the `Exchange` RPC |
+//! | 1, keepalive | the sender's wall-clock time in milliseconds (8 bytes, big-endian) |
+//! | 2, end | empty; the sender has no more messages |
+//! | 3, rejection | see [`PeerRejection::encode`]; always the last packet |
 //!
-//! After the handshake a reader passes over other kinds, so later versions may add some. Before, it
-//! takes no sign of life either: a stranger must not keep the runtime of the replicas busy.
+//! After the handshake, the reader skips unknown kinds so that later versions can add new ones.
+//! Before the handshake, it rejects unknown kinds and keepalives, so that an unauthenticated
+//! peer cannot tie up the runtime that the replicas use.
 //!
-//! Callers: `dial` and `link` for the side that sends, `service` for the side that is called.
+//! Used by `dial` and `link` on the client side, and by `service` on the server side.
 
 use std::io;
 use std::marker::PhantomData;
@@ -35,8 +37,9 @@ use super::rejection::PeerRejection;
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
-/// The first bytes of both sides. Neither HTTP/2 nor TLS begins with a `k`. Other servers take the
-/// line for a bad request, and answer at once.
+/// The preamble that both sides of a direct lane send. It is recognizable by its first byte,
+/// because neither HTTP/2 nor TLS starts with `k`. Other servers treat it as a bad request and
+/// respond immediately.
 pub const GREETING: &[u8; 18] = b"kvstore lane 1\r\n\r\n";
 
 const MESSAGE: u8 = 0;
@@ -44,13 +47,13 @@ const LIFE: u8 = 1;
 const END: u8 = 2;
 const REFUSAL: u8 = 3;
 
-/// Time between two signs of life.
+/// The interval between keepalives.
 const LIFE_EVERY: Duration = Duration::from_millis(700);
 
-/// Longest time in which the other side takes no byte.
+/// How long a write may make no progress before it fails.
 const BLOCKED_MAX: Duration = Duration::from_secs(10);
 
-/// Bytes that the buffers have from the beginning, and that the writer's keeps.
+/// The initial capacity of the buffers. The write buffer shrinks back to this size.
 const BUFFER_BYTES: usize = 32 << 10;
 
 /// A connection, plain or with TLS.
@@ -58,13 +61,14 @@ pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Io for T {}
 
-/// Exchanges greetings. Returns `None` if the other side says something else, or hangs up. The
-/// reader gives up after `silence_max` without a byte.
+/// Exchanges greetings. Returns `None` if the peer sends anything else or disconnects. The returned
+/// reader times out after `silence_max` without data.
 pub(super) async fn greet(mut io: Box<dyn Io>, silence_max: Duration) -> Option<(Reader, Writer)> {
     io.write_all(GREETING).await.ok()?;
     io.flush().await.ok()?;
     let mut heard = [0; GREETING.len()];
-    // Another server may answer with fewer bytes, and wait.
+    // Check the first byte separately, because another kind of server may send a shorter response
+    // and then wait.
     heard[0] = io.read_u8().await.ok().filter(|first| *first == GREETING[0])?;
     io.read_exact(&mut heard[1..]).await.ok().filter(|_| heard == *GREETING)?;
     let (reading, writing) = tokio::io::split(io);
@@ -80,40 +84,42 @@ pub(super) async fn greet(mut io: Box<dyn Io>, silence_max: Duration) -> Option<
     Some((reader, Writer { io: writing, buffer: Vec::new() }))
 }
 
-/// Reads the packets of the other side.
+/// Reads packets from the peer.
 pub(super) struct Reader {
     packets: FramedRead<ReadHalf<Box<dyn Io>>, LengthDelimitedCodec>,
     silence_max: Duration,
     silence: Pin<Box<Sleep>>,
-    /// Bytes of an unfinished packet when the silence began; `None` if a packet came since.
+    /// The number of buffered bytes of a partial packet when the timeout was last reset; `None` if
+    /// a packet has arrived since.
     buffered: Option<usize>,
     is_trusted: bool,
     on_clock: Box<dyn Fn(Timestamp) + Send>,
 }
 
 impl Reader {
-    /// Takes large messages and all kinds from now on. The other side has proven who it is.
+    /// Marks the peer as authenticated, which allows large messages and all packet kinds.
     pub(super) fn trust(&mut self) {
         self.is_trusted = true;
         self.packets.decoder_mut().set_max_frame_length(MESSAGE_BYTES_MAX);
     }
 
-    /// Tells `on_clock` the time of day in each sign of life.
+    /// Registers a callback that receives the peer's wall-clock time from each keepalive.
     pub(super) fn tell_clock(&mut self, on_clock: impl Fn(Timestamp) + Send + 'static) {
         self.on_clock = Box::new(on_clock);
     }
 
-    /// Returns the messages as a stream. It ends without an error only if the other side says so.
+    /// Returns the incoming messages as a stream, which ends without an error only on an end
+    /// packet.
     pub(super) fn messages<M>(&mut self) -> Messages<'_, M> {
         Messages(self, PhantomData)
     }
 
-    /// Reads until the other side hangs up. A socket that is closed with unread bytes would be
-    /// reset, and drop the bytes that it has yet to send.
+    /// Discards input until the peer disconnects. Closing a socket with unread data would reset the
+    /// connection and drop any output that has not been sent yet.
     pub(super) async fn drain(self) {
         let bytes_max = self.packets.decoder().max_frame_length() as u64;
         let mut rest = self.packets.into_inner().take(bytes_max);
-        // The connection is over in either case.
+        // Ignore errors, because the connection is being closed anyway.
         let _ = tokio::io::copy(&mut rest, &mut tokio::io::sink()).await;
     }
 
@@ -147,18 +153,18 @@ impl Reader {
             let packet = packet.ok_or_else(|| Status::unavailable("the connection has ended"))?;
             return Poll::Ready(packet.map(Bytes::from).map_err(|error| broken(&error)));
         }
-        // A large packet may take long on a slow network. Each of its bytes ends the silence.
+        // A large packet can take long on a slow network, so any new byte resets the timeout.
         let buffered = self.packets.read_buffer().len();
         if self.buffered.replace(buffered) != Some(buffered) {
             self.silence.as_mut().reset(Instant::now() + self.silence_max);
         }
         ready!(self.silence.as_mut().poll(context));
-        let why = format!("no sign of life for {:?}", self.silence_max);
+        let why = format!("no data received for {:?}", self.silence_max);
         Poll::Ready(Err(Status::unavailable(why)))
     }
 }
 
-/// See [`Reader::messages`].
+/// The stream of incoming messages returned by [`Reader::messages`].
 pub(super) struct Messages<'a, M>(&'a mut Reader, PhantomData<fn() -> M>);
 
 impl<M: Message + Default> Stream for Messages<'_, M> {
@@ -169,7 +175,7 @@ impl<M: Message + Default> Stream for Messages<'_, M> {
     }
 }
 
-/// Writes packets, each with one call of the system.
+/// Writes packets, buffering each so that it normally takes one system call.
 pub(super) struct Writer {
     io: WriteHalf<Box<dyn Io>>,
     buffer: Vec<u8>,
@@ -183,7 +189,8 @@ impl Writer {
         self.write().await
     }
 
-    /// Sends `messages` with signs of life between them, and then their end or error.
+    /// Sends `messages`, interleaved with keepalives, followed by an end packet or the stream's
+    /// rejection.
     pub(super) async fn send_all<M: Message>(
         &mut self,
         messages: impl Stream<Item = Result<M, Status>>,
@@ -205,7 +212,8 @@ impl Writer {
         }
     }
 
-    /// Tells the refusal in `status`. Returns any other error: that of a broken connection.
+    /// Sends the rejection contained in `status`. Any other status indicates a broken connection,
+    /// and is returned as an error.
     pub(super) async fn refuse(&mut self, status: Status) -> Result<(), Status> {
         let refusal = PeerRejection::of_status(&status).ok_or(status)?;
         self.send_packet(REFUSAL, refusal.encode().as_bytes()).await
@@ -220,13 +228,13 @@ impl Writer {
     fn begin(&mut self, kind: u8, body_bytes: usize) {
         self.buffer.clear();
         self.buffer.reserve(5 + body_bytes);
-        // The reader refuses a length that was cut.
+        // A length that overflows is saturated, and the reader rejects it.
         self.buffer.put_u32(u32::try_from(1 + body_bytes).unwrap_or(u32::MAX));
         self.buffer.put_u8(kind);
     }
 
     async fn write(&mut self) -> Result<(), Status> {
-        let blocked = |_| Status::unavailable(format!("it took no byte for {BLOCKED_MAX:?}"));
+        let blocked = |_| Status::unavailable(format!("write blocked for {BLOCKED_MAX:?}"));
         let mut rest = &self.buffer[..];
         while !rest.is_empty() {
             let written = timeout(BLOCKED_MAX, self.io.write_buf(&mut rest)).await;

@@ -1,25 +1,25 @@
-//! Sends files from one node to another: those of a snapshot, as a checkpoint of an engine has
-//! them.
+//! Resumable, checksummed file transfers between nodes, used to send the engine checkpoint of a
+//! Raft snapshot.
 //!
 //! ```text
 //! sender                                             receiver
-//!   list: header, name, size and checksum of each ->
+//!   list: header; name, size, checksum per file    ->
 //!                                                  <- wanted: file 0, from offset 0
-//!   chunk, chunk, ... to the end of the file       ->   checks each, then the file; syncs it
+//!   chunk, chunk, ... to the end of the file       ->   verifies chunks and file; syncs
 //!                                                  <- wanted: file 2, from offset 1 MiB
 //!   chunk, ...                                     ->
-//!                                                  <- complete: all are there, checked and durable
+//!                                                  <- complete: all files verified and durable
 //!                                                  <- done: the reply
 //! ```
 //!
-//! * The receiver asks for what it lacks. So a transfer that broke off goes on where it was.
-//!   Complete files are not sent again, and of the last one only the rest is.
-//! * Each chunk has a CRC-32C. Each file has an xxh3-64 over all its bytes, including those of an
-//!   earlier attempt. A wrong file is cut to nothing.
-//! * Files go into one flat directory. A name that is no plain file name is refused before anything
-//!   is written. Files that are not on the list are removed.
-//! * At most [`TRANSFERS_MAX`] transfers at a time leave a node, and as many arrive. Each header of
-//!   a node has one transfer at a time.
+//! * The receiver requests only the data that it lacks, so an interrupted transfer resumes
+//!   where it stopped, even in the middle of a file.
+//! * Each chunk has a CRC-32C. Each file has an xxh3-64 over all its bytes, including those
+//!   from an earlier attempt. A file that fails verification is truncated to zero length.
+//! * Files are staged in one flat directory. Anything other than a plain file name is rejected
+//!   before any write. Files that are not on the list are removed.
+//! * A node runs at most [`TRANSFERS_MAX`] transfers in each direction, and only one at a time
+//!   per sender and header.
 
 mod receive;
 mod send;
@@ -29,22 +29,22 @@ pub(super) use self::send::OutgoingTransfers;
 
 use super::rejection::{PeerRejection, Reason};
 
-/// Most transfers at a time, in each direction.
+/// Maximum number of concurrent transfers in each direction.
 const TRANSFERS_MAX: usize = 2;
 
-/// Bytes of a chunk that is sent.
+/// The size of the chunks that this node sends.
 const CHUNK_BYTES: usize = 512 << 10;
 
-/// Most bytes of a chunk that a receiver takes.
+/// The maximum chunk size that this node accepts.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
 
-/// Most files of a transfer.
+/// Maximum number of files in a transfer.
 const FILES_MAX: usize = 100_000;
 
-/// Longest name.
+/// Maximum length of a file name.
 const NAME_BYTES_MAX: usize = 128;
 
-/// Refuses a name that could lead out of the directory, or that no engine uses.
+/// Rejects a file name that could escape the directory, or that no engine would use.
 fn check_name(name: &str) -> Result<(), PeerRejection> {
     let plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     if plain && (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') {
@@ -52,7 +52,7 @@ fn check_name(name: &str) -> Result<(), PeerRejection> {
     }
     let shown: String = name.chars().take(NAME_BYTES_MAX).collect();
     let message = format!(
-        "a file named {shown:?} is not taken; a name has 1 to {NAME_BYTES_MAX} characters of A-Z a-z 0-9 . _ - and does not begin with a dot"
+        "invalid file name {shown:?}; a name has 1 to {NAME_BYTES_MAX} characters of A-Z a-z 0-9 . _ - and does not begin with a dot"
     );
     Err(PeerRejection::new(Reason::BadFile, message))
 }

@@ -1,7 +1,7 @@
-//! The side that receives files.
+//! The receiving side of a file transfer: requests missing data, verifies it and stages it on disk.
 //!
-//! Blocking steps run on their own threads. A transfer keeps its slot until they are over, so a new
-//! attempt never meets a late write of an old one.
+//! File I/O runs on blocking threads. A transfer keeps its slot until that I/O has finished, so
+//! that a retry never races with a late write from an earlier attempt.
 
 use std::collections::HashSet;
 use std::io;
@@ -26,20 +26,20 @@ use crate::rejection::{PeerRejection, Reason};
 use crate::transport::Receiver;
 use crate::util::fs::{File, FileSystem};
 
-/// Time for the next step of the sender.
+/// The timeout for the sender's next message.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for the end of an earlier attempt with the same files.
+/// How long to wait for an earlier attempt with the same header to end.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bytes that are written before a sync. The last sync of a large file would take too long
-/// otherwise.
+/// Sync after this many bytes, because otherwise the final sync of a large file would take too
+/// long.
 const UNSYNCED_BYTES_MAX: u64 = 32 << 20;
 
-/// Bytes of a file that are read at a time.
+/// The read buffer size for checksumming an existing file.
 const READ_BYTES: usize = 1 << 20;
 
-/// The transfers that come in.
+/// Shared state and limits of incoming transfers.
 #[derive(Debug)]
 pub(crate) struct IncomingTransfers {
     fs: Arc<dyn FileSystem>,
@@ -89,13 +89,13 @@ impl IncomingTransfers {
         timeout(TURN_TIMEOUT, turn).await.map_err(late)?;
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             self.running.lock().remove(&key);
-            return Err(busy(format!("{TRANSFERS_MAX} transfers of files are going on")));
+            return Err(busy(format!("{TRANSFERS_MAX} file transfers are already in progress")));
         };
         Ok(Arc::new(TransferSlot { receiving: Arc::clone(self), key, _permit: permit }))
     }
 }
 
-/// One transfer, step by step.
+/// The state machine of one incoming transfer.
 pub(crate) struct Transfer {
     receiving: Arc<IncomingTransfers>,
     from: NodeName,
@@ -105,11 +105,11 @@ pub(crate) struct Transfer {
 }
 
 enum Phase {
-    /// The sender has to send the list next.
+    /// Waiting for the file list.
     Begin,
     /// The file at this position of the list is next.
     Next(Staging, usize),
-    /// Chunks of a file are next.
+    /// Receiving the chunks of a file.
     Chunks(Staging, StagedFile),
     /// All files have arrived.
     Install(Staging),
@@ -146,7 +146,8 @@ impl Transfer {
         Self { receiving, from, receiver, steps, phase: Phase::Begin }
     }
 
-    /// The next message to the sender; `None` at the end.
+    /// Advances the transfer and returns the next message for the sender; `None` when it is
+    /// finished.
     pub(crate) async fn step(
         &mut self,
     ) -> Result<Option<send_files_response::Step>, PeerRejection> {
@@ -155,7 +156,7 @@ impl Transfer {
             match std::mem::replace(&mut self.phase, Phase::End) {
                 Phase::Begin => {
                     let send_files_request::Step::List(list) = self.next().await? else {
-                        return Err(PeerRejection::malformed("a transfer of files"));
+                        return Err(PeerRejection::malformed("a file transfer message"));
                     };
                     if let Some(reply) = self.begin(list).await? {
                         return Ok(Some(Step::Done(Done { reply })));
@@ -181,7 +182,7 @@ impl Transfer {
                     let position = staged.position;
                     while staged.offset < staging.files[position].size {
                         let send_files_request::Step::Chunk(chunk) = self.next().await? else {
-                            return Err(PeerRejection::malformed("a transfer of files"));
+                            return Err(PeerRejection::malformed("a file transfer message"));
                         };
                         check_chunk(&staging.files[position], staged.offset, &chunk)?;
                         let write = move |_: &dyn FileSystem, s: &Work| write(s, staged, &chunk);
@@ -205,15 +206,16 @@ impl Transfer {
         let late = |_| {
             PeerRejection::new(
                 Reason::Busy,
-                format!("nothing came of the files for {STEP_TIMEOUT:?}"),
+                format!("no file data received for {STEP_TIMEOUT:?}"),
             )
         };
         let step = timeout(STEP_TIMEOUT, self.steps.message()).await.map_err(late)?;
         let step = step.ok().flatten().and_then(|request| request.step);
-        step.ok_or_else(|| PeerRejection::malformed("a transfer of files"))
+        step.ok_or_else(|| PeerRejection::malformed("a file transfer message"))
     }
 
-    /// Takes the list. Returns the reply if the receiver wants none of it.
+    /// Validates the file list and prepares the staging directory. Returns the receiver's reply if
+    /// it rejects the transfer.
     async fn begin(&mut self, list: FileList) -> Result<Option<Bytes>, PeerRejection> {
         check_list(&list.files)?;
         let place = self.receiving.place((self.from.clone(), list.header.clone())).await?;
@@ -242,8 +244,8 @@ impl Work {
 }
 
 impl Staging {
-    /// Runs `work` on a thread that may block. It is finished even if the caller leaves, and only
-    /// then the slot is free.
+    /// Runs `work` on a blocking thread. The work completes even if this future is dropped, and
+    /// holds the transfer's slot until then.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn FileSystem, &Work) -> Result<T, PeerRejection> + Send + 'static,
@@ -265,7 +267,7 @@ fn failed<'a>(what: &'static str, path: &'a Path) -> impl Fn(io::Error) -> PeerR
 fn check_list(files: &[FileInfo]) -> Result<(), PeerRejection> {
     let bad = |message: String| Err(PeerRejection::new(Reason::BadFile, message));
     if files.len() > FILES_MAX {
-        return bad(format!("{} files are too many; at most {FILES_MAX} are taken", files.len()));
+        return bad(format!("{} files are too many; at most {FILES_MAX} are allowed", files.len()));
     }
     let mut names = HashSet::new();
     for file in files {
@@ -277,7 +279,8 @@ fn check_list(files: &[FileInfo]) -> Result<(), PeerRejection> {
     Ok(())
 }
 
-/// Makes the directory, removes other files from it, and checks that the rest has room.
+/// Creates the staging directory, removes files that are not on the list, and checks that there is
+/// enough free space for the missing data.
 fn clear(fs: &dyn FileSystem, work: &Work) -> Result<(), PeerRejection> {
     let directory = &work.directory;
     fs.create_dir_all(directory).map_err(failed("create", directory))?;
@@ -298,13 +301,14 @@ fn clear(fs: &dyn FileSystem, work: &Work) -> Result<(), PeerRejection> {
     let space = fs.space(directory).map_err(failed("measure", directory))?;
     if missing > space.available {
         let (directory, available) = (directory.display(), space.available);
-        let message = format!("{missing} bytes are to come, {directory} has room for {available}");
+        let message = format!("{missing} bytes remain to be received, but {directory} has only {available} free");
         return Err(PeerRejection::new(Reason::Disk, message));
     }
     Ok(())
 }
 
-/// The file at `position`, as far as it has arrived; `None` if it is complete and durable.
+/// Opens the file at `position` so that it can be resumed. Returns `None` if it is already
+/// complete, after syncing it.
 fn stage(
     fs: &dyn FileSystem,
     work: &Work,
@@ -330,7 +334,7 @@ fn stage(
     if info.size == 0 {
         return Err(wrong_checksum(info));
     }
-    // Bytes of an earlier attempt may be in memory only.
+    // Data from an earlier attempt may not have been synced.
     staged.unsynced = staged.offset;
     Ok(Some(staged))
 }
@@ -342,13 +346,13 @@ fn check_chunk(info: &FileInfo, offset: u64, chunk: &Chunk) -> Result<(), PeerRe
     };
     let bytes = chunk.data.len();
     if chunk.offset != offset {
-        return bad("a chunk is for another offset");
+        return bad("unexpected chunk offset");
     }
     if bytes == 0 || bytes > CHUNK_BYTES_MAX || bytes as u64 > info.size - offset {
-        return bad("a chunk has a size that is not allowed");
+        return bad("invalid chunk size");
     }
     if crc32c::crc32c(&chunk.data) != chunk.checksum {
-        return bad("a chunk was damaged on its way");
+        return bad("chunk checksum mismatch");
     }
     Ok(())
 }
@@ -377,7 +381,7 @@ fn finish(work: &Work, staged: StagedFile) -> Result<(), PeerRejection> {
 
 fn wrong_checksum(info: &FileInfo) -> PeerRejection {
     let message = format!(
-        "file {} has not the checksum that was announced; the next attempt sends it whole",
+        "file {} does not match its announced checksum; the next attempt resends the entire file",
         info.name
     );
     PeerRejection::new(Reason::BadFile, message)

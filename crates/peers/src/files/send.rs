@@ -1,4 +1,5 @@
-//! The side that sends files.
+//! The sending side of a file transfer: announces the files, then streams the ranges that the
+//! receiver requests, with an optional rate limit.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -26,23 +27,24 @@ use crate::proto::raft::{
 use crate::transport::Failure;
 use crate::util::fs::{File, FileSystem};
 
-/// Time for the receiver's next step. It may have to read a file that it has, or sync one.
+/// The timeout for the receiver's next step. It is long because the receiver may have to checksum
+/// or sync a file first.
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Chunks that are read ahead.
 const CHUNKS_AHEAD: usize = 2;
 
-/// The transfers that go out.
+/// Shared state and limits of outgoing transfers.
 #[derive(Debug)]
 pub(crate) struct OutgoingTransfers {
     fs: Arc<dyn FileSystem>,
     permits: Semaphore,
-    /// Most bytes a second, for each transfer.
+    /// The rate limit per transfer, in bytes per second.
     rate: Option<NonZeroU64>,
     sent: Arc<SentBytes>,
 }
 
-/// The files of a transfer, open.
+/// The open files of a transfer.
 struct Files {
     infos: Vec<FileInfo>,
     files: Vec<Arc<dyn File>>,
@@ -57,7 +59,7 @@ impl OutgoingTransfers {
         Arc::new(Self { fs, permits: Semaphore::new(TRANSFERS_MAX), rate, sent })
     }
 
-    /// See [`Transport::send_files`](crate::transport::Transport::send_files).
+    /// Implements [`Transport::send_files`](crate::transport::Transport::send_files).
     pub(crate) async fn send(
         self: Arc<Self>,
         local: Arc<LocalPeer>,
@@ -95,7 +97,8 @@ impl OutgoingTransfers {
     }
 }
 
-/// Sends what the receiver wants until it has everything. Returns its reply.
+/// Sends the data that the receiver requests until the transfer is complete, and returns the
+/// receiver's reply.
 async fn converse(
     list: FileList,
     files: &Files,
@@ -107,11 +110,11 @@ async fn converse(
     let mut listening = steps.say(send_files_request::Step::List(list)).await;
     let mut complete = false;
     loop {
-        // A receiver that takes no more has said why.
+        // If a send failed, the next response holds the receiver's error.
         let answer = if complete {
             answers.message().await?
         } else {
-            let late = |_| broken(&format!("no sign of it for {STEP_TIMEOUT:?}"));
+            let late = |_| broken(&format!("no response from the receiver for {STEP_TIMEOUT:?}"));
             timeout(STEP_TIMEOUT, answers.message()).await.map_err(late)??
         };
         match answer.and_then(|answer| answer.step) {
@@ -121,7 +124,7 @@ async fn converse(
             Some(Step::Complete(_)) => complete = true,
             Some(Step::Done(done)) => return Ok(done.reply),
             Some(Step::Wanted(_)) | None => {
-                return Err(broken("it ended the transfer before it was done"));
+                return Err(broken("the receiver ended the transfer before it was complete"));
             }
         }
     }
@@ -146,13 +149,14 @@ impl Steps {
         matches!(timeout(STEP_TIMEOUT, said).await, Ok(Ok(())))
     }
 
-    /// Sends a file from the wanted offset to its end. Returns false if the receiver has gone.
+    /// Sends a file from the requested offset to its end. Returns false if the receiver has
+    /// disconnected.
     async fn send_file(&mut self, files: &Files, wanted: &Wanted) -> Result<bool, DialError> {
         let broken = |why: String| DialError::Unreachable(why);
         let position = usize::try_from(wanted.file).unwrap_or(usize::MAX);
         let (Some(info), Some(file)) = (files.infos.get(position), files.files.get(position))
         else {
-            return Err(broken("it wants a file that it was not offered".to_owned()));
+            return Err(broken("the receiver requested a file that was not offered".to_owned()));
         };
         let mut offset = wanted.offset;
         let before: u64 = files.infos[..position].iter().map(|info| info.size).sum();
@@ -181,7 +185,7 @@ impl Steps {
         Ok(true)
     }
 
-    /// Waits until the sent bytes are within the rate.
+    /// Sleeps as long as needed to stay within the rate limit.
     async fn pace(&self) {
         if let Some(rate) = self.rate {
             let millis = self.sent.saturating_mul(1_000) / rate;

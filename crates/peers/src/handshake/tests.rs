@@ -1,4 +1,4 @@
-//! Tests of the handshake: each answer, and messages that are damaged.
+//! Unit tests of the handshake: each outcome, and tampered or malformed messages.
 
 use proptest::prelude::*;
 use prost::Message as _;
@@ -20,7 +20,7 @@ fn id() -> Bytes {
     uuid_bytes(Uuid::from_u128(9))
 }
 
-/// A node that calls n2, in `standing`.
+/// A handshake with n2 by a client in the membership state `standing`.
 struct Talk {
     calling: ClientHandshake,
     standing: MembershipState,
@@ -29,7 +29,7 @@ struct Talk {
 }
 
 impl Talk {
-    /// The judgement of n2 on a hello that was changed on its way.
+    /// Returns n2's result for a hello that `change` modified in transit.
     fn heard(&self, change: impl Fn(&mut Hello)) -> Result<ServerHandshake, PeerRejection> {
         let mut hello = self.calling.hello();
         change(&mut hello);
@@ -38,7 +38,7 @@ impl Talk {
         called.check(&self.secret, &self.n2, &formed(), &proof).map(|()| called)
     }
 
-    /// The judgement of the caller on a welcome that was changed on its way.
+    /// Returns the client's result for a welcome that `change` modified in transit.
     fn welcomed(&self, change: impl Fn(&mut Welcome)) -> Result<Peer, PeerRejection> {
         let called = self.heard(|_| {})?;
         let age = Some(Duration::from_secs(9));
@@ -49,8 +49,8 @@ impl Talk {
     }
 }
 
-/// Changes every proven field on its way, in both directions, for a member that names the node
-/// it calls, and for a node that joins.
+/// Tampers with every authenticated field, in both directions, both for a member that names its
+/// target and for a joining node.
 #[test]
 fn changed_message_is_refused() {
     for (name, standing, to) in
@@ -97,7 +97,7 @@ fn changed_message_is_refused() {
 }
 
 #[test]
-fn node_without_a_cluster_is_neither_host_nor_member() {
+fn server_without_a_cluster_is_rejected_by_members_and_joining_nodes() {
     for (standing, to) in [(MembershipState::Joining, None), (formed(), Some("n2".into()))] {
         let calling = ClientHandshake::new(&who("n1", 1), &standing, to.as_ref());
         let (n2, secret) = (who("n2", 2), Secret::new("s"));
@@ -122,7 +122,7 @@ fn newer_list_of_members_decides() {
     for claim in [member(0), member(7), member(8), Claim::Founder, Claim::Candidate] {
         assert_eq!(is("n1", 1, claim), Ok(()), "a member, {claim:?}");
     }
-    // One of the two nodes knows a newer list.
+    // The peer has a newer member list.
     assert_eq!(is("n3", 3, member(8)), Ok(()));
     assert_eq!(is("n1", 9, member(8)), Ok(()));
     for claim in [member(0), member(7), Claim::Founder] {
@@ -136,7 +136,7 @@ fn newer_list_of_members_decides() {
 }
 
 #[test]
-fn proof_holds_on_its_own_channel_only() {
+fn proof_is_bound_to_its_tls_channel() {
     let (n2, secret) = (who("n2", 2), Secret::new("s"));
     let calling = ClientHandshake::new(&who("n1", 1), &formed(), Some(&"n2".into())).over_tls();
     let called = ServerHandshake::new(calling.hello(), true).expect("well formed");

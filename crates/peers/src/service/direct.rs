@@ -1,4 +1,5 @@
-//! Serves a direct lane (`peers/wire`): greeting, handshake, and one stream of messages.
+//! The server side of a direct lane (see `wire`): the greeting, the handshake, and one message
+//! stream.
 
 use std::time::Duration;
 
@@ -12,15 +13,15 @@ use crate::proto::raft::{ExchangeResponse, handshake_response};
 use crate::tls_info::TlsInfo;
 use crate::wire::{Io, Reader, Writer, greet};
 
-/// Silence after which a lane is closed. Its sender gives up much earlier.
+/// The idle time after which a lane is closed. The client times out much earlier.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Time for the sender to read the last packets and hang up.
+/// How long to wait for the client to read the last packets and disconnect.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 
 impl PeerService {
-    /// Serves a connection that begins with [`GREETING`](crate::GREETING), until it ends or
-    /// the node stops. `secured` has its facts, if it has TLS.
+    /// Serves a connection that starts with [`GREETING`](crate::GREETING), until it closes or the
+    /// node stops. `secured` is set if the connection uses TLS.
     pub async fn serve_direct(self, io: Box<dyn Io>, secured: Option<TlsInfo>) {
         let stopping = &self.0.stopping;
         let greeted = timeout(HANDSHAKE_TIMEOUT, greet(io, SILENCE_MAX));
@@ -34,7 +35,7 @@ impl PeerService {
             let token = token.ok_or_else(|| self.0.stops())??;
             reader.trust();
             let replies = self.replies(&token, reader.messages())?;
-            // An empty reply tells the sender that the stream is open.
+            // An empty response signals to the client that the stream is open.
             writer.send(&ExchangeResponse::default()).await?;
             writer.send_all(replies).await
         };
@@ -42,13 +43,13 @@ impl PeerService {
         if let Err(status) = served
             && let Err(status) = writer.refuse(status).await
         {
-            return tracing::debug!(why = status.message(), "a lane of another node has ended");
+            return tracing::debug!(why = status.message(), "incoming peer connection closed");
         }
-        // The sender may have gone.
+        // Ignore a timeout, because the client may be gone.
         let _ = timeout(LINGER_MAX, reader.drain()).await;
     }
 
-    /// Shakes hands, and returns the token.
+    /// Runs the handshake and returns the session token.
     async fn welcome(
         &self,
         reader: &mut Reader,

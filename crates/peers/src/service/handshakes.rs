@@ -1,5 +1,5 @@
-//! The handshakes of the side that is called, over gRPC and direct lanes alike. `peers/handshake`
-//! decides; this file bounds their number and time, and gives out the token.
+//! Runs the server side of handshakes, over both gRPC and direct lanes. The `handshake` module has
+//! the protocol logic; this module limits concurrency and duration, and issues the token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,17 +19,17 @@ use crate::rejection::{PeerRejection, Reason};
 use crate::sessions::Session;
 use crate::tls_info::TlsInfo;
 
-/// Most handshakes at a time.
+/// Maximum number of concurrent handshakes.
 pub(super) const HANDSHAKES_MAX: usize = 64;
 
 /// Time limit of a handshake.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One handshake, between its steps.
+/// The state of a handshake in progress.
 pub(super) struct Handshake {
     service: Arc<Inner>,
     called: Option<ServerHandshake>,
-    /// The TLS connection, if it is one.
+    /// The TLS properties, if the connection uses TLS.
     secured: Option<TlsInfo>,
     deadline: Instant,
     over: bool,
@@ -37,13 +37,13 @@ pub(super) struct Handshake {
 }
 
 impl Handshake {
-    /// Begins one, unless too many run or the node stops.
+    /// Starts a handshake. Fails if too many are in progress or the node is stopping.
     pub(super) fn begin(
         service: &Arc<Inner>,
         secured: Option<TlsInfo>,
     ) -> Result<Self, PeerRejection> {
         let Ok(permit) = Arc::clone(&service.handshakes).try_acquire_owned() else {
-            let message = format!("{HANDSHAKES_MAX} handshakes are going on");
+            let message = format!("{HANDSHAKES_MAX} handshakes are already in progress");
             return Err(PeerRejection::new(Reason::Busy, message));
         };
         if service.stopping.is_cancelled() {
@@ -59,7 +59,8 @@ impl Handshake {
         })
     }
 
-    /// Answers the next of the caller's `steps`. Returns `None` after the welcome.
+    /// Reads the client's next step and returns the response. Returns `None` once the welcome has
+    /// been sent.
     pub(super) async fn answer(
         &mut self,
         steps: &mut (impl Stream<Item = Result<HandshakeRequest, Status>> + Unpin),
@@ -103,7 +104,7 @@ impl Handshake {
         let service = &self.service;
         let (local, standing) = (&service.local, service.local.standing());
         let secrets = local.secrets(self.secured.as_ref());
-        // The answer proves the secret that the caller knows.
+        // Several secrets may be valid, so respond with the one that the client used.
         let secret = secrets.iter().find(|secret| called.proves(secret, proof));
         let secret = secret.unwrap_or(&secrets[0]);
         if called.proves(secret, proof) && !matches!(called.claim(), Claim::Member { .. }) {
@@ -114,7 +115,8 @@ impl Handshake {
         if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
             return Err(PeerRejection::new(Reason::NotAdmitted, why));
         }
-        // Founders take over the cluster that they are told of, and come again as members.
+        // A bootstrapping node gets no token: it adopts the cluster from the welcome and reconnects
+        // as a member.
         let token = if called.claim() == Claim::Founder {
             Bytes::new()
         } else {

@@ -1,4 +1,4 @@
-//! Nodes that form a cluster, in any order.
+//! Tests of cluster bootstrap, with nodes starting in any order.
 
 use tokio::task::JoinHandle;
 
@@ -62,23 +62,23 @@ async fn nodes_form_one_cluster_in_any_order() {
 }
 
 #[tokio::test]
-async fn late_member_takes_over_the_decision() {
+async fn late_member_adopts_the_bootstrap_result() {
     let ports = ports(3);
     let (first, first_formed) = start(forming("n1", 1, &THREE), &ports);
     let (_second, second_formed) = start(forming("n2", 2, &THREE), &ports);
     let (third, third_formed) = start(forming("n3", 3, &THREE), &ports);
     assert_eq!(outcome(first_formed).await.expect("it decides"), three());
     assert_eq!(outcome(second_formed).await.expect("a cluster"), three());
-    // The last node is killed before or after it knew. The one that decided is gone, too.
+    // Kill n3, which may or may not have learned the result, and n1, which made the decision.
     third_formed.abort();
     third.kill();
     first.kill();
     let (_third, third_formed) = start(forming("n3", 3, &THREE), &ports);
-    assert_eq!(outcome(third_formed).await.expect("n2 tells it"), three());
+    assert_eq!(outcome(third_formed).await.expect("n3 learns the result from n2"), three());
 }
 
 #[tokio::test]
-async fn wiped_member_is_told_so() {
+async fn wiped_member_is_rejected_after_bootstrap() {
     let ports = ports(3);
     // A node that is wiped before the cluster is formed takes part with its new data directory.
     let (third, waits) = start(forming("n3", 7, &THREE), &ports);
@@ -90,7 +90,7 @@ async fn wiped_member_is_told_so() {
     for formed in [first_formed, second_formed, third_formed] {
         assert_eq!(outcome(formed).await.expect("a cluster"), three());
     }
-    // A node that is wiped later is refused, whichever it is.
+    // Any node that is wiped after bootstrap is rejected.
     for (node, wiped) in [(third, "n3"), (first, "n1")] {
         let known = node.local.who.incarnation;
         node.kill();
@@ -99,7 +99,7 @@ async fn wiped_member_is_told_so() {
         assert_eq!(
             refusal.message,
             format!(
-                "node {wiped} presents incarnation {} but this cluster knows it as {known}: its data directory was wiped or replaced, with all that it has voted for. To give it its name back, run: kvstore node renew {wiped}",
+                "node {wiped} presents incarnation {} but this cluster knows it as {known}: its data directory was wiped or replaced, so its Raft votes are lost. To let it rejoin under its old id, run: kvstore node renew {wiped}",
                 incarnation(9)
             )
         );
@@ -107,7 +107,7 @@ async fn wiped_member_is_told_so() {
 }
 
 #[tokio::test]
-async fn disagreeing_nodes_are_told_both_lists() {
+async fn member_list_mismatch_reports_both_lists() {
     let ports = ports(3);
     let (_first, _waits) = start(forming("n1", 1, &THREE), &ports);
     let (_second, refused) = start(forming("n2", 2, &["n1", "n2"]), &ports);

@@ -1,4 +1,4 @@
-//! Messages and replies: order, matching, silence, restarts, limits.
+//! Tests of message exchange: ordering, matching replies to calls, timeouts, restarts and limits.
 
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -23,7 +23,7 @@ async fn lane_keeps_order_and_replies_find_their_call() {
         .iter()
         .map(|message| sender.call("n2", Lane::Entries, message.clone(), PATIENCE))
         .collect();
-    // The call decides the order, not the first poll of its reply.
+    // Order is determined by when a call is made, not by when its future is first polled.
     calls.reverse();
     let mut replies = join_all(calls).await;
     replies.reverse();
@@ -41,7 +41,7 @@ async fn older_node_is_reached_by_grpc_and_a_newer_one_directly() {
         sender.knows(&[&receiving]);
         let reply = sender.call("n2", Lane::Control, "hello", PATIENCE).await;
         assert_eq!(reply.expect("the first call gets through"), "re: hello");
-        // Only a direct lane tells the clock, with a sign of life.
+        // Only a direct lane reports a clock offset, which comes from its keepalives.
         let until = Instant::now() + PATIENCE;
         while sender.transport.clock_offsets().len() != usize::from(has_direct_lanes) {
             assert!(Instant::now() < until, "{:?}", sender.transport.clock_offsets());
@@ -62,7 +62,7 @@ async fn ready_reply_does_not_wait_for_earlier_ones() {
 }
 
 #[tokio::test]
-async fn silent_node_loses_the_call_but_holds_up_no_other_lane() {
+async fn unanswered_call_times_out_without_blocking_other_lanes() {
     let receiver = Double::new();
     let (sender, _receiving) = pair(&receiver);
     let timeout = Duration::from_millis(300);
@@ -80,8 +80,8 @@ async fn silent_stream_is_replaced() {
     let receiver = Double::new();
     let (sender, receiving) = pair(&receiver);
     let first = sender.call("n2", Lane::Entries, "hold 0", PATIENCE);
-    // Each call is late by itself. Once the stream was silent for long enough, the longer call ends
-    // with it.
+    // Each short call times out individually. Once the stream has stalled for long enough, it is
+    // closed, which also fails the long call.
     let until = Instant::now() + PATIENCE;
     let mut first = Box::pin(first);
     let failure = loop {
@@ -92,7 +92,7 @@ async fn silent_stream_is_replaced() {
             late = late => assert!(late.is_err() && Instant::now() < until),
         }
     };
-    let why = format!("node n2 at {}: no sign of life for 2s", receiving.endpoint);
+    let why = format!("node n2 at {}: no data received for 2s", receiving.endpoint);
     assert_eq!(failure, Failure::Lost(why));
     receiver.release();
     assert_eq!(sender.call_until_replied("n2", Lane::Entries, "again").await, "re: again");
@@ -108,7 +108,7 @@ async fn silent_port_makes_calls_unreachable_in_time() {
     let failure = sender.call("n2", Lane::Control, "hello", timeout).await;
     assert_eq!(
         failure.expect_err("nobody is there"),
-        Failure::Unreachable("node n2: it took no message within 200ms".into())
+        Failure::Unreachable("node n2: the message could not be sent within 200ms".into())
     );
     assert_eq!(sender.refusal("n2").await, format!("node n2 at {address}: no answer within 2s"));
 }
@@ -124,7 +124,7 @@ async fn killed_node_is_reached_again_after_its_restart() {
     assert!(matches!(failure, Failure::Lost(_)), "it was delivered: {failure:?}");
     let failure = sender.call("n2", Lane::Control, "hello", PATIENCE).await;
     assert!(matches!(failure, Err(Failure::Unreachable(_))), "{failure:?}");
-    // While it is down calls fail at once, with the reason.
+    // While the node is down, calls fail immediately with the reason.
     let why = sender.refusal("n2").await;
     assert!(why.starts_with(&format!("node n2 at {address}: ")), "{why}");
 
@@ -171,15 +171,15 @@ async fn bytes_in_flight_are_limited() {
     let message = Bytes::from(message);
     let call = |timeout| link.call(message.clone(), Bytes::new(), timeout);
     let calls: Vec<_> = (0..MESSAGES).map(|_| call(PATIENCE)).collect();
-    // With their frames, one message fewer fits than by bytes alone.
+    // Because of the frame overhead, one message fewer fits than the payload size suggests.
     let fit = IN_FLIGHT_BYTES_MAX / MESSAGE_BYTES - 1;
     receiver.came(fit).await;
     let (bytes, waiting) = link.load();
     assert!(bytes <= IN_FLIGHT_BYTES_MAX, "{bytes} bytes are in flight");
     assert_eq!(waiting, MESSAGES - fit);
-    // One more message waits, and gives up in time without a delivery.
+    // A further message is queued, and times out without being delivered.
     let late = call(Duration::from_millis(100)).await;
-    let expected = Failure::Unreachable("node n2: it took no message within 100ms".into());
+    let expected = Failure::Unreachable("node n2: the message could not be sent within 100ms".into());
     assert_eq!(late.expect_err("there is no room"), expected);
     // The number of waiting calls is limited, too.
     let mut more = Vec::new();
@@ -192,7 +192,7 @@ async fn bytes_in_flight_are_limited() {
         }
     };
     let waiting = (MESSAGES - fit + more.len()) * (MESSAGE_BYTES + 64);
-    let expected = format!("node n2: {waiting} bytes wait for it already");
+    let expected = format!("node n2: {waiting} bytes are already queued");
     assert_eq!(refused, Failure::Unreachable(expected));
     assert!(waiting < 2 * IN_FLIGHT_BYTES_MAX + 2 * MESSAGE_BYTES, "{waiting}");
     drop(more);
@@ -210,7 +210,7 @@ async fn call_dropped_before_it_was_written_is_not_delivered() {
     drop(sender.call("n2", Lane::Control, "to nobody", PATIENCE));
     let receiving = Node::start(member("n2", 2), &receiver);
     sender.knows(&[&receiving]);
-    // The first call makes the stream. The second one is dropped before that is ready.
+    // The first call opens the stream. The second call is dropped before the stream is ready.
     let first = sender.call("n2", Lane::Control, "first", PATIENCE);
     drop(sender.call("n2", Lane::Control, "given up", PATIENCE));
     let last = sender.call("n2", Lane::Control, "last", PATIENCE);
@@ -227,7 +227,7 @@ async fn undeliverable_message_is_refused_at_once() {
     let large = vec![0; IN_FLIGHT_BYTES_MAX + 1];
     let failure = sender.call("n2", Lane::Entries, large, PATIENCE).await;
     let expected = Failure::Unreachable(
-        "node n2: a message has 33554433 bytes, at most 33554432 are taken".into(),
+        "node n2: a message has 33554433 bytes, at most 33554432 are allowed".into(),
     );
     assert_eq!(failure.expect_err("it is too large"), expected);
     let largest = vec![0; IN_FLIGHT_BYTES_MAX];
@@ -236,7 +236,7 @@ async fn undeliverable_message_is_refused_at_once() {
 }
 
 #[tokio::test]
-async fn stopping_node_answers_messages_it_has_begun() {
+async fn stopping_node_completes_in_flight_messages() {
     let receiver = Double::new();
     let (sender, receiving) = pair(&receiver);
     let held = sender.call("n2", Lane::Control, "hold it", PATIENCE);

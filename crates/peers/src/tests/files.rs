@@ -1,4 +1,4 @@
-//! Files from one node to another: complete, resumed, damaged, or with bad names.
+//! Tests of file transfers: complete and resumed transfers, corruption, and invalid file names.
 
 use std::num::NonZeroU64;
 
@@ -16,7 +16,7 @@ use crate::proto::raft::{
     send_files_response,
 };
 
-/// n1, which sends files, and n2, which takes them.
+/// The sender n1 and the receiver n2.
 struct World {
     sender: Node,
     receiving: Node,
@@ -27,7 +27,7 @@ struct World {
     progress: Arc<Progress>,
 }
 
-/// Bytes without repetition.
+/// Returns non-repeating test data.
 fn content(bytes: usize) -> Vec<u8> {
     (0u64..)
         .flat_map(|number| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes())
@@ -64,7 +64,7 @@ impl World {
         self.sender.transport.send_files(&name("n2"), header, directory, progress)
     }
 
-    /// The last files that arrived complete.
+    /// Returns the files of the last completed transfer.
     fn installed(&self) -> Files {
         let installed = self.receiver.installed.lock();
         let (header, files) = installed.last().expect("files came");
@@ -72,7 +72,7 @@ impl World {
         files.clone()
     }
 
-    /// A manual transfer that has sent its list.
+    /// Starts a manually driven transfer and sends its file list.
     async fn by_hand(&self, header: &'static str, files: Vec<FileInfo>) -> Result<ByHand, Status> {
         let local = &self.sender.local;
         let calling = ClientHandshake::new(&local.who, &local.standing(), Some(&name("n2")));
@@ -143,7 +143,7 @@ async fn files_arrive_complete_and_other_files_are_removed() {
 }
 
 #[tokio::test]
-async fn interrupted_transfer_goes_on_where_it_was() {
+async fn interrupted_transfer_resumes() {
     let world = World::with(&[("a", 2 << 20), ("b", 8 << 20)]);
     // The rate is low enough to interrupt the second file.
     let slow = {
@@ -165,7 +165,7 @@ async fn interrupted_transfer_goes_on_where_it_was() {
     assert!(copied.bytes > 2 << 20 && copied.left.is_some(), "{copied:?}");
     assert!(world.receiver.installed.lock().is_empty());
 
-    // Files that are there are not asked for again.
+    // Data that the receiver already has is not requested again.
     let (a, b) = (content(2 << 20), content(8 << 20));
     let infos = vec![info("a", &a), info("b", &b)];
     let mut hand = world.by_hand("snapshot 7", infos).await.expect("let in");
@@ -187,7 +187,7 @@ async fn interrupted_transfer_goes_on_where_it_was() {
 }
 
 #[tokio::test]
-async fn killed_receiver_goes_on_with_its_files() {
+async fn transfer_resumes_after_the_receiver_restarts() {
     let mut world = World::with(&[("a", 1 << 20)]);
     let a = content(1 << 20);
     let mut hand = world.by_hand("snapshot 7", vec![info("a", &a)]).await.expect("let in");
@@ -223,14 +223,14 @@ async fn flipped_byte_is_found() {
     hand.any_chunk(Chunk { offset: 50_000, data: flipped.into(), checksum }).await;
     let refused = hand.answers.message().await.expect_err("it is damaged");
     assert_eq!(refused.code(), Code::DataLoss);
-    assert_eq!(refused.message(), "file a at offset 50000: a chunk was damaged on its way");
+    assert_eq!(refused.message(), "file a at offset 50000: chunk checksum mismatch");
     assert_eq!(std::fs::read(&path).expect("it is there"), a[..50_000], "the rest stays");
 
-    // A byte of an earlier attempt changes on the receiver's disk.
+    // Data from an earlier attempt is corrupted on the receiver's disk.
     let mut there = a[..50_000].to_vec();
     there[123] ^= 1;
     std::fs::write(&path, &there).expect("a file");
-    let wrong = "file a has not the checksum that was announced; the next attempt sends it whole";
+    let wrong = "file a does not match its announced checksum; the next attempt resends the entire file";
     let failure = world.send().await.expect_err("it is damaged");
     assert_eq!(failure, Failure::Lost(format!("node n2: {wrong}")));
     assert_eq!(std::fs::metadata(&path).expect("it is there").len(), 0);
@@ -265,7 +265,7 @@ async fn file_name_outside_the_directory_is_refused() {
         assert_eq!(
             refused.message(),
             format!(
-                "a file named {bad:?} is not taken; a name has 1 to 128 characters of A-Z a-z 0-9 . _ - and does not begin with a dot"
+                "invalid file name {bad:?}; a name has 1 to 128 characters of A-Z a-z 0-9 . _ - and does not begin with a dot"
             )
         );
     }
@@ -274,7 +274,7 @@ async fn file_name_outside_the_directory_is_refused() {
     let refused = hand.wanted().await.expect_err("twice");
     assert_eq!(refused.message(), "file a is in the list twice");
     assert!(read_all(world.staging.path()).is_empty());
-    // The sender's own files are no exception.
+    // Invalid names in the sender's directory are rejected too.
     std::fs::write(world.source.path().join(".hidden"), "x").expect("a file");
     let failure = world.send().await.expect_err("it does not go");
     assert!(matches!(&failure, Failure::Lost(why) if why.contains("\".hidden\"")), "{failure:?}");
@@ -285,9 +285,9 @@ async fn unrequested_chunks_are_refused() {
     let world = World::new();
     let a = content(1_000);
     for (chunk_offset, bytes, what) in [
-        (1, 10, "a chunk is for another offset"),
-        (0, 1_001, "a chunk has a size that is not allowed"),
-        (0, 0, "a chunk has a size that is not allowed"),
+        (1, 10, "unexpected chunk offset"),
+        (0, 1_001, "invalid chunk size"),
+        (0, 0, "invalid chunk size"),
     ] {
         let mut hand = world.by_hand("snapshot 7", vec![info("a", &a)]).await.expect("let in");
         assert_eq!(hand.wanted().await.expect("all of it"), (0, 0));
@@ -298,7 +298,7 @@ async fn unrequested_chunks_are_refused() {
     let too_much = FileInfo { size: 1 << 60, ..info("a", &a) };
     let mut hand = world.by_hand("snapshot 7", vec![too_much]).await.expect("let in");
     let refused = hand.wanted().await.expect_err("no disk is that large");
-    assert!(refused.message().starts_with("1152921504606846976 bytes are to come, "), "{refused}");
+    assert!(refused.message().starts_with("1152921504606846976 bytes remain to be received, "), "{refused}");
 }
 
 #[tokio::test]
@@ -315,16 +315,16 @@ async fn number_of_transfers_is_limited() {
     let a = content(1_000);
     let mut first = world.by_hand("one", vec![info("a", &a)]).await.expect("let in");
     let mut second = world.by_hand("two", vec![info("a", &a)]).await.expect("let in");
-    first.wanted().await.expect("it goes on");
-    second.wanted().await.expect("it goes on");
+    first.wanted().await.expect("the transfer starts");
+    second.wanted().await.expect("the transfer starts");
     let mut third = world.by_hand("three", vec![info("a", &a)]).await.expect("let in");
-    let refused = third.wanted().await.expect_err("two go on");
+    let refused = third.wanted().await.expect_err("two transfers are in progress");
     assert_eq!(refused.code(), Code::ResourceExhausted);
-    assert_eq!(refused.message(), "2 transfers of files are going on");
-    // The same files again wait for the first attempt to end.
+    assert_eq!(refused.message(), "2 file transfers are already in progress");
+    // A retry with the same header waits for the first attempt to end.
     let mut again = world.by_hand("one", vec![info("a", &a)]).await.expect("let in");
     drop(first);
-    assert_eq!(again.wanted().await.expect("it goes on"), (0, 0));
+    assert_eq!(again.wanted().await.expect("the transfer starts"), (0, 0));
     drop((second, again));
 }
 

@@ -1,4 +1,4 @@
-//! Checks which nodes are let in, and what the others are told.
+//! Tests of which peers the handshake accepts, and of the errors that rejected peers get.
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -15,8 +15,8 @@ use crate::proto::raft::{
 
 pub(super) type Client = RaftServiceClient<tonic::transport::Channel>;
 
-/// The refusal that a sender with `setup` hears from a node with `other`, after `node NAME at
-/// ADDRESS: `.
+/// Returns the rejection that a sender with `setup` gets from a node with `other`, without the
+/// `node NAME at ADDRESS: ` prefix.
 async fn refusal(setup: Setup, other: Setup) -> String {
     let to = other.name;
     let receiver = Double::new();
@@ -29,7 +29,7 @@ async fn refusal(setup: Setup, other: Setup) -> String {
 }
 
 #[tokio::test]
-async fn stranger_is_told_why_and_what_to_do() {
+async fn rejected_peer_gets_the_reason_and_instructions() {
     let differ = "the cluster secrets differ; set the same kvstore.cluster.secret on all nodes";
     let wrong = Setup { secret: "guessed", ..member("n1", 1) };
     assert_eq!(refusal(wrong, member("n2", 2)).await, differ);
@@ -44,14 +44,14 @@ async fn stranger_is_told_why_and_what_to_do() {
     assert_eq!(
         refusal(elsewhere, member("n2", 2)).await,
         format!(
-            "node n1 belongs to cluster {theirs}, node n2 to cluster {ours}; correct kvstore.cluster.members, or kvstore.storage.data-dir of the node that is wrong here"
+            "node n1 belongs to cluster {theirs}, node n2 to cluster {ours}; correct kvstore.cluster.members, or kvstore.storage.data-dir of the misconfigured node"
         )
     );
 
     assert_eq!(
         refusal(member("n1", 9), member("n2", 2)).await,
         format!(
-            "node n1 presents incarnation {} but this cluster knows it as {}: another data directory has got its name while this one was away, so this one is out of date",
+            "node n1 presents incarnation {} but this cluster knows it as {}: it was replaced by a node with another data directory while it was down, so its data is out of date",
             incarnation(9),
             incarnation(1)
         )
@@ -74,7 +74,7 @@ async fn stranger_is_told_why_and_what_to_do() {
 
 #[tokio::test]
 async fn callee_has_to_prove_the_secret_too() {
-    // The cluster id is the same, but the data directory is not. The caller notices it.
+    // The cluster id matches but the incarnation does not, which the client detects.
     let replaced = formed(&[("n1", 1), ("n2", 8), ("n3", 3)]);
     let mut table = three();
     table.members = replaced.members;
@@ -82,7 +82,7 @@ async fn callee_has_to_prove_the_secret_too() {
     assert_eq!(
         refusal(member("n1", 1), impostor).await,
         format!(
-            "node n2 presents incarnation {} but this cluster knows it as {}: another data directory has got its name while this one was away, so this one is out of date",
+            "node n2 presents incarnation {} but this cluster knows it as {}: it was replaced by a node with another data directory while it was down, so its data is out of date",
             incarnation(8),
             incarnation(2)
         )
@@ -90,7 +90,7 @@ async fn callee_has_to_prove_the_secret_too() {
 }
 
 #[tokio::test]
-async fn nodes_meet_without_a_secret() {
+async fn nodes_connect_without_a_secret() {
     let receiver = Double::new();
     let sender = Node::start(Setup { secret: "", ..member("n1", 1) }, &Double::new());
     let receiving = Node::start(Setup { secret: "", ..member("n2", 2) }, &receiver);
@@ -115,7 +115,8 @@ pub(super) async fn connect(node: &Node) -> Client {
     RaftServiceClient::new(open(&node.endpoint, keep_alive).await.expect("it listens"))
 }
 
-/// Shakes hands manually: sends `hello`, then the proof that `prove` makes of the challenge.
+/// Runs a handshake manually: sends `hello`, then the proof that `prove` computes from the
+/// challenge.
 pub(super) async fn shake(
     client: &mut Client,
     hello: Hello,
@@ -140,7 +141,7 @@ pub(super) async fn shake(
 }
 
 #[tokio::test]
-async fn overheard_proof_is_refused() {
+async fn replayed_proof_is_rejected() {
     let node = Node::start(member("n2", 2), &Double::new());
     let caller = Node::start(member("n1", 1), &Double::new());
     let calling =
@@ -159,7 +160,7 @@ async fn overheard_proof_is_refused() {
     let overheard = overheard.expect("it was said");
     let refused = shake(&mut client, calling.hello(), |_| overheard).await.expect_err("said twice");
     assert_eq!(refused.code(), Code::Unauthenticated);
-    // The callee's own proof is no proof of a caller.
+    // The server's proof cannot be reflected as a client proof.
     let own = Proof { proof: welcome.proof };
     let refused = shake(&mut client, calling.hello(), |_| own).await.expect_err("its own");
     assert_eq!(refused.code(), Code::Unauthenticated);
@@ -193,7 +194,7 @@ async fn stream_without_its_own_handshake_is_refused() {
         assert_eq!(refused.code(), Code::Unauthenticated);
         assert_eq!(
             refused.message(),
-            "only peers are served here: no handshake allowed this stream"
+            "this service is for peers only: the stream has no valid handshake token"
         );
     }
     assert!(receiver.received().is_empty());
@@ -208,7 +209,7 @@ async fn stream_without_its_own_handshake_is_refused() {
     let refused = exchange(&mut client, Some(&welcome.token)).await.expect_err("used");
     assert_eq!(refused.code(), Code::Unauthenticated);
 
-    // A node that forms a cluster hears of it if it is a member, and gets no stream.
+    // A bootstrapping node that is a member receives the member list, but no stream token.
     let forming = MembershipState::Forming(names(&["n1", "n2", "n3"]));
     let calling = ClientHandshake::new(&caller.local.who, &forming, Some(&name("n2")));
     let prove = |challenge| calling.prove(secret, &challenge).expect("a challenge");
@@ -234,7 +235,7 @@ async fn malformed_handshake_is_refused() {
         Hello { to: "n".repeat(65), ..good.clone() },
         Hello { cluster: Bytes::new(), members: vec!["n2".into()], ..good.clone() },
         Hello { cluster: Bytes::new(), members: vec!["n1".into(); 2_000], ..good.clone() },
-        // A node that joins names no node. A node that forms a cluster knows all names.
+        // A joining node must not name a target, and a bootstrapping node must name one.
         Hello { cluster: Bytes::new(), ..good.clone() },
         Hello {
             cluster: Bytes::new(),
@@ -255,10 +256,10 @@ async fn malformed_handshake_is_refused() {
         assert_eq!(refused.code(), Code::InvalidArgument, "{broken:?}");
         assert_eq!(
             refused.message(),
-            "the hello is not what this version speaks; run one version on all nodes"
+            "the hello is malformed or from an incompatible version; run the same version on all nodes"
         );
     }
-    // A caller that has proven nothing cannot make the node use memory.
+    // An unauthenticated client cannot make the node allocate much memory.
     let step = Some(handshake_request::Step::Hello(Hello { node: "n".repeat(200_000), ..good }));
     let steps = futures::stream::iter([HandshakeRequest { step }]);
     let mut answers = client.handshake(steps).await.expect("the steps follow").into_inner();

@@ -1,4 +1,5 @@
-//! Nodes that join an existing cluster, and members that move. A double keeps the list of members.
+//! Tests of joining an existing cluster and of members that change address. A test double maintains
+//! the member list.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,14 +13,14 @@ use crate::cluster::{JoiningNode, Release, Weight, Zone};
 use crate::handshake::ClientHandshake;
 use crate::proto::raft::{JoinRequest, JoinResponse};
 
-/// The list of members, as if it were replicated. Every node that asks is put on it, and all
-/// followers learn of it at once.
+/// Simulates the replicated member list. It admits every node, and all followers see the change
+/// immediately.
 struct List {
     state: Mutex<AdmissionResult>,
-    /// The nodes that were put on it, in order.
+    /// The admitted nodes, in order.
     newcomers: Mutex<Vec<JoiningNode>>,
     followers: Mutex<Vec<Arc<LocalPeer>>>,
-    /// True while it gives no member's name to another data directory.
+    /// While true, rejects a node that uses a member's name with a different incarnation.
     keeps_names: AtomicBool,
 }
 
@@ -37,7 +38,7 @@ impl List {
         })
     }
 
-    /// Makes `node` follow the list and let nodes in.
+    /// Makes `node` follow the member list and admit joining nodes.
     fn serve(self: &Arc<Self>, node: &Node) {
         self.followers.lock().push(Arc::clone(&node.local));
         node.service.admit_with(Arc::clone(self) as Arc<dyn AdmissionHandler>);
@@ -86,7 +87,7 @@ impl AdmissionHandler for List {
     }
 }
 
-/// The founders n1 and n2 with incarnations 1 and 2.
+/// The initial members n1 and n2, with incarnations 1 and 2.
 fn founders() -> ClusterIdentity {
     formed(&[("n1", 1), ("n2", 2)])
 }
@@ -95,7 +96,7 @@ fn founder(name: &'static str, incarnation: u128) -> Setup {
     Setup { standing: MembershipState::Formed(founders()), ..member(name, incarnation) }
 }
 
-/// n3, which wants to be a member.
+/// The joining node n3.
 fn joiner() -> Setup {
     Setup { standing: MembershipState::Joining, ..member("n3", 3) }
 }
@@ -110,7 +111,7 @@ fn about(node: &Node) -> JoinInfo {
     JoinInfo { address, weight: 200, zone, program: Release::this(None), lost_meta: None }
 }
 
-/// Asks to put the node on the list.
+/// Starts joining the cluster in the background.
 fn start_join(node: &Node, ports: &[SocketAddr]) -> JoinHandle<Result<JoinResult, PeerRejection>> {
     let (local, seeds, about) = (Arc::clone(&node.local), seeds(ports), about(node));
     let runtime = node.runtime.as_ref().expect("it runs");
@@ -123,7 +124,7 @@ async fn outcome(
     tokio::time::timeout(PATIENCE, task).await.expect("in time").expect("it lives")
 }
 
-/// Both founders, and their list.
+/// Starts both initial members, and returns them with their member list.
 fn cluster(ports: &[SocketAddr]) -> (Vec<Node>, Arc<List>) {
     let nodes = vec![
         Node::start_at(founder("n1", 1), ports[0]),
@@ -136,7 +137,7 @@ fn cluster(ports: &[SocketAddr]) -> (Vec<Node>, Arc<List>) {
     (nodes, list)
 }
 
-/// The refusal that a node with `setup` hears.
+/// Returns the rejection that a node with `setup` gets when it tries to join.
 async fn refusal(setup: Setup) -> PeerRejection {
     let ports = ports(3);
     let (_nodes, list) = cluster(&ports);
@@ -177,7 +178,7 @@ async fn node_joins_through_a_seed_that_starts_later() {
     };
     assert_eq!(list.newcomers(), [newcomer]);
 
-    // It is called as a member once it says that it is one.
+    // The node accepts messages only after `set_formed`.
     let why = first.refusal("n3").await;
     assert!(why.ends_with(": node n3 is about to join a cluster itself"), "{why}");
     third.local.set_formed(formed);
@@ -190,7 +191,7 @@ async fn node_joins_through_a_seed_that_is_still_forming() {
     let forming = MembershipState::Forming(names(&["n1", "n2"]));
     let first = Node::start_at(Setup { standing: forming, ..founder("n1", 1) }, ports[0]);
     let third = Node::start_at(joiner(), ports[2]);
-    // The node is among its own seeds, because all nodes may have the same ones.
+    // The node is one of its own seeds, because all nodes may share one seed list.
     let joining = start_join(&third, &[ports[2], ports[0]]);
     first.refuses("has not formed its cluster yet").await;
     third.refuses("is about to join a cluster itself").await;
@@ -220,7 +221,7 @@ async fn node_with_a_wrong_secret_keeps_trying_to_join() {
 }
 
 #[tokio::test]
-async fn unfit_node_is_told_what_to_do() {
+async fn incompatible_node_is_rejected_with_instructions() {
     let sixteen = refusal(Setup { shards: 16, ..joiner() }).await;
     assert_eq!(
         (sixteen.reason, sixteen.message.as_str()),
@@ -229,7 +230,7 @@ async fn unfit_node_is_told_what_to_do() {
             "node n3 asks for 16 shards, this cluster has 4; empty its data directory and set kvstore.hash-ring.shards: 4"
         )
     );
-    // The node was a member before, and is on no list.
+    // The node used to be a member, but is no longer on the member list.
     let removed = ClusterIdentity { members: three().members, ..founders() };
     let removed = refusal(Setup { standing: MembershipState::Formed(removed), ..joiner() }).await;
     assert_eq!(removed.reason, Reason::NotAMember);
@@ -246,7 +247,7 @@ async fn node_that_crashed_while_joining_gets_the_same_answer() {
     let third = Node::start_at(joiner(), ports[2]);
     let first = outcome(start_join(&third, &ports[..1])).await.expect("n1 lets it in");
     third.kill();
-    // Another node gives the same answer.
+    // Retrying through another node returns the same result.
     nodes.remove(0).kill();
     let third = Node::start_at(joiner(), ports[2]);
     let again = outcome(start_join(&third, &ports[..2])).await.expect("n2 knows it");
@@ -254,7 +255,7 @@ async fn node_that_crashed_while_joining_gets_the_same_answer() {
     assert_eq!(list.newcomers().len(), 2);
 }
 
-/// The list does not let a node in under a member's name until the node is renewed.
+/// A wiped node cannot rejoin under its old name until it is renewed.
 #[tokio::test]
 async fn wiped_node_waits_until_it_is_renewed() {
     let ports = ports(2);
@@ -276,7 +277,7 @@ async fn wiped_node_waits_until_it_is_renewed() {
     assert_eq!(joined.formed.members[&name("n2")], incarnation(9));
     assert_eq!(wiped.local.waits(), None);
 
-    // One that is removed while it waits does not come back as a new node.
+    // A node that is removed while it waits does not rejoin as a new node.
     list.keeps_names.store(true, Ordering::SeqCst);
     let again = Setup { standing: MembershipState::Joining, ..member("n2", 10) };
     wiped.kill();
@@ -299,21 +300,21 @@ async fn member_that_moved_updates_its_address() {
     nodes.pop().expect("n2").kill();
     let receiver = Double::new();
     let moved = Node::start(founder("n2", 2), &receiver);
-    // A seed of another cluster is no reason to end. Known members are asked first.
+    // Known members are contacted before seeds. Reaching a node of another cluster is not fatal.
     let other = ClusterIdentity::new([(name("n7"), incarnation(7))].into(), SHARDS);
     let elsewhere = Setup { standing: MembershipState::Formed(other), ..member("n7", 7) };
     let elsewhere = Node::start_at(elsewhere, ports[2]);
     moved.local.set_addresses([(name("n7"), elsewhere.endpoint.clone())].into());
-    let told = outcome(start_join(&moved, &ports[..1])).await.expect("n1 takes it over");
+    let joined = outcome(start_join(&moved, &ports[..1])).await.expect("n1 takes it over");
     elsewhere.refuses("correct kvstore.cluster.members").await;
-    assert_eq!((told.formed.members, told.via), (founders().members, name("n1")));
+    assert_eq!((joined.formed.members, joined.via), (founders().members, name("n1")));
     assert_eq!(list.newcomers()[0].address, moved.endpoint.to_string());
     let first = &nodes[0];
     assert_eq!(first.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
 }
 
 #[tokio::test]
-async fn returning_node_lets_newer_members_in() {
+async fn returning_node_accepts_peers_with_a_newer_member_list() {
     let receiver = Double::new();
     let away = Node::start(founder("n2", 2), &receiver);
     let newer = ClusterIdentity {
@@ -322,8 +323,7 @@ async fn returning_node_lets_newer_members_in() {
         ..founders()
     };
     let mut newer = Setup { standing: MembershipState::Formed(newer), ..member("n1", 9) };
-    // n1 has another data directory by now, and n2 was removed. A node that was away cannot know
-    // that yet.
+    // While n2 was down, n1 got a new incarnation and n2 was removed. n2 cannot know that yet.
     let came = Node::start(newer.clone(), &Double::new());
     came.knows(&[&away]);
     let why = came.refusal("n2").await;
@@ -333,7 +333,8 @@ async fn returning_node_lets_newer_members_in() {
     let came = Node::start(newer.clone(), &Double::new());
     came.knows(&[&away]);
     assert_eq!(came.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
-    // Once the node knows that list, it uses it, and ends nodes that are not on the next one.
+    // Once the node has the newer list it enforces it, and disconnects peers that a later list
+    // removes.
     let MembershipState::Formed(mut known) = newer.standing else { unreachable!("it is formed") };
     away.local.set_formed(known.clone());
     assert_eq!(came.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
@@ -348,16 +349,16 @@ async fn returning_node_lets_newer_members_in() {
     assert!(why.contains("node n1 was removed from this cluster"), "{why}");
 }
 
-/// n2 was renewed while its former data directory was away.
+/// n2 was renewed while the node with its old data directory was down.
 #[tokio::test]
-async fn outdated_directory_is_refused_and_expels_nobody() {
+async fn outdated_incarnation_is_rejected_without_expelling_its_peer() {
     let old = Node::start(founder("n2", 2), &Double::new());
     let members = [(name("n1"), incarnation(1)), (name("n2"), incarnation(9))].into();
     let renewed = MembershipState::Formed(ClusterIdentity { revision: 1, members, ..founders() });
     let first = Node::start(Setup { standing: renewed, ..member("n1", 1) }, &Double::new());
     first.knows(&[&old]);
     let why = first.refusal("n2").await;
-    assert!(why.contains("another data directory has got its name"), "{why}");
+    assert!(why.contains("was replaced by a node with another data directory"), "{why}");
     assert!(!first.local.is_expelled(), "the other one is out of date");
     old.knows(&[&first]);
     old.refusal("n1").await;
@@ -385,10 +386,10 @@ async fn token_of_a_joining_node_allows_one_join_only() {
     for token in [None, Some(&b""[..]), Some(&[7; 32][..])] {
         let refused = call_join(&mut client, token).await.expect_err("no handshake");
         assert_eq!(refused.code(), Code::Unauthenticated);
-        let why = "only peers are served here: no handshake allowed this call";
+        let why = "this service is for peers only: the request has no valid handshake token";
         assert_eq!(refused.message(), why);
     }
-    // A caller that has proven nothing cannot make the node use memory.
+    // An unauthenticated client cannot make the node allocate much memory.
     let large = JoinRequest { zone: "z".repeat(200_000), ..JoinRequest::default() };
     let refused = client.join(Request::new(large)).await.expect_err("it is large");
     assert_eq!(refused.code(), Code::OutOfRange, "{refused}");
@@ -410,8 +411,8 @@ async fn token_of_a_joining_node_allows_one_join_only() {
     let refused = call_join(&mut client, Some(&welcome.token)).await.expect_err("used");
     assert_eq!(refused.code(), Code::Unauthenticated);
 
-    // A member that knows only an address may not open a stream either. One that names the node may
-    // do both.
+    // A member that did not name the target node may join but not open a stream. A member that
+    // named it may do both.
     for (to, streams) in [(None, false), (Some(name("n2")), true)] {
         let mut tokens = Vec::new();
         for _ in 0..2 {

@@ -1,5 +1,5 @@
-//! Nodes over real loopback sockets. Each has a runtime of its own, which ends like a killed
-//! process.
+//! Test fixtures for nodes that communicate over real loopback sockets. Each node has its own
+//! runtime, so that shutting the runtime down simulates killing the process.
 
 mod bootstrap;
 mod exchange;
@@ -31,7 +31,7 @@ use crate::net::Endpoint;
 use crate::transport::{Failure, Lane, Receiver, Transport as _};
 use crate::util::fs::{FileSystem, RealFileSystem};
 
-/// Longer than any step takes, even on a busy machine.
+/// A timeout that no step should reach, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Number of shards of the test clusters.
@@ -46,7 +46,7 @@ struct Setup {
     shards: u32,
     standing: MembershipState,
     connection_age: Option<Duration>,
-    /// False for an older node, which speaks gRPC only.
+    /// False simulates an older node that only supports gRPC.
     has_direct_lanes: bool,
 }
 
@@ -62,7 +62,7 @@ fn names(list: &[&str]) -> BTreeSet<NodeName> {
     list.iter().map(|one| name(one)).collect()
 }
 
-/// A formed cluster of members with their incarnations.
+/// Returns a bootstrapped cluster with the given members and incarnations.
 fn formed(members: &[(&str, u128)]) -> ClusterIdentity {
     let members = members.iter().map(|(one, number)| (name(one), incarnation(*number)));
     ClusterIdentity::new(members.collect(), SHARDS)
@@ -99,7 +99,7 @@ fn member(name: &'static str, incarnation: u128) -> Setup {
     }
 }
 
-/// A node that is served.
+/// A running test node.
 struct Node {
     runtime: Option<Runtime>,
     local: Arc<LocalPeer>,
@@ -109,7 +109,7 @@ struct Node {
     stopping: CancellationToken,
 }
 
-/// Opens `address`. A connecting socket may hold its port for a moment.
+/// Binds `address`, retrying because an outgoing connection may briefly occupy the port.
 fn bind(address: SocketAddr) -> std::net::TcpListener {
     let until = std::time::Instant::now() + PATIENCE;
     loop {
@@ -121,7 +121,8 @@ fn bind(address: SocketAddr) -> std::net::TcpListener {
     }
 }
 
-/// Has `service` serve the direct lanes among `incoming`, and returns the other connections.
+/// Passes the direct lane connections in `incoming` to `service`, and returns the remaining
+/// connections.
 fn without_lanes(
     incoming: TcpListenerStream,
     service: Option<PeerService>,
@@ -150,7 +151,7 @@ impl Node {
         node
     }
 
-    /// Starts a node on `address` that takes no messages yet.
+    /// Starts a node on `address` without a receiver, so it does not accept messages yet.
     fn start_at(setup: Setup, address: SocketAddr) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -187,18 +188,18 @@ impl Node {
         self.endpoint.to_string().parse().expect("a loopback address")
     }
 
-    /// Tells this node the addresses of others.
+    /// Sets the addresses of this node's peers.
     fn knows(&self, others: &[&Self]) {
         let others =
             others.iter().map(|other| (other.local.who.node.clone(), other.endpoint.clone()));
         self.local.set_addresses(others.collect());
     }
 
-    /// Ends at once: sockets are closed, and tasks are gone.
+    /// Kills the node, closing its sockets and dropping its tasks.
     fn kill(mut self) -> SocketAddr {
         let address = self.address();
         let runtime = self.runtime.take().expect("it runs");
-        // A blocking thread waits until all of it is gone.
+        // Shut down on another thread, because waiting for a runtime blocks.
         let ended = std::thread::spawn(move || runtime.shutdown_timeout(PATIENCE));
         ended.join().expect("a runtime ends");
         address
@@ -214,7 +215,7 @@ impl Node {
         self.transport.call(&name(to), lane, message.into(), timeout)
     }
 
-    /// Calls until there is a reply, as Raft does.
+    /// Retries a call until it gets a reply, as Raft does.
     async fn call_until_replied(&self, to: &str, lane: Lane, message: &'static str) -> Bytes {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -226,7 +227,7 @@ impl Node {
         }
     }
 
-    /// Returns once it has refused a node with a sentence that contains `part`.
+    /// Waits until this node has rejected a peer with a message that contains `part`.
     async fn refuses(&self, part: &str) {
         let until = Instant::now() + PATIENCE;
         while !self.service.refusals().iter().any(|said| said.contains(part)) {
@@ -235,7 +236,7 @@ impl Node {
         }
     }
 
-    /// Calls until there is a refusal other than a broken connection, and returns it.
+    /// Makes a call that must fail as undelivered, and returns the error message.
     async fn refusal(&self, to: &str) -> String {
         let failure = self.call(to, Lane::Control, "hello", PATIENCE).await;
         match failure.expect_err("it is refused") {
@@ -253,18 +254,18 @@ impl Drop for Node {
     }
 }
 
-/// A receiver that answers `re: ` and the message. A message that begins with `hold` waits until
-/// the test lets it go.
+/// A receiver that replies with `re: ` followed by the message. Messages that start with `hold`
+/// block until the test releases them.
 #[derive(Default)]
 struct Double {
-    /// The messages that came, in order.
+    /// The received messages, in order.
     received: Mutex<Vec<Bytes>>,
     count: watch::Sender<usize>,
-    /// True if held messages may go.
+    /// True once held messages are released.
     released: watch::Sender<bool>,
-    /// The directory for files. Without it none are wanted.
+    /// The staging directory. If unset, transfers are rejected.
     staging: Mutex<Option<PathBuf>>,
-    /// The files that came: the header, and each file by name.
+    /// The completed transfers, each with its header and files.
     installed: Mutex<Vec<(Bytes, Files)>>,
 }
 
@@ -290,7 +291,7 @@ impl Double {
         self.received.lock().clone()
     }
 
-    /// Returns once `count` messages came.
+    /// Waits until `count` messages have been received.
     async fn came(&self, count: usize) {
         let mut counted = self.count.subscribe();
         let came = counted.wait_for(|now| *now >= count);

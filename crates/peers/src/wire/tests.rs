@@ -1,4 +1,5 @@
-//! Packets over connections in memory: their bytes, silence, limits, and arbitrary input.
+//! Tests of the direct lane protocol over in-memory connections: encoding, timeouts, size limits
+//! and arbitrary input.
 
 use futures::{TryStreamExt as _, stream};
 use proptest::prelude::*;
@@ -10,10 +11,11 @@ use crate::proto::raft::Frame;
 
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// Returns one side of a lane, and the bare other end behind both greetings.
+/// Returns one end of a direct lane, and the raw stream of the other end, after the greetings have
+/// been exchanged.
 async fn lane() -> (Reader, Writer, DuplexStream) {
     let (near, mut far) = duplex(1 << 20);
-    far.write_all(GREETING).await.expect("it has room");
+    far.write_all(GREETING).await.expect("the write succeeds");
     let (reader, writer) = greet(Box::new(near), SILENCE_MAX).await.expect("it was greeted");
     far.read_exact(&mut [0; GREETING.len()]).await.expect("it has greeted");
     (reader, writer, far)
@@ -31,8 +33,8 @@ async fn all(reader: &mut Reader) -> Result<Vec<Frame>, String> {
 #[tokio::test]
 async fn message_and_refusal_have_the_documented_bytes() {
     let (reader, mut writer, mut far) = lane().await;
-    writer.send(&frame(7)).await.expect("it has room");
-    writer.refuse(PeerRejection::new(Reason::Busy, "no").into()).await.expect("it has room");
+    writer.send(&frame(7)).await.expect("the write succeeds");
+    writer.refuse(PeerRejection::new(Reason::Busy, "no").into()).await.expect("the write succeeds");
     drop((reader, writer));
     let mut bytes = Vec::new();
     far.read_to_end(&mut bytes).await.expect("it ends");
@@ -40,17 +42,17 @@ async fn message_and_refusal_have_the_documented_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_server_is_told_by_its_first_byte() {
+async fn wrong_greeting_is_detected_without_waiting() {
     for answer in [&b"\0"[..], b"HTTP/1.1 400", b"kvstore lane 2\r\n\r\n"] {
         let (near, mut far) = duplex(100);
-        far.write_all(answer).await.expect("it has room");
+        far.write_all(answer).await.expect("the write succeeds");
         let greeted = timeout(SILENCE_MAX, greet(Box::new(near), SILENCE_MAX)).await;
         assert!(greeted.expect("it does not wait").is_none());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_lane_lives_by_signs_that_tell_the_clock() {
+async fn keepalives_keep_an_idle_lane_open_and_carry_the_clock() {
     let (near, far) = duplex(100);
     let greeted = [near, far].map(|io| greet(Box::new(io), SILENCE_MAX));
     let [near, far] = <[_; 2]>::try_from(futures::future::join_all(greeted).await).ok().expect("2");
@@ -69,28 +71,28 @@ async fn idle_lane_lives_by_signs_that_tell_the_clock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_bytes_are_no_silence_but_none_are() {
+async fn read_timeout_resets_on_every_byte() {
     let (mut reader, _writer, mut far) = lane().await;
     let trickle = async {
         for byte in b"\0\0\0\x03\0\x08\x07" {
             sleep(SILENCE_MAX / 4).await;
-            far.write_u8(*byte).await.expect("it has room");
+            far.write_u8(*byte).await.expect("the write succeeds");
         }
     };
     let mut messages = reader.messages::<Frame>();
     let (read, ()) = tokio::join!(messages.next(), trickle);
     assert_eq!(read.and_then(Result::ok), Some(frame(7)));
     let began = Instant::now();
-    assert_eq!(all(&mut reader).await, Err("no sign of life for 2s".to_owned()));
+    assert_eq!(all(&mut reader).await, Err("no data received for 2s".to_owned()));
     assert_eq!(began.elapsed(), SILENCE_MAX);
 }
 
 #[tokio::test(start_paused = true)]
-async fn side_that_reads_nothing_is_given_up() {
+async fn write_times_out_if_the_peer_does_not_read() {
     let (_reader, mut writer, _far) = lane().await;
     let large = Frame { message: vec![0; 2 << 20].into(), ..frame(1) };
     let status = writer.send(&large).await.expect_err("nobody reads");
-    assert_eq!(status.message(), "it took no byte for 10s");
+    assert_eq!(status.message(), "write blocked for 10s");
 }
 
 #[tokio::test]
@@ -104,25 +106,25 @@ async fn large_message_is_taken_only_after_the_handshake() {
             reader.trust();
         }
         let packets = [&length[..], &[MESSAGE], &body, b"\0\0\0\x01\x02"].concat();
-        far.write_all(&packets).await.expect("it has room");
+        far.write_all(&packets).await.expect("the write succeeds");
         assert_eq!(all(&mut reader).await.is_ok(), is_trusted);
     }
 }
 
 #[tokio::test]
-async fn stranger_may_send_nothing_but_messages() {
+async fn unauthenticated_peer_may_only_send_messages() {
     for kind in [LIFE, 9] {
         let (mut reader, _writer, mut far) = lane().await;
-        far.write_all(&[0, 0, 0, 1, kind, 0, 0, 0, 1, END]).await.expect("it has room");
+        far.write_all(&[0, 0, 0, 1, kind, 0, 0, 0, 1, END]).await.expect("the write succeeds");
         assert!(all(&mut reader).await.is_err());
     }
 }
 
 #[tokio::test]
-async fn unknown_kind_is_passed_over_and_a_cut_is_an_error() {
+async fn unknown_packet_kind_is_skipped_and_disconnect_is_an_error() {
     let (mut reader, _writer, mut far) = lane().await;
     reader.trust();
-    far.write_all(b"\0\0\0\x02\x09x\0\0\0\x03\0\x08\x07").await.expect("it has room");
+    far.write_all(b"\0\0\0\x02\x09x\0\0\0\x03\0\x08\x07").await.expect("the write succeeds");
     drop(far);
     assert_eq!(reader.messages().next().await.and_then(Result::ok), Some(frame(7)));
     assert_eq!(all(&mut reader).await, Err("the connection has ended".to_owned()));
@@ -130,7 +132,7 @@ async fn unknown_kind_is_passed_over_and_a_cut_is_an_error() {
 
 proptest! {
     #[test]
-    fn arbitrary_packets_end_in_order_only_if_they_say_so(
+    fn arbitrary_packets_end_cleanly_only_with_an_end_packet(
         packets in prop::collection::vec((0..5_u8, prop::collection::vec(any::<u8>(), 0..12)), 0..6),
         rest in prop::collection::vec(any::<u8>(), 0..4),
     ) {
@@ -140,9 +142,9 @@ proptest! {
             reader.trust();
             for (kind, body) in &packets {
                 far.write_u32(1 + u32::try_from(body.len()).expect("a few")).await.expect("room");
-                far.write_all(&[&[*kind], &body[..]].concat()).await.expect("it has room");
+                far.write_all(&[&[*kind], &body[..]].concat()).await.expect("the write succeeds");
             }
-            far.write_all(&rest).await.expect("it has room");
+            far.write_all(&rest).await.expect("the write succeeds");
             drop(far);
             all(&mut reader).await
         });
