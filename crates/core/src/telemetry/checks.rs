@@ -1,4 +1,4 @@
-//! Metrics of consistency checks.
+//! Metrics of the consistency checks that compare the replicas of a group.
 
 use prometheus::core::Collector;
 use prometheus::{IntCounter, IntCounterVec, Opts};
@@ -20,7 +20,7 @@ pub struct CheckMetrics {
 impl Default for CheckMetrics {
     fn default() -> Self {
         let valid = "the name is valid";
-        let help = "Consistency checks of one group that this node has coordinated, by result";
+        let help = "Per-group consistency checks coordinated by this node, by result";
         let results = Opts::new("kvstore_checks_total", help);
         let results = IntCounterVec::new(results, &["result"]).expect(valid);
         for result in RESULTS {

@@ -1,18 +1,20 @@
-//! Shows the figures of the storage engine as metrics. The engine (`storage`) decides which figures
-//! there are. An engine without figures has no such metrics.
+//! Exports the storage engine's statistics as metrics. The engine (`storage`) defines the set of
+//! statistics, and an engine without statistics has no such metrics.
 //!
-//! A figure `name` is the gauge `kvstore_engine_name`. Some families have a label instead:
+//! A statistic `name` becomes the gauge `kvstore_engine_name`. Related statistics are grouped into
+//! labelled families:
 //!
-//! | figure | metric |
+//! | statistic | metric |
 //! |---|---|
 //! | `l0_tables`, `l0_bytes`, ... | `kvstore_engine_level_tables`, `kvstore_engine_level_bytes`, by `level` |
 //! | `compactions_size`, ... | `kvstore_engine_compactions`, by `reason` |
 //! | `delays_debt`, `stops_debt`, ... | `kvstore_engine_delays`, `kvstore_engine_stops`, by `reason` |
 //! | `delayed_debt_millis`, ... | `kvstore_engine_delayed_millis`, by `reason` |
 //!
-//! A figure that only grows is also a counter, `kvstore_storage_name_total`, with times in seconds.
-//! The gauges of the same figures stay for existing dashboards. The counters need another first
-//! word: OpenMetrics names their family without `_total`, and a name stands for one family.
+//! A monotonic statistic is also exported as the counter `kvstore_storage_name_total`, with times
+//! converted to seconds. Its gauge remains for existing dashboards. The counters need a different
+//! prefix because OpenMetrics strips `_total` from the family name, which would then collide with
+//! the gauge.
 
 use std::collections::BTreeMap;
 
@@ -23,11 +25,11 @@ use prometheus::proto;
 use super::metrics::{desc, family, labelled};
 pub use crate::compat::telemetry_engine::*;
 
-/// Returns the figures by name. Called when the metrics are read. Must not block for long.
+/// Returns the statistics by name. Called on each scrape, so it must not block for long.
 pub type StatsSource = Box<dyn Fn() -> BTreeMap<&'static str, f64> + Send + Sync>;
 
-/// Families of figures that only grow while an engine is open: the figure, its counter, and the
-/// amount of the figure that counts as 1.
+/// The families that are monotonic while an engine is open: the gauge's name, the counter's name,
+/// and the divisor that converts to the counter's unit.
 const COUNTERS: [(&str, &str, f64); 17] = [
     ("background_failures", "background_failures", 1.0),
     ("cache_evictions", "cache_evictions", 1.0),
@@ -48,23 +50,72 @@ const COUNTERS: [(&str, &str, f64); 17] = [
     ("stops", "stops", 1.0),
 ];
 
-/// See the [module](self).
+/// The help text of each family, by its name without the prefix and `_total`. A counter shares the
+/// entry of its gauge, unless it has a different unit and therefore a different name.
+const HELP: [(&str, &str); 41] = [
+    ("background_failures", "Background flushes and compactions that failed"),
+    ("cache_block_bytes", "Bytes of blocks in the block cache"),
+    ("cache_blocks", "Number of blocks in the block cache"),
+    ("cache_budget_bytes", "Capacity of the block cache in bytes"),
+    ("cache_evictions", "Blocks evicted from the block cache or not admitted to it"),
+    ("cache_hit_ratio", "Fraction of point lookup block reads served by the block cache"),
+    ("cache_hits", "Point lookup block reads served by the block cache (sampled)"),
+    ("cache_misses", "Point lookup block reads that missed the block cache (sampled)"),
+    ("cache_pinned_bytes", "Bytes of the block cache that open SSTables have pinned"),
+    ("cache_reads", "Blocks read from SSTable files after a block cache miss"),
+    ("compacted_bytes", "Bytes written by compactions"),
+    ("compacting_tables", "SSTables that are currently being compacted"),
+    ("compaction_debt_bytes", "Estimated bytes that pending compactions have to write"),
+    ("compactions", "Completed compactions, by reason"),
+    ("delayed_millis", "Total write delay from throttling in milliseconds, by reason"),
+    ("delayed_seconds", "Total write delay from throttling in seconds, by reason"),
+    ("delays", "Writes throttled so that flushes or compactions can catch up, by reason"),
+    ("files_open", "SSTable file handles that are currently open"),
+    ("files_opened", "Times that an SSTable file was opened"),
+    ("filter_hit_ratio", "Fraction of SSTable lookups of absent keys that a filter avoided"),
+    ("flushed_bytes", "Bytes written by memtable flushes"),
+    ("flushes", "Completed memtable flushes"),
+    ("level_bytes", "Total size of the SSTables in bytes, by LSM level"),
+    ("level_tables", "Number of SSTables, by LSM level"),
+    ("log_bytes", "Size of the write-ahead log on disk in bytes"),
+    ("log_records", "Records appended to the write-ahead log"),
+    ("log_segments", "Number of write-ahead log segment files"),
+    ("log_sync_micros", "Total time spent syncing the write-ahead log in microseconds"),
+    ("log_sync_seconds", "Total time spent syncing the write-ahead log in seconds"),
+    ("log_syncs", "Syncs of the write-ahead log"),
+    ("lookups_filtered", "SSTable lookups that a filter avoided (sampled)"),
+    ("lookups_found", "SSTable lookups that passed the filter and found the key (sampled)"),
+    ("lookups_passed_for_nothing", "SSTable lookups that were filter false positives (sampled)"),
+    ("memtable_bytes", "Memory used by all memtables in bytes"),
+    ("open_views", "Read snapshots that are open in the sled engine"),
+    ("read_amplification_max", "Maximum number of SSTables that a point lookup may check"),
+    ("sealed_memtables", "Immutable memtables waiting to be flushed"),
+    ("space_amplification_estimate", "Size of all SSTables divided by that of the last level"),
+    ("stops", "Writes stopped until flushes or compactions caught up, by reason"),
+    ("view_images_bytes", "Bytes of old values that the sled engine retains for snapshots"),
+    ("write_amplification", "Bytes written by flushes and compactions per byte flushed"),
+];
+
+/// The help text of a statistic that is missing from `HELP`.
+const FALLBACK_HELP: &str = "A storage engine statistic; see `kvstore status`";
+
+/// A Prometheus collector that exports engine statistics as gauges and counters.
 pub struct EngineCollector {
-    figures: StatsSource,
+    statistics: StatsSource,
     counted: Mutex<BTreeMap<&'static str, MonotonicCounter>>,
 }
 
-/// A figure that is shown as a counter.
+/// Keeps a counter monotonic when its statistic drops because an engine was closed.
 #[derive(Default)]
 struct MonotonicCounter {
     last: f64,
-    /// The counts of closed engines, which the figures lack.
+    /// The counts of closed engines, which the statistic no longer includes.
     closed: f64,
 }
 
 impl MonotonicCounter {
-    /// Returns the count for the figure `now`. It never decreases, because readers would take that
-    /// for a restart.
+    /// Returns the counter's value, given the statistic's current value `now`. The result never
+    /// decreases, because Prometheus would interpret that as a restart.
     fn up_to(&mut self, now: f64) -> f64 {
         self.closed += (self.last - now).max(0.0);
         self.last = now;
@@ -72,29 +123,29 @@ impl MonotonicCounter {
     }
 }
 
-/// The series of families by name and label.
-type Families = BTreeMap<(String, Option<&'static str>), Vec<proto::Metric>>;
+/// The series of each family, keyed by metric name, help text and label name.
+type Families = BTreeMap<(String, &'static str, Option<&'static str>), Vec<proto::Metric>>;
 
 impl EngineCollector {
-    /// Creates a collector of `figures`.
-    pub fn new(figures: StatsSource) -> Self {
-        Self { figures, counted: Mutex::default() }
+    /// Creates a collector of `statistics`.
+    pub fn new(statistics: StatsSource) -> Self {
+        Self { statistics, counted: Mutex::default() }
     }
 }
 
 impl Collector for EngineCollector {
     fn desc(&self) -> Vec<&Desc> {
-        // The names are unknown until the figures are read.
+        // The names are unknown until the statistics are read.
         Vec::new()
     }
 
     fn collect(&self) -> Vec<proto::MetricFamily> {
         let (mut gauges, mut counters) = (Families::new(), Families::new());
-        // Hold the lock while the figures are read. Otherwise one of two readers could count older
-        // figures after newer ones.
+        // Hold the lock while reading the statistics, because concurrent scrapes could otherwise
+        // record older values after newer ones.
         let mut counted = self.counted.lock();
-        for (figure, value) in (self.figures)() {
-            let (name, label) = place(figure);
+        for (statistic, value) in (self.statistics)() {
+            let (name, label) = place(statistic);
             let series = || match &label {
                 Some((label, value)) => labelled(&[(label, value)]),
                 None => labelled(&[]),
@@ -102,22 +153,22 @@ impl Collector for EngineCollector {
             let label_name = label.as_ref().map(|(label, _)| *label);
             if let Some((_, counter, unit)) = COUNTERS.iter().find(|(known, ..)| *known == name) {
                 let mut count = proto::Counter::default();
-                count.set_value(counted.entry(figure).or_default().up_to(value) / unit);
+                count.set_value(counted.entry(statistic).or_default().up_to(value) / unit);
                 let mut metric = series();
                 metric.set_counter(count);
                 let name = format!("kvstore_storage_{counter}_total");
-                counters.entry((name, label_name)).or_default().push(metric);
+                counters.entry((name, help_text(counter), label_name)).or_default().push(metric);
             }
             let mut gauge = proto::Gauge::default();
             gauge.set_value(value);
             let mut metric = series();
             metric.set_gauge(gauge);
-            gauges.entry((format!("kvstore_engine_{name}"), label_name)).or_default().push(metric);
+            let key = (format!("kvstore_engine_{name}"), help_text(&name), label_name);
+            gauges.entry(key).or_default().push(metric);
         }
         let make = |kind| {
-            move |((name, label), metrics): ((String, Option<&str>), _)| {
+            move |((name, help, label), metrics): ((String, &'static str, Option<&str>), _)| {
                 let labels: Vec<&str> = label.into_iter().collect();
-                let help = "A figure of the storage engine, see `kvstore status`";
                 family(&desc((&name, help), &labels), kind, metrics)
             }
         };
@@ -126,22 +177,27 @@ impl Collector for EngineCollector {
     }
 }
 
-/// Returns the metric of a figure, without its prefix, and its label there.
-fn place(figure: &str) -> (String, Option<(&'static str, String)>) {
-    if let Some((level, what)) = figure.strip_prefix('l').and_then(|rest| rest.split_once('_'))
+/// Returns the help text of the family `name`, which has neither the prefix nor `_total`.
+fn help_text(name: &str) -> &'static str {
+    HELP.iter().find(|(known, _)| *known == name).map_or(FALLBACK_HELP, |(_, help)| *help)
+}
+
+/// Maps a statistic to its family name, without the prefix, and to its label, if it has one.
+fn place(statistic: &str) -> (String, Option<(&'static str, String)>) {
+    if let Some((level, what)) = statistic.strip_prefix('l').and_then(|rest| rest.split_once('_'))
         && level.bytes().all(|byte| byte.is_ascii_digit())
     {
         return (format!("level_{what}"), Some(("level", level.to_owned())));
     }
-    if let Some(reason) = figure.strip_prefix("delayed_").and_then(|r| r.strip_suffix("_millis")) {
+    if let Some(reason) = statistic.strip_prefix("delayed_").and_then(|r| r.strip_suffix("_millis")) {
         return ("delayed_millis".to_owned(), Some(("reason", reason.to_owned())));
     }
     for family in ["compactions", "delays", "stops"] {
-        if let Some(reason) = figure.strip_prefix(family).and_then(|rest| rest.strip_prefix('_')) {
+        if let Some(reason) = statistic.strip_prefix(family).and_then(|rest| rest.strip_prefix('_')) {
             return (family.to_owned(), Some(("reason", reason.to_owned())));
         }
     }
-    (figure.to_owned(), None)
+    (statistic.to_owned(), None)
 }
 
 #[cfg(test)]
@@ -150,9 +206,9 @@ mod tests {
     use crate::telemetry::Metrics;
 
     #[test]
-    fn figures_become_gauges_and_those_of_one_kind_a_family() {
+    fn statistics_become_gauges_and_related_ones_share_a_family() {
         let metrics = Metrics::new();
-        let figures = BTreeMap::from([
+        let statistics = BTreeMap::from([
             ("cache_blocks", 7.0),
             ("l0_tables", 3.0),
             ("l6_tables", 9.0),
@@ -161,7 +217,7 @@ mod tests {
             ("delayed_debt_millis", 1.5),
             ("stops_memtables", 1.0),
         ]);
-        let collector = EngineCollector::new(Box::new(move || figures.clone()));
+        let collector = EngineCollector::new(Box::new(move || statistics.clone()));
         metrics.register(Box::new(collector)).expect("the names are free");
         let text = metrics.text(&|name: &str| {
             name.starts_with("kvstore_engine_") || name.starts_with("kvstore_storage_")
@@ -184,6 +240,21 @@ mod tests {
     }
 
     #[test]
+    fn help_texts_state_the_unit_of_their_family() {
+        let metrics = Metrics::new();
+        let statistics = || BTreeMap::from([("log_sync_micros", 1.0), ("unlisted", 1.0)]);
+        metrics.register(Box::new(EngineCollector::new(Box::new(statistics)))).expect("free names");
+        let help = |name: &str| metrics.reading(name, &[]).expect("it exists").description;
+        assert!(help("kvstore_engine_log_sync_micros").ends_with(" in microseconds"));
+        assert!(help("kvstore_storage_log_sync_seconds_total").ends_with(" in seconds"));
+        assert_eq!(help("kvstore_engine_unlisted"), FALLBACK_HELP);
+        for (gauge, counter, _) in COUNTERS {
+            assert_ne!(help_text(gauge), FALLBACK_HELP, "{gauge}");
+            assert_ne!(help_text(counter), FALLBACK_HELP, "{counter}");
+        }
+    }
+
+    #[test]
     fn counters_keep_what_closed_engines_have_counted() {
         let metrics = Metrics::new();
         let flushes = Mutex::new(vec![5.0, 2.0, 3.0]);
@@ -201,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_without_figures_has_no_metrics() {
+    fn engine_without_statistics_has_no_metrics() {
         let metrics = Metrics::new();
         let collector = EngineCollector::new(Box::new(BTreeMap::new));
         metrics.register(Box::new(collector)).expect("the names are free");

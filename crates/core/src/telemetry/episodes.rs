@@ -1,5 +1,5 @@
-//! Episodes: logs when a state begins and when it ends, even if it is met thousands of times a
-//! second.
+//! Log deduplication for recurring conditions. An episode is logged once when it begins and once
+//! when it ends, even if the condition is observed thousands of times per second.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -7,24 +7,24 @@ use std::time::{Duration, Instant};
 pub use crate::compat::telemetry_episodes::*;
 use parking_lot::Mutex;
 
-/// One state that comes and goes, such as a full disk.
+/// Tracks an intermittent condition, such as a full disk.
 ///
 /// ```
 /// # use std::time::Duration;
 /// # use kvstore::telemetry::Episode;
 /// let full = Episode::new(Duration::ZERO);
 /// assert!(full.met(), "it begins: log it");
-/// assert!(!full.met(), "it goes on");
+/// assert!(!full.met(), "it continues");
 /// let ended = full.unmet().expect("it ends: log it");
 /// assert_eq!(ended.times, 2);
 /// assert!(full.unmet().is_none(), "all is well");
 /// ```
 #[derive(Debug)]
 pub struct Episode {
-    /// How long the state has to stay away before its end is reported. A state that flickers is one
-    /// episode.
+    /// How long the condition must be absent before the episode ends, so that a flapping condition
+    /// is reported as one episode.
     quiet: Duration,
-    /// Avoids the lock while all is well.
+    /// Lets the healthy path skip the lock.
     open: AtomicBool,
     met: Mutex<Option<OpenEpisode>>,
 }
@@ -39,25 +39,26 @@ struct OpenEpisode {
 /// A finished episode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpisodeSummary {
-    /// How often the state was met.
+    /// How often the condition was observed.
     pub times: u64,
-    /// Time between the first and the last meeting.
+    /// Time between the first and the last observation.
     pub lasted: Duration,
 }
 
 impl Episode {
-    /// Creates a state that ends when it was not met for `quiet`.
+    /// Creates a tracker whose episodes end once the condition has been absent for `quiet`.
     pub const fn new(quiet: Duration) -> Self {
         Self { quiet, open: AtomicBool::new(false), met: Mutex::new(None) }
     }
 
-    /// Notes that the state was met. True when it begins and has to be logged.
+    /// Records that the condition holds. Returns true if this begins an episode, which the caller
+    /// should log.
     pub fn met(&self) -> bool {
         self.met_at(Instant::now())
     }
 
-    /// Notes that the state was not met. Returns its end once. Costs one atomic load while all is
-    /// well.
+    /// Records that the condition does not hold. Returns a summary if this ends an episode. Costs
+    /// one atomic load if no episode is open.
     pub fn unmet(&self) -> Option<EpisodeSummary> {
         if !self.is_open() {
             return None;
@@ -65,7 +66,7 @@ impl Episode {
         self.unmet_at(Instant::now())
     }
 
-    /// True from the first meeting until the end was reported.
+    /// True from the first observation until the episode's end is reported.
     pub fn is_open(&self) -> bool {
         self.open.load(Ordering::Relaxed)
     }
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_is_told_when_it_begins_and_when_it_ends() {
+    fn episode_is_reported_once_at_its_start_and_end() {
         let episode = Episode::new(Duration::ZERO);
         for _ in 0..2 {
             assert_eq!(episode.unmet(), None);
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_flickers_is_one_episode() {
+    fn flapping_condition_is_one_episode() {
         let episode = Episode::new(Duration::from_secs(5));
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);

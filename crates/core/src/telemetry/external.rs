@@ -1,6 +1,8 @@
-//! Shows what other parts count as metrics. The log counts its syncs by itself (`wal`), because it
-//! knows nothing of metrics. The server copies its counts here right before they are read. Counts
-//! and figures by a label ([`ExternalCounters`], [`ExternalGauges`]) are asked for instead.
+//! Collectors for statistics that other components maintain.
+//!
+//! For example, the write-ahead log (`wal`) counts its own syncs because it does not depend on the
+//! metrics library, and the server copies those counts into an `ExternalHistogram` before each
+//! scrape. Labelled values ([`ExternalCounters`], [`ExternalGauges`]) are read through a callback.
 
 use std::sync::Arc;
 
@@ -10,11 +12,11 @@ use prometheus::proto;
 
 use super::metrics::{desc, family, labelled};
 
-/// A histogram by powers of two, as it was last set. A handle: clones are the same histogram.
+/// A histogram with power-of-two buckets, whose counts are set externally. Clones share the counts.
 ///
-/// Bucket `n` holds the values above the bucket before, up to and including `2^n`. Values beyond
-/// the last shown bound count as above all. Values are whole numbers of a small unit; bounds and
-/// sum are shown in a larger one.
+/// Bucket `n` counts the values above the previous bucket's bound, up to and including `2^n`.
+/// Values above the last exported bound fall into `+Inf`. Values are integers in a small unit, such
+/// as microseconds, while the bounds and the sum are exported in a larger unit, such as seconds.
 #[derive(Clone)]
 pub struct ExternalHistogram {
     desc: Desc,
@@ -36,14 +38,14 @@ impl HistogramState {
 }
 
 impl ExternalHistogram {
-    /// Creates an empty histogram with `bounded` buckets and one above. `units_in_one` counted
-    /// units make one shown unit.
+    /// Creates an empty histogram with `bounded` finite buckets and `+Inf`. One exported unit
+    /// equals `units_in_one` recorded units.
     pub(super) fn new(name_and_help: (&str, &str), units_in_one: f64, bounded: usize) -> Self {
         Self { desc: desc(name_and_help, &[]), units_in_one, bounded, kept: Arc::default() }
     }
 
-    /// Replaces the shown values. Of two concurrent readers the overtaken one changes nothing:
-    /// other programs take a count that decreases for a restart.
+    /// Replaces the counts. Stale counts from a concurrent scrape are ignored, because Prometheus
+    /// would interpret a decrease as a restart.
     pub fn set(&self, buckets: &[u64], sum: u64) {
         let mut kept = self.kept.lock();
         if buckets.iter().sum::<u64>() >= kept.count() {
@@ -83,7 +85,7 @@ impl Collector for ExternalHistogram {
     }
 }
 
-/// Counters that another part keeps, one for each value of a label. Values come and go.
+/// A counter family with one label, read through a callback. The label values may change over time.
 pub struct ExternalCounters<F> {
     desc: Desc,
     label: &'static str,
@@ -91,8 +93,8 @@ pub struct ExternalCounters<F> {
 }
 
 impl<F: Fn() -> Vec<(Arc<str>, u64)>> ExternalCounters<F> {
-    /// Shows what `read` returns: the values of `label`, each with its count. Their number has to
-    /// be bounded.
+    /// Exports the label values and counts that `read` returns. The number of label values must be
+    /// bounded.
     pub fn new(name_and_help: (&str, &str), label: &'static str, read: F) -> Self {
         Self { desc: desc(name_and_help, &[label]), label, read }
     }
@@ -116,19 +118,20 @@ impl<F: Fn() -> Vec<(Arc<str>, u64)> + Send + Sync> Collector for ExternalCounte
     }
 }
 
-/// Gauges that another part keeps: `N` families with one label, whose values come and go.
+/// `N` gauge families with one label, read through a callback. The label values may change over
+/// time.
 pub struct ExternalGauges<F, const N: usize> {
     descs: [Desc; N],
     label: &'static str,
     read: F,
 }
 
-/// A value of the label, with its figure in each family that has one.
+/// A label value, with an optional sample for each family.
 type LabelValues<const N: usize> = (String, [Option<f64>; N]);
 
 impl<F: Fn() -> Vec<LabelValues<N>>, const N: usize> ExternalGauges<F, N> {
-    /// Shows what `read` returns: the values of `label`, each with its figures. Their number has to
-    /// be bounded.
+    /// Exports the label values and samples that `read` returns. The number of label values must be
+    /// bounded.
     pub fn new(names_and_help: [(&str, &str); N], label: &'static str, read: F) -> Self {
         Self { descs: names_and_help.map(|it| desc(it, &[label])), label, read }
     }
@@ -144,9 +147,9 @@ impl<F: Fn() -> Vec<LabelValues<N>> + Send + Sync, const N: usize> Collector
     fn collect(&self) -> Vec<proto::MetricFamily> {
         let rows = (self.read)();
         let families = self.descs.iter().enumerate().map(|(position, desc)| {
-            let metrics = rows.iter().filter_map(|(value, figures)| {
+            let metrics = rows.iter().filter_map(|(value, samples)| {
                 let mut gauge = proto::Gauge::default();
-                gauge.set_value(figures[position]?);
+                gauge.set_value(samples[position]?);
                 let mut metric = labelled(&[(self.label, value)]);
                 metric.set_gauge(gauge);
                 Some(metric)
@@ -163,20 +166,20 @@ mod tests {
     use crate::telemetry::Metrics;
 
     #[test]
-    fn figures_by_a_label_are_shown_where_there_are_any() {
+    fn labelled_gauges_omit_missing_values() {
         let metrics = Metrics::new();
         let rows =
             || vec![("7".to_owned(), [Some(1.5), None]), ("8".to_owned(), [Some(2.0), None])];
-        let names = [("kvstore_a", "A figure"), ("kvstore_b", "Another one")];
+        let names = [("kvstore_a", "A gauge"), ("kvstore_b", "Another one")];
         metrics.register(Box::new(ExternalGauges::new(names, "x", rows))).expect("free names");
         let text = metrics.text(&|name: &str| names.iter().any(|(known, _)| *known == name));
-        let expected = "# HELP kvstore_a A figure\n# TYPE kvstore_a gauge\n\
+        let expected = "# HELP kvstore_a A gauge\n# TYPE kvstore_a gauge\n\
                         kvstore_a{x=\"7\"} 1.5\nkvstore_a{x=\"8\"} 2\n";
         assert_eq!(text, expected);
     }
 
     #[test]
-    fn counts_of_another_part_are_shown_as_they_were_set_last() {
+    fn external_histogram_exports_the_latest_counts() {
         let metrics = Metrics::new();
         let name = "kvstore_wal_fsync_duration_seconds";
         let empty = metrics.text(&|known: &str| known == name);
@@ -203,10 +206,10 @@ mod tests {
     }
 
     #[test]
-    fn every_group_is_below_its_bound() {
+    fn group_size_buckets_are_cumulative_and_ignore_stale_counts() {
         let metrics = Metrics::new();
         metrics.wal_group_size.set(&[5, 0, 1], 9);
-        // Set an older count, as an overtaken reader would.
+        // Set stale counts, as a slower concurrent scrape would.
         metrics.wal_group_size.set(&[5], 5);
         let text = metrics.text(&|known: &str| known == "kvstore_wal_group_size");
         for line in [

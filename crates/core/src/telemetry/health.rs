@@ -1,12 +1,12 @@
-//! Health of this server: components by name, and the two states that orchestrators ask for.
+//! Server health: named components, and the liveness and readiness states that orchestrators probe.
 //!
-//! *Liveness* is about the process alone: down means that only a restart helps. It never depends on
-//! other nodes, or a lost quorum would restart the healthy ones. *Readiness* tells whether requests
-//! should come here. The server is not ready while it starts or drains, and while a part of it
-//! objects.
+//! *Liveness* concerns only this process, and down means that it must be restarted. Liveness never
+//! depends on other nodes, because a lost quorum would otherwise restart the healthy nodes.
+//! *Readiness* indicates whether the node should receive requests. The server is not ready while it
+//! starts or drains, or while a readiness check fails.
 //!
-//! Each caller gets the state of that moment. [`Health::watch`] checks it several times a second
-//! for tasks that wait for a change. It logs when a state begins and when it ends.
+//! Each request evaluates the current state. In addition, [`Health::watch`] polls the state several
+//! times per second to notify subscribers and to log transitions.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -19,10 +19,11 @@ use serde_json::{Map, Value};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Time between two checks of states that may change by themselves.
+/// Interval at which the health checks are polled.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A word of Spring's health, the worst first. An aggregate takes the worst of its parts.
+/// A Spring Boot health status, ordered from worst to best. An aggregate has the worst status of
+/// its components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
     /// Does not work.
@@ -36,7 +37,7 @@ pub enum Status {
 }
 
 impl Status {
-    /// Returns the word in JSON.
+    /// Returns the name used in JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Down => "DOWN",
@@ -52,14 +53,14 @@ impl Status {
     }
 }
 
-/// The state of a component: a status with details, or an aggregate of parts.
+/// The health of a component: either a status with details, or an aggregate of subcomponents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ComponentHealth {
     /// The status.
     pub status: Status,
-    /// Further facts; none for a composite.
+    /// Additional details. Empty for a composite.
     pub details: Map<String, Value>,
-    /// The parts of a composite by name.
+    /// The subcomponents of a composite, by name.
     pub components: BTreeMap<String, ComponentHealth>,
 }
 
@@ -76,39 +77,39 @@ impl ComponentHealth {
         self
     }
 
-    /// Aggregates `components`: the worst of them, or unknown when there is none.
+    /// Aggregates `components`. The result has their worst status, or `Unknown` if there are none.
     pub fn composite(components: BTreeMap<String, Self>) -> Self {
         let worst = components.values().map(|component| component.status).min();
         Self { status: worst.unwrap_or(Status::Unknown), details: Map::new(), components }
     }
 
-    /// Returns the part at `path`, names from the outside in.
+    /// Returns the subcomponent at `path`, which lists names from the outermost level inwards.
     pub fn at<'a>(&self, mut path: impl Iterator<Item = &'a str>) -> Option<&Self> {
         path.try_fold(self, |component, name| component.components.get(name))
     }
 }
 
-/// Returns the state of one component. Any thread calls it, on each request for health. Must not
-/// block for long.
+/// Returns the health of one component. Called from any thread on each health request, so it must
+/// not block for long.
 pub type Check = Box<dyn Fn() -> ComponentHealth + Send + Sync>;
 
-/// Returns a part's objection, in a clause without full stop; `None` when it has none. As cheap as
-/// a [`Check`].
+/// Returns the reason why a check fails (a clause without a final period), or `None` if it passes.
+/// Must be as cheap as a [`Check`].
 pub type ReadinessCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The health of one server. Starts live and not ready.
 pub struct Health {
     accepting: AtomicBool,
     checks: RwLock<BTreeMap<String, Check>>,
-    /// Reasons against requests.
+    /// Readiness checks.
     unready: RwLock<Vec<ReadinessCheck>>,
-    /// Reasons why only a restart helps.
+    /// Liveness checks. If one fails, the process must be restarted.
     broken: RwLock<Vec<ReadinessCheck>>,
     /// The readiness at the last check.
     readiness: watch::Sender<Status>,
-    /// The reason why only a restart helps. It is never cleared.
+    /// The reason why liveness failed. It is never cleared.
     cause: watch::Sender<Option<String>>,
-    /// True if the log says that the server is not ready.
+    /// True if "not ready" was logged, and "ready again" has not been logged since.
     told: AtomicBool,
 }
 
@@ -119,7 +120,7 @@ impl Default for Health {
 }
 
 impl Health {
-    /// Creates a health that is live and not ready, without further components.
+    /// Creates the initial state: live, not ready, and without registered components.
     pub fn new() -> Self {
         Self {
             accepting: AtomicBool::new(false),
@@ -132,38 +133,39 @@ impl Health {
         }
     }
 
-    /// Adds a component. Replaces one of the same name.
+    /// Adds a component, replacing any existing component with the same name.
     pub fn register(&self, name: &str, check: Check) {
         self.checks.write().insert(name.to_owned(), check);
     }
 
-    /// Makes the server ready only while `objection` returns `None`.
+    /// Adds a readiness check: the server is ready only while `objection` returns `None`.
     pub fn ready_unless(&self, objection: ReadinessCheck) {
         self.unready.write().push(objection);
     }
 
-    /// Makes the server broken once `objection` returns a reason. Then only a restart helps.
+    /// Adds a liveness check: once `objection` returns a reason, the server stays down until it is
+    /// restarted.
     pub fn works_unless(&self, objection: ReadinessCheck) {
         self.broken.write().push(objection);
     }
 
-    /// Notes that the start is complete, or (false) that the server drains.
+    /// Records that startup is complete (`true`), or that the server is draining (`false`).
     pub fn set_accepting(&self, accepting: bool) {
         self.accepting.store(accepting, Ordering::Release);
         self.look();
     }
 
-    /// Up, or down when only a restart helps.
+    /// Returns `Up`, or `Down` if the process must be restarted.
     pub fn liveness(&self) -> Status {
         if self.cause.borrow().is_some() { Status::Down } else { Status::Up }
     }
 
-    /// Up, or out of service while requests should go elsewhere.
+    /// Returns `Up`, or `OutOfService` while requests should go to other nodes.
     pub fn readiness(&self) -> Status {
         if self.why_not_ready().is_none() { Status::Up } else { Status::OutOfService }
     }
 
-    /// Returns the reason why requests should go elsewhere; `None` when they may come.
+    /// Returns the reason why the server is not ready, or `None` if it is ready.
     pub fn why_not_ready(&self) -> Option<String> {
         if let Some(cause) = &*self.cause.borrow() {
             return Some(cause.clone());
@@ -174,25 +176,25 @@ impl Health {
         self.unready.read().iter().find_map(|objection| objection())
     }
 
-    /// Returns the readiness for tasks that wait for a change. [`Self::watch`] keeps it up to date.
+    /// Subscribes to readiness changes. [`Self::watch`] keeps the value up to date.
     pub fn changes(&self) -> watch::Receiver<Status> {
         self.readiness.subscribe()
     }
 
-    /// Returns the reason once only a restart helps.
+    /// Waits until liveness fails, and returns the reason.
     pub fn broken(&self) -> impl Future<Output = String> + Send + use<> {
         let mut cause = self.cause.subscribe();
         async move {
             let known = cause.wait_for(Option::is_some).await.ok().and_then(|cause| cause.clone());
             match known {
                 Some(cause) => cause,
-                // The server has ended without a failure.
+                // The server has shut down without a failure.
                 None => std::future::pending().await,
             }
         }
     }
 
-    /// Checks states that change by themselves, until `health` is dropped.
+    /// Polls the liveness and readiness checks until `health` is dropped.
     pub async fn watch(health: Weak<Self>) {
         while let Some(health) = health.upgrade() {
             health.look();
@@ -210,7 +212,7 @@ impl Health {
         let why = self.why_not_ready();
         let now = if why.is_none() { Status::Up } else { Status::OutOfService };
         let changed = self.readiness.send_if_modified(|known| std::mem::replace(known, now) != now);
-        // Start and stop have log lines of their own, and so has a broken server.
+        // Startup, shutdown and liveness failures are logged elsewhere.
         let by_itself = self.accepting.load(Ordering::Acquire) && self.liveness() == Status::Up;
         match why {
             Some(why) if changed && by_itself => {
@@ -224,7 +226,7 @@ impl Health {
         }
     }
 
-    /// Returns the health of everything, aggregated.
+    /// Returns the aggregate health of all components.
     pub fn overall(&self) -> ComponentHealth {
         let mut components: BTreeMap<String, ComponentHealth> =
             self.checks.read().iter().map(|(name, check)| (name.clone(), check())).collect();
@@ -247,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_takes_the_worst_of_its_parts() {
+    fn composite_has_the_worst_status_of_its_components() {
         use Status::{Down, OutOfService, Unknown, Up};
         for (parts, whole) in [
             (vec![], Unknown),
@@ -263,14 +265,14 @@ mod tests {
         }
     }
 
-    /// Returns an objection that holds while the flag is set.
+    /// Returns a check that fails while the flag is set.
     fn while_set(flag: &Arc<AtomicBool>, why: &'static str) -> ReadinessCheck {
         let flag = Arc::clone(flag);
         Box::new(move || flag.load(Ordering::Acquire).then(|| why.to_owned()))
     }
 
     #[test]
-    fn readiness_needs_acceptance_and_no_objection() {
+    fn readiness_requires_completed_startup_and_passing_checks() {
         let health = Health::new();
         let leaderless = Arc::new(AtomicBool::new(false));
         health.ready_unless(while_set(&leaderless, "no majority"));
@@ -288,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_changes_by_itself_is_told_to_who_waits() {
+    async fn subscribers_are_notified_of_health_changes() {
         let health = Arc::new(Health::new());
         let [leaderless, failed] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         health.ready_unless(while_set(&leaderless, "no majority"));

@@ -1,11 +1,11 @@
-//! The log: text or JSON to standard output and, where configured, to a file as well.
+//! Logging setup: writes text or JSON lines to standard output and, optionally, to a file.
 //!
-//! Lines go through a bounded queue for each destination to a thread of its own. A full queue drops
-//! lines and counts them, because a stuck terminal or a slow disk must not stop the store. Lines
-//! that a destination refuses are counted, too.
+//! Each destination has a bounded queue and its own writer thread. When a queue is full, lines are
+//! dropped and counted, because a blocked terminal or a slow disk must not stall the store. Lines
+//! that fail to be written are also counted.
 //!
-//! The file is appended to and never rotated here. If another program rotates it, the log follows.
-//! No line holds a value, and keys appear only at debug. Lines about a call have its id.
+//! The file is only appended to. If an external tool rotates it, the logger reopens the path.
+//! Values are never logged, and keys only at debug level. Lines about a call include its trace id.
 
 mod output;
 mod with_id;
@@ -31,14 +31,14 @@ pub use self::output::LogFile;
 use self::with_id::WithId;
 use super::metrics::Metrics;
 
-/// Lines that wait for a destination before others are dropped.
+/// Capacity of each destination's queue, in lines.
 const LINES_MAX: usize = 16_384;
 
-/// Longest wait at the end for a destination that accepts no lines.
+/// Maximum time to wait for a blocked destination at shutdown.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Parts of openraft whose errors say that a group ends, each in its own words. A group ends at
-/// every stop. Otherwise the whole node ends, and logs the reason once.
+/// The openraft modules that log an error when a group stops. They are muted because groups stop at
+/// every shutdown, and any other stop terminates the node, which logs the cause once.
 const ENDS: [&str; 5] = [
     "openraft::core::heartbeat::worker",
     "openraft::core::raft_core",
@@ -47,17 +47,17 @@ const ENDS: [&str; 5] = [
     "openraft::storage::callback",
 ];
 
-/// The logger of calls that operators may have to account for. No level switches it off.
+/// The audit logger. It cannot be disabled through log levels.
 const AUDIT: &str = "audit";
 
-/// Modules whose lines follow the level of `kvstore::raft`, unless they have one of their own.
+/// Targets that inherit the level of `kvstore::raft`, unless they have their own level.
 const WITH_RAFT: [&str; 2] = ["kvstore::node", "kvstore_peers"];
 
-/// Logger names that users configure, and the targets of these modules in their own crates.
+/// Maps configurable logger names to the `tracing` targets of modules that live in other crates.
 const MOVED_TARGETS: [(&str, &str); 2] =
     [("kvstore::peers", "kvstore_peers"), ("kvstore::telemetry", "kvstore_core::telemetry")];
 
-/// Options of the log: lines, form and destinations.
+/// Logging options: levels, format and destinations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
     /// Level of every target that `levels` does not name.
@@ -68,11 +68,12 @@ pub struct LogOptions {
     pub json: bool,
     /// A file that receives the lines too; its directory is created.
     pub file: Option<PathBuf>,
-    /// A file of its own for the lines of [`AUDIT`]; `None` leaves them in the log.
+    /// A separate file for [`AUDIT`] lines. With `None`, they go to the main log.
     pub audit: Option<PathBuf>,
 }
 
-/// Keeps the log running. Dropping it writes out the queued lines. Hold it until the end of `main`.
+/// Keeps the log writers running, and flushes queued lines when dropped. Hold it until `main`
+/// returns.
 pub struct LogGuard {
     workers: Vec<WorkerGuard>,
     dropped: Vec<ErrorCounter>,
@@ -86,7 +87,7 @@ impl LogGuard {
         self.file.as_ref()
     }
 
-    /// Puts a queue and a thread in front of `file`.
+    /// Wraps `file` in a non-blocking writer with its own queue and thread.
     fn keep(&mut self, file: LogFile, path: &Path, thread: &str) -> NonBlocking {
         let lines = Lines::new(file, path.display().to_string(), Arc::clone(&self.lost));
         let (file, worker) = queued(lines, thread);
@@ -95,7 +96,7 @@ impl LogGuard {
         file
     }
 
-    /// Shows the number of dropped lines in `metrics`.
+    /// Exports the number of dropped lines through `metrics`.
     pub fn watch(&self, metrics: &Metrics) {
         let (counters, lost) = (self.dropped.clone(), Arc::clone(&self.lost));
         let shown = metrics.log_lines_dropped.clone();
@@ -110,7 +111,7 @@ impl LogGuard {
 
 impl Drop for LogGuard {
     fn drop(&mut self) {
-        // A worker may be stuck at a terminal or pipe without a reader, and its guard with it.
+        // Drop the guards on another thread, because a worker may be blocked on a terminal or pipe.
         let workers = std::mem::take(&mut self.workers);
         let (done, wait) = mpsc::sync_channel(1);
         std::thread::spawn(move || {
@@ -121,8 +122,7 @@ impl Drop for LogGuard {
     }
 }
 
-/// Starts the log of this process. Fails when the file cannot be opened or the process has a log
-/// already.
+/// Installs the global logger. Fails if the file cannot be opened or a logger is already installed.
 pub fn init(options: &LogOptions) -> io::Result<LogGuard> {
     let (dispatch, guard) = build(options, output::standard()?)?;
     dispatch.try_init().map_err(io::Error::other)?;
@@ -176,8 +176,8 @@ where
 {
     let mut filter = Targets::new()
         .with_default(options.level)
-        // openraft logs every message of every group, and every lost one. A level for it in
-        // `levels` overrides this below.
+        // openraft logs every message of every group, including every lost message. An entry in
+        // `levels` overrides this default below.
         .with_target("openraft", options.level.min(LevelFilter::ERROR));
     if !options.levels.iter().any(|(target, _)| target.starts_with("openraft")) {
         filter = filter.with_targets(ENDS.map(|target| (target, LevelFilter::OFF)));
@@ -238,7 +238,7 @@ mod tests {
             tracing::warn!(target: "kvstore::api", "slow");
             tracing::info!(target: "h2::codec", "chatter");
         });
-        // Both hold the queue. Its end writes everything out.
+        // Both hold the queue, and dropping them flushes it.
         drop((dispatch, guard));
         String::from_utf8(output.0.lock().clone()).expect("the log is UTF-8")
     }
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_hold_for_each_logger() {
+    fn levels_apply_per_logger() {
         let levels = vec![
             ("h2".to_owned(), LevelFilter::OFF),
             ("kvstore::api".to_owned(), LevelFilter::ERROR),
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn level_of_raft_holds_for_nodes_and_peers() {
+    fn raft_level_also_applies_to_node_and_peers() {
         let shown = |levels: &[(&str, LevelFilter)]| {
             let levels = levels.iter().map(|(target, level)| ((*target).to_owned(), *level));
             let output = Output::default();
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_receives_the_same_lines_after_the_older_ones() {
+    fn same_lines_are_appended_to_the_file() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("logs/kvstore.log");
         let options = LogOptions { file: Some(path.clone()), ..options() };
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_opened_is_named() {
+    fn open_error_names_the_log_file() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let options = LogOptions { file: Some(dir.path().to_path_buf()), ..options() };
         let error = build(&options, io::sink()).err().expect("a directory is no file");

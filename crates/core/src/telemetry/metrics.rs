@@ -1,11 +1,12 @@
-//! The metrics of one server: typed handles for the parts that count, and one registry for readers.
+//! A server's Prometheus metrics: typed handles for recording, and one registry for scraping.
 //!
-//! Names and labels are part of the public interface, because dashboards and alerts depend on them.
-//! They are never renamed. No label ever holds a key or anything else that callers choose.
+//! Names and labels are part of the public interface and are never renamed, because dashboards and
+//! alerts depend on them. No label ever contains a key or other client-supplied data.
 //!
-//! An operation costs one lookup in an array and two relaxed atomic adds ([`Timings`]).
-//! `kvstore_operations_total` is read from the same cells. Callbacks set the values that other
-//! parts count when the metrics are read: gauges, and histograms ([`ExternalHistogram`]).
+//! Recording an operation costs one array lookup and two relaxed atomic adds ([`Timings`]).
+//! `kvstore_operations_total` is derived from the same histograms. Values that other components
+//! maintain, both gauges and histograms ([`ExternalHistogram`]), are set by callbacks on each
+//! scrape.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,10 +21,10 @@ use super::open_resources::OpenResources;
 use super::process::ProcessCollector;
 use super::timings::Timings;
 
-/// Bounded buckets for the time of a sync. The last ends at 2^26 us, 67 s.
+/// Number of finite buckets for sync latency. The last bound is 2^26 us, or 67 s.
 const FSYNC_BOUNDED: usize = 27;
 
-/// Bounded buckets for the number of writes that shared a sync. The last ends at 2^11.
+/// Number of finite buckets for the group commit size. The last bound is 2^11.
 const GROUP_BOUNDED: usize = 12;
 
 /// An operation of the public API: the label `op`.
@@ -45,7 +46,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// All of them, in the order of their numbers.
+    /// All operations, in discriminant order.
     pub const ALL: [Self; 12] = [
         Self::Put,
         Self::Get,
@@ -83,15 +84,15 @@ impl Op {
 /// The outcome of an operation: the label `outcome`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// Answered, also with "there is no such key" or "the version differs".
+    /// Served, including with a "key not found" or "version mismatch" response.
     Ok,
-    /// Refused because of the request: bad input, or a limit on one request.
+    /// Rejected because the request is malformed or exceeds a per-request limit.
     Invalid,
-    /// Refused by the state of the node or cluster, failed, or unknown.
+    /// Rejected because of the node's or cluster's state, failed, or had an unknown outcome.
     Error,
 }
 
-/// The cells of one operation.
+/// The latency histograms of one operation, by outcome.
 #[derive(Default)]
 pub struct Operation {
     ok: Timings,
@@ -110,8 +111,7 @@ impl Operation {
         }
     }
 
-    /// Returns the counts of all durations, by powers of two of a microsecond, and that of the
-    /// errors.
+    /// Returns the latency bucket counts over all outcomes, and the number of errors.
     pub(super) fn times(&self) -> (Vec<u64>, u64) {
         let error = self.error.totals();
         let all = self.ok.totals().and(&self.invalid.totals()).and(&error);
@@ -119,11 +119,11 @@ impl Operation {
     }
 }
 
-/// Sets gauges right before they are read. Must not block for long, and not read the metrics
-/// itself.
+/// A callback that sets gauges just before a scrape. It must not block for long or read the
+/// metrics.
 pub type OnScrape = Box<dyn Fn() + Send + Sync>;
 
-/// All metrics of one server. Any thread may use them.
+/// All metrics of one server. Thread-safe.
 pub struct Metrics {
     registry: Registry,
     operations: Arc<[Operation; Op::ALL.len()]>,
@@ -132,17 +132,17 @@ pub struct Metrics {
     memory_usage: IntGaugeVec,
     disk_usage: IntGaugeVec,
     peer_sent: IntCounterVec,
-    /// Requests of clients that are worked on.
+    /// Client requests in flight.
     pub inflight_requests: IntGauge,
-    /// Bytes of the requests of clients that are worked on.
+    /// Total size of the client requests in flight.
     pub inflight_bytes: IntGauge,
     /// Keys that were found expired and removed.
     pub expired_keys: IntCounter,
-    /// Writes answered from the result of an earlier one with the same request id.
+    /// Idempotent retries that returned the stored result for their request id.
     pub dedup_hits: IntCounter,
     /// Time of each sync of the log to stable storage, in microseconds.
     pub wal_fsync: ExternalHistogram,
-    /// Writes that shared one sync.
+    /// The number of writes in each group commit.
     pub wal_group_size: ExternalHistogram,
     /// Log lines lost because no destination accepted them.
     pub log_lines_dropped: IntCounter,
@@ -162,16 +162,16 @@ impl Metrics {
         let registry = Registry::new();
         let operations: Arc<[Operation; Op::ALL.len()]> = Arc::default();
         let inflight_requests =
-            gauges(&registry, "kvstore_inflight_requests", "Requests that are worked on", "hop");
+            gauges(&registry, "kvstore_inflight_requests", "Requests currently in flight", "hop");
         let inflight_bytes = gauges(
             &registry,
             "kvstore_inflight_bytes",
-            "Bytes of the requests that are worked on",
+            "Total size of the requests in flight, in bytes",
             "hop",
         );
-        let fsync = ("kvstore_wal_fsync_duration_seconds", "Time of a sync of the log");
+        let fsync = ("kvstore_wal_fsync_duration_seconds", "Latency of write-ahead log syncs");
         let wal_fsync = ExternalHistogram::new(fsync, 1e6, FSYNC_BOUNDED);
-        let group_size = ("kvstore_wal_group_size", "Writes that shared one sync of the log");
+        let group_size = ("kvstore_wal_group_size", "Writes per write-ahead log sync (group commit)");
         let wal_group_size = ExternalHistogram::new(group_size, 1.0, GROUP_BOUNDED);
         for histogram in [&wal_fsync, &wal_group_size] {
             register(&registry, histogram);
@@ -187,15 +187,15 @@ impl Metrics {
             rejected: counters(
                 &registry,
                 "kvstore_rejected_total",
-                "Requests refused, by reason",
+                "Rejected requests, by error reason",
                 "reason",
             ),
-            memory_usage: gauges(&registry, "kvstore_memory_usage_bytes", "Memory in use", "kind"),
-            disk_usage: gauges(&registry, "kvstore_disk_usage_bytes", "Disk space in use", "kind"),
+            memory_usage: gauges(&registry, "kvstore_memory_usage_bytes", "Memory in use, by kind", "kind"),
+            disk_usage: gauges(&registry, "kvstore_disk_usage_bytes", "Disk space in use, by kind", "kind"),
             peer_sent: counters(
                 &registry,
                 "kvstore_peer_sent_bytes_total",
-                "Bytes sent to other nodes",
+                "Bytes sent to other nodes, by kind",
                 "kind",
             ),
             inflight_requests: inflight_requests.with_label_values(&["client"]),
@@ -204,18 +204,18 @@ impl Metrics {
             dedup_hits: counter(
                 &registry,
                 "kvstore_dedup_hits_total",
-                "Repeated writes answered from the first one's result",
+                "Retried writes that were deduplicated by their request id",
             ),
             log_lines_dropped: counter(
                 &registry,
                 "kvstore_log_lines_dropped_total",
-                "Log lines lost because nobody took them",
+                "Log lines dropped because the output was blocked or failed",
             ),
             wal_group_size,
             held: OpenResources::new(&registry),
             registry,
         };
-        // Some names must exist from the beginning.
+        // These series must exist from startup.
         for kind in ["cache", "memtable"] {
             metrics.memory_usage(kind);
         }
@@ -228,13 +228,13 @@ impl Metrics {
         metrics
     }
 
-    /// Returns the cells of `op`, for a caller to keep.
+    /// Returns the histograms of `op`. The caller may keep the reference.
     #[inline]
     pub fn operation(&self, op: Op) -> &Operation {
         &self.operations[op as usize]
     }
 
-    /// Returns how often each operation was asked for, whatever its outcome.
+    /// Returns the number of calls of each operation, regardless of outcome.
     pub fn operations(&self) -> impl Iterator<Item = (&'static str, u64)> {
         Op::ALL.into_iter().map(|op| {
             let cells = self.operation(op);
@@ -243,23 +243,23 @@ impl Metrics {
         })
     }
 
-    /// Counts a refused request by its reason, one of the words of the public API.
+    /// Counts a rejected request. `reason` is an error reason of the public API.
     pub fn rejected(&self, reason: &'static str) {
         self.rejected.with_label_values(&[reason]).inc();
     }
 
-    /// Returns the gauge of memory in use of a kind: `cache`, `memtable`.
+    /// Returns the memory usage gauge for `kind`: `cache` or `memtable`.
     pub fn memory_usage(&self, kind: &'static str) -> IntGauge {
         self.memory_usage.with_label_values(&[kind])
     }
 
-    /// Returns the gauge of disk space in use of a kind: `log`, `tables`.
+    /// Returns the disk usage gauge for `kind`: `log`, `snapshots` or `tables`.
     pub fn disk_usage(&self, kind: &'static str) -> IntGauge {
         self.disk_usage.with_label_values(&[kind])
     }
 
-    /// Returns the counter of bytes sent to other nodes, of a kind: `messages` (mostly entries of
-    /// the log), `files` (of snapshots).
+    /// Returns the counter of bytes sent to peers for `kind`: `messages` (mostly log entries) or
+    /// `files` (snapshot files).
     pub fn peer_sent(&self, kind: &'static str) -> IntCounter {
         self.peer_sent.with_label_values(&[kind])
     }
@@ -269,14 +269,14 @@ impl Metrics {
         self.on_scrape.lock().push(Arc::new(callback));
     }
 
-    /// Adds metrics of another part. Fails when a name is taken.
+    /// Registers another component's metrics. Fails if a name is already taken.
     pub fn register(&self, collector: Box<dyn Collector>) -> prometheus::Result<()> {
         self.registry.register(collector)
     }
 
-    /// Returns the present values of all metrics, sorted by name.
+    /// Returns the current values of all metrics, sorted by name.
     pub fn gather(&self) -> Vec<proto::MetricFamily> {
-        // Cloned, so that a callback may run long or register others.
+        // Clone the list to release the lock, because a callback may be slow or register callbacks.
         let callbacks = self.on_scrape.lock().clone();
         for callback in callbacks {
             callback();
@@ -346,8 +346,8 @@ struct OperationsCollector {
 
 impl OperationsCollector {
     fn new(operations: Arc<[Operation; Op::ALL.len()]>) -> Self {
-        let total = ("kvstore_operations_total", "Operations by kind and outcome");
-        let duration = ("kvstore_operation_duration_seconds", "Time of an operation on this node");
+        let total = ("kvstore_operations_total", "API calls, by operation and outcome");
+        let duration = ("kvstore_operation_duration_seconds", "API call latency on this node, by operation");
         Self {
             operations,
             total: desc(total, &["op", "outcome"]),
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn the_promised_names_exist_from_the_start() {
+    fn documented_metrics_exist_from_startup() {
         let names = names(&Metrics::new());
         for name in [
             "kvstore_operations_total",
@@ -452,8 +452,8 @@ mod tests {
         assert!(text.contains("kvstore_memory_usage_bytes{kind=\"cache\"} 42\n"), "{text}");
     }
 
-    /// Measured at 8 to 12 ns in release on one thread, which is why nothing is sampled. The bound
-    /// is generous for busy machines, and only checked in optimised builds.
+    /// Recording takes 8 to 12 ns on one thread in a release build, so sampling is unnecessary. The
+    /// bound is generous to allow for busy machines, and is only checked in optimised builds.
     #[test]
     fn recording_a_get_is_cheap() {
         const ROUNDS: u32 = 1_000_000;

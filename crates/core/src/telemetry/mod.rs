@@ -1,7 +1,7 @@
-//! Telemetry of the program: metrics, logs, traces, health.
+//! Telemetry: metrics, logs, traces, alarms and health.
 //!
-//! This module holds values only. `api/actuator` shows them under `/actuator`. Each server owns its
-//! [`Metrics`], [`Health`] and [`Tracer`]. Only the log is global: a process has one.
+//! This module only holds the data, which `api/actuator` serves under `/actuator`. Each server owns
+//! its [`Metrics`], [`Health`] and [`Tracer`]. Only the logger is global to the process.
 
 pub mod alarms;
 pub mod engine;

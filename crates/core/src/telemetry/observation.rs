@@ -1,6 +1,7 @@
-//! The present state of a node for people: what it does now, and what is wrong with it.
+//! A summary of a node's current activity and alarms, for operators.
 //!
-//! Metrics count since the start. Two [`Counts`] give the [`RecentRates`] of the time between them.
+//! Metrics are cumulative since startup, so [`RecentRates`] are computed from the difference
+//! between two samples of [`Counts`].
 
 use std::time::Duration;
 
@@ -8,39 +9,40 @@ use super::Alarm;
 use super::metrics::{Metrics, Op};
 use crate::util::fs::Space;
 
-/// Operations that wait for changes. Their time says nothing about the node.
+/// Operations that wait for changes. They are excluded because their duration does not reflect the
+/// node's performance.
 const WAITING: [Op; 2] = [Op::Watch, Op::Poll];
 
-/// The part of the calls that were faster than [`RecentRates::p99`].
+/// The quantile of [`RecentRates::p99`].
 const MOST: f64 = 0.99;
 
-/// The newest look at a node.
+/// The latest sample of a node's state.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Observation {
     /// The alarms, the most urgent first.
     pub alarms: Vec<Alarm>,
-    /// How much it does, and how fast.
+    /// Recent throughput and latency.
     pub pace: RecentRates,
-    /// The disk with its data; `None` if it stores nothing on disk.
+    /// Space on the data disk, or `None` if the node stores nothing on disk.
     pub disk: Option<Space>,
-    /// Shards that it leads.
+    /// The number of shards that the node leads.
     pub leads: usize,
 }
 
-/// Calls and syncs in a short time.
+/// Throughput and latency over a short interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct RecentRates {
-    /// Calls in a second, without those that wait for changes.
+    /// Calls per second, excluding watches and polls.
     pub calls: f64,
-    /// Those of them in a second that the node could not serve.
+    /// Calls per second that the node could not serve, excluding watches and polls.
     pub errors: f64,
-    /// Time within which 99 of 100 calls were answered; `None` if there were none. An estimate.
+    /// Estimated p99 call latency, or `None` if there were no calls.
     pub p99: Option<Duration>,
-    /// Time within which 99 of 100 syncs of the log ended; `None` if there were none. An estimate.
+    /// Estimated p99 latency of log syncs, or `None` if there were no syncs.
     pub sync_p99: Option<Duration>,
 }
 
-/// Counts since the start of a node. Durations are counted by powers of two of a microsecond.
+/// Cumulative counts since startup. Durations are counted in power-of-two microsecond buckets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counts {
     calls: Vec<u64>,
@@ -49,7 +51,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Reads the calls from `metrics`. `syncs` are those of the log, by their time.
+    /// Samples the call counts from `metrics`. `syncs` is the latency histogram of log syncs.
     pub fn new(metrics: &Metrics, syncs: &[u64]) -> Self {
         let mut counts = Self { syncs: syncs.to_vec(), ..Self::default() };
         for op in Op::ALL.into_iter().filter(|op| !WAITING.contains(op)) {
@@ -63,8 +65,8 @@ impl Counts {
         counts
     }
 
-    /// Returns the pace since `earlier`, which was `passed` ago.
-    #[expect(clippy::cast_precision_loss, reason = "rates, for people")]
+    /// Returns the rates since the sample `earlier`, which was taken `passed` ago.
+    #[expect(clippy::cast_precision_loss, reason = "rates are only displayed")]
     pub fn pace_since(&self, earlier: &Self, passed: Duration) -> RecentRates {
         let between = |now: &[u64], then: &[u64]| -> Vec<u64> {
             let then = then.iter().copied().chain(std::iter::repeat(0));
@@ -84,8 +86,8 @@ impl Counts {
     }
 }
 
-/// Estimates the time within which `part` of the counted durations ended. `counts[n]` has those up
-/// to `2^n` microseconds. Within them they are taken as evenly spread.
+/// Estimates the quantile `part` of a histogram, interpolating linearly within a bucket.
+/// `counts[n]` is the bucket whose upper bound is `2^n` microseconds.
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
 fn quantile(counts: &[u64], part: f64) -> Option<Duration> {
     let all: u64 = counts.iter().sum();
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn pace_is_that_of_the_time_between_two_looks() {
+    fn rates_cover_the_interval_between_two_samples() {
         let metrics = Metrics::new();
         let record = |op, outcome, count| {
             for _ in 0..count {
@@ -132,7 +134,7 @@ mod tests {
         assert_eq!(still, RecentRates::default());
         record(Op::Get, Outcome::Ok, 90);
         record(Op::Get, Outcome::Error, 10);
-        // These have waited for a change, however long.
+        // Watches are excluded, because they wait for changes for an arbitrary time.
         record(Op::Watch, Outcome::Error, 50);
         let pace = Counts::new(&metrics, &[0, 5, 1]).pace_since(&before, Duration::from_secs(10));
         assert_eq!((pace.calls, pace.errors), (10.0, 1.0));

@@ -1,22 +1,22 @@
-//! Connections, streams and watches that others hold open on a node.
+//! Metrics of the connections, streams and watches that are open on a node, tracked by RAII guards.
 
 use prometheus::{IntCounter, IntGauge, IntGaugeVec, Registry};
 
 use super::metrics::{counter, gauges, register};
 
-/// See the [module](self). Clones are handles to the same metrics.
+/// Metrics of open connections, streams and watches. Clones share the same metrics.
 #[derive(Clone)]
 pub struct OpenResources {
     connections: IntGaugeVec,
     streams: IntGaugeVec,
     watchers: IntGauge,
-    /// Changes that were told to watchers.
+    /// Change events sent to watchers.
     pub watch_events: IntCounter,
-    /// Watchers that were told to read the state again.
+    /// Watchers that fell behind and had to reload the current state.
     pub watch_resets: IntCounter,
 }
 
-/// Something that is held open. It counts until it is dropped.
+/// Counts a resource as open until the guard is dropped.
 pub struct OpenResourceGuard(IntGauge);
 
 impl OpenResourceGuard {
@@ -35,19 +35,19 @@ impl Drop for OpenResourceGuard {
 impl OpenResources {
     /// Creates all metrics at zero.
     pub(super) fn new(registry: &Registry) -> Self {
-        let help = "Open connections of callers and nodes, with and without TLS";
+        let help = "Open client and peer connections, by whether they use TLS";
         let connections = gauges(registry, "kvstore_connections", help, "tls");
-        let help = "Open sessions, scans and watches";
+        let help = "Open session, scan and watch streams, by transport";
         let streams = gauges(registry, "kvstore_streams", help, "transport");
         for transport in ["grpc", "rest"] {
             streams.with_label_values(&[transport]);
         }
-        let help = "Callers who wait for changes";
+        let help = "Watch and poll calls that are waiting for changes";
         let watchers = IntGauge::new("kvstore_watchers", help).expect("the name is valid");
         register(registry, &watchers);
-        let help = "Changes that were told to those who wait for them";
+        let help = "Change events sent to watchers";
         let watch_events = counter(registry, "kvstore_watch_events_total", help);
-        let help = "Watchers that fell too far behind, and had to read the state again";
+        let help = "Watchers that fell too far behind and had to reload the current state";
         let watch_resets = counter(registry, "kvstore_watch_resets_total", help);
         Self { connections, streams, watchers, watch_events, watch_resets }
     }
@@ -63,7 +63,7 @@ impl OpenResources {
         OpenResourceGuard::new(self.streams.with_label_values(&[transport]))
     }
 
-    /// Counts a caller who waits for changes.
+    /// Counts a watcher.
     pub fn watcher(&self) -> OpenResourceGuard {
         OpenResourceGuard::new(self.watchers.clone())
     }
@@ -74,7 +74,7 @@ mod tests {
     use crate::telemetry::Metrics;
 
     #[test]
-    fn what_is_held_counts_until_it_is_dropped() {
+    fn resource_is_counted_until_its_guard_is_dropped() {
         let metrics = Metrics::new();
         let read = || metrics.text(&|name: &str| name == "kvstore_streams");
         let watch = metrics.held.stream("rest");

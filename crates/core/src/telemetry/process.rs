@@ -1,6 +1,6 @@
-//! `process_*`: the kernel's facts about this process, read from `/proc` on request.
+//! The standard `process_*` metrics, read from `/proc` on each scrape.
 //!
-//! Without `/proc` the family is empty. Units follow the Prometheus client guidelines.
+//! The metrics are absent if `/proc` is unavailable. Units follow the Prometheus client guidelines.
 
 use std::collections::HashMap;
 use std::fs;
@@ -8,29 +8,29 @@ use std::fs;
 use prometheus::core::{Collector, Desc};
 use prometheus::{Gauge, proto};
 
-/// Ticks of `/proc/self/stat` in a second: fixed at 100 in the interface to programs (`USER_HZ`).
+/// Clock ticks per second in `/proc/self/stat`. The user-space ABI fixes this at 100 (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
 const FAMILIES: [(&str, &str); 6] = [
-    ("process_cpu_seconds_total", "User and system time used"),
-    ("process_resident_memory_bytes", "Memory in use"),
-    ("process_virtual_memory_bytes", "Address space in use"),
+    ("process_cpu_seconds_total", "Total user and system CPU time in seconds"),
+    ("process_resident_memory_bytes", "Resident memory size in bytes"),
+    ("process_virtual_memory_bytes", "Virtual memory size in bytes"),
     ("process_open_fds", "Open file descriptors"),
-    ("process_max_fds", "Most open file descriptors"),
-    ("process_start_time_seconds", "Start of the process since 1970-01-01 UTC"),
+    ("process_max_fds", "Maximum number of open file descriptors"),
+    ("process_start_time_seconds", "Process start time in seconds since the Unix epoch"),
 ];
 
-/// The open files of this process, connections included.
+/// File descriptor usage of this process, including sockets.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Handles {
-    /// How many are open.
+    /// Number of open file descriptors.
     pub open: f64,
-    /// How many may be.
+    /// The limit on open file descriptors.
     pub max: f64,
 }
 
 impl Handles {
-    /// Asks the kernel; `None` if it does not tell, or has no limit.
+    /// Reads the current usage. Returns `None` if it is unavailable or there is no limit.
     pub fn now() -> Option<Self> {
         Some(Self { open: open_files()?, max: files_max()? })
     }
@@ -88,7 +88,8 @@ fn family(name: &str, help: &str, value: f64) -> proto::MetricFamily {
     family
 }
 
-/// The fields of `/proc/self/stat` after the program's name, which may hold spaces and brackets.
+/// The fields of `/proc/self/stat` after the command name, which may contain spaces and
+/// parentheses.
 struct Stat(Vec<String>);
 
 impl Stat {
@@ -98,13 +99,13 @@ impl Stat {
         Some(Self(fields.split_whitespace().map(str::to_owned).collect()))
     }
 
-    /// Returns a field in ticks as seconds. Fields count from 0 at the state.
+    /// Converts a field from ticks to seconds. Index 0 is the process state field.
     fn ticks(&self, index: usize) -> Option<f64> {
         Some(self.0.get(index)?.parse::<f64>().ok()? / TICKS_PER_SECOND)
     }
 }
 
-/// Returns a line of `/proc/self/status` in kB as bytes.
+/// Reads a value in kB from `/proc/self/status`, and returns it in bytes.
 fn status_bytes(name: &str) -> Option<f64> {
     let text = fs::read_to_string("/proc/self/status").ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
@@ -113,7 +114,7 @@ fn status_bytes(name: &str) -> Option<f64> {
 
 #[expect(clippy::cast_precision_loss, reason = "a process has far fewer than 2^52 files")]
 fn open_files() -> Option<f64> {
-    // One of them is the directory that is being read.
+    // Exclude the descriptor of the directory that is being read.
     Some(fs::read_dir("/proc/self/fd").ok()?.count().saturating_sub(1) as f64)
 }
 
@@ -123,7 +124,7 @@ fn files_max() -> Option<f64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Returns the start of the machine, in seconds since 1970-01-01 UTC.
+/// Returns the boot time, in seconds since the Unix epoch.
 fn boot_time() -> Option<f64> {
     let text = fs::read_to_string("/proc/stat").ok()?;
     text.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()

@@ -1,5 +1,5 @@
-//! Writes the metrics in three forms: Prometheus text 0.0.4, OpenMetrics 1.0, and the measurements
-//! of Spring's `/actuator/metrics/{name}`.
+//! Renders metrics in three formats: Prometheus text 0.0.4, OpenMetrics 1.0, and the measurements
+//! of Spring Boot's `/actuator/metrics/{name}`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -9,14 +9,14 @@ use prometheus::{Encoder as _, TextEncoder};
 
 use super::metrics::Metrics;
 
-/// Units that the last word of a name may state; `_total` does not count.
+/// Units that are recognized as the last word of a metric name, ignoring `_total`.
 const UNITS: [&str; 8] =
     ["bytes", "seconds", "operations", "requests", "keys", "hits", "entries", "fds"];
 
-/// One metric as Spring shows it.
+/// One metric in the format of Spring Boot Actuator.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reading {
-    /// Its name.
+    /// The metric name.
     pub name: String,
     /// The help text of the metric.
     pub description: String,
@@ -24,7 +24,7 @@ pub struct Reading {
     pub base_unit: Option<&'static str>,
     /// The sums over all series that match.
     pub measurements: Measurements,
-    /// Labels that the caller did not choose yet, with their values.
+    /// The labels that the request did not filter on, with their values.
     pub available_tags: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -180,7 +180,7 @@ fn histogram(text: &mut String, base: &str, metric: &Metric) {
     let histogram = metric.get_histogram();
     let name = format!("{base}_bucket");
     for bucket in histogram.get_bucket() {
-        // OpenMetrics wants a float here: `1.0`, not `1`.
+        // OpenMetrics requires a float here: `1.0`, not `1`.
         let bound = format!("{:?}", bucket.upper_bound());
         sample(text, &name, metric, Some(&bound), bucket.cumulative_count() as f64);
     }
@@ -223,10 +223,10 @@ mod tests {
     }
 
     #[test]
-    fn open_metrics_names_counters_without_total_and_ends() {
+    fn open_metrics_strips_total_from_family_names_and_ends_with_eof() {
         let metrics = recorded();
         let text = metrics.open_metrics(&|name: &str| name == "kvstore_rejected_total");
-        let expected = "# TYPE kvstore_rejected counter\n# HELP kvstore_rejected Requests refused, by reason\n\
+        let expected = "# TYPE kvstore_rejected counter\n# HELP kvstore_rejected Rejected requests, by error reason\n\
                         kvstore_rejected_total{reason=\"OVERLOADED\"} 1\n# EOF\n";
         assert_eq!(text, expected);
         let text = metrics.open_metrics(&|name: &str| name == "kvstore_wal_group_size");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_sums_what_matches_and_offers_the_other_tags() {
+    fn reading_sums_matching_series_and_lists_remaining_tags() {
         let metrics = recorded();
         let all = metrics.reading("kvstore_operations_total", &[]).expect("it exists");
         assert_eq!(all.measurements, Measurements::Count(4.0));
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_distribution_tells_count_total_and_a_bound_of_the_largest() {
+    fn distribution_reports_count_total_and_upper_bound() {
         let metrics = recorded();
         let read = |op| metrics.reading("kvstore_operation_duration_seconds", &[("op", op)]);
         let put = read("put").expect("it exists").measurements;

@@ -1,5 +1,5 @@
-//! Counts of all replicas of a node. The replicas count by themselves, and the server registers the
-//! counts once it has opened them.
+//! Metrics shared by all replicas on a node. The replicas update them directly, and the server
+//! registers them after it has opened the replicas.
 
 use prometheus::core::Collector;
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, Opts, exponential_buckets};
@@ -8,21 +8,22 @@ use super::checks::CheckMetrics;
 use super::metrics::Metrics;
 use super::stages::StageTimings;
 
-/// See the [module](self).
+/// Raft, read and write metrics, aggregated over all replicas on a node.
 pub struct ReplicaMetrics {
-    /// The time of writes in each stage.
+    /// The latency of each write stage.
     pub stages: StageTimings,
-    /// Shards that this node has begun to lead. The sum over all nodes is the number of elections.
+    /// Times that this node became a shard's leader. The sum over all nodes is the number of
+    /// elections.
     pub leader_changes: IntCounter,
-    /// Snapshots that other replicas took from here.
+    /// Snapshots sent to other nodes.
     pub snapshots_sent: IntCounter,
-    /// Snapshots that replicas here took over.
+    /// Snapshots received from other nodes.
     pub snapshots_received: IntCounter,
-    /// Questions to other nodes whose answers let reads begin.
+    /// ReadIndex rounds sent to other nodes.
     pub read_rounds: IntCounter,
-    /// Reads that began after such a question.
+    /// Reads that were confirmed by a ReadIndex round.
     pub reads_confirmed: IntCounter,
-    /// The time for which writes of a shard waited for a backup or snapshot.
+    /// Time for which the write barrier of a backup or snapshot paused a shard's writes.
     pub held: Histogram,
     #[doc(hidden)]
     pub checks: CheckMetrics,
@@ -33,29 +34,29 @@ impl Default for ReplicaMetrics {
     fn default() -> Self {
         let valid = "the name is valid";
         let counter = |name, help| IntCounter::new(name, help).expect(valid);
-        let help = "Snapshots of shards between this node and others";
+        let help = "Raft snapshots sent to or received from other nodes, by direction";
         let snapshots = Opts::new("kvstore_raft_snapshots_total", help);
         let snapshots = IntCounterVec::new(snapshots, &["direction"]).expect(valid);
         Self {
             stages: StageTimings::default(),
             leader_changes: counter(
                 "kvstore_raft_leader_changes_total",
-                "Shards that this node has begun to lead",
+                "Times that this node became the leader of a shard",
             ),
             snapshots_sent: snapshots.with_label_values(&["sent"]),
             snapshots_received: snapshots.with_label_values(&["received"]),
             read_rounds: counter(
                 "kvstore_read_rounds_total",
-                "Questions to other nodes that let reads begin",
+                "ReadIndex rounds sent to other nodes to confirm linearizable reads",
             ),
             reads_confirmed: counter(
                 "kvstore_reads_confirmed_total",
-                "Reads that began after a question to other nodes",
+                "Linearizable reads confirmed by a ReadIndex round",
             ),
             held: Histogram::with_opts(
                 HistogramOpts::new(
                     "kvstore_writes_held_seconds",
-                    "Time for which writes of a shard waited for a backup or snapshot",
+                    "Time for which a backup or snapshot paused a shard's writes",
                 )
                 .buckets(exponential_buckets(0.001, 2.0, 10).expect(valid)),
             )
@@ -67,7 +68,7 @@ impl Default for ReplicaMetrics {
 }
 
 impl ReplicaMetrics {
-    /// Shows the counts among `metrics`. Fails when that was done before.
+    /// Registers these metrics with `metrics`. Fails if they are already registered.
     pub fn register(&self, metrics: &Metrics) -> prometheus::Result<()> {
         let collectors: [Box<dyn Collector>; 6] = [
             Box::new(self.stages.clone()),

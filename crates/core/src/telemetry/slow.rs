@@ -1,7 +1,8 @@
-//! The slowest calls of the last hour, with their keys, and lines in the log about slow ones.
+//! The slow call log: keeps the slowest calls of the last hour with their keys, and logs calls that
+//! exceed a threshold.
 //!
-//! A call that is not among the slowest costs two relaxed loads. Its key is a [`Subject`], which
-//! needs no allocation. Keys stay in memory: no line of the log has one.
+//! A call that is not among the slowest costs two relaxed atomic loads, and its key is captured as
+//! a [`Subject`] without allocating. Keys are kept only in memory and are never logged.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -13,19 +14,19 @@ use super::stages::Stages;
 pub use crate::compat::telemetry_slow::*;
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
-/// Most calls that are kept.
+/// Maximum number of retained calls.
 const KEPT_MAX: usize = 64;
 
-/// Time for which a call is kept.
+/// How long a call is retained.
 const KEPT_FOR: Duration = Duration::from_hours(1);
 
-/// Bytes of a key that are kept.
+/// Keys are truncated to this many bytes.
 const KEY_BYTES_MAX: usize = 120;
 
-/// Shortest time between two lines in the log.
+/// Minimum interval between log lines.
 const LINE_EVERY: Duration = Duration::from_secs(1);
 
-/// The keys that a call names: the beginning of the first one, and the number of the others.
+/// Summarizes the keys of a call: the first key, possibly truncated, and the number of other keys.
 #[derive(Debug, Clone, Copy)]
 pub struct Subject {
     bytes: [u8; KEY_BYTES_MAX],
@@ -35,7 +36,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// One key, or the prefix of several.
+    /// Creates the subject for a single key or a key prefix.
     pub fn of(key: &str) -> Self {
         let length = key.floor_char_boundary(KEY_BYTES_MAX);
         let mut bytes = [0; KEY_BYTES_MAX];
@@ -43,7 +44,7 @@ impl Subject {
         Self { bytes, length, is_cut: length < key.len(), more: 0 }
     }
 
-    /// The first of `count` keys. There may be none.
+    /// Creates the subject for `count` keys, of which `key` is the first. `count` may be zero.
     pub fn first_of(key: Option<&str>, count: usize) -> Self {
         Self { more: count.saturating_sub(1), ..Self::of(key.unwrap_or_default()) }
     }
@@ -54,33 +55,33 @@ impl Subject {
     }
 }
 
-/// A call that is over.
+/// A completed call.
 #[derive(Debug, Clone, Copy)]
 pub struct FinishedCall {
     /// The operation.
     pub op: Op,
-    /// Its beginning.
+    /// The start time.
     pub started: Instant,
-    /// Its time on this node.
+    /// The duration on this node.
     pub took: Duration,
-    /// The stages of its write, if it had one that was applied.
+    /// The stages of the call's write, if a write was applied.
     pub stages: Option<Stages>,
-    /// The reason why it was refused or failed, if it was.
+    /// The error reason, if the call was rejected or failed.
     pub reason: Option<&'static str>,
 }
 
-/// A call as it is kept.
+/// An entry in the slow call log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlowCall {
     /// The operation.
     pub op: Op,
-    /// Its first key. `…` stands for the rest of a long one.
+    /// The first key. A truncated key ends with `…`.
     pub key: String,
-    /// The number of its other keys.
+    /// The number of other keys.
     pub more_keys: usize,
-    /// Its beginning.
+    /// The start time.
     pub began: Timestamp,
-    /// Its time on this node.
+    /// The duration on this node.
     pub took: Duration,
     /// See [`FinishedCall::stages`].
     pub stages: Option<Stages>,
@@ -88,17 +89,17 @@ pub struct SlowCall {
     pub reason: Option<&'static str>,
 }
 
-/// The slowest calls of a node. Any thread may use it.
+/// The slowest calls on a node. Thread-safe.
 pub struct SlowList {
-    /// Instants are counted from here.
+    /// The reference point for `outdated_at`.
     origin: Instant,
-    /// Shorter calls are not among the slowest, in nanoseconds.
+    /// The duration in nanoseconds that a call must exceed to enter the list.
     shortest: AtomicU64,
-    /// Seconds after `origin` at which a kept call is too old.
+    /// The time at which the oldest retained call expires, in seconds after `origin`.
     outdated_at: AtomicU64,
-    /// The slowest first.
+    /// The retained calls, slowest first.
     kept: Mutex<Vec<RetainedCalls>>,
-    /// Calls from this time on get a line in the log.
+    /// Calls that take at least this long are logged.
     line_from: Option<Duration>,
     lines: Mutex<Lines>,
 }
@@ -108,16 +109,16 @@ struct RetainedCalls {
     ended: Instant,
 }
 
-/// The lines in the log.
+/// Rate limiter for log lines.
 #[derive(Default)]
 struct Lines {
     last: Option<Instant>,
-    /// Slow calls without a line since the last one.
+    /// Slow calls suppressed since the last line.
     passed_over: u64,
 }
 
 impl Lines {
-    /// Returns the number of calls that had no line, if there may be one now.
+    /// If a line may be logged now, returns the number of calls suppressed since the last line.
     fn next(&mut self, now: Instant) -> Option<u64> {
         if self.last.is_some_and(|last| now.saturating_duration_since(last) < LINE_EVERY) {
             self.passed_over += 1;
@@ -129,8 +130,8 @@ impl Lines {
 }
 
 impl SlowList {
-    /// Creates an empty list. Calls that take `line_from` or longer get a line in the log; `None`:
-    /// none does.
+    /// Creates an empty list. Calls that take at least `line_from` are logged, and `None` disables
+    /// logging.
     pub fn new(line_from: Option<Duration>) -> Self {
         Self {
             origin: Instant::now(),
@@ -142,7 +143,8 @@ impl SlowList {
         }
     }
 
-    /// Notes a call. Keeps it if it is among the slowest, with the keys that `subject` names.
+    /// Records a call. If it is among the slowest, it is retained with the keys that `subject`
+    /// returns.
     #[inline]
     pub fn note(&self, call: &FinishedCall, subject: impl FnOnce() -> Subject) {
         if self.line_from.is_some_and(|least| call.took >= least) {
@@ -187,7 +189,7 @@ impl SlowList {
         self.tidy(&mut kept, ended);
     }
 
-    /// Removes calls that are too old at `now`, and notes which calls are to be kept from here on.
+    /// Removes the calls that have expired at `now`, and updates the thresholds for the fast path.
     fn tidy(&self, kept: &mut Vec<RetainedCalls>, now: Instant) {
         kept.retain(|kept| now.saturating_duration_since(kept.ended) < KEPT_FOR);
         let last = kept.last().filter(|_| kept.len() == KEPT_MAX);
@@ -197,7 +199,7 @@ impl SlowList {
         self.outdated_at.store(outdated_at, Ordering::Relaxed);
     }
 
-    /// Writes a line, unless there was one within the last second.
+    /// Logs the call, unless a line was logged within the last second.
     #[cold]
     fn tell(&self, call: &FinishedCall) {
         let Some(passed_over) = self.lines.lock().next(call.started + call.took) else { return };
@@ -213,7 +215,7 @@ impl SlowList {
             apply = stage(|stages| stages.apply),
             reason = call.reason,
             others = passed_over,
-            "a call was slow; kvstore slow lists the slowest with their keys"
+            "a call was slow; run kvstore slow to list the slowest calls and their keys"
         );
     }
 
@@ -232,7 +234,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Notes a call that began at `started` and took `ms`. Its key tells the time, too.
+    /// Records a call that began at `started` and took `ms` milliseconds. The key is also `ms`.
     fn note(list: &SlowList, started: Instant, ms: u32) {
         let subject = Subject::of(&ms.to_string());
         let (op, took) = (Op::Put, MS * ms);
@@ -248,7 +250,7 @@ mod tests {
     fn the_slowest_calls_are_kept_in_order() {
         let list = SlowList::new(None);
         let now = Instant::now();
-        // 7 is prime to 1000, so the calls come in no order.
+        // 7 is coprime to 1000, so this yields every duration once, out of order.
         for number in 0..1_000 {
             note(&list, now, number * 7 % 1_000 + 1);
         }
@@ -261,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn old_calls_make_room_for_faster_ones() {
+    fn expired_calls_are_replaced_by_faster_calls() {
         let list = SlowList::new(None);
         let now = Instant::now();
         for number in 0..100 {
@@ -278,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_cut_between_characters() {
+    fn keys_are_truncated_at_character_boundaries() {
         let text = |key: &str| Subject::of(key).text();
         let fits = "ä".repeat(KEY_BYTES_MAX / 2);
         assert_eq!(
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_gets_a_line_a_second_with_the_others_counted() {
+    fn logging_is_limited_to_one_line_per_second_and_counts_suppressed_calls() {
         let (mut lines, now) = (Lines::default(), Instant::now());
         assert_eq!(lines.next(now), Some(0));
         for ms in [0, 500, 999] {

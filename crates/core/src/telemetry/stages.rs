@@ -1,17 +1,17 @@
-//! The time that writes spend on their way through the log.
+//! Breakdown of write latency by the stages of the Raft log.
 //!
 //! | stage | ends when |
 //! |---|---|
-//! | `queue` | the leader takes the write into an entry of its log |
-//! | `log` | the leader has the entry on disk |
-//! | `majority` | a majority has it on disk, so it is committed |
-//! | `apply` | the leader has applied it |
+//! | `queue` | the leader adds the write to a log entry |
+//! | `log` | the entry is durable on the leader |
+//! | `majority` | the entry is durable on a quorum, and thus committed |
+//! | `apply` | the leader has applied the entry |
 //!
-//! All commands of an entry share its [`EntryTimings`], which has the last three. So a command costs one
-//! subtraction and two relaxed adds, without a lock or an allocation.
+//! All commands in an entry share one [`EntryTimings`] for the last three stages. Each command
+//! therefore costs one subtraction and two relaxed atomic adds, without locks or allocations.
 //!
-//! A call learns the stages of the write that it has waited for from [`timed`]. The ticket of the
-//! write tells them.
+//! A call wrapped in [`timed`] obtains the stages of the write that it waited for. The write's
+//! ticket reports them through a task-local variable.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -25,40 +25,40 @@ use super::metrics::{desc, family, labelled};
 use super::timings::Timings;
 pub use crate::compat::telemetry_stages::*;
 
-/// The values of the label `stage`, in the order of the way.
+/// The values of the `stage` label, in chronological order.
 const NAMES: [&str; 4] = ["queue", "log", "majority", "apply"];
 
-/// The time that a write has spent in each stage. See the [module](self).
+/// The time that a write spent in each stage between being queued and being applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stages {
-    /// Until the leader took it into an entry.
+    /// Until the leader added the write to a log entry.
     pub queue: Duration,
-    /// Until the leader had it on disk.
+    /// Until the entry was durable on the leader.
     pub log: Duration,
-    /// Until a majority had it on disk. Zero if the leader's disk was the last.
+    /// Until the entry was durable on a quorum. Zero if the leader was the last to sync.
     pub majority: Duration,
-    /// Until the leader had applied it.
+    /// Until the leader had applied the entry.
     pub apply: Duration,
 }
 
 impl Stages {
-    /// The time of all stages.
+    /// Returns the sum of all stages.
     pub fn total(&self) -> Duration {
         self.queue + self.log + self.majority + self.apply
     }
 }
 
-/// The way of one entry through the log.
+/// The stage timings of one log entry.
 #[derive(Debug, Clone, Copy)]
 pub struct EntryTimings {
     taken: Instant,
-    /// The queue is that of each command, so it is zero here.
+    /// `queue` is zero here, because it differs for each command.
     stages: Stages,
 }
 
 impl EntryTimings {
-    /// An entry that the leader made at `taken`, and had on disk at `durable`. The group had
-    /// committed it at `committed`, and the leader had applied it at `applied`.
+    /// Creates the timings of an entry from the times at which it was created (`taken`), synced on
+    /// the leader (`durable`), `committed` and `applied`.
     pub fn new(taken: Instant, durable: Instant, committed: Instant, applied: Instant) -> Self {
         // The other voters may be faster than the leader's disk.
         let committed = committed.max(durable);
@@ -71,15 +71,15 @@ impl EntryTimings {
         Self { taken, stages }
     }
 
-    /// An entry of another node, which has just told its stages. The way to that node and back
-    /// counts as queue.
-    pub fn elsewhere(told: Stages) -> Self {
-        let stages = Stages { queue: Duration::ZERO, ..told };
+    /// Creates the timings of an entry from the stages that a remote leader has just reported. The
+    /// network round trip counts as queue time.
+    pub fn elsewhere(reported: Stages) -> Self {
+        let stages = Stages { queue: Duration::ZERO, ..reported };
         let now = Instant::now();
         Self { taken: now.checked_sub(stages.total()).unwrap_or(now), stages }
     }
 
-    /// The stages of a command of the entry that was queued at that moment.
+    /// Returns the stages of a command in this entry that was enqueued at `queued`.
     pub fn stages_since(&self, queued: Instant) -> Stages {
         Stages { queue: self.taken.saturating_duration_since(queued), ..self.stages }
     }
@@ -99,7 +99,7 @@ pub async fn timed<T>(call: impl Future<Output = T>) -> (T, Option<Stages>) {
     SLOWEST.scope(Cell::new(None), call).await
 }
 
-/// Tells the running call the stages of a write. Nobody may want to know them.
+/// Reports a write's stages to the current call. Does nothing outside of `timed`.
 pub fn tell(stages: Stages) {
     let _ = SLOWEST.try_with(|slowest| {
         if slowest.get().is_none_or(|known| known.total() < stages.total()) {
@@ -117,24 +117,25 @@ pub struct StageTimings {
 
 impl Default for StageTimings {
     fn default() -> Self {
-        let help = "Time of a write in each stage, told by the node that leads its shard";
+        let help = "Write latency by stage, as measured by the shard's leader";
         let desc = desc(("kvstore_stage_duration_seconds", help), &["stage"]);
         Self { desc, timings: Arc::default() }
     }
 }
 
 impl StageTimings {
-    /// Counts the commands of an entry. `queued` tells how many were queued at which moment.
-    pub fn count(&self, passage: &EntryTimings, queued: impl Iterator<Item = (Instant, u64)>) {
+    /// Records the stages of an entry's commands. `queued` yields each enqueue time with the number
+    /// of commands that were enqueued then.
+    pub fn count(&self, entry: &EntryTimings, queued: impl Iterator<Item = (Instant, u64)>) {
         let [queue, log, majority, apply] = &*self.timings;
         let mut all = 0;
         for (since, commands) in queued {
-            queue.record_many(passage.stages_since(since).queue, commands);
+            queue.record_many(entry.stages_since(since).queue, commands);
             all += commands;
         }
-        log.record_many(passage.stages.log, all);
-        majority.record_many(passage.stages.majority, all);
-        apply.record_many(passage.stages.apply, all);
+        log.record_many(entry.stages.log, all);
+        majority.record_many(entry.stages.majority, all);
+        apply.record_many(entry.stages.apply, all);
     }
 }
 
@@ -165,26 +166,26 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + MS * ms;
         for (durable, committed, log, majority, apply) in [(5, 9, 3, 4, 3), (9, 5, 7, 0, 3)] {
-            let passage = EntryTimings::new(at(2), at(durable), at(committed), at(12));
-            let stages = passage.stages_since(start);
+            let entry = EntryTimings::new(at(2), at(durable), at(committed), at(12));
+            let stages = entry.stages_since(start);
             let expected = [2, log, majority, apply].map(|ms| MS * ms);
             assert_eq!([stages.queue, stages.log, stages.majority, stages.apply], expected);
             assert_eq!(stages.total(), MS * 12);
-            assert_eq!(passage.stages_since(at(2)).total(), MS * 10, "it never waited");
+            assert_eq!(entry.stages_since(at(2)).total(), MS * 10, "it never waited");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_way_to_another_leader_counts_as_queue() {
+    async fn round_trip_to_a_remote_leader_counts_as_queue_time() {
         let queued = Instant::now();
         tokio::time::advance(MS * 20).await;
-        let told = Stages { queue: MS, log: MS * 2, majority: MS * 3, apply: MS * 4 };
-        let stages = EntryTimings::elsewhere(told).stages_since(queued);
-        assert_eq!(stages, Stages { queue: MS * 11, ..told });
+        let reported = Stages { queue: MS, log: MS * 2, majority: MS * 3, apply: MS * 4 };
+        let stages = EntryTimings::elsewhere(reported).stages_since(queued);
+        assert_eq!(stages, Stages { queue: MS * 11, ..reported });
     }
 
     #[tokio::test]
-    async fn a_call_learns_the_stages_of_its_slowest_write() {
+    async fn timed_returns_the_stages_of_the_slowest_write() {
         let write = |ms| Stages { log: MS * ms, ..Stages::default() };
         tell(write(1));
         let (result, stages) = timed(async { 7 }).await;
@@ -206,8 +207,8 @@ mod tests {
         metrics.register(Box::new(timings.clone())).expect("the name is free");
         let start = Instant::now();
         let at = |ms| start + MS * ms;
-        let passage = EntryTimings::new(at(8), at(12), at(28), at(29));
-        timings.count(&passage, [(start, 2), (at(7), 1)].into_iter());
+        let entry = EntryTimings::new(at(8), at(12), at(28), at(29));
+        timings.count(&entry, [(start, 2), (at(7), 1)].into_iter());
         let name = "kvstore_stage_duration_seconds";
         let text = metrics.text(&|known: &str| known == name);
         for line in [

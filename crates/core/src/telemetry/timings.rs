@@ -1,12 +1,11 @@
-//! A histogram of durations for the hot path.
+//! A striped latency histogram for the hot path.
 //!
-//! `prometheus::Histogram` sums in a floating-point compare-and-swap loop that all threads share.
-//! Here each thread adds to its own stripe (two relaxed adds), and reading sums the stripes. Every
-//! duration is counted; nothing is sampled.
+//! `prometheus::Histogram` updates its sum in a floating-point compare-and-swap loop on which all
+//! threads contend. Here, each thread updates its own stripe with two relaxed atomic adds, and a
+//! reader sums the stripes. Every duration is recorded, without sampling.
 //!
-//! Buckets are powers of two of a microsecond, so that finding one is a count of leading zeros: 1
-//! us, 2 us, ... 67 s, and one above. A bucket holds durations up to and including its bound, as
-//! Prometheus has it.
+//! The bucket bounds are powers of two in microseconds (1 us, 2 us, ... 67 s, and `+Inf`), so
+//! counting leading zeros finds the bucket. Upper bounds are inclusive, as in Prometheus.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -14,16 +13,16 @@ use std::time::Duration;
 
 use prometheus::proto;
 
-/// Bounded buckets: the last ends at 2^26 us.
+/// Number of finite buckets. The last bound is 2^26 us.
 const BOUNDED: usize = 27;
 
 /// One more bucket for longer durations.
 const BUCKETS: usize = BOUNDED + 1;
 
-/// Most stripes. Further threads share them.
+/// Maximum number of stripes. Additional threads share stripes.
 const STRIPES_MAX: usize = 32;
 
-/// The counts of one thread, or of a few that share it. Alone on its cache lines.
+/// The counts of one or a few threads. Aligned to avoid false sharing.
 #[repr(align(128))]
 struct Stripe {
     buckets: [AtomicU64; BUCKETS],
@@ -36,10 +35,9 @@ impl Default for Stripe {
     }
 }
 
-/// Counts durations. Any thread may record and read at any time. A reading during recordings holds
-/// some of them.
+/// A thread-safe histogram of durations. A read may include only some of the concurrent recordings.
 pub struct Timings {
-    /// Their number is a power of two.
+    /// The length is a power of two.
     stripes: Box<[Stripe]>,
 }
 
@@ -70,7 +68,7 @@ impl Timings {
         self.record_many(duration, 1);
     }
 
-    /// Counts `duration` as often as `times` says.
+    /// Records `duration` with a count of `times`.
     #[inline]
     pub fn record_many(&self, duration: Duration, times: u64) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
@@ -101,7 +99,7 @@ impl Totals {
         self.buckets.iter().sum()
     }
 
-    /// The counts, by powers of two of a microsecond.
+    /// Returns the counts of the power-of-two microsecond buckets.
     pub(super) fn buckets(&self) -> &[u64] {
         &self.buckets
     }
@@ -147,7 +145,7 @@ const fn bucket(nanos: u64) -> usize {
     if index < BOUNDED { index } else { BOUNDED }
 }
 
-/// A number for each thread, given out in turn.
+/// Returns the current thread's stripe number. Numbers are assigned round-robin.
 #[inline]
 fn stripe_of_thread() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
@@ -167,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_ends_with_its_bound() {
+    fn bucket_bounds_are_inclusive() {
         for (nanos, index) in [
             (0, 0),
             (1_000, 0),

@@ -1,12 +1,12 @@
-//! Alarms: what is wrong with a node or its cluster, and what to do about it.
+//! Built-in alarms, which report problems of a node or its cluster together with a remedy.
 //!
-//! [`table`] has all of them. The server gathers the [`AlarmInputs`] of a moment and hands them to
-//! [`Alarms::look`] every few seconds. One that is raised feeds the log, `kvstore status`, health,
-//! `kvstore_alarms` and `AdminService.Observe`.
+//! [`table`] defines the alarms. Every few seconds the server collects [`AlarmInputs`] and passes
+//! them to [`Alarms::look`]. Raised alarms appear in the log, `kvstore status`, the health
+//! endpoint, `kvstore_alarms` and `AdminService.Observe`.
 //!
-//! An alarm is raised once its condition has held for a while. It is over when the condition has
-//! not held for [`CALM`]. Limits have a distance: a disk that is full needs a little more room than
-//! before until it is not.
+//! To avoid flapping, an alarm is raised only after its condition has held for some time, and
+//! clears only after the condition has been false for [`CALM`]. Thresholds also have hysteresis:
+//! for example, `disk_full` clears only when free space is somewhat above the level that raised it.
 
 mod table;
 mod trend;
@@ -23,13 +23,13 @@ pub use self::trend::Trend;
 use super::Episode;
 pub use crate::compat::telemetry_alarms::*;
 
-/// Time without its condition after which an alarm is over.
+/// How long a condition must be false before its alarm clears.
 const CALM: Duration = Duration::from_secs(10);
 
-/// Longest text of an alarm, in characters. Errors of other programs may be in it.
+/// Maximum length of an alarm's text in characters, because the text may quote external errors.
 const TEXT_CHARS_MAX: usize = 300;
 
-/// How soon somebody has to act. The most urgent first.
+/// How soon an operator has to act, with the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Now.
@@ -39,7 +39,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    /// The word for programs.
+    /// Returns the machine-readable name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Page => "page",
@@ -48,27 +48,27 @@ impl Severity {
     }
 }
 
-/// Something that is wrong.
+/// A raised alarm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Alarm {
-    /// A word that never changes.
+    /// The stable name.
     pub name: &'static str,
-    /// How soon somebody has to act.
+    /// How soon an operator has to act.
     pub severity: Severity,
-    /// The facts, in a clause without full stop or control characters.
+    /// Describes the problem, in a clause without a final period or control characters.
     pub text: String,
-    /// The way to end it, in the same form.
+    /// Describes how to fix the problem, in the same format as `text`.
     pub remedy: &'static str,
 }
 
-/// The alarms of one node over time.
+/// The state of all alarms on one node.
 #[derive(Debug)]
 pub struct Alarms(Vec<AlarmState>);
 
-/// One alarm over time.
+/// The state of one alarm.
 #[derive(Debug)]
 struct AlarmState {
-    /// Since when the condition holds.
+    /// When the condition became true, or `None` if it is false.
     since: Option<Instant>,
     raised: Episode,
     text: String,
@@ -91,11 +91,11 @@ impl Alarms {
         TABLE.iter().map(|row| (row.name, row.severity))
     }
 
-    /// Compares `figures` with the table, and logs what begins and what ends. Returns the raised
-    /// alarms, the most urgent first.
-    pub fn look(&mut self, figures: &AlarmInputs, now: Instant) -> Vec<Alarm> {
+    /// Evaluates all alarms against `inputs`, and logs those that are raised or cleared. Returns
+    /// the active alarms, with the most urgent first.
+    pub fn look(&mut self, inputs: &AlarmInputs, now: Instant) -> Vec<Alarm> {
         for (row, alarm) in TABLE.iter().zip(&mut self.0) {
-            alarm.look(row, figures, now);
+            alarm.look(row, inputs, now);
         }
         let raised = TABLE.iter().zip(&self.0).filter(|(_, alarm)| alarm.raised.is_open());
         let mut raised: Vec<_> = raised
@@ -112,14 +112,14 @@ impl Alarms {
 }
 
 impl AlarmState {
-    fn look(&mut self, row: &AlarmDefinition, figures: &AlarmInputs, now: Instant) {
+    fn look(&mut self, row: &AlarmDefinition, inputs: &AlarmInputs, now: Instant) {
         let is_raised = self.raised.is_open();
         let AlarmDefinition { name, remedy, .. } = row;
-        let Some(text) = (row.condition)(figures, is_raised) else {
+        let Some(text) = (row.condition)(inputs, is_raised) else {
             self.since = None;
             if let Some(ended) = self.raised.unmet_at(now) {
                 let seconds = ended.lasted.as_secs();
-                tracing::info!(alarm = name, seconds, "an alarm is over: {}", self.text);
+                tracing::info!(alarm = name, seconds, "alarm cleared: {}", self.text);
             }
             return;
         };

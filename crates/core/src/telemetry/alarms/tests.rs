@@ -1,4 +1,4 @@
-//! Each alarm is raised by its figures once they have held, and ends when they are well again.
+//! Tests that each alarm is raised after its condition has held long enough, and clears afterwards.
 
 use super::*;
 use crate::telemetry::Handles;
@@ -12,7 +12,7 @@ const DAY: Duration = Duration::from_hours(24);
 /// A day of the year 2026.
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
-/// The figures of a node that is well, and all of them known.
+/// Returns the inputs of a healthy node, with every value known.
 fn well() -> AlarmInputs {
     AlarmInputs {
         now: NOW,
@@ -33,28 +33,28 @@ fn well() -> AlarmInputs {
     }
 }
 
-/// The figures of a node that is well but for what `change` does.
+/// Returns the inputs of a healthy node, modified by `change`.
 fn but(change: impl FnOnce(&mut AlarmInputs)) -> AlarmInputs {
-    let mut figures = well();
-    change(&mut figures);
-    figures
+    let mut inputs = well();
+    change(&mut inputs);
+    inputs
 }
 
 fn names(raised: &[Alarm]) -> Vec<&'static str> {
     raised.iter().map(|alarm| alarm.name).collect()
 }
 
-/// The figures that raise each alarm, with a part of its text.
+/// Returns, for each alarm, its name, a fragment of its text, and inputs that raise it.
 fn troubles() -> Vec<(&'static str, &'static str, AlarmInputs)> {
     let some = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let disk = |mebibytes: u64| Some(Space { total: 1_000 << 20, available: mebibytes << 20 });
     let ends = |at| vec![("tls.crt", at)];
     let backups = |change: fn(&mut ScheduledBackups)| {
-        but(|figures| change(figures.backups.as_mut().expect("there is a schedule")))
+        but(|inputs| change(inputs.backups.as_mut().expect("there is a schedule")))
     };
     let yesterday = Timestamp::from_millis(NOW.as_millis() - 86_400_000);
     vec![
-        ("no_leader", "nobody leads shard-3:", but(|it| it.leaderless = some(&["shard-3"]))),
+        ("no_leader", "no leader for shard-3:", but(|it| it.leaderless = some(&["shard-3"]))),
         (
             "at_risk",
             "of shard-0, shard-1, shard-2 and 2 more",
@@ -63,15 +63,15 @@ fn troubles() -> Vec<(&'static str, &'static str, AlarmInputs)> {
             }),
         ),
         ("read_only", "read-only", but(|it| it.is_read_only = true)),
-        ("disk_full", "100 MiB of the disk are free", but(|it| it.disk = disk(100))),
+        ("disk_full", "100 MiB of disk space", but(|it| it.disk = disk(100))),
         (
             "disk_filling",
             "in 23 hours",
             but(|it| it.disk_full_in = Some(Duration::from_secs(86_399))),
         ),
-        ("slow_disk", "takes 101 ms", but(|it| it.sync_p99 = Some(Duration::from_millis(101)))),
+        ("slow_disk", "is 101 ms", but(|it| it.sync_p99 = Some(Duration::from_millis(101)))),
         ("behind", "shard-3 on n2", but(|it| it.behind = some(&["shard-3 on n2"]))),
-        ("damaged", "files: 1 more; a block", but(|it| it.damaged = some(&["a block", "a log"]))),
+        ("damaged", "a block (and 1 more)", but(|it| it.damaged = some(&["a block", "a log"]))),
         ("diverged", "majority: shard-3 on n2", but(|it| it.diverged = some(&["shard-3 on n2"]))),
         ("inconsistent", "of shard-3 differ", but(|it| it.inconsistent = some(&["shard-3"]))),
         (
@@ -79,17 +79,17 @@ fn troubles() -> Vec<(&'static str, &'static str, AlarmInputs)> {
             "no such bucket",
             backups(|it| it.trouble = Some("no such bucket".into())),
         ),
-        ("backup_late", "no backup was finished", backups(|it| it.made = None)),
-        ("mixed_versions", "an earlier one, 0.4.0", but(|it| it.releases = some(&["", "0.4.0"]))),
+        ("backup_late", "no backup has completed", backups(|it| it.made = None)),
+        ("mixed_versions", "an older release, 0.4.0", but(|it| it.releases = some(&["", "0.4.0"]))),
         (
             "clocks_apart",
             "of n3 is 6 s behind",
             but(|it| it.clock_offsets = vec![("n2".into(), 0.1), ("n3".into(), -6.0)]),
         ),
-        ("certificate_ended", "tls.crt has ended", but(|it| it.certificates = ends(yesterday))),
+        ("certificate_ended", "tls.crt has expired", but(|it| it.certificates = ends(yesterday))),
         (
             "certificate_ends",
-            "tls.crt ends on 2026-",
+            "tls.crt expires on 2026-",
             but(|it| it.certificates = ends(NOW.saturating_add(13 * DAY))),
         ),
         (
@@ -102,17 +102,17 @@ fn troubles() -> Vec<(&'static str, &'static str, AlarmInputs)> {
 }
 
 #[test]
-fn each_alarm_is_raised_by_its_figures_and_cleared() {
+fn each_alarm_is_raised_by_its_inputs_and_cleared() {
     let troubles = troubles();
     let known: Vec<_> = TABLE.iter().map(|row| row.name).collect();
     assert_eq!(troubles.iter().map(|(name, ..)| *name).collect::<Vec<_>>(), known);
-    for (row, (name, part, figures)) in TABLE.iter().zip(troubles) {
+    for (row, (name, part, inputs)) in TABLE.iter().zip(troubles) {
         let (mut alarms, start) = (Alarms::default(), Instant::now());
         assert_eq!(names(&alarms.look(&well(), start)), [""; 0], "{name}");
-        let first = alarms.look(&figures, start);
+        let first = alarms.look(&inputs, start);
         assert_eq!(first.is_empty(), !row.after.is_zero(), "{name}: it has to hold");
         let due = start + row.after;
-        let raised = alarms.look(&figures, due);
+        let raised = alarms.look(&inputs, due);
         assert_eq!(names(&raised), [name]);
         assert!(raised[0].text.contains(part), "{name}: {}", raised[0].text);
         assert_eq!(names(&alarms.look(&well(), due + SECOND)), [name], "it may come back");
@@ -122,17 +122,17 @@ fn each_alarm_is_raised_by_its_figures_and_cleared() {
 }
 
 #[test]
-fn condition_that_comes_and_goes_raises_nothing() {
+fn flapping_condition_raises_no_alarm() {
     let (mut alarms, start) = (Alarms::default(), Instant::now());
     let elects = but(|it| it.leaderless = vec!["shard-3".to_owned()]);
     for second in 0..100 {
-        let figures = if second % 9 == 8 { well() } else { elects.clone() };
-        assert_eq!(names(&alarms.look(&figures, start + SECOND * second)), [""; 0]);
+        let inputs = if second % 9 == 8 { well() } else { elects.clone() };
+        assert_eq!(names(&alarms.look(&inputs, start + SECOND * second)), [""; 0]);
     }
 }
 
 #[test]
-fn raised_alarm_needs_some_distance_from_its_limit() {
+fn alarm_thresholds_have_hysteresis() {
     let (mut alarms, start) = (Alarms::default(), Instant::now());
     let free = |mebibytes: u64| {
         but(|it| it.disk = Some(Space { total: 1_000 << 20, available: mebibytes << 20 }))
@@ -150,11 +150,11 @@ fn raised_alarm_needs_some_distance_from_its_limit() {
 #[test]
 fn urgent_alarms_come_first_and_texts_are_short_lines() {
     let (mut alarms, start) = (Alarms::default(), Instant::now());
-    let figures = but(|it| {
+    let inputs = but(|it| {
         it.damaged = vec![format!("\u{1b}[31m\n{}", "x".repeat(1_000))];
         it.is_read_only = true;
     });
-    let raised = alarms.look(&figures, start);
+    let raised = alarms.look(&inputs, start);
     assert_eq!(names(&raised), ["read_only", "damaged"]);
     let text = &raised[1].text;
     assert!(text.len() == TEXT_CHARS_MAX && !text.contains(char::is_control), "{text:?}");

@@ -1,4 +1,4 @@
-//! Tells from the last hour when a disk will be full.
+//! Predicts when a disk will be full, by linear extrapolation of the last hour's free space.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 /// Time between two samples.
 const SAMPLE_EVERY: Duration = Duration::from_mins(1);
 
-/// Samples that are kept: those of an hour, and the newest.
+/// Number of samples to keep: one hour's worth, plus the newest.
 const SAMPLES_MAX: usize = 61;
 
-/// Shortest time that says something. A compaction takes space and gives it back.
+/// Minimum observation window, because compactions use space temporarily and distort a shorter one.
 const OBSERVED_MIN: Duration = Duration::from_mins(15);
 
 /// The free space of a disk over the last hour.
@@ -17,8 +17,9 @@ const OBSERVED_MIN: Duration = Duration::from_mins(15);
 pub struct Trend(VecDeque<(Instant, u64)>);
 
 impl Trend {
-    /// Notes that `free` bytes are free. Returns the time until only `reserve` are left, if that
-    /// goes on as in the last hour; `None` if it does not get less, or too little is known.
+    /// Records that `free` bytes are free. Returns the time until only `reserve` bytes remain, at
+    /// the last hour's rate. Returns `None` if free space is not shrinking or there are too few
+    /// samples.
     #[expect(clippy::cast_precision_loss, reason = "an estimate")]
     pub fn note(&mut self, now: Instant, free: u64, reserve: u64) -> Option<Duration> {
         let samples = &mut self.0;
@@ -32,7 +33,7 @@ impl Trend {
         let passed = now.duration_since(first);
         let used = before.checked_sub(free).filter(|used| *used > 0)?;
         let left = free.saturating_sub(reserve) as f64 / used as f64;
-        // Longer than a disk lives, and short enough for a `Duration`.
+        // The cap exceeds any disk's lifetime, and keeps the `Duration` from overflowing.
         let left = left.min(1e6);
         (passed >= OBSERVED_MIN).then(|| passed.mul_f64(left))
     }
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_that_fills_evenly_is_full_when_the_rest_is_used() {
+    fn constant_fill_rate_is_extrapolated() {
         let (mut trend, start) = (Trend::default(), Instant::now());
         let mut note = |minutes: u32, free| trend.note(start + SAMPLE_EVERY * minutes, free, 100);
         for minute in 0..15 {

@@ -1,8 +1,7 @@
-//! The destinations of log lines: standard output, and a file that rotation may replace at any
-//! time.
+//! Log destinations: standard output, and a file that may be rotated at any time.
 //!
-//! A line that cannot be written is counted and lost. The log reports the begin and end of such a
-//! failure as an [`Episode`], which the other destination shows.
+//! A line that cannot be written is dropped and counted. The start and end of such a failure are
+//! logged as an [`Episode`], so that they appear in the other destination.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -17,25 +16,25 @@ use parking_lot::Mutex;
 
 use crate::telemetry::Episode;
 
-/// How long a destination has to accept all lines until its failure counts as over. The line that
-/// reports the end may fail itself.
+/// How long a destination must accept every line before it counts as recovered. The delay is needed
+/// because the line that reports the recovery may itself fail.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// Time between two checks for a renamed file.
+/// Interval between checks for a rotated file.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Writes whole lines, counts lost ones, and never fails.
+/// A writer of complete lines that counts write errors instead of returning them.
 pub(super) struct Lines<W> {
     writer: W,
     name: String,
     lost: Arc<AtomicU64>,
     failing: Episode,
-    /// True while only a part of the last line is written.
+    /// True if the last line was only partially written.
     torn: bool,
 }
 
 impl<W: Write> Lines<W> {
-    /// `name` is for messages; `lost` counts lines.
+    /// `name` identifies the destination in messages, and `lost` counts dropped lines.
     pub(super) fn new(writer: W, name: String, lost: Arc<AtomicU64>) -> Self {
         Self { writer, name, lost, failing: Episode::new(QUIET), torn: false }
     }
@@ -68,13 +67,13 @@ impl<W: Write> Write for Lines<W> {
         match done {
             Ok(()) => {
                 if let Some(ended) = self.failing.unmet() {
-                    tracing::warn!(lost = ended.times, "{name} receives the log again");
+                    tracing::warn!(lost = ended.times, "logging to {name} has resumed");
                 }
             }
             Err(error) => {
                 self.lost.fetch_add(1, Ordering::Relaxed);
                 if self.failing.met() {
-                    tracing::error!(%error, "{name} cannot be written: log lines are lost there");
+                    tracing::error!(%error, "{name} cannot be written: dropping its log lines");
                 }
             }
         }
@@ -88,8 +87,8 @@ impl<W: Write> Write for Lines<W> {
     }
 }
 
-/// Returns standard output without the lock of the standard library. A reader that is stuck must
-/// not delay the end of the process.
+/// Returns a handle to standard output that bypasses the standard library's lock, so that a blocked
+/// reader cannot delay process exit.
 pub(super) fn standard() -> io::Result<File> {
     Ok(File::from(io::stdout().as_fd().try_clone_to_owned()?))
 }
@@ -103,17 +102,17 @@ pub struct LogFile {
 
 struct Open {
     file: File,
-    /// Device and number of the file.
+    /// The file's device and inode numbers.
     identity: (u64, u64),
     looked: Instant,
-    /// True if the last check found nothing under the path. The rotating program may be about to
-    /// create the file.
+    /// True if the path did not exist at the last check. The log rotator may be about to create the
+    /// file.
     missing: bool,
     refused: Episode,
 }
 
 impl LogFile {
-    /// Opens `path` to append to it, and creates it with its directory.
+    /// Opens `path` for appending. Creates the file and its directory if necessary.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let (file, identity) = append(path)?;
         let (looked, refused) = (Instant::now(), Episode::new(Duration::ZERO));
@@ -121,11 +120,12 @@ impl LogFile {
         Ok(Self { path: Arc::new(path.to_owned()), open: Arc::new(Mutex::new(open)) })
     }
 
-    /// Reopens the path, as after a rotation. If that fails, lines go on to the file that was open.
+    /// Reopens the path, for example after a rotation. On failure, logging continues to the old
+    /// file.
     ///
     /// # Errors
     ///
-    /// When the file cannot be opened; the message names it.
+    /// Fails if the file cannot be opened. The message includes the path.
     pub fn reopen(&self) -> io::Result<()> {
         self.open.lock().renew(&self.path)
     }
@@ -157,7 +157,7 @@ impl Open {
         Ok(())
     }
 
-    /// Reopens the path if it holds another file, or no file for two checks.
+    /// Reopens the path if it refers to a different file, or was missing in two consecutive checks.
     fn follow(&mut self, path: &Path) {
         self.looked = Instant::now();
         let there = fs::metadata(path).ok().map(|there| (there.dev(), there.ino()));
@@ -171,7 +171,7 @@ impl Open {
                 let _ = self.refused.unmet();
             }
             Err(error) if self.refused.met() => {
-                tracing::warn!("{error}; the log goes on to the file that was renamed or removed");
+                tracing::warn!("{error}; still logging to the file that was renamed or removed");
             }
             Err(_) => {}
         }
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_are_lost_are_counted_and_torn_ones_end() {
+    fn lost_lines_are_counted_and_partial_lines_are_terminated() {
         let lost = Arc::new(AtomicU64::new(0));
         let mut lines = Lines::new(Full(Vec::new(), 6), "test".to_owned(), Arc::clone(&lost));
         for line in ["one\n", "two\n", "three\n"] {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_followed_after_a_rotation() {
+    fn log_file_is_reopened_after_rotation() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (path, old) = (dir.path().join("kv.log"), dir.path().join("kv.log.1"));
         let mut log = LogFile::open(&path).expect("it can be created");
@@ -239,7 +239,7 @@ mod tests {
         let open = log.open.clone();
         let look = || open.lock().follow(&path);
         look();
-        assert!(!path.exists(), "the first look leaves the creation to others");
+        assert!(!path.exists(), "the first check lets the rotator create the file");
         look();
         let mut line = |text: &str| log.write_all(text.as_bytes()).expect("it can be written");
         line("c");

@@ -1,4 +1,4 @@
-//! Adds the id of the present call to a log line, as `trace_id`.
+//! A log formatter that appends the current call's id to each line, as `trace_id`.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::telemetry::traces::current;
 
-/// Writes lines as `inner` does, with the id of the call that they are about.
+/// Formats lines with `inner`, and appends the current call's trace id.
 pub(super) struct WithId<F> {
     pub(super) inner: F,
     /// True if each line is a JSON object.

@@ -1,50 +1,50 @@
-//! The headers `traceparent` and `tracestate` of W3C Trace Context, and how they travel between
-//! nodes. Pure: bytes in, values out.
+//! Parsing and propagation of the W3C Trace Context headers `traceparent` and `tracestate`.
 //!
-//! Readers are as strict as the specification. A malformed header counts as none and is never an
-//! error.
+//! The parsers do no I/O and are as strict as the specification. A malformed header is ignored and
+//! never causes an error.
 //!
-//! Nodes tell each other of the traced calls for which a message is sent: a line for each, with its
-//! `traceparent` and, after a space, its `tracestate`.
+//! A peer message lists the sampled calls on whose behalf it is sent. Each call takes one line: its
+//! `traceparent`, then a space and its `tracestate`.
 
 use std::collections::HashSet;
 use std::fmt::{self, Write as _};
 
 use bytes::Bytes;
 
-/// Length of a `traceparent` of version 0. Later versions only add to it.
+/// Length of a version 0 `traceparent`. Later versions only append to it.
 const PARENT_BYTES: usize = 55;
 
-/// The version that the specification rules out.
+/// The version that the specification forbids.
 const NO_VERSION: u8 = 0xff;
 
-/// The flag of a caller that records its part of the trace, and asks others to record theirs.
+/// The `sampled` flag: the client records its spans, and requests that we record ours.
 const SAMPLED: u8 = 1;
 
-/// Most bytes of a `tracestate` that nodes pass on. The specification asks for no more.
+/// Maximum size of a propagated `tracestate`. This is the size that the specification requires.
 const STATE_BYTES_MAX: usize = 512;
 
-/// Most members of a `tracestate`.
+/// Maximum number of members in a `tracestate`.
 const STATE_MEMBERS_MAX: usize = 32;
 
-/// Most bytes of the key or the value of a member.
+/// Maximum size of a member's key or value, in bytes.
 const STATE_WORD_MAX: usize = 256;
 
-/// Most calls that a message between nodes names. Others lack their part on that node.
+/// Maximum number of calls listed in a peer message. Further calls get no span on the receiving
+/// node.
 const CALLS_MAX: usize = 64;
 
-/// The name of a trace, which is the one id of a call. Never all zeros.
+/// A trace id, which also serves as the id of a call. Never all zeros.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TraceId([u8; 16]);
 
-/// The name of one piece of work in a trace. Never all zeros.
+/// The id of a span within a trace. Never all zeros.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct SpanId([u8; 8]);
 
 impl TraceId {
-    /// Makes a new id.
+    /// Generates a random id.
     pub fn random() -> Self {
-        // The draw is all zeros once in 2^128 times.
+        // The random value is all zeros with probability 2^-128.
         Self::new(rand::random()).unwrap_or(Self([1; 16]))
     }
 
@@ -55,7 +55,7 @@ impl TraceId {
         Self::new(hex(&digits)?)
     }
 
-    /// The id as it travels.
+    /// Returns the id in wire format.
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
@@ -66,12 +66,12 @@ impl TraceId {
 }
 
 impl SpanId {
-    /// Makes a new id.
+    /// Generates a random id.
     pub fn random() -> Self {
         Self::new(rand::random()).unwrap_or(Self([1; 8]))
     }
 
-    /// The id as it travels.
+    /// Returns the id in wire format.
     pub const fn as_bytes(&self) -> &[u8; 8] {
         &self.0
     }
@@ -105,14 +105,14 @@ impl fmt::Debug for SpanId {
     }
 }
 
-/// A caller's place in its trace: the header `traceparent`.
+/// A parsed `traceparent` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Parent {
     /// The trace.
     pub trace: TraceId,
-    /// The caller's own piece of work.
+    /// The client's span.
     pub span: SpanId,
-    /// True if the caller asks for sampling.
+    /// True if the client requests sampling.
     pub is_sampled: bool,
 }
 
@@ -144,8 +144,8 @@ impl fmt::Display for Parent {
     }
 }
 
-/// Reads the values of all `tracestate` headers of a request. Returns an empty text if one of them
-/// is malformed, or all together are longer than nodes pass on.
+/// Parses and joins all `tracestate` headers of a request. Returns an empty string if any header is
+/// malformed, or if the result exceeds the limits for propagation.
 pub fn read_state<'a>(values: impl Iterator<Item = &'a [u8]>) -> String {
     let members = values.flat_map(|value| value.split(|byte| *byte == b','));
     let members = members.map(<[u8]>::trim_ascii).filter(|member| !member.is_empty());
@@ -179,31 +179,31 @@ fn member_key(member: &[u8]) -> Option<&[u8]> {
     (is_key && is_value).then_some(key)
 }
 
-/// A sampled call, as it goes on to other nodes.
+/// The trace context of a sampled call, as propagated to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceContext {
     /// The trace.
     pub trace: TraceId,
-    /// The work of this node, below which another node's work belongs.
+    /// This node's span, which is the parent of the other node's spans.
     pub span: SpanId,
-    /// The caller's `tracestate`, or nothing.
+    /// The client's `tracestate`, which may be empty.
     pub state: String,
 }
 
 impl TraceContext {
-    /// Writes the calls for which a message is sent to another node. Empty without any, which costs
-    /// nothing.
+    /// Encodes the contexts for a peer message. Without any calls, the result is empty and does not
+    /// allocate.
     pub fn write<'a>(calls: impl Iterator<Item = &'a Self>) -> Bytes {
         let mut lines = String::new();
         for Self { trace, span, state } in calls.take(CALLS_MAX) {
             let parent = Parent { trace: *trace, span: *span, is_sampled: true };
             let space = if state.is_empty() { "" } else { " " };
-            writeln!(lines, "{parent}{space}{state}").expect("memory takes it");
+            writeln!(lines, "{parent}{space}{state}").expect("writing to a string cannot fail");
         }
         lines.into()
     }
 
-    /// Reads calls from the bytes of [`Self::write`]. Skips lines of another form.
+    /// Decodes the output of [`Self::write`], skipping malformed lines.
     pub fn read(lines: &[u8]) -> Vec<Self> {
         let call = |line: &[u8]| {
             let mut parts = line.splitn(2, |byte| *byte == b' ');
@@ -253,7 +253,7 @@ mod tests {
         let member = "[a-z0-9][a-z0-9_*/@-]{0,9}=[!-+.-<>-~ ]{0,9}[!-+.-<>-~]";
         let members = proptest::collection::btree_map("[a-z]{1,8}", member, 0..4);
         (any::<[u8; 16]>(), any::<[u8; 8]>(), members).prop_map(|(trace, span, members)| {
-            // The prefix makes keys differ.
+            // The prefix makes the keys unique.
             let members = members.into_iter().map(|(prefix, member)| format!("{prefix}_{member}"));
             TraceContext {
                 trace: TraceId::new(trace).unwrap_or_else(TraceId::random),
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_traceparent_counts_as_none() {
+    fn malformed_traceparent_is_ignored() {
         let parse = |text: &str| Parent::parse(text.as_bytes());
         let with = |from: &str, to: &str| EXAMPLE.replacen(from, to, 1);
         for wrong in [
@@ -297,13 +297,13 @@ mod tests {
     }
 
     #[test]
-    fn later_versions_are_read_as_far_as_they_are_known() {
+    fn known_fields_of_later_versions_are_parsed() {
         let parse = |text: String| Parent::parse(text.as_bytes());
         let later = EXAMPLE.replacen("00-", "cc-", 1);
         assert_eq!(parse(later.clone()), parse(EXAMPLE.to_owned()));
         assert_eq!(parse(format!("{later}-what-the-future-brings")), parse(EXAMPLE.to_owned()));
         assert_eq!(parse(format!("{later}.what")), None);
-        // Flags that have no meaning yet say nothing about sampling.
+        // Undefined flags do not affect sampling.
         let flags = |flags: &str| parse(EXAMPLE.replacen("-01", flags, 1));
         assert_eq!(flags("-fe").map(|parent| parent.is_sampled), Some(false));
         assert_eq!(flags("-ff").map(|parent| parent.is_sampled), Some(true));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn message_names_a_bounded_number_of_calls() {
+    fn message_lists_a_bounded_number_of_calls() {
         let call =
             TraceContext { trace: TraceId::random(), span: SpanId::random(), state: "a=1".into() };
         let lines = TraceContext::write(std::iter::repeat_n(&call, 3 * CALLS_MAX));
@@ -350,14 +350,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn calls_arrive_at_other_nodes_as_they_were(
+        fn trace_contexts_round_trip(
             calls in proptest::collection::vec(traced(), 0..5),
         ) {
             prop_assert_eq!(TraceContext::read(&TraceContext::write(calls.iter())), calls);
         }
 
         #[test]
-        fn a_changed_byte_is_refused_or_another_legal_value(at in 0..PARENT_BYTES, byte: u8) {
+        fn mutated_traceparent_is_rejected_or_still_valid(at in 0..PARENT_BYTES, byte: u8) {
             let mut text = EXAMPLE.as_bytes().to_vec();
             text[at] = byte;
             if let Some(parent) = Parent::parse(&text) {

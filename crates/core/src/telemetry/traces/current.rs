@@ -1,9 +1,9 @@
-//! The call that a task works on, for whoever needs its id: errors, log lines, messages to other
-//! nodes.
+//! Task-local context of the current call, which supplies the trace id for errors, log lines and
+//! peer messages.
 //!
-//! The edge of the node enters a call with [`Call::scope`] or [`Call::run`]. Everything that runs
-//! inside finds it here, and nothing in between has to hand it on. Tasks that are spawned belong to
-//! no call.
+//! The API layer enters a call with [`Call::scope`] or [`Call::run`]. Any code inside that scope
+//! can read the context, so it does not have to be passed through every function. Spawned tasks do
+//! not inherit it.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -17,10 +17,10 @@ tokio::task_local! {
     static CURRENT: Call;
 }
 
-/// A future that works on a [`Call`].
+/// A future that runs in the context of a [`Call`].
 pub type InCall<F> = TaskLocalFuture<Call, F>;
 
-/// A call, as the work on it sees it. Cheap to clone.
+/// The trace context of one call. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Call {
     id: Cell<Option<TraceId>>,
@@ -28,41 +28,42 @@ pub struct Call {
 }
 
 impl Call {
-    /// A call whose caller has named its trace, or not. `traced` is what goes on to other nodes, if
-    /// the call is sampled.
+    /// Creates the context of a call. `id` is the trace id, if the client sent one. `traced` is the
+    /// context to propagate to other nodes, if the call is sampled.
     pub fn new(id: Option<TraceId>, traced: Option<Arc<TraceContext>>) -> Self {
         Self { id: Cell::new(id), traced }
     }
 
-    /// The id of the call. Makes one if the caller gave none.
+    /// Returns the call's trace id, and generates one if the client sent none.
     pub fn id(&self) -> TraceId {
         let id = self.id.get().unwrap_or_else(TraceId::random);
         self.id.set(Some(id));
         id
     }
 
-    /// Has `future` work on this call.
+    /// Runs `future` in the context of this call.
     pub fn scope<F: Future>(self, future: F) -> InCall<F> {
         CURRENT.scope(self, future)
     }
 
-    /// Does some work on this call.
+    /// Runs the synchronous `work` in the context of this call.
     pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         CURRENT.sync_scope(self.clone(), work)
     }
 }
 
-/// Returns the id of the present call. Makes one if its caller gave none. `None` outside of calls.
+/// Returns the current call's trace id, and generates one if the client sent none. Returns `None`
+/// outside of a call.
 pub fn trace_id() -> Option<TraceId> {
     CURRENT.try_with(Call::id).ok()
 }
 
-/// Returns the id that the present call already has.
+/// Returns the current call's trace id, without generating one.
 pub fn known_trace_id() -> Option<TraceId> {
     CURRENT.try_with(|call| call.id.get()).ok().flatten()
 }
 
-/// Returns the present call as it goes on to other nodes; `None` unless it is sampled.
+/// Returns the context to propagate to other nodes, or `None` if the current call is not sampled.
 pub fn traced() -> Option<Arc<TraceContext>> {
     CURRENT.try_with(|call| call.traced.clone()).ok().flatten()
 }
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn id_is_made_once_and_where_it_is_needed() {
+    async fn trace_id_is_generated_lazily_and_only_once() {
         assert_eq!((trace_id(), known_trace_id()), (None, None), "outside of calls");
         let work = async {
             let before = known_trace_id();

@@ -1,17 +1,17 @@
-//! Traces: which calls are sampled, and the pieces of work ([`Span`]) that a node tells a collector
-//! of.
+//! Distributed tracing: head-based sampling of calls, and the [`Span`]s that a node exports to a
+//! collector.
 //!
-//! 1. `api/traced` finds a call's place in its trace. It asks [`Tracer::samples`], which is one
-//!    comparison for a call that is not sampled.
-//! 2. A sampled call has a [`ActiveSpan`] span on each node that it passes. [`TraceContext`] goes along, so
-//!    that the spans belong together.
-//! 3. Ended spans wait in a bounded queue for `server/traces`, which sends them. Spans that do not
-//!    fit are dropped and counted.
+//! 1. `api/traced` extracts a call's trace context and calls [`Tracer::samples`], which costs one
+//!    comparison for an unsampled call.
+//! 2. A sampled call has an [`ActiveSpan`] on each node that it reaches. The [`TraceContext`] is
+//!    propagated between nodes to link the spans.
+//! 3. Finished spans wait in a bounded queue until `server/traces` exports them. If the queue is
+//!    full, spans are dropped and counted.
 //!
-//! Each call has one id, that of its trace, whether it is sampled or not ([`current`]).
+//! Every call, sampled or not, is identified by its trace id ([`current`]).
 //!
-//! A span is made from two moments. So work that only leaves stamps, as the stages of a write, can
-//! be told by [`Tracer::record`] once it is over.
+//! A span only needs a start and an end time. Work that merely records timestamps, such as the
+//! stages of a write, can therefore be reported afterwards with [`Tracer::record`].
 
 pub mod current;
 
@@ -28,47 +28,47 @@ use tokio::sync::mpsc;
 pub use self::context::{Parent, SpanId, TraceContext, TraceId, read_state};
 pub use crate::compat::telemetry_traces::*;
 
-/// Most spans that wait to be sent.
+/// Capacity of the export queue.
 const SPANS_MAX: usize = 8_192;
 
-/// Most callers in a second that are traced because they ask for it.
+/// Maximum number of calls per second that are sampled at the client's request.
 const ASKED_MAX: u64 = 100;
 
-/// A piece of work of one node that is over.
+/// A finished span: one unit of work on one node.
 #[derive(Debug, Clone)]
 pub struct Span {
-    /// Its place in its trace, with its own id.
+    /// The trace context, including this span's own id.
     pub place: TraceContext,
-    /// The work that it belongs to; `None` for the first of a trace.
+    /// The parent span, or `None` for a root span.
     pub parent: Option<SpanId>,
-    /// The kind of work. Never a key or anything else that callers choose.
+    /// The kind of work. Never contains a key or other client-supplied data.
     pub name: Cow<'static, str>,
-    /// Its begin.
+    /// The start time.
     pub begun: Instant,
-    /// Its end.
+    /// The end time.
     pub ended: Instant,
-    /// True if the node, and not its caller, is to blame for a failure.
+    /// True if the work failed because of a server error, as opposed to a client error.
     pub has_failed: bool,
-    /// Facts, by their names in the conventions of OpenTelemetry.
+    /// Attributes, named after the OpenTelemetry semantic conventions.
     pub facts: Vec<(&'static str, AttributeValue)>,
 }
 
-/// A fact about a span.
+/// The value of a span attribute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AttributeValue {
-    /// A text.
+    /// A string.
     Text(String),
     /// A number, such as a status code.
     Number(i64),
 }
 
-/// Decides which calls are sampled, and takes their spans. Clones are the same tracer. The default
-/// one is off.
+/// Decides which calls are sampled, and queues their spans. Clones share their state. The default
+/// tracer is disabled.
 #[derive(Clone, Default)]
 pub struct Tracer(Option<Arc<Recorder>>);
 
 struct Recorder {
-    /// The part of the calls without a `traceparent` that is sampled, of `u64::MAX`.
+    /// Sampling probability for calls without a `traceparent`, as a fraction of `u64::MAX`.
     part: u64,
     asked: SamplingBudget,
     begun: Instant,
@@ -77,16 +77,16 @@ struct Recorder {
 }
 
 impl Tracer {
-    /// A tracer that samples `part` of `u64::MAX` calls, and counts spans that nobody takes in
-    /// `dropped`. Its spans come out of the queue.
+    /// Creates a tracer that samples calls with probability `part / u64::MAX`, and returns it with
+    /// the receiver of its export queue. Spans that cannot be queued are counted in `dropped`.
     pub fn new(part: u64, dropped: IntCounter) -> (Self, mpsc::Receiver<Span>) {
         let (spans, queue) = mpsc::channel(SPANS_MAX);
         let (asked, begun) = (SamplingBudget::default(), Instant::now());
         (Self(Some(Arc::new(Recorder { part, asked, begun, spans, dropped }))), queue)
     }
 
-    /// True if a call is to be traced. A caller that has begun a trace decides for it; those that
-    /// ask for sampling get it [`ASKED_MAX`] times a second.
+    /// Returns true if a call should be traced. If the client sent a `traceparent`, its `sampled`
+    /// flag decides, up to [`ASKED_MAX`] calls per second.
     #[inline]
     pub fn samples(&self, parent: Option<&Parent>) -> bool {
         let Some(recorder) = &self.0 else { return false };
@@ -98,7 +98,7 @@ impl Tracer {
         }
     }
 
-    /// Begins a span at `place`. It belongs to `parent`.
+    /// Starts a span with the context `place`, as a child of `parent`.
     pub fn begin(
         &self,
         place: TraceContext,
@@ -111,7 +111,7 @@ impl Tracer {
         ActiveSpan { tracer: self.clone(), span: Some(span) }
     }
 
-    /// Hands over a span, or drops it if too many wait.
+    /// Queues a span for export, or drops it if the queue is full.
     pub fn record(&self, span: Span) {
         if let Some(recorder) = &self.0
             && recorder.spans.try_send(span).is_err()
@@ -121,22 +121,22 @@ impl Tracer {
     }
 }
 
-/// A span whose work goes on. Dropping it is its end.
+/// A span in progress. Dropping it ends and records the span.
 pub struct ActiveSpan {
     tracer: Tracer,
-    /// Set until the end.
+    /// `Some` until the span ends.
     span: Option<Span>,
 }
 
 impl ActiveSpan {
-    /// Adds a fact.
+    /// Adds an attribute.
     pub fn tell(&mut self, name: &'static str, fact: AttributeValue) {
         if let Some(span) = &mut self.span {
             span.facts.push((name, fact));
         }
     }
 
-    /// Notes that the node has failed its caller.
+    /// Marks the span as failed with a server error.
     pub fn fail(&mut self) {
         if let Some(span) = &mut self.span {
             span.has_failed = true;
@@ -153,13 +153,13 @@ impl Drop for ActiveSpan {
     }
 }
 
-/// Counts the callers that got the sampling they asked for: the second in the upper half, and their
-/// number in it in the lower.
+/// Rate limiter for client-requested sampling. The upper 32 bits hold the current second, and the
+/// lower 32 bits the number of calls sampled in that second.
 #[derive(Default)]
 struct SamplingBudget(AtomicU64);
 
 impl SamplingBudget {
-    /// Lets one more caller in, if there is room in this `second`.
+    /// Admits one more call, unless the budget for `second` is exhausted.
     fn admit(&self, second: u64) -> bool {
         let count = |now: u64| match now >> 32 {
             counted if counted != second => Some((second << 32) + 1),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_who_ask_are_sampled_100_times_a_second() {
+    fn client_requested_sampling_is_limited_to_100_per_second() {
         let asked = SamplingBudget::default();
         for second in [0, 1, 2, 7] {
             let admitted = (0..3 * ASKED_MAX).filter(|_| asked.admit(second)).count();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn configured_part_of_other_calls_is_sampled() {
+    fn calls_without_a_parent_are_sampled_at_the_configured_ratio() {
         let sampled = |part| {
             let (tracer, _queue, _) = tracer(part);
             (0..10_000).filter(|_| tracer.samples(None)).count()
@@ -223,7 +223,7 @@ mod tests {
         let mut running = tracer.begin(place.clone(), Some(above), "work");
         running.tell("code", AttributeValue::Number(14));
         running.fail();
-        assert!(queue.try_recv().is_err(), "it goes on");
+        assert!(queue.try_recv().is_err(), "the span is still active");
         drop(running);
         let span = queue.try_recv().expect("it has ended");
         assert_eq!((span.place, span.parent, &*span.name), (place, Some(above), "work"));
