@@ -1,4 +1,4 @@
-//! The facts about the connection of a call.
+//! Per-connection state that authentication depends on.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,28 +10,28 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use super::Caller;
 use crate::util::time::Timestamp;
 
-/// A connection from a caller.
+/// A client connection.
 #[derive(Debug)]
 pub struct Connection {
-    /// The caller's address.
+    /// The client's address.
     pub address: SocketAddr,
-    /// True if the node has a security directory: callers need a credential.
+    /// True if the node has a security directory, so that clients must authenticate.
     pub is_guarded: bool,
-    /// The key of the TLS channel, which only its two ends know; `None` without TLS.
+    /// The TLS channel binding, which only the two endpoints know. `None` without TLS.
     pub channel: Option<[u8; 32]>,
-    /// The certificate that the caller has shown. It was signed by a CA of the node.
+    /// The client certificate, already verified against one of the node's CAs.
     pub certificate: Option<Certificate>,
-    /// The token that its last call has shown.
+    /// The token of the previous call on this connection.
     pub last_token: LastToken,
 }
 
-/// The last token that was shown on a connection, with its caller. Most connections belong to one
-/// user, so a node hashes its token once.
+/// Caches the last token presented on a connection, with its caller. Most connections belong to a
+/// single user, so the token only has to be hashed once.
 #[derive(Default)]
 pub struct LastToken(ArcSwapOption<(Box<str>, Caller)>);
 
 impl LastToken {
-    /// Returns the caller if `token` is the last one. Its rights may have changed since.
+    /// Returns the cached caller if `token` matches. The caller's permissions may be stale.
     pub(super) fn caller_of(&self, token: &str) -> Option<Caller> {
         let last = self.0.load();
         let (text, caller) = &**last.as_ref()?;
@@ -50,13 +50,13 @@ impl fmt::Debug for LastToken {
     }
 }
 
-/// A caller's certificate.
+/// A client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// Its alternative names, with their kind: `URI:kvstore:user:ada`.
+    /// The subject alternative names, prefixed with their type, such as `URI:kvstore:user:ada`.
     pub names: Vec<String>,
-    /// The time at which it was made.
+    /// The issue time.
     pub made: Timestamp,
-    /// The time at which it ends.
+    /// The expiry time.
     pub ends: Timestamp,
 }

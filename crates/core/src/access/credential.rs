@@ -1,13 +1,13 @@
-//! The credentials that callers show: tokens, and the proof of an operator.
+//! Client credentials: user tokens, and an operator's proof of knowing the cluster secret.
 //!
-//! | text | shown by | the node knows |
+//! | format | presented by | the node stores |
 //! |---|---|---|
-//! | `kvt_` and 43 characters of base64 | a user, in each call | the SHA-256 of the whole text |
-//! | `kvo_` and 43 characters of base64 | an operator, on one connection | the cluster secret |
+//! | `kvt_` and 43 base64 characters | a user, on each call | the SHA-256 of the entire token |
+//! | `kvo_` and 43 base64 characters | an operator, on one connection | the cluster secret |
 //!
-//! A token is 32 random bytes. It cannot be guessed, so one hash is enough. The proof is an
-//! HMAC-SHA256 with the cluster secret over the key of the TLS channel. It is worth nothing on
-//! another connection.
+//! A token consists of 32 random bytes. It cannot be guessed, so a single fast hash is sufficient.
+//! The proof is an HMAC-SHA256 of the TLS channel binding, keyed with the cluster secret, so it
+//! cannot be replayed on another connection.
 
 use std::fmt;
 
@@ -17,25 +17,25 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, Mac as _};
 use sha2::{Digest as _, Sha256};
 
-/// Beginning of each token.
+/// The prefix of every token.
 pub const TOKEN: &str = "kvt_";
 
-/// Beginning of each proof of an operator.
+/// The prefix of every operator proof.
 pub const PROOF: &str = "kvo_";
 
-/// Bytes of a secret that nobody can guess.
+/// The number of random bytes in a token.
 const RANDOM_BYTES: usize = 32;
 
-/// The SHA-256 of a token, by which the node knows it.
+/// The SHA-256 of a token. Nodes store only this hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenHash([u8; 32]);
 
 impl TokenHash {
-    /// Characters of the hash that name a token.
+    /// The number of hex digits of the hash that form the token's id.
     const ID_LENGTH: usize = 16;
 
-    /// The hash of a token as it is shown. Each call with a token needs it, so the fastest library
-    /// makes it.
+    /// Hashes a token. Uses the fastest SHA-256 implementation, because this is on the request
+    /// path.
     pub fn of(token: &str) -> Self {
         let mut hash = [0; 32];
         hash.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());
@@ -67,7 +67,8 @@ impl TokenHash {
         &self.0
     }
 
-    /// The name of the token for people and logs. It does not help to guess the token.
+    /// Returns the token's public id, for display and logs. The id does not help to guess the
+    /// token.
     pub fn id(&self) -> String {
         let mut id = self.to_string();
         id.truncate(Self::ID_LENGTH);
@@ -81,7 +82,7 @@ impl fmt::Display for TokenHash {
     }
 }
 
-/// Names a key where the key itself must not stand: the first 16 digits of its SHA-256.
+/// Identifies a key without revealing it, by the first 16 hex digits of its SHA-256.
 pub fn hash_of_key(key: &[u8]) -> String {
     TokenHash(Sha256::digest(key).into()).id()
 }
@@ -91,7 +92,7 @@ pub fn make_token(random: [u8; RANDOM_BYTES]) -> String {
     format!("{TOKEN}{}", URL_SAFE_NO_PAD.encode(random))
 }
 
-/// The proof that its maker knows `secret`, for the connection with the key `channel`.
+/// Creates a proof of knowing `secret` that is bound to the TLS channel binding `channel`.
 pub fn make_proof(secret: &str, channel: &[u8; 32]) -> String {
     let mac = keyed(secret).chain_update(channel).finalize().into_bytes();
     format!("{PROOF}{}", URL_SAFE_NO_PAD.encode(mac))
@@ -101,17 +102,17 @@ fn keyed(secret: &str) -> Hmac<Sha256> {
     Hmac::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length")
 }
 
-/// The cluster secrets whose holders are operators.
+/// The cluster secrets that authenticate operators.
 #[derive(Clone, Default)]
 pub struct Secrets(Vec<Hmac<Sha256>>);
 
 impl Secrets {
-    /// Accepts proofs with each of `secrets`. An empty one is none.
+    /// Accepts proofs made with any of `secrets`. Empty secrets are ignored.
     pub fn new<'a>(secrets: impl IntoIterator<Item = &'a str>) -> Self {
         Self(secrets.into_iter().filter(|secret| !secret.is_empty()).map(keyed).collect())
     }
 
-    /// True if `proof` was made with one of the secrets for the connection with the key `channel`.
+    /// True if `proof` was made with one of the secrets for the channel binding `channel`.
     pub fn verify(&self, proof: &str, channel: &[u8; 32]) -> bool {
         let encoded = proof.strip_prefix(PROOF).unwrap_or_default();
         let Ok(mac) = URL_SAFE_NO_PAD.decode(encoded) else { return false };
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn proof_counts_on_its_connection_and_with_its_secret() {
+    fn proof_is_bound_to_its_connection_and_secret() {
         let (secrets, channel) = (Secrets::new(["new", "", "old"]), [7; 32]);
         for secret in ["new", "old"] {
             let proof = make_proof(secret, &channel);
@@ -146,13 +147,13 @@ mod tests {
             assert!(!secrets.verify(&proof, &[8; 32]), "another connection");
             assert!(!secrets.verify(&proof[..proof.len() - 1], &channel));
         }
-        assert!(!secrets.verify(&make_proof("", &channel), &channel), "no secret is none");
+        assert!(!secrets.verify(&make_proof("", &channel), &channel), "empty secrets are ignored");
         assert!(!secrets.verify(PROOF, &channel) && !secrets.verify("", &channel));
         assert_eq!(format!("{secrets:?}"), "Secrets(2 masked)");
     }
 
     #[test]
-    fn token_hash_survives_its_text() {
+    fn token_hash_round_trips_through_hex() {
         let token = make_token([1; 32]);
         assert_eq!(token.len(), 47, "it fits one block of SHA-256");
         let hash = TokenHash::of(&token);

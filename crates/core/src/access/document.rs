@@ -1,7 +1,7 @@
-//! The access document: users, roles and tokens, as the cluster has agreed on them.
+//! The access document: the cluster's replicated users, roles and tokens.
 //!
-//! It is JSON under a key of the meta group. This module reads, checks and changes it, and knows
-//! neither clock nor network.
+//! The document is stored as JSON under one key of the meta group. This module parses, validates
+//! and modifies it, without using the clock or the network.
 //!
 //! ```json
 //! { "format": 1,
@@ -13,9 +13,9 @@
 //! # Rules
 //!
 //! * Roles [`ADMIN`], [`OBSERVER`] and [`READER`] are built in. They are not in the document.
-//! * A document with an unknown field or another format is refused as a whole. A right that this
-//!   program does not understand must not be dropped when the document is written again.
-//! * Someone who may do everything is left after each change, unless the change is forced.
+//! * A document with an unknown field or another format is rejected entirely, because rewriting
+//!   it would drop permissions that this binary does not understand.
+//! * A change must not remove the last admin, unless it is forced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,56 +27,56 @@ use crate::cluster::TransitionError;
 use crate::types::KEY_BYTES_MAX;
 use crate::util::time::Timestamp;
 
-/// The built-in role with all rights, and the user that has it in a new cluster.
+/// The built-in role with all permissions, and the name of the user that has it in a new cluster.
 pub const ADMIN: &str = "admin";
 
-/// The built-in role that looks at nodes and metrics.
+/// The built-in role that may view node status and metrics.
 pub const OBSERVER: &str = "observer";
 
 /// The built-in role that reads all keys.
 pub const READER: &str = "reader";
 
-/// The user that callers without a credential are.
+/// The user that unauthenticated clients act as.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// The name of the operator in logs. No user has it.
+/// The operator's name in logs. It is reserved, so no user can have it.
 pub const OPERATOR: &str = "operator";
 
-/// Most bytes of the document: about 4,000 tokens.
+/// Maximum size of the document, which is enough for about 4,000 tokens.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
-/// Most roles of a user, most names of its certificates, and most prefixes of a role.
+/// Maximum number of roles or certificate names per user, and of prefixes per role.
 const LIST_MAX: usize = 256;
 
-/// Most characters of a name.
+/// Maximum length of a user or role name.
 const NAME_MAX: usize = 64;
 
-/// Most characters of a name in a certificate.
+/// Maximum length of a certificate name.
 const CERTIFICATE_NAME_MAX: usize = 512;
 
 const FORMAT: u32 = 1;
 
 type Result<T, E = TransitionError> = std::result::Result<T, E>;
 
-/// The latest change of an entry.
+/// Records who last changed an entry, and when.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeRecord {
-    /// The user that made it.
+    /// The user who made the change.
     pub by: String,
-    /// Its time, in milliseconds since 1970-01-01 UTC.
+    /// The time of the change, in milliseconds since the Unix epoch.
     pub at: u64,
 }
 
-/// A role: rights under a name.
+/// A named set of permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Role {
-    /// Keys that begin with one of these may be read.
+    /// The key prefixes that may be read.
     pub read: Vec<String>,
-    /// Keys that begin with one of these may be written.
+    /// The key prefixes that may be written.
     pub write: Vec<String>,
-    /// True if nodes and metrics may be looked at.
+    /// True if the role may view node status and metrics.
     pub observe: bool,
     /// See [`ChangeRecord`].
     pub changed: ChangeRecord,
@@ -88,16 +88,16 @@ pub struct Role {
 pub struct User {
     /// Names of its roles.
     pub roles: BTreeSet<String>,
-    /// True if its credentials are refused.
+    /// True if the user's credentials are rejected.
     pub disabled: bool,
-    /// Whole names in certificates that stand for it, with their kind: `URI:spiffe://a/b`.
+    /// The certificate names that map to this user, prefixed with their type, such as
+    /// `URI:spiffe://a/b`. Names must match exactly.
     pub certificates: BTreeSet<String>,
-    /// Certificates that were made at this time or before are refused. Milliseconds; 0 refuses
-    /// none.
+    /// Certificates issued at or before this time, in milliseconds, are rejected. 0 rejects none.
     pub certificates_made_after: u64,
-    /// Most calls in a second on each node; 0 for no limit.
+    /// Maximum calls per second on each node, or 0 for no limit.
     pub rate: u32,
-    /// Most calls at a time on each node; 0 for no limit.
+    /// Maximum concurrent calls on each node, or 0 for no limit.
     pub in_flight: u32,
     /// See [`ChangeRecord`].
     pub changed: ChangeRecord,
@@ -109,13 +109,13 @@ pub struct User {
 pub struct Token {
     /// Its user.
     pub user: String,
-    /// The time at which it ends, in milliseconds; 0 for never.
+    /// The expiry time in milliseconds, or 0 if the token never expires.
     pub ends: u64,
     /// See [`ChangeRecord`].
     pub changed: ChangeRecord,
 }
 
-/// A change of a user. Absent fields stay as they are.
+/// A partial update of a user. Fields that are `None` stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UserChange {
     /// See [`User::roles`].
@@ -132,7 +132,7 @@ pub struct UserChange {
     pub in_flight: Option<u32>,
 }
 
-/// See the [module](self).
+/// The cluster's roles, users and tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Document {
@@ -146,8 +146,7 @@ pub struct Document {
 }
 
 impl Default for Document {
-    /// The document of a cluster in which nobody has changed it: the user [`ADMIN`] may do
-    /// everything.
+    /// Returns the document of a new cluster, in which the user [`ADMIN`] has all permissions.
     fn default() -> Self {
         let admin = User { roles: [ADMIN.to_owned()].into(), ..User::default() };
         let users = BTreeMap::from([(ADMIN.to_owned(), admin)]);
@@ -156,11 +155,11 @@ impl Default for Document {
 }
 
 impl Document {
-    /// Reads the JSON text.
+    /// Parses a document from JSON.
     ///
     /// # Errors
     ///
-    /// A sentence, when it is none or a later program has written it.
+    /// Returns a message if the JSON is invalid or was written by a newer release.
     pub fn from_json(text: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Format {
@@ -170,44 +169,44 @@ impl Document {
         let Format { format } = serde_json::from_slice(text).map_err(unreadable)?;
         if format != FORMAT {
             return Err(format!(
-                "users and roles have format {format}, and this program knows {FORMAT}; upgrade this node"
+                "users and roles have format {format}, but this binary supports format {FORMAT}; upgrade this node"
             ));
         }
         serde_json::from_slice(text).map_err(unreadable)
     }
 
-    /// The JSON text.
+    /// Serializes the document as JSON.
     pub fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("maps with texts as keys")
+        serde_json::to_string(self).expect("all map keys are strings")
     }
 
-    /// Makes or replaces a role.
+    /// Creates or replaces a role.
     ///
     /// # Errors
     ///
-    /// A sentence, as for all changes.
+    /// Fails if the name is invalid or built in, or if the prefixes exceed a limit.
     pub fn set_role(&mut self, name: &str, role: Role) -> Result<()> {
         check_name("role", name)?;
         if is_built_in(name) {
             return refuse(format!(
-                "role {name} is built in and does not change; take another name"
+                "role {name} is built in and cannot be changed; choose another name"
             ));
         }
         for prefixes in [&role.read, &role.write] {
             check_count("prefixes", prefixes.len())?;
             if let Some(long) = prefixes.iter().find(|prefix| prefix.len() > KEY_BYTES_MAX) {
                 let bytes = long.len();
-                return refuse(format!("a prefix has {bytes} bytes; keys have {KEY_BYTES_MAX}"));
+                return refuse(format!("a prefix has {bytes} bytes; the limit is {KEY_BYTES_MAX}"));
             }
         }
         self.roles.insert(name.to_owned(), role);
         Ok(())
     }
 
-    /// Removes a role that no user has. Returns false if there is none.
+    /// Removes a role, which must not be assigned to any user. Returns false if it does not exist.
     pub fn delete_role(&mut self, name: &str) -> Result<bool> {
         if is_built_in(name) {
-            return refuse(format!("role {name} is built in and stays"));
+            return refuse(format!("role {name} is built in and cannot be deleted"));
         }
         let has_it = |(_, user): &(&String, &User)| user.roles.contains(name);
         if let Some((user, _)) = self.users.iter().find(has_it) {
@@ -216,7 +215,7 @@ impl Document {
         Ok(self.roles.remove(name).is_some())
     }
 
-    /// Makes or changes a user. With `force`, the last admin may lose its rights.
+    /// Creates or updates a user. With `force`, the last admin may lose its permissions.
     pub fn set_user(
         &mut self,
         name: &str,
@@ -226,11 +225,11 @@ impl Document {
     ) -> Result<()> {
         check_name("user", name)?;
         if name == OPERATOR {
-            return refuse(format!("{OPERATOR} is the name of those who know the cluster secret"));
+            return refuse(format!("{OPERATOR} is reserved for holders of the cluster secret"));
         }
         if let Some(unknown) = change.roles.iter().flatten().find(|role| !self.has_role(role)) {
             let names = self.role_names().collect::<Vec<_>>().join(", ");
-            return refuse(format!("there is no role {unknown}; there are {names}"));
+            return refuse(format!("there is no role {unknown}; the roles are {names}"));
         }
         self.check_certificates(name, change.certificates.iter().flatten())?;
         let had_admin = self.has_admin();
@@ -256,7 +255,7 @@ impl Document {
         Ok(())
     }
 
-    /// Removes a user with its tokens. Returns false if there is none.
+    /// Removes a user and its tokens. Returns false if the user does not exist.
     pub fn delete_user(&mut self, name: &str, force: bool) -> Result<bool> {
         let had_admin = self.has_admin();
         let Some(user) = self.users.remove(name) else { return Ok(false) };
@@ -268,17 +267,17 @@ impl Document {
         Ok(true)
     }
 
-    /// Gives a user the token with this hash. Doing it again changes nothing.
+    /// Adds the token with this hash to a user. Idempotent.
     pub fn add_token(&mut self, hash: TokenHash, token: Token) -> Result<()> {
         if !self.users.contains_key(&token.user) || token.user == ANONYMOUS {
             let user = &token.user;
             return refuse(format!(
-                "there is no user {user}; make it first: kvstore user set {user}"
+                "there is no user {user}; create it first: kvstore user set {user}"
             ));
         }
         match self.tokens.get(&hash.to_string()) {
             Some(known) if known.user != token.user => {
-                refuse("the token belongs to another user; make a new one".to_owned())
+                refuse("the token belongs to another user; create a new token".to_owned())
             }
             Some(_) => Ok(()),
             None => {
@@ -288,7 +287,7 @@ impl Document {
         }
     }
 
-    /// Revokes the token whose hash begins with `id`. Returns false if there is none.
+    /// Revokes the token whose hash starts with `id`. Returns false if no token matches.
     pub fn delete_token(&mut self, id: &str) -> Result<bool> {
         let mut named = self.tokens.keys().filter(|hash| hash.starts_with(id));
         let (first, second) = (named.next().cloned(), named.next());
@@ -300,7 +299,7 @@ impl Document {
         }
     }
 
-    /// Checks that the document is not too large to be kept.
+    /// Checks that the document does not exceed its size limit.
     pub fn check_size(&self) -> Result<()> {
         let bytes = self.to_json().len();
         if bytes <= DOCUMENT_BYTES_MAX {
@@ -317,7 +316,7 @@ impl Document {
         Self { format: self.format, roles, users, tokens: BTreeMap::new() }
     }
 
-    /// The rights of `user`, those of all its roles together. Roles that do not exist add nothing.
+    /// Returns the union of the permissions of `user`'s roles. Unknown roles are ignored.
     pub(super) fn rights(&self, user: &User) -> Rights {
         if user.roles.contains(ADMIN) {
             return Rights::all();
@@ -351,29 +350,29 @@ impl Document {
             .any(|(name, user)| name != ANONYMOUS && !user.disabled && user.roles.contains(ADMIN))
     }
 
-    /// Checks that no name in a certificate stands for two users.
+    /// Checks that the certificate names are valid and do not already map to another user.
     fn check_certificates<'a>(
         &self,
         user: &str,
         names: impl Iterator<Item = &'a String>,
     ) -> Result<()> {
         for (count, name) in (1..).zip(names) {
-            check_count("names of certificates", count)?;
+            check_count("certificate names", count)?;
             let has_kind = name.split_once(':').is_some_and(|(kind, name)| {
                 matches!(kind, "URI" | "DNS" | "IP" | "email") && !name.is_empty()
             });
             if !has_kind || name.len() > CERTIFICATE_NAME_MAX {
                 return refuse(format!(
-                    "{name:?} is no name of a certificate; it begins with URI:, DNS:, IP: or email:"
+                    "{name:?} is not a valid certificate name; it must start with URI:, DNS:, IP: or email:"
                 ));
             }
             if name.starts_with(super::OWN_NAMES) {
-                return refuse(format!("{name} always stands for the user that it names"));
+                return refuse(format!("{name} is reserved for the user that it names"));
             }
             let others = self.users.iter().filter(|(other, _)| *other != user);
             if let Some((other, _)) = others.into_iter().find(|it| it.1.certificates.contains(name))
             {
-                return refuse(format!("{name} stands for user {other}"));
+                return refuse(format!("{name} is already mapped to user {other}"));
             }
         }
         Ok(())
@@ -391,7 +390,7 @@ fn refuse<T>(why: String) -> Result<T> {
 
 fn refuse_last_admin<T>(name: &str) -> Result<T> {
     refuse(format!(
-        "{name} is the last user with role {ADMIN}; without it only operators change rights; --force does it"
+        "{name} is the last user with role {ADMIN}; without it, only operators can change permissions; use --force to proceed"
     ))
 }
 
@@ -408,6 +407,6 @@ fn check_name(what: &str, name: &str) -> Result<()> {
         return Ok(());
     }
     refuse(format!(
-        "{name:?} is no name of a {what}; it has 1 to {NAME_MAX} characters of A-Z a-z 0-9 . _ @ -"
+        "{name:?} is not a valid {what} name; use 1 to {NAME_MAX} characters of A-Z a-z 0-9 . _ @ -"
     ))
 }

@@ -1,11 +1,11 @@
-//! Tokens of an issuer (JWT): a text that the issuer has signed names a user and its roles.
+//! Authentication with JWTs from an external issuer, whose claims name a user and its roles.
 //!
-//! * Only signatures with a public key count. A key has the algorithms of its kind, and the token
-//!   cannot choose another one. So `none` and HMAC are refused.
-//! * Issuer, audience and end are required.
-//! * A signature is checked once. The caller of a token that was right is remembered, in a table
-//!   of fixed size. Tokens that were wrong leave nothing there.
-//! * A key that is dropped ends all that it has signed, open streams included.
+//! * Only public-key signatures are accepted. The key determines the allowed algorithms, so a token
+//!   cannot choose another one. In particular, `none` and HMAC are rejected.
+//! * The issuer, audience and expiry claims are required.
+//! * Each signature is verified once, and the result is kept in a fixed-size cache. Invalid tokens
+//!   are never cached.
+//! * Removing a key invalidates all tokens that it signed, including on open streams.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,19 +31,20 @@ const TOKEN_BYTES_MAX: usize = 8 << 10;
 /// Longest name of a user, in characters. OpenID Connect has the same limit.
 const SUBJECT_MAX: usize = 255;
 
-/// Most keys of an issuer.
+/// Maximum number of keys per issuer.
 const KEYS_MAX: usize = 64;
 
-/// Difference between the clocks of the issuer and of this node that is put up with.
+/// Tolerated clock skew between the issuer and this node.
 const LEEWAY: Duration = Duration::from_mins(1);
 
-/// Latest end of a token. Callers without an end are not looked at again.
+/// Upper bound for a token's expiry. It is below `NEVER`, because callers that never expire are not
+/// revalidated.
 const ENDS_MAX: Timestamp = Timestamp::from_millis(Timestamp::NEVER.as_millis() - 1);
 
-/// Callers that are remembered. Their tokens take 16 MiB at most.
+/// Number of cache slots. The cached tokens take at most 16 MiB.
 const REMEMBERED: usize = 2_048;
 
-/// The algorithms of RSA keys. The library takes keys of 2,048 bits or more.
+/// The algorithms allowed for RSA keys. The library requires keys of at least 2,048 bits.
 const OF_RSA: &[Algorithm] = &[
     Algorithm::RS256,
     Algorithm::RS384,
@@ -53,14 +54,14 @@ const OF_RSA: &[Algorithm] = &[
     Algorithm::PS512,
 ];
 
-/// The issuer whose tokens are taken.
+/// The trusted JWT issuer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Issuer {
     /// The claim `iss` of its tokens.
     pub name: String,
     /// The claim `aud` of tokens for this cluster.
     pub audience: String,
-    /// The claim with the names of roles. Dots lead into objects.
+    /// The claim that lists the roles. Dots select nested fields.
     pub roles_claim: String,
 }
 
@@ -69,13 +70,13 @@ pub struct Issuer {
 pub(super) struct Key {
     jwk: Jwk,
     decoding: DecodingKey,
-    /// The rules for tokens with this key. They have its algorithms.
+    /// The validation rules for tokens signed with this key, including the allowed algorithms.
     rules: Validation,
     is_dropped: AtomicBool,
 }
 
 impl Key {
-    /// Returns the key, unless it is of a kind that signs no tokens.
+    /// Creates a key, or returns `None` if the JWK is not a supported signing key.
     fn new(jwk: Jwk, issuer: &Issuer) -> Option<Arc<Self>> {
         if jwk.common.public_key_use.as_ref().is_some_and(|it| *it != PublicKeyUse::Signature) {
             return None;
@@ -95,7 +96,7 @@ impl Key {
         }
         let mut rules = Validation::new(*algorithms.first()?);
         rules.algorithms = algorithms;
-        // The library would ask the system for the time.
+        // Expiry is checked separately, because the library would use the system clock.
         rules.validate_exp = false;
         rules.set_issuer(&[&issuer.name]);
         rules.set_audience(&[&issuer.audience]);
@@ -109,67 +110,68 @@ impl Key {
     }
 }
 
-/// The facts in a token whose signature was right.
+/// The claims of a token with a verified signature.
 #[derive(Debug)]
 pub(super) struct Claims {
     /// The name of the user.
     pub(super) subject: Arc<str>,
-    /// The names of its roles. Some may not exist here.
+    /// The user's role names, some of which may not exist in this cluster.
     pub(super) roles: Vec<String>,
     pub(super) ends: Timestamp,
     key: Arc<Key>,
 }
 
 impl Claims {
-    /// True if the issuer has still the key that has signed them.
+    /// True if the signing key is still trusted.
     pub(super) fn hold(&self) -> bool {
         !self.key.is_dropped.load(Ordering::Relaxed)
     }
 
-    /// The name of the key.
+    /// Returns the signing key's id.
     pub(super) fn key(&self) -> &str {
         self.key.jwk.common.key_id.as_deref().unwrap_or("without a name")
     }
 }
 
-/// A token that was right, with its caller.
+/// A verified token with its caller.
 struct CachedToken {
     token: Box<str>,
     claims: Arc<Claims>,
     caller: Caller,
 }
 
-/// An issuer with its keys, and the callers with tokens of it.
+/// An issuer's public keys, with a cache of the tokens that they have verified.
 pub struct IssuerKeys {
     issuer: Issuer,
     keys: Vec<Arc<Key>>,
-    /// Each token has one place, by its hash.
+    /// A direct-mapped cache, indexed by the token's hash.
     remembered: Box<[ArcSwapOption<CachedToken>]>,
-    /// Keeps others from choosing tokens for one place.
+    /// A random hash seed, so that an attacker cannot craft tokens that collide.
     seed: u64,
 }
 
 impl IssuerKeys {
-    /// Reads a set of keys (JWKS). Keys that sign no tokens are left out.
+    /// Parses a JSON Web Key Set (JWKS), skipping keys that are not supported signing keys.
     ///
     /// # Errors
     ///
-    /// A sentence, when there is none that can be used, or too many.
+    /// Returns a message if the set is malformed, has no usable key, or has too many keys.
     pub fn new(issuer: Issuer, keys: &[u8]) -> Result<Self, String> {
         let set: JwkSet =
-            serde_json::from_slice(keys).map_err(|error| format!("is no set of keys: {error}"))?;
+            serde_json::from_slice(keys).map_err(|error| format!("is not a valid JWK set: {error}"))?;
         if set.keys.len() > KEYS_MAX {
             return Err(format!("has {} keys; at most {KEYS_MAX} are allowed", set.keys.len()));
         }
         let keys: Vec<_> = set.keys.into_iter().filter_map(|key| Key::new(key, &issuer)).collect();
         if keys.is_empty() {
-            return Err("has no public key for RS256, ES256, EdDSA or one of their kin".to_owned());
+            return Err("has no public key for RS256, ES256, EdDSA or a related algorithm".to_owned());
         }
         let remembered = (0..REMEMBERED).map(|_| ArcSwapOption::empty()).collect();
         Ok(Self { issuer, keys, remembered, seed: rand::random() })
     }
 
-    /// Takes the place of `before`. Keys that both have go on, and the others end.
+    /// Takes over from the key set `before`. Keys in both sets stay valid, and the other old keys
+    /// are revoked.
     pub(super) fn follow(&mut self, before: &Self) {
         for old in &before.keys {
             match self.keys.iter_mut().find(|key| key.jwk == old.jwk) {
@@ -179,8 +181,8 @@ impl IssuerKeys {
         }
     }
 
-    /// Returns the caller who shows `token` at `now`: that from before if it `is_current`, else the
-    /// one that `find` has for the facts in the token. A wrong token has a reason instead of facts.
+    /// Returns the caller for `token` at `now`. Uses the cached caller if `is_current` accepts it.
+    /// Otherwise calls `find` with the token's claims, or with the reason why the token is invalid.
     pub(super) fn caller(
         &self,
         token: &str,
@@ -206,32 +208,32 @@ impl IssuerKeys {
         Ok(caller)
     }
 
-    /// Checks a token, but for its end, and returns the facts in it.
+    /// Validates a token, except for its expiry, and returns its claims.
     ///
     /// # Errors
     ///
-    /// The reason, for the log of this node.
+    /// Returns the reason, which is only meant for this node's log.
     fn read(&self, token: &str, now: Timestamp) -> Result<Claims, &'static str> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err("the JWT is too long");
         }
         let header = decode_header(token)
-            .map_err(|_| "it is no token of this cluster, and no JWT with a known algorithm")?;
+            .map_err(|_| "neither a cluster token nor a JWT with a supported algorithm")?;
         let key = self.keys.iter().find(|key| key.fits(&header));
-        let key = key.ok_or("no key in jwks.json has the kid and the algorithm of the JWT")?;
+        let key = key.ok_or("no key in jwks.json matches the JWT's kid and algorithm")?;
         let claims = decode::<Map<String, Value>>(token, &key.decoding, &key.rules);
         let claims = claims.map_err(|error| why(error.kind()))?.claims;
         let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
         let is_name = (1..=SUBJECT_MAX).contains(&subject.len())
             && subject.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
         if !is_name || [ANONYMOUS, OPERATOR].contains(&subject) {
-            return Err("sub of the JWT is no name of a user");
+            return Err("sub of the JWT is not a valid user name");
         }
         let begins = claims.get("nbf").map_or(Some(Timestamp::BEGINNING), time);
-        if begins.ok_or("nbf of the JWT is no time")? > now.saturating_add(LEEWAY) {
-            return Err("the JWT does not hold yet");
+        if begins.ok_or("nbf of the JWT is not a valid time")? > now.saturating_add(LEEWAY) {
+            return Err("the JWT is not valid yet");
         }
-        let ends = claims.get("exp").and_then(time).ok_or("exp of the JWT is no time")?;
+        let ends = claims.get("exp").and_then(time).ok_or("exp of the JWT is not a valid time")?;
         Ok(Claims {
             subject: subject.into(),
             roles: roles(&claims, &self.issuer.roles_claim),
@@ -241,15 +243,16 @@ impl IssuerKeys {
     }
 }
 
-/// Reads the seconds since 1970-01-01 UTC.
+/// Parses a time claim, given in seconds since the Unix epoch.
 fn time(claim: &Value) -> Option<Timestamp> {
     let since = Duration::try_from_secs_f64(claim.as_f64()?).ok()?;
     Some(Timestamp::BEGINNING.saturating_add(since))
 }
 
-/// Returns the roles under `path`: a list, or one text with spaces between them.
+/// Returns the roles in the claim at `path`, which is an array or a space-separated string.
 fn roles(claims: &Map<String, Value>, path: &str) -> Vec<String> {
-    // Some issuers have URLs for names, which have dots of their own.
+    // Try the literal name first, because some issuers use URLs, which contain dots, as claim
+    // names.
     let found = claims.get(path).or_else(|| {
         let (first, rest) = path.split_once('.')?;
         rest.split('.').try_fold(claims.get(first)?, |value, name| value.get(name))
@@ -262,14 +265,14 @@ fn roles(claims: &Map<String, Value>, path: &str) -> Vec<String> {
     }
 }
 
-/// The reason of a refusal, in words that hold nothing of the token.
+/// Describes a validation error without revealing any of the token's content.
 fn why(kind: &ErrorKind) -> &'static str {
     match kind {
         ErrorKind::InvalidIssuer => "iss of the JWT is not kvstore.security.jwt.issuer",
         ErrorKind::InvalidAudience => "aud of the JWT is not kvstore.security.jwt.audience",
-        ErrorKind::InvalidSignature => "the signature of the JWT is wrong",
+        ErrorKind::InvalidSignature => "the signature of the JWT is invalid",
         ErrorKind::MissingRequiredClaim(_) => "the JWT lacks one of exp, iss, aud and sub",
-        _ => "the JWT is damaged",
+        _ => "the JWT is malformed",
     }
 }
 

@@ -1,8 +1,8 @@
-//! The limits of a user on one node: calls in a second, and calls at a time.
+//! Per-user rate and concurrency limits on one node.
 //!
-//! A rate is kept by one number: the time at which the next call would be due, if all came evenly.
-//! A call that is more than a second early is refused. So a second's worth of calls may come at
-//! once.
+//! Rate limiting uses the generic cell rate algorithm (GCRA), whose only state is the time at which
+//! the next call would be due if calls arrived evenly. A call that is more than one second early is
+//! rejected, which allows a burst of one second's worth of calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -13,23 +13,24 @@ use crate::error::{Error, Result};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Time after which a user with too many calls at a time may try again.
+/// Suggested retry delay when a user exceeds the concurrency limit.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// See the [module](self).
+/// One user's limits and current usage on this node.
 #[derive(Debug, Default)]
 pub(super) struct Limits {
-    /// Calls in a second; 0 for no limit.
+    /// Maximum calls per second, or 0 for no limit.
     rate: u32,
-    /// Calls at a time; 0 for no limit.
+    /// Maximum concurrent calls, or 0 for no limit.
     in_flight: u32,
     running: AtomicU32,
-    /// In nanoseconds of the steady clock.
+    /// The theoretical arrival time of the next call, in nanoseconds on the monotonic clock.
     due: AtomicU64,
 }
 
 impl Limits {
-    /// The limits of `user`, if it has any. Those of `before` go on if they are the same.
+    /// Returns the limits of `user`, if it has any. Reuses `before` if the limits are unchanged, so
+    /// that the usage is preserved.
     pub(super) fn of(user: &User, before: Option<&Arc<Self>>) -> Option<Arc<Self>> {
         let User { rate, in_flight, .. } = *user;
         if (rate, in_flight) == (0, 0) {
@@ -39,17 +40,17 @@ impl Limits {
         Some(same.map_or_else(|| Arc::new(Self { rate, in_flight, ..Self::default() }), Arc::clone))
     }
 
-    /// Begins a call at `now` by the steady clock.
+    /// Admits a call at the monotonic time `now`.
     ///
     /// # Errors
     ///
-    /// QUOTA, with the time to wait.
+    /// Returns QUOTA with a retry delay if a limit is exceeded.
     pub(super) fn enter(self: &Arc<Self>, now: Duration) -> Result<CallPermit> {
         let before = self.running.fetch_add(1, Ordering::Relaxed);
         let running = CallPermit(Arc::clone(self));
         if self.in_flight > 0 && before >= self.in_flight {
             let message = format!(
-                "the user has {before} calls running, and {} are allowed; it was not applied",
+                "the user has {before} calls in flight, and the limit is {}; it was not applied",
                 self.in_flight
             );
             return Err(Error::quota(message, RETRY_AFTER).with("max", self.in_flight));
@@ -70,13 +71,13 @@ impl Limits {
         taken.map(drop).map_err(|due| {
             let wait = Duration::from_nanos((due + step).saturating_sub(now + SECOND));
             let rate = self.rate;
-            let message = format!("the user may send {rate} calls in a second; it was not applied");
+            let message = format!("the user is limited to {rate} calls per second; it was not applied");
             Error::quota(message, wait.max(Duration::from_millis(1))).with("max", rate)
         })
     }
 }
 
-/// A call that counts until this is dropped.
+/// Counts a call toward the concurrency limit until the permit is dropped.
 #[derive(Debug)]
 pub struct CallPermit(Arc<Limits>);
 
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_beyond_the_rate_wait_for_their_turn() {
+    fn calls_above_the_rate_are_rejected_with_a_retry_delay() {
         let limits = limits(10, 0);
         let mut now = Duration::from_secs(5);
         for call in 0..10 {
@@ -105,13 +106,13 @@ mod tests {
         }
         let refused = limits.enter(now).expect_err("too early");
         assert_eq!(refused.reason(), Reason::Quota);
-        now += refused.retry_after().expect("it tells when");
+        now += refused.retry_after().expect("a retry delay");
         assert!(limits.enter(now).is_ok());
         assert!(limits.enter(now).is_err(), "one turn, one call");
     }
 
     #[test]
-    fn calls_at_a_time_are_bounded_and_make_room() {
+    fn concurrent_calls_are_limited_until_a_permit_is_dropped() {
         let limits = limits(0, 2);
         let first = limits.enter(Duration::ZERO).expect("there is room");
         let _second = limits.enter(Duration::ZERO).expect("there is room");

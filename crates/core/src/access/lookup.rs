@@ -1,11 +1,12 @@
-//! Finds the caller behind a credential.
+//! Authentication: maps a credential to a caller.
 //!
-//! The access document is kept ready for that: tokens by hash, rights as intervals. No call waits
-//! for the meta group, for a lock or for the disk.
+//! The access document is compiled into an in-memory table, with tokens indexed by hash and
+//! permissions as key intervals. A call therefore never waits for the meta group, a lock or the
+//! disk.
 //!
-//! Rights end while streams last. Each version of the document has a number here. A stream compares
-//! it before each operation with [`Access::renew`], and looks its caller up anew when it has
-//! changed.
+//! Permissions can be revoked while a stream is open, so each table has a generation number. Before
+//! each operation, a stream calls [`Access::renew`], which looks the caller up again if the
+//! generation has changed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -26,16 +27,16 @@ use super::{Caller, OWN_NAMES};
 use crate::error::{Error, Reason, Result};
 use crate::util::time::Timestamp;
 
-/// Most users whose calls are counted by name. Those beyond are counted as [`OTHERS`].
+/// Maximum number of users with their own call counter. Further users are counted under [`OTHERS`].
 const COUNTED_MAX: usize = 256;
 
-/// Stands for all users that are not counted by name. No user has such a name.
+/// The label for all users without their own counter. It is not a valid user name.
 const OTHERS: &str = "(others)";
 
-/// Calls of a user since the start.
+/// The number of a user's calls since startup.
 type Calls = Arc<AtomicU64>;
 
-/// The credential by which a caller is known.
+/// The credential with which a caller authenticated.
 #[derive(Debug, Clone)]
 pub(super) enum CredentialKind {
     Nothing {
@@ -44,7 +45,7 @@ pub(super) enum CredentialKind {
     Token(TokenHash),
     /// The name in the certificate.
     Certificate(String),
-    /// The facts in a token of the issuer.
+    /// The claims of a JWT.
     Signed(Arc<Claims>),
     Proof,
 }
@@ -61,7 +62,7 @@ impl fmt::Display for CredentialKind {
     }
 }
 
-/// A caller whose rights are known.
+/// A caller with its resolved permissions.
 #[derive(Debug)]
 pub(super) struct AuthenticatedCaller {
     pub(super) name: Arc<str>,
@@ -69,7 +70,7 @@ pub(super) struct AuthenticatedCaller {
     pub(super) shown: CredentialKind,
     pub(super) limits: Option<Arc<Limits>>,
     pub(super) calls: Calls,
-    /// The number of the table in which it was found.
+    /// The generation of the table that the caller came from.
     number: u64,
 }
 
@@ -78,35 +79,36 @@ impl AuthenticatedCaller {
         Self::new(ANONYMOUS, Rights::default(), CredentialKind::Nothing { is_guarded: true })
     }
 
-    /// A caller who stands outside the document.
+    /// Creates a caller that is not defined in the access document.
     fn new(name: &str, rights: Rights, shown: CredentialKind) -> Self {
         let (name, rights) = (name.into(), Arc::new(rights));
         Self { name, rights, shown, limits: None, calls: Calls::default(), number: 0 }
     }
 
-    /// True if it has shown a credential.
+    /// True if the caller presented a credential.
     pub(super) const fn is_user(&self) -> bool {
         !matches!(self.shown, CredentialKind::Nothing { .. })
     }
 }
 
-/// The callers of one version of the document.
+/// The lookup table for one version of the access document.
 struct Table {
-    /// Roles and users; `None` while the document is not known or not understood.
+    /// The roles and users, or `None` if the document is not loaded yet or cannot be parsed.
     people: Option<Document>,
     tokens: HashMap<TokenHash, Caller>,
-    /// By the whole name in a certificate.
+    /// Users by exact certificate name.
     certificates: HashMap<String, CertificateUser, BuildHasherDefault<NameHasher>>,
-    /// By user, for those who have some.
+    /// The limits of each user that has any.
     limits: HashMap<Arc<str>, Arc<Limits>>,
-    /// By user, [`ANONYMOUS`] and [`OTHERS`] included.
+    /// Call counters by user, including [`ANONYMOUS`] and [`OTHERS`].
     calls: BTreeMap<Arc<str>, Calls>,
-    /// Callers without a credential, on guarded connections and on others.
+    /// The anonymous caller, indexed by whether the connection requires authentication.
     anonymous: [Caller; 2],
     number: u64,
 }
 
-/// Hashes names in certificates. A CA has signed them, so nobody can choose many that collide.
+/// A fast hasher for certificate names. Hash flooding is not a concern, because a CA signs the
+/// names.
 #[derive(Default)]
 struct NameHasher(u64);
 
@@ -115,7 +117,7 @@ impl Hasher for NameHasher {
         self.0 = xxh3_64_with_seed(bytes, self.0);
     }
 
-    /// A text ends with a byte that no text has. One key is one text, so the end adds nothing.
+    /// Ignores the terminator that `str` hashing appends, because each map key is a single string.
     fn write_u8(&mut self, _: u8) {}
 
     fn finish(&self) -> u64 {
@@ -126,11 +128,12 @@ impl Hasher for NameHasher {
 /// The user of a certificate.
 struct CertificateUser {
     caller: Arc<AuthenticatedCaller>,
-    /// Certificates that were made at this time or before are refused.
+    /// Certificates issued at or before this time are rejected.
     made_after: Option<Timestamp>,
 }
 
-/// Returns the counts of the users of `document`. Those of the table `before` go on.
+/// Returns the call counters for the users in `document`, reusing the counters of the table
+/// `before`.
 fn calls(document: Option<&Document>, before: Option<&Table>) -> BTreeMap<Arc<str>, Calls> {
     let kept = |name: &str| before.and_then(|table| table.calls.get(name)).cloned();
     let users = document.iter().flat_map(|document| document.users.keys()).map(String::as_str);
@@ -140,7 +143,7 @@ fn calls(document: Option<&Document>, before: Option<&Table>) -> BTreeMap<Arc<st
 }
 
 impl Table {
-    /// Makes the table of `document`. What is counted goes on from that `before`.
+    /// Builds the table for `document`. Counters and limits carry over from `before`.
     fn new(document: Option<&Document>, before: Option<&Self>, number: u64) -> Self {
         let calls = calls(document, before);
         let mut limits = HashMap::new();
@@ -200,7 +203,7 @@ impl Table {
         Self { people, tokens, certificates, limits, calls, anonymous, number }
     }
 
-    /// True if a caller that was found before has the same rights still.
+    /// True if a cached caller comes from this table and has not expired.
     fn is_current(&self, caller: &Caller, now: Timestamp) -> bool {
         let number = caller.known.as_ref().map(|known| known.number);
         number == Some(self.number) && now < caller.ends
@@ -211,7 +214,8 @@ impl Table {
         caller.cloned().ok_or_else(|| self.unknown())
     }
 
-    /// Returns the caller with a certificate of these times, if `name` stands for a user.
+    /// Returns the caller for a certificate with this issue and expiry time, if `name` maps to a
+    /// user.
     fn certificate(
         &self,
         name: &str,
@@ -227,13 +231,13 @@ impl Table {
         }
     }
 
-    /// Returns the user whom the issuer names, with those of its roles that exist here.
+    /// Returns the caller for a JWT's subject, with those of its roles that exist in this cluster.
     fn signed(&self, claims: &Arc<Claims>, now: Timestamp) -> Result<Caller> {
         let Some(people) = &self.people else { return Err(self.unknown()) };
         let refused = if now >= claims.ends {
-            "the JWT has ended"
+            "the JWT has expired"
         } else if !claims.hold() {
-            "the key that signed the JWT was dropped"
+            "the key that signed the JWT was removed"
         } else if people.users.get(&*claims.subject).is_some_and(|user| user.disabled) {
             "the user in sub of the JWT is disabled"
         } else {
@@ -262,22 +266,24 @@ impl Table {
         Ok(self.anonymous[usize::from(is_guarded)].clone())
     }
 
-    /// Refuses a credential. The same words for each reason tell nothing about other users.
+    /// Returns the error for a rejected credential. The message is the same for every cause, so
+    /// that it reveals nothing about other users.
     #[cold]
     fn unknown(&self) -> Error {
         if self.people.is_none() {
             let message = "this node does not know the cluster's users yet; until then it serves only operators";
             return Error::new(Reason::NotServing, message);
         }
-        let message = "the credential is unknown, was revoked or has ended; kvstore token create makes a new token";
+        let message = "the credential is unknown, revoked or expired; create a new token with kvstore token create";
         Error::new(Reason::BadCredential, message)
     }
 }
 
-/// The users of the cluster, as this node knows them. Any thread may ask at any time.
+/// This node's view of the cluster's users. Thread-safe.
 pub struct Access {
     table: ArcSwap<Table>,
-    /// Set after the table, so that nobody takes an old caller for a new one.
+    /// The current generation. Stored after the table, so that a reader who sees a new generation
+    /// also sees the new table.
     number: AtomicU64,
     secrets: ArcSwap<Secrets>,
     issuer: ArcSwapOption<IssuerKeys>,
@@ -285,7 +291,7 @@ pub struct Access {
 }
 
 impl Default for Access {
-    /// Knows no user. Only operators get in on guarded connections.
+    /// Starts without users, so only operators can use connections that require authentication.
     fn default() -> Self {
         let operator = AuthenticatedCaller::new(OPERATOR, Rights::all(), CredentialKind::Proof);
         Self {
@@ -299,8 +305,8 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Follows `document` from now on; `None` if the document is not understood. To be called by
-    /// one task at a time.
+    /// Installs a new version of the access document, or `None` if it cannot be parsed. Must not be
+    /// called concurrently.
     pub fn follow(&self, document: Option<&Document>) {
         let number = self.number.load(Ordering::Relaxed) + 1;
         let table = Table::new(document, Some(&self.table.load()), number);
@@ -308,13 +314,12 @@ impl Access {
         self.number.store(number, Ordering::Release);
     }
 
-    /// Takes those who know one of `secrets` for operators from now on.
+    /// Replaces the secrets that authenticate operators.
     pub fn trust(&self, secrets: Secrets) {
         self.secrets.store(Arc::new(secrets));
     }
 
-    /// Takes the tokens that one of `keys` has signed from now on, and no others. To be called by
-    /// one task at a time.
+    /// Replaces the keys that JWTs must be signed with. Must not be called concurrently.
     pub fn trust_issuer(&self, mut keys: IssuerKeys) {
         if let Some(before) = &*self.issuer.load() {
             keys.follow(before);
@@ -322,8 +327,8 @@ impl Access {
         self.issuer.store(Some(Arc::new(keys)));
     }
 
-    /// Returns the number of calls of each user since the start, in order of their names. The
-    /// number of names is bounded.
+    /// Returns each user's number of calls since startup, ordered by name. The number of names is
+    /// bounded.
     pub fn calls(&self) -> Vec<(Arc<str>, u64)> {
         let table = self.table.load();
         let operator = self.operator.known.as_ref().map(|known| (&known.name, &known.calls));
@@ -331,13 +336,13 @@ impl Access {
         all.map(|(name, calls)| (Arc::clone(name), calls.load(Ordering::Relaxed))).collect()
     }
 
-    /// Finds the caller on `connection` who shows `secret`, the text of a token or proof. A header
-    /// counts before a certificate.
+    /// Authenticates a call on `connection`. `secret` is the token or proof from the request
+    /// header, which takes precedence over the client certificate.
     ///
     /// # Errors
     ///
-    /// BAD_CREDENTIAL, even where no credential is needed. NOT_SERVING on a guarded connection
-    /// while the users are not known.
+    /// Returns BAD_CREDENTIAL for an invalid credential, even if none is required. Returns
+    /// NOT_SERVING if the connection requires authentication and the users are not loaded yet.
     pub fn identify(
         &self,
         connection: &Connection,
@@ -359,7 +364,8 @@ impl Access {
             Some(token) if connection.is_guarded || self.is_jwt(token) => {
                 self.signed(&table, token, now)
             }
-            // An open node has never looked at such headers. Proxies may add them.
+            // A node without authentication ignores unrecognized headers, because proxies may add
+            // them.
             Some(_) | None => {
                 let found = match &connection.certificate {
                     Some(Certificate { names, made, ends }) => {
@@ -375,14 +381,14 @@ impl Access {
         }
     }
 
-    /// True if `text` has the form of a token, and there is an issuer.
+    /// True if `text` looks like a JWT and an issuer is configured.
     fn is_jwt(&self, text: &str) -> bool {
         text.split('.').count() == 3 && self.issuer.load().is_some()
     }
 
     fn signed(&self, table: &Table, token: &str, now: Timestamp) -> Result<Caller> {
         let Some(issuer) = &*self.issuer.load() else {
-            let why = "it is no token of this cluster, and there is no kvstore.security.jwt.issuer";
+            let why = "not a cluster token, and kvstore.security.jwt.issuer is not set";
             return Err(table.unknown().because(why));
         };
         let is_current = |caller: &Caller| table.is_current(caller, now);
@@ -398,18 +404,18 @@ impl Access {
                 Ok(self.operator.clone())
             }
             _ => {
-                let message = "the proof of the cluster secret does not fit this node and connection; it works over TLS, straight to a node";
+                let message = "the proof of the cluster secret is not valid for this node and connection; it requires the node's secret and a direct TLS connection";
                 Err(Error::new(Reason::BadCredential, message))
             }
         }
     }
 
-    /// Looks `caller` up anew if users have changed or its credential has ended.
+    /// Re-authenticates `caller` if the access document has changed or the credential has expired.
     ///
     /// # Errors
     ///
-    /// As [`Self::identify`]. The caller then keeps the rights that it had, and the next call asks
-    /// again.
+    /// Same as [`Self::identify`]. On error, `caller` is left unchanged, so the next call repeats
+    /// the check.
     #[inline]
     pub fn renew(&self, caller: &mut Caller, now: impl FnOnce() -> Timestamp) -> Result<()> {
         let Some(known) = &caller.known else { return Ok(()) };
@@ -434,7 +440,8 @@ impl Access {
                 found.ok_or_else(|| table.unknown())?
             }
             CredentialKind::Signed(claims) => table.signed(claims, now)?,
-            // It stands outside the document, and counts for as long as its connection.
+            // An operator is not defined in the document, and stays valid for the connection's
+            // lifetime.
             CredentialKind::Proof => return Ok(()),
         };
         *caller = renewed;

@@ -1,26 +1,26 @@
-//! Decides who may do what. No other module says no to a caller.
+//! Authentication and role-based access control. All authorization decisions are made here.
 //!
-//! | what | where |
+//! | topic | location |
 //! |---|---|
-//! | [`allow`], which alone makes a [`Grant`] | this file |
-//! | users, roles and tokens, as the cluster has agreed on them | `document` |
-//! | who shows which credential | `lookup`, `credential` |
-//! | tokens of an issuer | `jwt` |
-//! | rights as sets of keys | `rights` |
-//! | calls in a second and at a time | `limits` |
-//! | the facts about a connection | `connection` |
+//! | [`allow`], the only way to obtain a [`Grant`] | this file |
+//! | the replicated users, roles and tokens | `document` |
+//! | mapping credentials to callers | `lookup`, `credential` |
+//! | JWTs from an external issuer | `jwt` |
+//! | permissions as key sets | `rights` |
+//! | rate and concurrency limits | `limits` |
+//! | per-connection state | `connection` |
 //!
-//! This module is pure: it knows no gRPC, opens nothing and waits for nothing. `api/gate` asks it
-//! who calls. The operations of `api/` ask it whether the caller may, and get a [`Grant`],
-//! without which they do not reach the router.
+//! This module does no I/O, never blocks, and does not depend on gRPC. `api/gate` uses it to
+//! authenticate callers. Each operation in `api/` then requests a [`Grant`], without which it
+//! cannot reach the router.
 //!
 //! # Rules
 //!
-//! * Rights are prefixes of keys. No right takes another one away.
-//! * A call is allowed as a whole or refused as a whole. A batch that left out keys would call them
-//!   missing.
-//! * The check sees the very keys that are read or written.
-//! * A caller of an open node may do everything, as without this module.
+//! * Permissions are key prefixes and are purely additive. There are no deny rules.
+//! * A call is allowed or rejected as a whole, because a batch that skipped forbidden keys would
+//!   report them as missing.
+//! * The check uses exactly the keys that are then read or written.
+//! * On an open node, which does not require authentication, every caller may do everything.
 
 mod connection;
 mod credential;
@@ -52,23 +52,23 @@ use crate::storage::KeyRange;
 use crate::types::{Key, Value};
 use crate::util::time::Timestamp;
 
-/// Beginning of the names in certificates that stand for the user that follows.
+/// The prefix of certificate names that map directly to the user named after the prefix.
 const OWN_NAMES: &str = "URI:kvstore:user:";
 
-/// The fact of a refusal that names the key, for the audit log: [`hash_of_key`].
+/// The error metadata field that identifies the denied key in the audit log. See [`hash_of_key`].
 pub const KEY_HASH: &str = "key_hash";
 
-/// Most prefixes that a refusal names.
+/// Maximum number of prefixes listed in an error message.
 const PREFIXES_TOLD: usize = 8;
 
-/// A caller, with its rights. Cheap to clone.
+/// A client's identity and permissions. Cheap to clone.
 #[derive(Clone)]
 pub struct Caller {
     /// `None` for a caller of an open node.
     known: Option<Arc<AuthenticatedCaller>>,
-    /// The time at which its certificate was made, if it has shown one.
+    /// The issue time of the client certificate, if there is one.
     made: Timestamp,
-    /// The end of the credential.
+    /// The credential's expiry time.
     ends: Timestamp,
 }
 
@@ -76,12 +76,12 @@ impl Caller {
     /// A caller of an open node. It may do everything.
     pub const OPEN: Self = Self { known: None, made: Timestamp::BEGINNING, ends: Timestamp::NEVER };
 
-    /// A caller without any right.
+    /// Returns a caller without any permissions.
     pub fn nobody() -> Self {
         Self::lasting(Arc::new(AuthenticatedCaller::nobody()))
     }
 
-    /// A caller whose credential does not end by itself.
+    /// Creates a caller whose credential never expires.
     fn lasting(known: Arc<AuthenticatedCaller>) -> Self {
         Self { known: Some(known), ..Self::OPEN }
     }
@@ -91,27 +91,26 @@ impl Caller {
         self.known.as_ref().map(|known| &*known.name)
     }
 
-    /// The rights; `None` stands for all of them.
+    /// Returns the caller's permissions. `None` means that everything is allowed.
     pub fn rights(&self) -> Option<&Rights> {
         self.known.as_ref().map(|known| &*known.rights)
     }
 
-    /// True if a user has shown its credential.
+    /// True if the caller presented a credential.
     pub fn is_user(&self) -> bool {
         self.known.as_ref().is_some_and(|known| known.is_user())
     }
 
-    /// The end of the credential, if it has one.
+    /// Returns the credential's expiry time, if it has one.
     pub fn ends(&self) -> Option<Timestamp> {
         Some(self.ends).filter(|ends| *ends < Timestamp::NEVER)
     }
 
-    /// Begins a call and counts it, at `now` by the steady clock. The user may have limits of its
-    /// own.
+    /// Admits and counts a call, applying the user's limits at the monotonic time `now`.
     ///
     /// # Errors
     ///
-    /// QUOTA, with the time to wait.
+    /// Returns QUOTA with a retry delay if a limit is exceeded.
     #[inline]
     pub fn enter(&self, now: impl FnOnce() -> Duration) -> Result<Option<CallPermit>> {
         let Some(known) = &self.known else { return Ok(None) };
@@ -120,7 +119,7 @@ impl Caller {
         Ok(running)
     }
 
-    /// The way in which the caller has shown who it is, without any secret.
+    /// Describes the caller's credential without revealing any secret.
     pub fn credential(&self) -> String {
         self.known.as_ref().map(|known| known.shown.to_string()).unwrap_or_default()
     }
@@ -132,10 +131,10 @@ impl fmt::Debug for Caller {
     }
 }
 
-/// A right that a call needs.
+/// A permission that a call requires.
 #[derive(Debug, Clone, Copy)]
 pub enum Permission<'a> {
-    /// To be a user, or to have some right without a credential.
+    /// To be authenticated, or to have at least one permission anonymously.
     Known,
     /// To read the value under a key.
     Read(&'a Key),
@@ -143,7 +142,7 @@ pub enum Permission<'a> {
     ReadAll(&'a [Key]),
     /// To read all keys of a range.
     ReadRange(KeyRange<'a>),
-    /// To write a key. It includes the version of the key, and whether it exists.
+    /// To write a key. This also reveals the key's version and whether it exists.
     Write(&'a Key),
     /// To write all these keys.
     WriteAll(&'a [(Key, Value)]),
@@ -156,37 +155,38 @@ pub enum Permission<'a> {
         /// The keys to write.
         write: &'a [&'a Key],
     },
-    /// To look at nodes and metrics.
+    /// To view node status and metrics.
     Observe,
     /// To do everything else.
     Admin,
 }
 
-/// Proves that [`allow`] has allowed a call. It counts once.
+/// A single-use proof that [`allow`] has authorized a call.
 #[derive(Debug)]
 #[must_use]
 pub struct Grant(());
 
-/// A thing that only allowed calls reach.
+/// Wraps a value so that it can only be accessed with a `Grant`.
 pub struct Protected<T>(T);
 
 impl<T> Protected<T> {
-    /// Puts `thing` behind the lock.
+    /// Wraps `thing`.
     pub const fn new(thing: T) -> Self {
         Self(thing)
     }
 
-    /// The thing, for one allowed call.
+    /// Consumes a grant and returns the wrapped value.
     pub const fn open(&self, _: Grant) -> &T {
         &self.0
     }
 }
 
-/// Allows a call, or refuses it with the reason.
+/// Authorizes a call.
 ///
 /// # Errors
 ///
-/// LOGIN_REQUIRED if a credential might help; NOT_ALLOWED if the user has no such right.
+/// Returns LOGIN_REQUIRED if the caller is anonymous, or NOT_ALLOWED if the user lacks the
+/// permission.
 #[inline]
 pub fn allow(caller: &Caller, need: Permission<'_>) -> Result<Grant> {
     match &caller.known {
@@ -220,7 +220,7 @@ fn has(known: &AuthenticatedCaller, need: Permission<'_>) -> bool {
     }
 }
 
-/// The first key that `need` names and the caller has no right to; the start of a range.
+/// Returns the first key in `need` that the caller may not access, or the start key for a range.
 fn refused_key<'a>(rights: &Rights, need: Permission<'a>) -> Option<&'a [u8]> {
     match need {
         Permission::Read(key) | Permission::Write(key) => Some(key.as_bytes()),
@@ -246,44 +246,44 @@ fn refused_key<'a>(rights: &Rights, need: Permission<'a>) -> Option<&'a [u8]> {
 #[cold]
 fn refusal(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
     if !known.is_user() {
-        let message = "this needs a credential: a token (authorization: Bearer), or a certificate of a user; kvstore token create makes a token";
+        let message = "this needs a credential: a token (authorization: Bearer) or a user certificate; create a token with kvstore token create";
         return Error::new(Reason::LoginRequired, message);
     }
     let below = |keys: &Keys| match keys.prefixes() {
         [] => "no keys".to_owned(),
         [all] if all.is_empty() => "all keys".to_owned(),
         prefixes => {
-            let told: Vec<_> =
+            let listed: Vec<_> =
                 prefixes.iter().take(PREFIXES_TOLD).map(|prefix| format!("{prefix:?}")).collect();
-            let more = if prefixes.len() > told.len() { " and others" } else { "" };
-            format!("keys that begin with {}{more}", told.join(", "))
+            let more = if prefixes.len() > listed.len() { " and others" } else { "" };
+            format!("keys that begin with {}{more}", listed.join(", "))
         }
     };
     let name = &known.name;
     let message = match need {
         Permission::Read(_) | Permission::ReadAll(_) | Permission::ReadRange(_) => {
             let keys = below(&known.rights.read);
-            format!("user {name} may read {keys}, and not all that was asked for")
+            format!("user {name} may read {keys}, which does not cover this request")
         }
         Permission::Write(_) | Permission::WriteAll(_) => {
             let keys = below(&known.rights.write);
-            format!("user {name} may write {keys}, and not all that was sent; it was not applied")
+            format!("user {name} may write {keys}, which does not cover this write; it was not applied")
         }
         Permission::WriteRange(_) => {
             let keys = below(&known.rights.write);
-            format!("user {name} may write {keys}, and not all of this range; nothing was deleted")
+            format!("user {name} may write {keys}, which does not cover this range; nothing was deleted")
         }
         Permission::Each { .. } => {
             let (read, write) = (below(&known.rights.read), below(&known.rights.write));
             format!(
-                "user {name} may read {read} and write {write}, and not all that the transaction needs; it was not applied"
+                "user {name} may read {read} and write {write}, which does not cover this transaction; it was not applied"
             )
         }
         Permission::Observe => {
-            format!("user {name} may not look at nodes and metrics; role {OBSERVER} may")
+            format!("user {name} may not view nodes and metrics; this requires role {OBSERVER}")
         }
         Permission::Known | Permission::Admin => {
-            format!("user {name} may not do this; role {ADMIN} may")
+            format!("user {name} may not do this; it requires role {ADMIN}")
         }
     };
     let error = Error::new(Reason::NotAllowed, message).with("user", name);

@@ -1,9 +1,9 @@
-//! The rights of a caller: the keys that it may read and write, as sorted intervals.
+//! A caller's permissions: the readable and writable keys, stored as sorted intervals.
 //!
 //! # Invariants of [`Keys`]
 //!
-//! * Intervals are sorted, not empty, and have a gap between them: adjacent ones are merged.
-//! * A range is therefore covered exactly if one interval covers it.
+//! * Intervals are sorted, non-empty and separated by gaps, because adjacent intervals are merged.
+//! * A range is therefore covered if and only if a single interval covers it.
 
 use crate::storage::KeyRange;
 
@@ -11,11 +11,11 @@ use crate::storage::KeyRange;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Keys {
     intervals: Vec<Interval>,
-    /// The prefixes from which the set was made, for people.
+    /// The prefixes that define the set, for display.
     prefixes: Vec<String>,
 }
 
-/// The keys from `start` to before `end`; `None` includes the last key of all.
+/// The keys from `start` (inclusive) to `end` (exclusive). An `end` of `None` is unbounded.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Interval {
     start: Box<[u8]>,
@@ -38,11 +38,12 @@ impl Interval {
 }
 
 impl Keys {
-    /// All keys that begin with one of `prefixes`. The empty prefix is that of all keys.
+    /// Creates the set of keys that start with any of `prefixes`. The empty prefix matches all
+    /// keys.
     pub fn below<'a>(prefixes: impl IntoIterator<Item = &'a str>) -> Self {
         let mut prefixes: Vec<String> = prefixes.into_iter().map(str::to_owned).collect();
         prefixes.sort_unstable();
-        // A prefix of another one has its keys as well.
+        // Drop prefixes that a shorter prefix already covers.
         prefixes.dedup_by(|next, before| next.starts_with(&**before));
         let intervals = prefixes.iter().map(|prefix| Interval::of_prefix(prefix));
         let mut merged: Vec<Interval> = Vec::new();
@@ -66,18 +67,17 @@ impl Keys {
         &self.prefixes
     }
 
-    /// True if it has no key.
+    /// True if the set is empty.
     pub const fn is_empty(&self) -> bool {
         self.intervals.is_empty()
     }
 
-    /// True if it has `key`.
+    /// True if the set contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.last_from(key).is_some_and(|it| it.end.as_ref().is_none_or(|end| key < &**end))
     }
 
-    /// True if it has every key of `range`. A range without keys is covered by any set but the
-    /// empty one.
+    /// True if the set contains every key in `range`. Any non-empty set covers an empty range.
     pub fn covers(&self, range: KeyRange<'_>) -> bool {
         if range.is_empty() {
             return !self.is_empty();
@@ -92,7 +92,8 @@ impl Keys {
     }
 }
 
-/// The first byte string beyond all that begin with `prefix`; `None` when there is none.
+/// Returns the exclusive upper bound of all byte strings that start with `prefix`, or `None` if
+/// there is no such bound.
 fn successor(prefix: &[u8]) -> Option<Box<[u8]>> {
     let last = prefix.iter().rposition(|&byte| byte != 0xff)?;
     let mut beyond = prefix[..=last].to_vec();
@@ -103,24 +104,24 @@ fn successor(prefix: &[u8]) -> Option<Box<[u8]>> {
 /// Everything that a caller may do.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rights {
-    /// Keys that it may read.
+    /// The keys that may be read.
     pub read: Keys,
-    /// Keys that it may write.
+    /// The keys that may be written.
     pub write: Keys,
-    /// True if it may look at nodes and metrics.
+    /// True if the caller may view node status and metrics.
     pub observe: bool,
-    /// True if it may do everything.
+    /// True if the caller may do everything.
     pub admin: bool,
 }
 
 impl Rights {
-    /// All rights.
+    /// Returns all permissions.
     pub fn all() -> Self {
         let all = Keys::below([""]);
         Self { read: all.clone(), write: all, observe: true, admin: true }
     }
 
-    /// True if there is none.
+    /// True if no permission is granted.
     pub const fn is_empty(&self) -> bool {
         self.read.is_empty() && self.write.is_empty() && !self.observe && !self.admin
     }
@@ -143,12 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn nobody_without_keys_reads_even_an_empty_range() {
+    fn empty_set_does_not_cover_even_an_empty_range() {
         let nothing = KeyRange::new(b"b", Some(b"a"));
         assert!(!Keys::default().covers(nothing) && Keys::below(["x"]).covers(nothing));
     }
 
-    /// All keys of up to three letters, which is one more than any bound has.
+    /// Returns all keys of up to three letters, which is one letter longer than any bound.
     fn keys() -> Vec<Vec<u8>> {
         let letters = [b'a', b'b', b'c'];
         let mut keys = vec![Vec::new()];
@@ -182,7 +183,7 @@ mod tests {
                 (end, beyond) => end.or(beyond),
             };
             let range = KeyRange::new(start, end);
-            // A key with the highest byte stands for all that lie between two letters.
+            // A key ending in 0xff represents all keys between two consecutive letters.
             let mut asked = keys();
             asked.extend(keys().into_iter().map(|key| [&key[..], b"\xff"].concat()));
             let each = asked.iter().filter(|key| range.contains(key)).all(|key| is_own(key));

@@ -1,4 +1,4 @@
-//! Tests who gets in with which credential, and how long that lasts.
+//! Tests authentication with each kind of credential, including expiry and revocation.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const NOW: Timestamp = Timestamp::from_millis(1_000_000);
 
-/// The time at which all certificates were made.
+/// The issue time of all test certificates.
 const MADE: Timestamp = Timestamp::from_millis(500_000);
 
 fn connection() -> Connection {
@@ -35,7 +35,7 @@ fn set(document: &mut Document, name: &str, change: UserChange) {
     document.set_user(name, change, ChangeRecord::default(), false).expect("a legal change");
 }
 
-/// A document in which ada reads and writes below `a/`, with her token.
+/// Returns a document in which ada may read and write the prefix `a/`, and her token.
 fn document() -> (Document, String) {
     let mut document = Document::default();
     let prefix = vec!["a/".to_owned()];
@@ -77,12 +77,12 @@ fn user_gets_its_rights_by_token_and_certificate() {
             assert_eq!(why(allow(&caller, need)), Reason::NotAllowed);
         }
     }
-    // A header counts before a certificate.
+    // A header takes precedence over a certificate.
     assert_eq!(why(access.identify(&by_name, Some("kvt_x"), NOW)), Reason::BadCredential);
 }
 
 #[test]
-fn token_that_was_shown_before_counts_no_longer_than_others() {
+fn cached_token_still_expires_and_can_be_revoked() {
     let (mut document, token) = document();
     set(&mut document, "bob", roles(&["a"]));
     let ending = make_token([4; 32]);
@@ -103,7 +103,7 @@ fn token_that_was_shown_before_counts_no_longer_than_others() {
         assert_eq!(name(&ending, NOW), Ok(Some("bob".to_owned())), "a proxy may mix callers");
     }
     let later = Timestamp::from_millis(ends);
-    assert_eq!(name(&ending, later), Err(Reason::BadCredential), "it has ended");
+    assert_eq!(name(&ending, later), Err(Reason::BadCredential), "it has expired");
     assert_eq!(name(&token, later), Ok(Some("ada".to_owned())));
     assert_eq!(document.delete_token(&TokenHash::of(&token).id()), Ok(true));
     access.follow(Some(&document));
@@ -111,7 +111,7 @@ fn token_that_was_shown_before_counts_no_longer_than_others() {
 }
 
 #[test]
-fn wrong_credentials_are_refused_in_the_same_words() {
+fn invalid_credentials_get_the_same_error_message() {
     let (mut document, token) = document();
     let ended = Token { user: "ada".to_owned(), ends: NOW.as_millis(), ..Token::default() };
     let old = make_token([2; 32]);
@@ -174,7 +174,7 @@ fn callers_without_credential_have_the_rights_of_anonymous() {
 }
 
 #[test]
-fn revoked_and_ended_credentials_end_a_stream() {
+fn revoked_and_expired_credentials_end_a_stream() {
     let (mut document, token) = document();
     let until = Token { user: "ada".to_owned(), ends: 1_000_001, ..Token::default() };
     let short = make_token([2; 32]);
@@ -185,7 +185,7 @@ fn revoked_and_ended_credentials_end_a_stream() {
     let mut ending = access.identify(&connection(), Some(&short), NOW).expect("valid");
     let named = with_certificate("URI:kvstore:user:ada", 2_000_000);
     let mut certified = access.identify(&named, None, NOW).expect("valid");
-    access.renew(&mut ending, || NOW).expect("it has a moment");
+    access.renew(&mut ending, || NOW).expect("it has not expired yet");
     let later = || Timestamp::from_millis(1_000_001);
     assert_eq!(why(access.renew(&mut ending, later)), Reason::BadCredential);
     set(&mut document, "ada", roles(&["reader"]));
@@ -224,7 +224,7 @@ fn calls_are_counted_by_user_under_a_bounded_number_of_names() {
     access.follow(Some(&document));
     call(&token);
     call(&late);
-    assert_eq!(count("ada"), Some(2), "a change of users does not begin anew");
+    assert_eq!(count("ada"), Some(2), "a user change does not reset the count");
     assert_eq!((count("a99"), count("(others)")), (None, Some(1)));
     assert_eq!((count(ANONYMOUS), count(OPERATOR)), (Some(0), Some(0)));
     document.delete_user("ada", false).expect("an admin is left");
@@ -233,14 +233,14 @@ fn calls_are_counted_by_user_under_a_bounded_number_of_names() {
 }
 
 #[test]
-fn operator_gets_in_whatever_the_document_says() {
+fn operator_is_authenticated_regardless_of_the_document() {
     let access = Access::default();
     access.trust(Secrets::new(["hunter2"]));
     access.follow(None);
     let proof = make_proof("hunter2", &[7; 32]);
     let mut caller = access.identify(&connection(), Some(&proof), NOW).expect("an operator");
     access.follow(None);
-    access.renew(&mut caller, || NOW).expect("it stands outside the document");
+    access.renew(&mut caller, || NOW).expect("operators do not depend on the document");
     assert!(
         allow(&caller, Permission::Admin).is_ok()
             && allow(&caller, Permission::Write(&key("k"))).is_ok()
@@ -267,7 +267,7 @@ fn last_admin_stays_unless_forced() {
 }
 
 #[test]
-fn document_survives_its_text_and_later_ones_are_refused() {
+fn document_round_trips_and_newer_formats_are_rejected() {
     let (document, _) = document();
     let text = document.to_json();
     assert_eq!(Document::from_json(text.as_bytes()).expect("its own text"), document);
@@ -302,7 +302,8 @@ fn names_and_sizes_are_bounded() {
     assert!(document.check_size().is_err());
 }
 
-/// Prints what it costs to know a caller and to allow a call. Only optimised builds tell the truth.
+/// Prints the cost of authenticating and authorizing a call. Only optimised builds give meaningful
+/// numbers.
 #[test]
 fn cost_of_a_call_is_printed() {
     let (mut document, token) = document();

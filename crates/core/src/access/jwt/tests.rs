@@ -1,4 +1,4 @@
-//! Tests which tokens of an issuer are taken, and for how long.
+//! Tests which JWTs are accepted, and for how long.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -15,7 +15,7 @@ use crate::error::Reason;
 use crate::types::Key as StoredKey;
 use crate::util::time::{Clock as _, SystemClock};
 
-/// A key of the issuer, with its public half as the issuer publishes it.
+/// An issuer's signing key, with the public key as a JWK.
 struct Signer {
     algorithm: Algorithm,
     kid: &'static str,
@@ -42,7 +42,7 @@ impl Signer {
 
     fn rsa(kid: &'static str) -> Self {
         let pair = KeyPair::generate_rsa_for(&PKCS_RSA_SHA256, RsaKeySize::_2048).expect("a key");
-        // The library wants the key without its envelope, which has 26 bytes.
+        // The library expects the key without its 26-byte PKCS#8 header.
         let private = EncodingKey::from_rsa_der(&pair.serialize_der()[26..]);
         let jwk = Jwk::from_encoding_key(&private, Algorithm::RS256).expect("an RSA key");
         let mut public = serde_json::to_value(jwk).expect("JSON");
@@ -75,7 +75,7 @@ fn keys(signers: &[&Signer]) -> IssuerKeys {
     IssuerKeys::new(issuer(), set.as_bytes()).expect("a key that can be used")
 }
 
-/// Claims of ada with the role of `a/` and one that does not exist, for an hour.
+/// Returns claims for ada, valid for an hour, with the role for `a/` and a nonexistent role.
 fn claims() -> Value {
     json!({
         "iss": "https://id.example", "aud": ["kv", "mail"], "sub": "ada",
@@ -103,7 +103,7 @@ fn access(signers: &[&Signer]) -> Access {
     access
 }
 
-/// Returns a node and a token that it takes.
+/// Returns an `Access` and a JWT that it accepts.
 pub(in crate::access) fn issued() -> (Access, String) {
     let signer = Signer::edwards("d");
     (access(&[&signer]), signer.sign(&claims()))
@@ -127,7 +127,7 @@ fn reads(caller: &Caller, key: &str) -> bool {
 }
 
 #[test]
-fn issuer_names_the_user_and_its_roles_that_exist() {
+fn jwt_identifies_the_user_and_grants_its_existing_roles() {
     let signers = [Signer::elliptic("e"), Signer::edwards("d"), Signer::rsa("r")];
     let access = access(&signers.each_ref());
     for signer in &signers {
@@ -140,7 +140,7 @@ fn issuer_names_the_user_and_its_roles_that_exist() {
             assert_eq!(caller.credential(), format!("JWT with key {}", signer.kid));
         }
     }
-    // The name of the built-in admin gives no rights: only roles do.
+    // Being named `admin` grants no permissions, because only roles do.
     let named = signers[0].sign(&with("sub", "admin".into()));
     let named = identify(&access, &named).expect("a right token");
     assert!(allow(&named, Permission::Admin).is_err());
@@ -149,7 +149,7 @@ fn issuer_names_the_user_and_its_roles_that_exist() {
 }
 
 #[test]
-fn wrong_jwt_is_refused_in_one_text_and_the_log_says_why() {
+fn invalid_jwts_get_the_same_error_and_the_cause_is_logged() {
     let (signer, other) = (Signer::elliptic("e"), Signer::elliptic("e"));
     let access = access(&[&signer]);
     let right = signer.sign(&claims());
@@ -164,25 +164,25 @@ fn wrong_jwt_is_refused_in_one_text_and_the_log_says_why() {
     let symmetric = encode(&symmetric, &claims(), &secret.expect("a secret")).expect("signed");
     let unnamed = encode(&Header::new(Algorithm::ES256), &claims(), &signer.private);
     let wrong = [
-        (headed(json!({ "alg": "none", "kid": "e" })), "no JWT with a known algorithm"),
+        (headed(json!({ "alg": "none", "kid": "e" })), "JWT with a supported algorithm"),
         (headed(json!({ "alg": "ES256", "kid": "f" })), "no key in jwks.json"),
-        (headed(json!({ "alg": "ES256", "kid": "e", "crit": ["exp"] })), "is damaged"),
+        (headed(json!({ "alg": "ES256", "kid": "e", "crit": ["exp"] })), "is malformed"),
         (symmetric, "no key in jwks.json"),
         (unnamed.expect("signed"), "no key in jwks.json"),
         (other.sign(&claims()), "signature"),
         (format!("{}.{}.{}", part(0), text(claims().to_string().as_bytes()), "AA"), "signature"),
         (format!("{}.{}.", part(0), part(1)), "signature"),
-        (signer.sign(&with("exp", (now - 61).into())), "has ended"),
+        (signer.sign(&with("exp", (now - 61).into())), "has expired"),
         (signer.sign(&with("exp", Value::Null)), "lacks one of"),
-        (signer.sign(&with("nbf", (now + 90).into())), "does not hold yet"),
+        (signer.sign(&with("nbf", (now + 90).into())), "is not valid yet"),
         (signer.sign(&with("iss", "https://id.example/".into())), "jwt.issuer"),
         (signer.sign(&with("aud", json!(["mail"]))), "jwt.audience"),
         (signer.sign(&with("aud", Value::Null)), "lacks one of"),
-        (signer.sign(&with("sub", "".into())), "no name of a user"),
-        (signer.sign(&with("sub", "a\nb".into())), "no name of a user"),
-        (signer.sign(&with("sub", OPERATOR.into())), "no name of a user"),
+        (signer.sign(&with("sub", "".into())), "not a valid user name"),
+        (signer.sign(&with("sub", "a\nb".into())), "not a valid user name"),
+        (signer.sign(&with("sub", OPERATOR.into())), "not a valid user name"),
         (signer.sign(&with("sub", "x".repeat(TOKEN_BYTES_MAX).into())), "too long"),
-        ("hunter2".to_owned(), "no token of this cluster"),
+        ("hunter2".to_owned(), "neither a cluster token"),
     ];
     let unknown = identify(&access, &make_token([1; 32])).expect_err("nobody has it");
     for (token, why) in wrong {
@@ -197,7 +197,7 @@ fn wrong_jwt_is_refused_in_one_text_and_the_log_says_why() {
 }
 
 #[test]
-fn dropped_key_ends_its_tokens_and_streams() {
+fn removing_a_key_invalidates_its_tokens_and_streams() {
     let (kept, dropped) = (Signer::elliptic("kept"), Signer::edwards("dropped"));
     let access = access(&[&kept, &dropped]);
     let tokens = [&kept, &dropped].map(|signer| signer.sign(&claims()));
@@ -211,7 +211,7 @@ fn dropped_key_ends_its_tokens_and_streams() {
 }
 
 #[test]
-fn change_of_users_counts_for_the_next_call_with_a_jwt() {
+fn user_changes_apply_to_the_next_call_with_a_jwt() {
     let signer = Signer::edwards("d");
     let access = access(&[&signer]);
     let token = signer.sign(&claims());
@@ -232,7 +232,7 @@ fn change_of_users_counts_for_the_next_call_with_a_jwt() {
 }
 
 #[test]
-fn set_without_a_usable_key_is_refused() {
+fn key_set_without_a_usable_key_is_rejected() {
     let secret = json!({ "kty": "oct", "kid": "e", "k": "c2VjcmV0", "alg": "HS256" });
     let mut sealing = Signer::elliptic("e").public;
     sealing["use"] = "enc".into();
@@ -241,7 +241,7 @@ fn set_without_a_usable_key_is_refused() {
         (json!({ "keys": [secret] }), "no public key"),
         (json!({ "keys": [sealing] }), "no public key"),
         (json!({ "keys": many }), "at most 64"),
-        (json!([]), "no set of keys"),
+        (json!([]), "not a valid JWK set"),
     ] {
         let refused = IssuerKeys::new(issuer(), set.to_string().as_bytes()).err();
         assert!(refused.as_ref().is_some_and(|it| it.contains(why)), "{refused:?}");
