@@ -1,33 +1,35 @@
-//! The cluster's version: the newest kinds of log entries, messages and parts of the state that all
-//! its nodes understand.
+//! Feature gates based on the cluster version, which determines the log entries, messages and state
+//! fields that all nodes understand.
 //!
-//! Programs of neighbouring releases run in one cluster, so operators upgrade it node by node. Each
-//! node tells which versions its program speaks (`Release`). The cluster's state has the version
-//! that holds (`state/version`). A node uses a [`Feature`] once the cluster has the version that
-//! brings it.
+//! Adjacent releases can run in one cluster, which allows rolling upgrades. Each node reports the
+//! cluster versions that its binary supports (`Release`), and the cluster state stores the active
+//! version (`state/version`). A node uses a [`Feature`] only once the cluster has reached the
+//! version that introduces it.
 //!
-//! A release that adds a feature adds a version, unless that of the last release has none yet.
+//! A release that adds a feature also adds a cluster version, unless the previous release's version
+//! has no features yet.
 
 use serde::{Deserialize, Serialize};
 
-/// Oldest cluster version that this program speaks. Nodes that tell nothing speak it, too.
+/// The oldest cluster version that this binary supports. It is also assumed for nodes that do not
+/// report their versions.
 const OLDEST: u32 = 1;
 
-/// Newest cluster version that this program speaks.
+/// The newest cluster version that this binary supports.
 pub(super) const NEWEST: u32 = 3;
 
-/// Something that older programs do not understand.
+/// A feature that older releases do not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
     /// Commands with conditions on many keys.
     Transactions,
-    /// Rows of a backup in the log.
+    /// Restoring a backup's rows through the log.
     Restores,
-    /// Changes that shards keep for those who watch them.
+    /// Per-shard change logs for watches.
     Watch,
     /// Commands that remove many keys.
     DeleteRange,
-    /// Reads of all shards at one moment.
+    /// Point-in-time reads across all shards.
     Snapshots,
     /// Comparison of the replicas' state hashes.
     ConsistencyChecks,
@@ -38,7 +40,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// The cluster version that brings it.
+    /// Returns the cluster version that introduces the feature.
     pub const fn since(self) -> u32 {
         match self {
             Self::Transactions
@@ -50,13 +52,13 @@ impl Feature {
         }
     }
 
-    /// Its name in sentences.
+    /// Returns the feature's name for use in messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Transactions => "transactions",
-            Self::Restores => "restores of whole backups",
+            Self::Restores => "full backup restores",
             Self::Watch => "watches",
-            Self::DeleteRange => "deletes of ranges",
+            Self::DeleteRange => "range deletes",
             Self::Snapshots => "reads with SNAPSHOT",
             Self::ConsistencyChecks => "consistency checks",
             Self::DeterministicDeletes => "multi-key delete commands",
@@ -65,19 +67,19 @@ impl Feature {
     }
 }
 
-/// The program of a node.
+/// A node's release and the cluster versions that it supports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
-    /// Its release, for people.
+    /// The release number, for display.
     pub release: String,
-    /// The oldest cluster version that it speaks.
+    /// The oldest supported cluster version.
     pub oldest: u32,
-    /// The newest cluster version that it speaks.
+    /// The newest supported cluster version.
     pub newest: u32,
 }
 
 impl Release {
-    /// This program, as one that speaks no cluster version above `newest`.
+    /// Describes this binary, optionally capping its supported cluster version at `newest`.
     pub fn this(newest: Option<u32>) -> Self {
         Self {
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -86,12 +88,12 @@ impl Release {
         }
     }
 
-    /// The program of a node that tells nothing about it.
+    /// Describes a node that does not report its release.
     pub const fn unknown() -> Self {
         Self { release: String::new(), oldest: OLDEST, newest: OLDEST }
     }
 
-    /// True if it speaks the cluster version `version`.
+    /// True if the release supports the cluster version `version`.
     pub fn speaks(&self, version: u32) -> bool {
         (self.oldest..=self.newest).contains(&version)
     }

@@ -1,26 +1,25 @@
-//! The members of a cluster as the placement sees them, and the load of each: its share of the
-//! replicas, and an upper bound.
+//! Computes each node's target load for placement: its share of the replicas, and an upper bound.
 //!
 //! # Shares
 //!
-//! All replicas (shards times replicas of each) are divided in proportion to the weights, with two
-//! limits. A shard has one replica on a node, and at most [`Spread::zone_limits`] in a zone. A node
-//! or zone above a limit gets exactly that limit, and the rest is divided among the others. This
-//! happens first over the zones, then in each zone over its nodes.
+//! The replicas (shards times replication factor) are divided in proportion to the weights by
+//! water-filling, subject to two limits: a shard has at most one replica per node, and at most
+//! [`Spread::zone_limits`] per zone. A node or zone that would exceed its limit gets exactly the
+//! limit, and the remainder is divided among the others. This is done first across zones, and then
+//! across the nodes of each zone.
 //!
-//! Shares can therefore always be met. Where zones and weights disagree, the zones win: with three
-//! replicas and three zones, every zone holds a copy of everything, however small it is.
+//! The shares are therefore always achievable. Zones take precedence over weights: with three
+//! replicas and three zones, every zone holds a full copy of the data, however small the zone is.
 //!
-//! Shares are exact fractions, so that every machine decides the same.
+//! Shares are exact fractions, so that every machine computes the same result.
 //!
 //! # Zones
 //!
-//! The limit of a zone is the smallest number that leaves a place for all replicas of a shard. It
-//! is 1 where there are enough zones, otherwise as few as the zones' sizes allow. A node without a
-//! zone is a zone of its own. Without any zones, the limit then says that the nodes of a shard are
-//! distinct.
+//! The per-zone limit is the smallest number that still allows all replicas of a shard to be
+//! placed. It is 1 if there are enough zones. A node without a zone forms its own zone, so without
+//! any zones the limit simply requires a shard's nodes to be distinct.
 //!
-//! Called by `cluster/placement`.
+//! Used by `cluster/placement`.
 
 use std::collections::BTreeMap;
 
@@ -28,29 +27,29 @@ use serde::{Deserialize, Serialize};
 
 use super::NodeName;
 
-/// The load of a node compared with others.
+/// A node's relative capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Weight(pub u16);
 
 impl Weight {
-    /// The weight of a node that names none.
+    /// The default weight.
     pub const USUAL: Self = Self(100);
-    /// The weight of a node that must hold nothing, because it is being emptied.
+    /// The weight of a node that must hold no replicas, because it is being drained.
     pub const NONE: Self = Self(0);
-    /// The largest weight: ten times the usual.
+    /// The maximum weight, ten times the default.
     pub const MAX: Self = Self(1_000);
 }
 
-/// A group of nodes that may fail together: a rack, a room, a data center.
+/// A failure domain, such as a rack, a room or a data center.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Zone(pub String);
 
-/// Facts about a node that the placement needs.
+/// The properties of a node that placement depends on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its share of data compared with others.
+    /// The node's relative share of the data.
     pub weight: Weight,
-    /// Its zone. Without one the node fails alone.
+    /// The node's zone. A node without a zone is its own failure domain.
     pub zone: Option<Zone>,
 }
 
@@ -60,10 +59,10 @@ impl Default for Member {
     }
 }
 
-/// All nodes, in the order of their names. No other order matters.
+/// All nodes, ordered by name. Placement depends on no other order.
 pub type Members = BTreeMap<NodeName, Member>;
 
-/// A part of the replicas, as a fraction.
+/// A fractional number of replicas.
 #[derive(Debug, Clone, Copy)]
 struct Share {
     numerator: u128,
@@ -76,16 +75,16 @@ impl Share {
     }
 }
 
-/// The load of a node, in replicas.
+/// A node's target load, in replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Load {
     /// Its share, rounded down.
     pub floor: usize,
     /// Its share, rounded up.
     pub ceil: usize,
-    /// The node never has more replicas than this. The bound is a quarter above the share, or one
-    /// replica above the share rounded up, whichever is more. Small clusters need that one replica:
-    /// without it replicas would have to change places only to make room.
+    /// The maximum number of replicas on the node: 25 % above the share, or one more than the
+    /// rounded-up share, whichever is larger. Small clusters need the extra replica, because
+    /// replicas would otherwise have to be swapped just to free capacity.
     pub bound: usize,
 }
 
@@ -113,7 +112,7 @@ pub(super) struct Spread {
     pub loads: Vec<Load>,
     /// The zone of each node.
     pub zones: Vec<usize>,
-    /// Most replicas of a shard in each zone.
+    /// The maximum number of replicas of one shard in each zone.
     pub zone_limits: Vec<usize>,
 }
 
@@ -131,18 +130,18 @@ impl Spread {
         }
         let replicas = replication_factor.min(nodes_of.iter().map(Vec::len).sum());
         let zone_limits = zone_limits(&nodes_of, replicas);
-        let vessels = nodes_of.iter().zip(&zone_limits).map(|(nodes, limit)| WeightedBucket {
+        let buckets = nodes_of.iter().zip(&zone_limits).map(|(nodes, limit)| WeightedBucket {
             weight: nodes.iter().map(|node| weights[*node]).sum(),
             limit: (limit * shards) as u128,
         });
         let total = Share::whole((replicas * shards) as u128);
-        let zone_shares = pour(total, &vessels.collect::<Vec<_>>());
+        let zone_shares = pour(total, &buckets.collect::<Vec<_>>());
         let mut loads = vec![Load::default(); members.len()];
         for (nodes, share) in nodes_of.iter().zip(zone_shares) {
-            let vessel =
+            let bucket =
                 |node: &usize| WeightedBucket { weight: weights[*node], limit: shards as u128 };
-            let vessels: Vec<_> = nodes.iter().map(vessel).collect();
-            for (node, share) in nodes.iter().zip(pour(share, &vessels)) {
+            let buckets: Vec<_> = nodes.iter().map(bucket).collect();
+            for (node, share) in nodes.iter().zip(pour(share, &buckets)) {
                 loads[*node] = Load::new(share, shards);
             }
         }
@@ -165,52 +164,53 @@ fn zones(members: &Members) -> Vec<usize> {
     members.values().map(number).collect()
 }
 
-/// Returns the smallest limits that leave room for `replicas` nodes. There are at least that many
-/// nodes.
+/// Returns the smallest per-zone limits that allow `replicas` replicas to be placed. There must be
+/// at least that many nodes.
 fn zone_limits(nodes_of: &[Vec<usize>], replicas: usize) -> Vec<usize> {
     let limits = |most: usize| nodes_of.iter().map(move |nodes| nodes.len().min(most));
     let enough = (1..replicas).find(|most| limits(*most).sum::<usize>() >= replicas);
     limits(enough.unwrap_or(replicas)).collect()
 }
 
-/// A zone or node that takes a part of a whole in proportion to its weight, until it is full.
+/// A zone or node that receives a share in proportion to its weight, up to its limit.
 struct WeightedBucket {
     weight: u128,
     limit: u128,
 }
 
-/// Divides `total`, which is not more than all vessels hold.
+/// Divides `total` among the buckets by water-filling. `total` must not exceed the sum of their
+/// limits.
 ///
-/// The weights of 2^16 nodes sum up to less than 2^32, so for as many shards no product here
+/// The weights of 2^16 nodes sum to less than 2^32, so with up to 2^16 shards no product here
 /// reaches 2^128.
-fn pour(total: Share, vessels: &[WeightedBucket]) -> Vec<Share> {
+fn pour(total: Share, buckets: &[WeightedBucket]) -> Vec<Share> {
     let mut left = total;
-    let mut weight: u128 = vessels.iter().map(|vessel| vessel.weight).sum();
-    let mut full = vec![false; vessels.len()];
-    // A full vessel leaves more for the others, and may fill them too.
+    let mut weight: u128 = buckets.iter().map(|bucket| bucket.weight).sum();
+    let mut full = vec![false; buckets.len()];
+    // A full bucket leaves more for the other buckets, which may then fill up too.
     loop {
-        let fills = |vessel: &WeightedBucket| {
-            left.numerator * vessel.weight >= vessel.limit * weight * left.denominator
+        let fills = |bucket: &WeightedBucket| {
+            left.numerator * bucket.weight >= bucket.limit * weight * left.denominator
         };
         let filled: Vec<usize> =
-            (0..vessels.len()).filter(|it| !full[*it] && fills(&vessels[*it])).collect();
+            (0..buckets.len()).filter(|it| !full[*it] && fills(&buckets[*it])).collect();
         if filled.is_empty() {
             break;
         }
         for index in filled {
             full[index] = true;
-            left.numerator -= vessels[index].limit * left.denominator;
-            weight -= vessels[index].weight;
+            left.numerator -= buckets[index].limit * left.denominator;
+            weight -= buckets[index].weight;
         }
     }
-    let part = |(vessel, full): (&WeightedBucket, bool)| {
+    let part = |(bucket, full): (&WeightedBucket, bool)| {
         if full {
-            return Share::whole(vessel.limit);
+            return Share::whole(bucket.limit);
         }
-        let numerator = left.numerator * vessel.weight;
+        let numerator = left.numerator * bucket.weight;
         Share { numerator, denominator: left.denominator * weight }
     };
-    vessels.iter().zip(full).map(part).collect()
+    buckets.iter().zip(full).map(part).collect()
 }
 
 #[cfg(test)]

@@ -1,29 +1,29 @@
-//! A cluster as values: its members, its identity, and the present and planned places of its
-//! shards. Pure: no I/O and no clock. The same input gives the same answer on every node.
+//! The cluster model: its members, its identity, and the current and planned placement of its
+//! shards. The module does no I/O and reads no clock, so every node computes the same results.
 //!
-//! # A cluster's identity
+//! # Cluster identity
 //!
-//! The identity is a UUID of version 8. It has the first 16 bytes of SHA-256 over
+//! The identity is a version 8 UUID made from the first 16 bytes of the SHA-256 of:
 //!
 //! * `kvstore cluster 1`;
 //! * the number of shards (4 bytes);
-//! * for each founder, in the order of names: its name (length as a varint, bytes) and its
+//! * for each initial member, ordered by name: its name (varint length, then the bytes) and its
 //!   incarnation (16 bytes).
 //!
-//! So it names exactly these data directories. A directory that was wiped belongs to no cluster.
-//! Nodes that join later adopt the identity.
+//! The identity is thus tied to exactly these data directories, and a wiped directory belongs to no
+//! cluster. Nodes that join later adopt the identity.
 //!
-//! # The newest list of members
+//! # Membership revisions
 //!
-//! Every change of the list of members gives it a larger number, its **revision**. A node that was
-//! away, or has just joined, may meet a node with another list. The list with the larger revision
-//! is right, and the other node has yet to learn it.
+//! Every change to the member list increases its **revision**. A node that was down or has just
+//! joined may connect to a peer with a different list. The list with the higher revision is
+//! authoritative, and the other node has yet to receive it.
 //!
-//! `state` holds the facts on which a cluster agrees, and their changes. `placement` chooses the
-//! nodes of each shard, with `members` (weights, zones, shares) and `ring`.
+//! `state` defines the replicated cluster state and its transitions. `placement` chooses the nodes
+//! of each shard, using `members` (weights, zones and shares) and `ring`.
 //!
-//! Callers: `peers` (which nodes may speak to this one), `node` (which replicas are here), `server`
-//! (the identity of a data directory).
+//! Used by `peers` (which nodes may connect), `node` (which replicas are local) and `server` (the
+//! identity of a data directory).
 
 mod features;
 mod members;
@@ -55,7 +55,7 @@ use crate::util::coding::put_slice;
 /// Longest name of a node or a zone.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// True if `text` can name a node or a zone: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
+/// True if `text` is a valid node or zone name: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
 pub fn is_name(text: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
@@ -77,8 +77,8 @@ impl From<&str> for NodeName {
     }
 }
 
-/// Identifies a data directory of a node. Random, and made when the directory is first used. A
-/// directory that was wiped and filled again has another.
+/// A random id of a node's data directory, generated on first use. A wiped directory gets a new
+/// incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub Uuid);
 
@@ -88,30 +88,31 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// An existing cluster: all its founders have met.
+/// The identity and members of a cluster that has completed bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterIdentity {
     /// Distinguishes the cluster from every other one.
     pub cluster: Uuid,
-    /// The revision of the list of members: 0 for that of the founders, larger after every change.
+    /// The revision of the member list. It starts at 0 and increases with every change.
     pub revision: u64,
-    /// Its members with their data directories.
+    /// The members, with the incarnations of their data directories.
     pub members: BTreeMap<NodeName, Incarnation>,
 }
 
-/// The relation of a node to its cluster.
+/// A node's membership state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipState {
-    /// The node waits until all of these, itself among them, have met.
+    /// The node is bootstrapping, and waits until all these initial members, including itself, have
+    /// connected.
     Forming(BTreeSet<NodeName>),
-    /// The node asks an existing cluster for admission.
+    /// The node is requesting to join an existing cluster.
     Joining,
-    /// The node belongs to a cluster for good.
+    /// The node permanently belongs to a cluster.
     Formed(ClusterIdentity),
 }
 
 impl ClusterIdentity {
-    /// Returns the cluster that `members` found, with `shards` shards.
+    /// Derives the identity of a new cluster from its initial `members` and its number of `shards`.
     pub fn new(members: BTreeMap<NodeName, Incarnation>, shards: u32) -> Self {
         let mut bytes = b"kvstore cluster 1".to_vec();
         bytes.extend_from_slice(&shards.to_le_bytes());
@@ -126,7 +127,7 @@ impl ClusterIdentity {
     }
 }
 
-/// Joins names for sentences: `n1, n2 and n3`.
+/// Formats names for messages, for example `n1, n2 and n3`.
 pub fn list<'a>(names: impl IntoIterator<Item = &'a NodeName>) -> String {
     let names: Vec<&str> = names.into_iter().map(|name| name.0.as_str()).collect();
     match names.split_last() {
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_named_by_its_members_directories_and_shards() {
+    fn cluster_id_depends_on_members_incarnations_and_shard_count() {
         let formed = ClusterIdentity::new(members(&[("n1", 1), ("n2", 2), ("n3", 3)]), 16);
         assert_eq!(formed, ClusterIdentity::new(members(&[("n3", 3), ("n1", 1), ("n2", 2)]), 16));
         // The identity must stay the same on disk and between nodes of different versions.
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_listed_as_one_says_them() {
+    fn names_are_joined_with_commas_and_a_final_and() {
         let names: Vec<NodeName> = ["n1", "n2", "n3"].into_iter().map(NodeName::from).collect();
         assert_eq!(list(&names), "n1, n2 and n3");
         assert_eq!(list(&names[..2]), "n1 and n2");

@@ -1,75 +1,74 @@
-//! The placement chooses the nodes of each shard. It uses consistent hashing with bounded loads,
-//! and remembers its choice from one list of members to the next. (Karger and others, STOC 1997;
-//! Mirrokni, Thorup and Zadimoghaddam, SODA 2018.)
+//! Replica placement by consistent hashing with bounded loads (Karger et al., STOC 1997; Mirrokni,
+//! Thorup and Zadimoghaddam, SODA 2018). Unlike in the papers, each placement is derived from the
+//! previous one, to minimize data movement.
 //!
 //! # Contract
 //!
-//! [`Placement::first`] is a function of the topology and the number of shards, [`Placement::next`]
-//! of the topology and the placement before. They use no clock, no randomness and no order of the
-//! input. So nodes that agree on a history of topologies agree on the placement. Two histories that
-//! end in the same topology may differ in it.
+//! [`Placement::first`] is a function of the topology and the number of shards, and
+//! [`Placement::next`] is a function of the topology and the previous placement. Neither depends on
+//! a clock, randomness or input order, so nodes that agree on the sequence of topologies agree on
+//! the placement. Two sequences that end in the same topology may yield different placements.
 //!
-//! Promises of a placement, for any topology:
+//! Every placement satisfies three constraints:
 //!
-//! * A shard has `replication_factor` nodes, all different, or every node that may hold replicas
-//!   when there are fewer.
-//! * Zones: no zone has more replicas of a shard than it must have ([`super::members`]); with
-//!   enough zones, one at most.
-//! * Bound: no node has more replicas than its [`Load::bound`], a quarter (but at least one
-//!   replica) above its share. A node of weight zero has none.
+//! * Replicas: a shard is on `replication_factor` distinct nodes, or on every eligible node if
+//!   there are fewer.
+//! * Zones: no zone has more replicas of a shard than necessary ([`super::members`]). With enough
+//!   zones, that is at most one.
+//! * Bound: no node has more replicas than its [`Load::bound`], which is 25 % (but at least one
+//!   replica) above its share. A node with weight zero has no replicas.
 //!
-//! Promises of [`Placement::next`] about the way from one placement to the next, as long as these
-//! three can be kept:
+//! As far as these constraints allow, [`Placement::next`] limits movement as follows:
 //!
-//! * The same topology: nothing moves.
-//! * A node that is new, or whose weight was raised, takes replicas up to its share. It takes them
-//!   from the nodes with the most replicas, and prefers the shards that meet it soonest on the
-//!   ring. Nothing else moves: with equal weights that is at most 1/n of all replicas for the n-th
-//!   node.
-//! * A node leaves, or falls to weight zero: only its replicas move, to the first nodes on the ring
-//!   of each shard that are below their share. Until the next node joins, loads are then less even
-//!   than they could be, within the bound.
-//! * A weight was lowered: the replicas above the bound move.
-//! * The replication factor was lowered: nothing moves, and the nodes with the most replicas drop
-//!   some.
+//! * If the topology is unchanged, nothing moves.
+//! * A node that joins or gains weight takes replicas up to its share. It takes them from the most
+//!   loaded nodes, and prefers the shards closest to it on the ring. Nothing else moves, so with
+//!   equal weights the n-th node causes at most 1/n of all replicas to move.
+//! * If a node leaves or its weight drops to zero, only its replicas move. Each goes to the first
+//!   node on the ring from the shard's position that is below its share. Until the next join, the
+//!   loads stay within the bound but are less even than they could be.
+//! * If a weight is lowered, the replicas above the new bound move.
+//! * If the replication factor is lowered, nothing moves, and the most loaded nodes drop replicas.
 //!
-//! The first node of each shard should lead it. This order is kept less strictly, because moving a
-//! leader costs nothing. It changes wherever that spreads leaders more evenly.
+//! The first node of each shard is its preferred leader. The order is less stable than the replica
+//! set, because a leadership transfer is cheap. It changes whenever that balances leaders better.
 //!
-//! The three promises of a placement go first. More moves only where a bound or a zone could not be
-//! kept otherwise:
+//! The three constraints take priority. Additional replicas move only if a bound or zone limit
+//! could not be met otherwise:
 //!
-//! * when a new zone allows a better spread, or a zone is missing;
-//! * when all nodes that could take a replica are at their bound. Replicas then change places along
-//!   the shortest chain.
+//! * when a new zone allows a better spread, or a zone disappears;
+//! * when all candidate nodes for a replica are at their bound. Replicas then shift along the
+//!   shortest chain of nodes.
 //!
 //! # Differences from the papers
 //!
-//! Both papers place by the present members alone. A bound that shrinks as nodes join then pushes
-//! replicas from one old node to another (a constant number of moves for each, by Mirrokni's
-//! theorem). They cannot promise that only the new node gains replicas.
+//! Both papers compute the placement from the current members alone. As nodes join, the bound
+//! shrinks and pushes replicas from one existing node to another (a constant number of moves each,
+//! by Mirrokni's theorem). The papers therefore cannot guarantee that only the new node gains
+//! replicas.
 //!
-//! A database moves gigabytes where a cache misses once, and the meta group remembers the placement
-//! anyway. So the placement before is an input here, and the ring only decides among the allowed
-//! nodes. This also fills nodes exactly to their share, and keeps the room above it for replicas
-//! that would otherwise have to move.
+//! A move costs a database gigabytes of transfer, whereas it costs a cache only a miss, and the
+//! meta group stores the placement anyway. We therefore take the previous placement as an input,
+//! and use the ring only to choose among the allowed nodes. This also fills nodes exactly to their
+//! share, and reserves the headroom above it for replicas that would otherwise have to move.
 //!
 //! # Steps
 //!
 //! 1. `keep` the replicas that may stay.
-//! 2. `fill` the gaps.
-//! 3. Nodes that are new or gained weight `claim` their share.
-//! 4. `relieve` the nodes above their bound, and `fill` again.
+//! 2. `fill` the empty slots.
+//! 3. Nodes that joined or gained weight `claim` their share.
+//! 4. `relieve` the nodes that are above their bound, and `fill` again.
 //! 5. `lead` orders the nodes of each shard.
 //!
-//! Filling looks for nodes below a level: first the share rounded down, then rounded up, then the
-//! bound. It takes the first such node on the ring. Claiming goes down the same levels.
+//! Filling picks the first node on the ring whose load is below a threshold. It tries the
+//! rounded-down share, then the rounded-up share, then the bound. Claiming uses the same thresholds
+//! in reverse order.
 //!
-//! When all nodes for a replica are at their bound, replicas make room for each other along the
-//! shortest `chain`. This is an augmenting path of a flow. The shares themselves are a flow within
-//! all limits, so there always is one.
+//! If all candidate nodes for a replica are at their bound, `fill_by_chain` shifts replicas along
+//! the shortest augmenting path of the corresponding flow network. Such a path always exists,
+//! because the shares themselves form a flow that satisfies all limits.
 //!
-//! Called by `state`, which the meta group stores.
+//! Used by `state`, which the meta group stores.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -91,7 +90,7 @@ pub struct Topology {
     pub virtual_nodes_per_node: u32,
 }
 
-/// Numbers the placements of a cluster, from 1.
+/// The sequence number of a placement, starting at 1.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -100,11 +99,11 @@ pub struct Epoch(pub u64);
 /// The nodes of each shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// Its number.
+    /// The placement's sequence number.
     pub epoch: Epoch,
     /// The topology for which it was made.
     pub topology: Topology,
-    /// The nodes of each shard, in the order in which they should lead it.
+    /// The nodes of each shard, in order of leader preference.
     pub shards: Vec<Vec<NodeName>>,
 }
 
@@ -130,15 +129,15 @@ impl Placement {
         Self { epoch: Epoch(self.epoch.0 + 1), topology, shards }
     }
 
-    /// Returns the nodes of `shard`, in the order in which they should lead it.
+    /// Returns the nodes of `shard`, in order of leader preference.
     pub fn nodes(&self, shard: ShardId) -> &[NodeName] {
         self.shards.get(shard.0 as usize).map_or(&[], Vec::as_slice)
     }
 }
 
-/// A placement in the making. Nodes are identified by their index in the order of names.
+/// A placement under construction. Nodes are identified by their index in name order.
 ///
-/// An entry of a shard names a node if and only if `held` of that node has the shard.
+/// Invariant: `shards[shard]` contains a node if and only if `held[node]` contains the shard.
 struct Plan {
     spread: Spread,
     ring: Ring,
@@ -148,11 +147,11 @@ struct Plan {
     shards: Vec<Vec<Option<usize>>>,
     /// The shards of each node.
     held: Vec<BTreeSet<usize>>,
-    /// The nodes of each shard in the placement before.
+    /// The nodes of each shard in the previous placement.
     before: Vec<Vec<usize>>,
 }
 
-/// An entry in the list of a shard.
+/// A position in a shard's node list.
 #[derive(Clone, Copy)]
 struct Slot {
     shard: usize,
@@ -194,7 +193,8 @@ impl Plan {
         plan
     }
 
-    /// Reduces a shard to its limits for each zone and in total, and its list to the right length.
+    /// Drops replicas until the shard satisfies the zone limits and the replica count, and resizes
+    /// its node list.
     fn trim(&mut self, shard: usize) {
         while let Some(zone) = self.crowded_zone(shard) {
             self.drop_fullest(shard, |plan, node| plan.spread.zones[node] == zone);
@@ -220,7 +220,7 @@ impl Plan {
         self.put(Slot { shard, index }, None);
     }
 
-    /// Gives every gap a node.
+    /// Assigns a node to every empty slot.
     fn fill(&mut self) {
         for shard in 0..self.shards.len() {
             for index in 0..self.spread.replicas {
@@ -248,11 +248,11 @@ impl Plan {
         found.is_some()
     }
 
-    /// Fills a gap with a node at its bound. That node gives one of its `movable` replicas to
-    /// another node, and so on until a node has room.
+    /// Fills a gap along an augmenting path: a node at its bound takes the gap and passes one of
+    /// its `movable` replicas to another node, and so on until a node has spare capacity.
     fn fill_by_chain(&mut self, gap: Slot, movable: impl Fn(&Self, Slot, usize) -> bool) -> bool {
-        // Holds for each node the replica that would come to it, found breadth first. A shorter
-        // chain moves less, and no two steps of a shortest one conflict.
+        // Breadth-first search, which records for each node the replica that would move to it. The
+        // shortest chain moves the least data, and its steps never conflict with each other.
         let mut coming: Vec<Option<Slot>> = vec![None; self.held.len()];
         let mut seeking = VecDeque::from([gap]);
         while let Some(slot) = seeking.pop_front() {
@@ -272,8 +272,8 @@ impl Plan {
         false
     }
 
-    /// Gives `node` the replica that comes to it. The node that had it gets the replica that comes
-    /// there, and so on to the gap.
+    /// Applies the chain that ends at `node`: each node takes its incoming replica from the
+    /// previous node, back to the gap.
     fn shift(&mut self, node: usize, coming: &[Option<Slot>]) {
         let mut next = Some(node);
         while let Some((node, slot)) = next.and_then(|node| Some((node, coming[node]?))) {
@@ -281,7 +281,8 @@ impl Plan {
         }
     }
 
-    /// Lets every node that is new or has gained weight take its share from nodes above theirs.
+    /// Lets each node that joined or gained weight take its share from nodes that exceed their
+    /// share.
     fn claim(&mut self, before: &Members, now: &Members) {
         for (node, (name, member)) in now.iter().enumerate() {
             let gained = before.get(name).is_none_or(|it| it.weight < member.weight);
@@ -314,7 +315,7 @@ impl Plan {
         }
     }
 
-    /// Takes the replicas above its bound from every node.
+    /// Removes the replicas by which each node exceeds its bound.
     fn relieve(&mut self) {
         for node in 0..self.held.len() {
             let excess = self.held[node].len().saturating_sub(self.spread.loads[node].bound);
@@ -325,15 +326,15 @@ impl Plan {
         }
     }
 
-    /// Gives more shards to nodes that lead few for their number of replicas, until no change of a
-    /// first node improves the balance.
+    /// Balances preferred leaders in proportion to each node's replica count, by swapping until no
+    /// swap improves the balance.
     fn lead(&mut self) {
         let mut leads = vec![0; self.held.len()];
         for first in self.shards.iter().filter_map(|nodes| *nodes.first()?) {
             leads[first] += 1;
         }
-        // Each change makes the sum over all nodes of leads * leads / held smaller, so the loop
-        // ends.
+        // The loop terminates, because each swap decreases the sum of `leads * leads / held` over
+        // all nodes.
         let mut changed = true;
         while changed {
             changed = false;
@@ -365,7 +366,7 @@ impl Plan {
         previous
     }
 
-    /// True if `node` could take the slot from its present node, whatever its load.
+    /// True if `node` could replace the slot's current node, ignoring its load.
     fn admits(&self, slot: Slot, node: usize) -> bool {
         let zone = self.spread.zones[node];
         let leaves = self.shards[slot.shard][slot.index];
@@ -394,7 +395,8 @@ impl Plan {
         !self.before[slot.shard].contains(&node)
     }
 
-    /// Orders nodes by their load: above their bound, then above or below their share.
+    /// Returns a sort key for a node's load: its excess over the bound, then its offset from its
+    /// share.
     fn excess(&self, node: usize) -> (usize, isize) {
         let (count, load) = (self.held[node].len(), &self.spread.loads[node]);
         (count.saturating_sub(load.bound), count.cast_signed() - load.floor.cast_signed())

@@ -1,15 +1,14 @@
-//! The ring of consistent hashing (Karger and others, STOC 1997): the hash space of keys bent into
-//! a circle. Every node has tokens in many places of it. Every shard has the place where its slice
-//! of the hash space begins. A shard meets the nodes in the order of their tokens, clockwise from
-//! there.
+//! The consistent hashing ring (Karger et al., STOC 1997) over the key hash space. Each node has
+//! many tokens (virtual nodes) on the ring, and each shard is positioned at the start of its hash
+//! slice. A shard's candidate nodes are ordered by walking clockwise from that position.
 //!
-//! The token of a virtual node is xxh64, seed 0, of the node's name followed by the virtual node's
-//! number (4 bytes, little-endian). It depends on nothing else, so a node that comes or goes does
-//! not move the tokens of others. A node of the usual weight has
-//! `kvstore.hash-ring.virtual-nodes-per-node` tokens. Other weights have tokens in proportion, at
-//! least one.
+//! A virtual node's token is the xxh64 (seed 0) of the node's name followed by the virtual node's
+//! number (4 bytes, little-endian). It depends on nothing else, so adding or removing a node never
+//! moves other nodes' tokens. A node with the default weight has
+//! `kvstore.hash-ring.virtual-nodes-per-node` tokens. Other weights scale that count, to a minimum
+//! of one.
 //!
-//! Nodes are identified by their index in the order of names. Called by `cluster/placement`.
+//! Nodes are identified by their index in name order. Used by `cluster/placement`.
 
 use xxhash_rust::xxh64::xxh64;
 
@@ -17,7 +16,7 @@ use super::members::{Members, Weight};
 
 /// The tokens of every node.
 pub(super) struct Ring {
-    /// Sorted. Nodes with equal tokens stand in the order of their names.
+    /// Sorted by token. Ties are broken by node name.
     tokens: Vec<(u64, usize)>,
 }
 
@@ -42,8 +41,7 @@ impl Ring {
         Self { tokens }
     }
 
-    /// Returns the nodes in the order in which `from` meets their tokens, each once for every
-    /// token.
+    /// Walks the ring once, clockwise from `from`, and yields the node of each token.
     pub(super) fn walk(&self, from: u64) -> impl Iterator<Item = usize> {
         let start = self.tokens.partition_point(|(token, _)| *token < from);
         let (before, after) = self.tokens.split_at(start);
@@ -61,12 +59,12 @@ impl Ring {
     }
 }
 
-/// Returns the place of a key in the hash space.
+/// Returns a key's position in the hash space.
 pub fn key_hash(key: &[u8]) -> u64 {
     xxh64(key, 0)
 }
 
-/// Returns which of `slices` equal slices of the hash space has `hash`.
+/// Returns the index of the slice that contains `hash`, out of `slices` equal slices.
 pub fn slice_of(hash: u64, slices: u32) -> u32 {
     let slice = (u128::from(hash) * u128::from(slices)) >> 64;
     u32::try_from(slice).expect("a slice is below their number")
@@ -90,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_stay_what_they_are_over_versions() {
+    fn tokens_are_stable_across_releases() {
         // A changed hash would move most replicas when an upgraded cluster grows.
         let expected = [
             (9_068_943_168_074_715_508, 0),
@@ -102,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_tokens_by_its_weight() {
+    fn token_count_is_proportional_to_weight() {
         let weights = [200, 100, 1, 0].map(|weight| Member { weight: Weight(weight), zone: None });
         let names = ["n1", "n2", "n3", "n4"].map(Into::into);
         let tokens = Ring::new(&names.into_iter().zip(weights).collect(), 50).tokens;
@@ -126,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_begins_where_the_router_begins_it() {
+    fn shard_positions_match_the_router_slices() {
         for shards in [1, 3, 16, 1000] {
             for (shard, place) in (0u128..).zip(places(shards)) {
                 let of = |hash: u64| (u128::from(hash) * shards as u128) >> 64;

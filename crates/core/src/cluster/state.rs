@@ -1,37 +1,40 @@
-//! The state on which a cluster has agreed: its members, the planned and the present place of every
-//! shard, and the change in progress for it. It is one document of the meta group. Every node has a
+//! The replicated cluster state: the members, the planned and actual placement of every shard, and
+//! the replica changes in progress. It is one document in the meta group, and every node has a
 //! copy.
 //!
-//! Pure: a transition turns a state into another one, or refuses. Callers read the state from the
-//! meta group first. They store the result only if no other one was stored meanwhile. So
-//! transitions never see each other half done.
+//! Transitions are pure functions that either produce a new state or return an error. A caller
+//! reads the state from the meta group, applies a transition, and writes the result back with
+//! compare-and-swap, so transitions are atomic and isolated.
 //!
-//! # Plan and reality
+//! # Planned and actual state
 //!
-//! | part | says | written by |
+//! | field | contents | written by |
 //! |---|---|---|
-//! | [`ClusterState::members`] | the nodes of the cluster | the node that is asked to admit, drain or remove another |
-//! | [`ClusterState::placement`] | the planned place of every shard | the same transition: it follows from the members |
-//! | [`Shard::change`] | the one step in progress for a shard | the controller begins it, the shard's leader ends it |
-//! | [`Shard::voters`], [`Shard::learners`] | the present place of a shard, by a membership that its group has committed | the shard's leader |
+//! | [`ClusterState::members`] | the nodes of the cluster | the node that handles a request to admit, drain or remove a node |
+//! | [`ClusterState::placement`] | the planned nodes of every shard | the same transition, because it is derived from the members |
+//! | [`Shard::change`] | the shard's replica change in progress | the controller starts it, and the shard's leader completes it |
+//! | [`Shard::voters`], [`Shard::learners`] | the membership that the shard's Raft group has committed | the shard's leader |
 //!
 //! # Invariants
 //!
-//! * A replica's number is never reused.
-//! * A shard has one change at a time: one replica that comes, one that goes, or both. The
-//!   controller begins it. Only the shard's leader, which knows what its group has committed, ends
-//!   it. So any controller may carry a change on, and none has to guess its progress.
-//! * A leader numbers its reports by the index of the membership's entry. An older report changes
-//!   nothing.
-//! * A replica may be erased when a state that a quorum has confirmed does not name it.
+//! * A replica number is never reused.
+//! * A shard has at most one change at a time, which adds a replica, removes one, or does both. The
+//!   controller starts the change. Only the shard's leader completes it, because the leader knows
+//!   what its group has committed. Any controller can therefore resume a change without having to
+//!   guess its progress.
+//! * A leader tags each report with the log index of the membership entry. Stale reports are
+//!   ignored.
+//! * A replica may be erased once a quorum-confirmed state no longer lists it.
+//! * A cluster may start with a single shard that holds all keys (`unsplit`). That shard's id
+//!   follows the ids of all other shards, which have no replicas until the split.
 //!
-//! * A cluster may begin with one shard that has all keys (`unsplit`). It has the number after those
-//!   of all others, which have no replicas until it is split.
+//! # Encoding
 //!
-//! Bytes: JSON, with `format` 1, or 2 while one shard has all keys. Members of an object that this
-//! program does not know stay as they are: a newer program of another node has written them. Called
-//! by `node/meta` (the document), `node` (which replicas are here), `node/controller` (plans and
-//! reports), `api`.
+//! The state is JSON with `format` 1, or 2 while the cluster is unsplit. Unknown fields are
+//! preserved, because a node with a newer release may have written them.
+//!
+//! Used by `node/meta` (stores the document), `node` (which replicas are local), `node/controller`
+//! (plans and reports) and `api`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -58,54 +61,55 @@ use self::checks::CheckRecord;
 pub use self::unsplit::UnsplitShard;
 use self::wiped::Absence;
 
-/// Version of the document.
+/// The format version of the document.
 const FORMAT: u32 = 1;
 
-/// Version of a document with [`ClusterState::whole`], which older programs must not change.
+/// The format version while [`ClusterState::whole`] is set. It keeps older releases from modifying
+/// the document.
 const FORMAT_WHOLE: u32 = 2;
 
-/// Most nodes of a cluster.
+/// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_024;
 
-/// Most voters of the meta group. A small group is fast, and this one survives the loss of two
-/// nodes.
+/// Maximum number of voters in the meta group. Five voters are still fast, and tolerate two
+/// failures.
 const META_VOTERS_MAX: usize = 5;
 
-/// Most replicas that a node receives at a time. Two would finish sooner, but slow down calls by as
-/// much (`benches/README.md`).
+/// Maximum number of replicas that a node receives concurrently. Two would finish sooner, but would
+/// slow down client calls by the same factor (`benches/README.md`).
 const ARRIVING_MAX: usize = 1;
 
-/// A replica's number, as Raft has it.
+/// A replica's Raft node id.
 pub type ReplicaNumber = u64;
 
-/// Replicas with their nodes.
+/// Maps replicas to the nodes that host them.
 pub type Replicas = BTreeMap<ReplicaNumber, NodeName>;
 
-/// See the [module](self).
+/// The replicated cluster state: members, shard placement and cluster-wide settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
     format: u32,
-    /// The version that all nodes speak: see `version`.
+    /// The cluster version, which all nodes support. See the `version` module.
     #[serde(default = "version::first")]
     pub version: u32,
-    /// The revision of the list of members: 0 for that of the founders, larger whenever a node
-    /// comes or goes.
+    /// The revision of the member list. It starts at 0 and increases whenever a node joins or
+    /// leaves.
     pub revision: u64,
     /// The nodes, by name.
     pub members: BTreeMap<NodeName, NodeRecord>,
-    /// The planned place of every shard.
+    /// The planned nodes of every shard.
     pub placement: Placement,
-    /// The present place of every shard.
+    /// The actual replicas of every shard.
     pub shards: Vec<Shard>,
-    /// The shard that has all keys, until it is split into `shards`.
+    /// The unsplit shard, which holds all keys until it is split into `shards`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub whole: Option<UnsplitShard>,
     /// Settings that operators may change.
     pub settings: Settings,
-    /// The backups that the cluster makes of itself.
+    /// The backup schedule and its status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupPlan>,
-    /// Nodes that take the place of another one when they join: new to old.
+    /// Pending replacements: maps a node that has yet to join to the node that it will replace.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replacements: BTreeMap<NodeName, NodeName>,
     /// The last consistency check of each group. Empty below cluster version 3.
@@ -117,29 +121,29 @@ pub struct ClusterState {
     pub unknown: UnknownFields,
 }
 
-/// Members of an object that this program does not know.
+/// JSON fields that this binary does not know, and preserves for newer releases.
 pub(super) type UnknownFields = serde_json::Map<String, serde_json::Value>;
 
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// Its data directory.
+    /// Identifies the node's data directory.
     pub incarnation: Incarnation,
     /// Its address, `host:port`.
     pub address: String,
-    /// Its load compared with others. It counts only while the node holds shards.
+    /// The node's relative capacity. It only applies while the node may hold shards.
     pub weight: Weight,
-    /// The group of nodes with which it may fail.
+    /// The node's failure domain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<Zone>,
-    /// Its part in the cluster.
+    /// The node's lifecycle state.
     pub life: NodeLifecycle,
-    /// Set while it has been silent for long.
+    /// Set while the node has been unreachable for a long time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<Absence>,
-    /// The number of its replica of the meta group.
+    /// The number of the node's meta group replica.
     pub meta: ReplicaNumber,
-    /// Its program; `None` until it has told.
+    /// The node's release, or `None` until the node has reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<Release>,
     /// See [`UnknownFields`].
@@ -147,33 +151,34 @@ pub struct NodeRecord {
     pub unknown: UnknownFields,
 }
 
-/// A node's part in the cluster.
+/// The lifecycle state of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeLifecycle {
     /// The node holds shards.
     Member,
-    /// The node gives its shards away, and stays a member without any.
+    /// The node's replicas are moved to other nodes, but the node remains a member.
     Draining,
-    /// The node gives its shards away. It stops being a member when it has none.
+    /// The node's replicas are moved to other nodes, and then the node is removed.
     Leaving,
-    /// The node was silent for too long. Its replicas are made anew elsewhere, and then it stops
-    /// being a member.
+    /// The node was unreachable for too long. Its replicas are rebuilt on other nodes, and then the
+    /// node is removed.
     Lost,
 }
 
-/// A shard as its group has it.
+/// The membership of a shard's Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
     /// The voting replicas.
     pub voters: Replicas,
-    /// The replicas that follow without a vote, because they are still joining.
+    /// The non-voting replicas, which are still catching up.
     #[serde(default, skip_serializing_if = "Replicas::is_empty")]
     pub learners: Replicas,
-    /// Replicas that lost their data. They are never made again, and leave the group.
+    /// Retired replicas, which lost their data. They are never recreated, and are removed from the
+    /// group.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub void: BTreeSet<ReplicaNumber>,
-    /// Index of the entry with this membership; 0: as founded.
+    /// The log index of this membership, or 0 for the initial membership.
     pub as_of: u64,
     /// The change in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -183,16 +188,16 @@ pub struct Shard {
     pub unknown: UnknownFields,
 }
 
-/// A step from one set of replicas to another.
+/// A membership change that adds a replica, removes one, or does both.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaChange {
-    /// The replica that comes.
+    /// The replica to add.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub add: Option<(ReplicaNumber, NodeName)>,
-    /// The replica that goes.
+    /// The replica to remove.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remove: Option<ReplicaNumber>,
-    /// True if the change is not wanted. That is too late when the new replica votes already.
+    /// True if the change should be rolled back. Has no effect once the new replica is a voter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cancelled: bool,
 }
@@ -202,13 +207,13 @@ pub struct ReplicaChange {
 pub struct Settings {
     /// Replicas of each shard, at least 1.
     pub replication_factor: u32,
-    /// Tokens of a node of the usual weight.
+    /// The number of ring tokens of a node with the default weight.
     pub virtual_nodes_per_node: u32,
-    /// Seconds of silence after which a node is replaced; 0: never.
+    /// Seconds for which a node may be unreachable before it is replaced, or 0 for never.
     pub replace_after_seconds: u64,
-    /// Most replicas that move at a time, in the whole cluster; at least 1.
+    /// Maximum number of concurrent replica moves in the cluster, at least 1.
     pub moves_max: u32,
-    /// True if the version of the cluster grows only when an operator says so.
+    /// True if only an operator can raise the cluster version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub upgrade_by_hand: bool,
     /// See [`UnknownFields`].
@@ -229,7 +234,7 @@ impl Default for Settings {
     }
 }
 
-/// The refusal of a transition: a sentence that names the reason and the remedy.
+/// A rejected transition, with a message that gives the reason and the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransitionError(pub String);
 
@@ -243,24 +248,24 @@ fn refuse<T>(why: impl Into<String>) -> Result<T, TransitionError> {
     Err(TransitionError(why.into()))
 }
 
-/// A node that wants to be a member, or a member that announces itself.
+/// A join request from a new node, or a re-registration of an existing member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoiningNode {
     /// Its name.
     pub name: NodeName,
-    /// Its data directory.
+    /// Identifies the node's data directory.
     pub incarnation: Incarnation,
     /// Its address, `host:port`.
     pub address: String,
-    /// Its load compared with others.
+    /// The node's relative capacity.
     pub weight: Weight,
-    /// The group of nodes with which it may fail.
+    /// The node's failure domain.
     pub zone: Option<Zone>,
-    /// Its program, if that is known.
+    /// The node's release, if known.
     pub program: Option<Release>,
-    /// Its replica of the meta group, if that has lost its data.
+    /// The node's meta group replica, if that replica has lost its data.
     pub lost_meta: Option<ReplicaNumber>,
-    /// True if it has waited to get its name back.
+    /// True if the node has been waiting to rejoin under its old name.
     pub returns: bool,
 }
 
@@ -273,7 +278,7 @@ impl ClusterState {
         state
     }
 
-    /// Returns a state in which no shard has a place.
+    /// Returns a state in which no shard has replicas yet.
     fn empty(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self {
             format: FORMAT,
@@ -303,7 +308,7 @@ impl ClusterState {
         state
     }
 
-    /// Gives every shard its first replicas, where the placement has them.
+    /// Creates the initial replicas of every shard according to the placement.
     fn settle_all(&mut self) {
         for shard in 0..self.shards.len() {
             for node in self.placement.shards[shard].clone() {
@@ -313,18 +318,18 @@ impl ClusterState {
         }
     }
 
-    /// Reads a state.
+    /// Parses a state from JSON.
     ///
     /// # Errors
     ///
-    /// A sentence that names the fault.
+    /// Returns a message if the JSON is invalid or its format version is unsupported.
     pub fn from_json(text: &[u8]) -> Result<Self, String> {
         let state: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if (FORMAT..=FORMAT_WHOLE).contains(&state.format) {
             Ok(state)
         } else {
             Err(format!(
-                "the cluster's state has format {}, this program reads {FORMAT} to {FORMAT_WHOLE}",
+                "the cluster state has format {}, but this binary supports {FORMAT} to {FORMAT_WHOLE}",
                 state.format
             ))
         }
@@ -332,10 +337,10 @@ impl ClusterState {
 
     /// Returns the bytes that [`Self::from_json`] reads.
     pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("names, numbers and lists are JSON")
+        serde_json::to_vec(self).expect("the state is serializable as JSON")
     }
 
-    /// Returns the first voters of the meta group in a cluster of `founders`.
+    /// Returns the meta group's initial voters, given the initial members `founders`.
     pub fn first_meta_voters<'a>(founders: impl IntoIterator<Item = &'a NodeName>) -> Replicas {
         let names: BTreeSet<&NodeName> = founders.into_iter().collect();
         let count = voters_of(names.len());
@@ -351,13 +356,13 @@ impl ClusterState {
         (1..).zip(names).find(|(_, name)| *name == node).map(|(number, _)| number)
     }
 
-    /// Returns all shards with their numbers, the one with all keys included.
+    /// Returns all shards with their ids, including the unsplit shard.
     pub fn numbered(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
         let whole = self.whole.iter().map(|whole| &whole.shard);
         (0..).map(ShardId).zip(self.shards.iter().chain(whole))
     }
 
-    /// Returns the shards that clients use, with their numbers.
+    /// Returns the shards that serve clients, with their ids.
     pub fn serving(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
         let first = if self.whole.is_some() { self.shards.len() } else { 0 };
         self.numbered().skip(first)
@@ -370,7 +375,7 @@ impl ClusterState {
         self.shards.get(number).or_else(|| Some(&whole()?.shard))
     }
 
-    /// Returns the planned nodes of a shard, in the order in which they should lead it.
+    /// Returns the planned nodes of a shard, in order of leader preference.
     pub fn planned(&self, id: ShardId) -> &[NodeName] {
         match &self.whole {
             Some(whole) if id.0 as usize == self.shards.len() => whole.placement.nodes(ShardId(0)),
@@ -435,9 +440,9 @@ impl ClusterState {
         self.members.iter().filter(holds).map(|(name, _)| name)
     }
 
-    /// Begins the changes that the placement needs and that may begin, and cancels changes that are
-    /// not wanted. `reached` has the nodes that are up. `gone` has those that were silent for so
-    /// long that nothing should wait for them. True if anything changed.
+    /// Starts the replica changes that the placement requires, as far as the limits allow, and
+    /// cancels obsolete changes. `reached` contains the reachable nodes, and `gone` the nodes that
+    /// have been unreachable for too long to wait for. Returns true if the state changed.
     pub fn plan(&mut self, reached: &BTreeSet<NodeName>, gone: &BTreeSet<NodeName>) -> bool {
         let mut changed = self.begin_split(reached);
         let mut arriving: BTreeMap<NodeName, usize> = BTreeMap::new();
@@ -481,7 +486,8 @@ impl ClusterState {
         changed
     }
 
-    /// Returns the next change of a shard that has none, if it is not in its planned place.
+    /// Returns the node to add and the replica to remove next, if the shard has no change in
+    /// progress and differs from its planned placement.
     fn next_change(
         &self,
         id: ShardId,
@@ -518,8 +524,9 @@ impl ClusterState {
         shard.keeps_majority(remove, usize::from(add.is_some()), reached).then_some((add, remove))
     }
 
-    /// Takes a report of the leader of `shard`: the membership that its group has committed at
-    /// index `as_of`. Ends a change that is over. True if anything changed.
+    /// Applies a report from the leader of `shard`: the membership that its group committed at log
+    /// index `as_of`. Clears the shard's change if it is complete. Returns true if the state
+    /// changed.
     pub fn report(
         &mut self,
         shard: ShardId,
@@ -543,13 +550,13 @@ impl ClusterState {
         *shard != before
     }
 
-    /// Returns the replicas that should vote in the meta group, when `now` vote.
+    /// Returns the desired voters of the meta group, given the current voters `now`.
     pub fn meta_voters(&self, now: &BTreeSet<ReplicaNumber>) -> BTreeSet<ReplicaNumber> {
         let stays = |life| matches!(life, NodeLifecycle::Member | NodeLifecycle::Draining);
         let mut candidates: Vec<(&NodeName, &NodeRecord)> =
             self.members.iter().filter(|(_, node)| stays(node.life)).collect();
         let count = voters_of(candidates.len());
-        // Present voters stay. Of the others, those that will stay longest come first.
+        // Keep the current voters. Among the other nodes, prefer those that are not draining.
         candidates.sort_by_key(|(name, node)| {
             (!now.contains(&node.meta), node.life != NodeLifecycle::Member, (*name).clone())
         });
@@ -567,14 +574,14 @@ impl ClusterState {
         chosen.into_iter().map(|node| node.meta).collect()
     }
 
-    /// Returns the meta group's replicas: one on every member. A node that leaves keeps its replica
-    /// until it has given its shards away.
+    /// Returns the meta group's replicas, one on every member. A leaving node keeps its replica
+    /// until all its shard replicas have moved.
     pub fn meta_replicas(&self) -> Replicas {
         let stays = |(name, _): &(&NodeName, &NodeRecord)| !self.has_gone(name);
         self.members.iter().filter(stays).map(|(name, node)| (node.meta, name.clone())).collect()
     }
 
-    /// True if a node that leaves, or is lost, has no shards.
+    /// True if the node is leaving or lost, and no longer holds any shard.
     pub fn has_gone(&self, name: &NodeName) -> bool {
         let leaves =
             |node: &NodeRecord| matches!(node.life, NodeLifecycle::Leaving | NodeLifecycle::Lost);
@@ -582,8 +589,8 @@ impl ClusterState {
             && !self.numbered().any(|(_, shard)| shard.names(name))
     }
 
-    /// Removes nodes that have gone and have no replica in the meta group, whose replicas are
-    /// `meta`. True if there was any.
+    /// Removes the departed nodes that no longer appear in `meta`, the meta group's current
+    /// replicas. Returns true if any node was removed.
     pub fn forget(&mut self, meta: &Replicas) -> bool {
         let gone: Vec<NodeName> = self
             .members
@@ -608,14 +615,14 @@ impl ClusterState {
         self.planned(shard).iter().find(|node| voters.contains(node))
     }
 
-    /// Returns the replica of `shard` that is on `node` or comes to it.
+    /// Returns the replica of `shard` that is on `node` or is being added to it.
     pub fn replica_on(&self, shard: ShardId, node: &NodeName) -> Option<ReplicaNumber> {
         let shard = self.shard(shard)?;
         shard.replicas().find(|(_, name)| *name == node).map(|(replica, _)| replica)
     }
 
-    /// True if every shard is in its planned place, no node is leaving, and no shard is being
-    /// split.
+    /// True if every shard matches its planned placement, no node is leaving, and no split is in
+    /// progress.
     pub fn is_settled(&self) -> bool {
         let leaves =
             |node: &NodeRecord| matches!(node.life, NodeLifecycle::Leaving | NodeLifecycle::Lost);
@@ -636,12 +643,12 @@ fn voters_of(nodes: usize) -> usize {
 }
 
 impl Shard {
-    /// Returns all present replicas, and the one that comes, without those that are void.
+    /// Returns the current replicas and the replica being added, excluding retired replicas.
     pub fn replicas(&self) -> impl Iterator<Item = (ReplicaNumber, &NodeName)> {
         self.all_replicas().filter(|(replica, _)| !self.void.contains(replica))
     }
 
-    /// Returns all replicas of the group, and the one that comes.
+    /// Returns the current replicas and the replica being added, including retired replicas.
     fn all_replicas(&self) -> impl Iterator<Item = (ReplicaNumber, &NodeName)> {
         let comes = self.change.iter().filter_map(|change| change.add.as_ref());
         let here = self.voters.iter().chain(&self.learners).map(|(replica, node)| (*replica, node));
@@ -669,7 +676,7 @@ impl Shard {
 }
 
 impl ReplicaChange {
-    /// True if nothing of the change is left to do, or to undo, in a group with these replicas.
+    /// True if the change is complete, or fully rolled back, in a group with these replicas.
     fn is_over(&self, voters: &Replicas, learners: &Replicas) -> bool {
         let there = |replica: ReplicaNumber| {
             voters.contains_key(&replica) || learners.contains_key(&replica)

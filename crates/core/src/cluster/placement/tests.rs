@@ -1,7 +1,7 @@
-//! Tests the promises of `cluster/placement` over thousands of random member lists: those of each
-//! placement, and those of the moves between two.
+//! Property tests of `cluster/placement` over thousands of random member lists. They check both the
+//! constraints on each placement and the limits on movement between placements.
 //!
-//! `PROPTEST_CASES=20000` before `cargo test --lib placement -- --include-ignored` tests more.
+//! For a longer run, use `PROPTEST_CASES=20000 cargo test --lib placement -- --include-ignored`.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,9 +24,9 @@ enum Change {
 /// The kinds of changes in a history.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Kind {
-    /// Equal nodes come and go.
+    /// Identical nodes join and leave.
     Alike,
-    /// Nodes with weights and zones come, and go.
+    /// Nodes with different weights and zones join and leave.
     Unlike,
     /// Anything.
     Any,
@@ -126,7 +126,7 @@ fn given_up(before: &Placement, after: &Placement) -> usize {
     lost.filter(|it| after.topology.members.contains_key(it)).count()
 }
 
-/// The points of the flow in [`all_could_stay`].
+/// The vertices of the flow network in [`all_could_stay`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Point {
     Gaps,
@@ -136,9 +136,9 @@ enum Point {
     Room,
 }
 
-/// True if the gaps of a change can be filled within zones and bounds while all other replicas
-/// stay. Computes a flow from the gaps, over the zones of each shard, to the room of each node
-/// (Ford and Fulkerson, 1956). It must fill all gaps.
+/// True if the gaps left by a change can be filled within the zone limits and bounds, without
+/// moving any other replica. Computes a maximum flow (Ford and Fulkerson, 1956) from the gaps,
+/// through each shard's zones, to each node's spare capacity, and checks that it fills all gaps.
 fn all_could_stay(before: &Placement, after: &Placement) -> bool {
     let spread = spread(after);
     let names: Vec<&NodeName> = after.topology.members.keys().collect();
@@ -190,7 +190,7 @@ fn all_could_stay(before: &Placement, after: &Placement) -> bool {
     }
 }
 
-fn holds_what_it_promises(placement: &Placement) {
+fn assert_constraints(placement: &Placement) {
     let Topology { members, replication_factor, .. } = &placement.topology;
     let usable: BTreeMap<_, _> =
         members.iter().filter(|(_, member)| member.weight != Weight::NONE).collect();
@@ -237,7 +237,7 @@ proptest! {
         nodes in 0usize..12, factor in 1u32..=5, shards in 0u32..40, changes in changes(Kind::Any),
     ) {
         for placement in history(nodes, factor, shards, &changes) {
-            holds_what_it_promises(&placement);
+            assert_constraints(&placement);
             let again = placement.next(placement.topology.clone());
             prop_assert_eq!(again.epoch, Epoch(placement.epoch.0 + 1));
             prop_assert_eq!(again.shards, placement.shards);
@@ -304,7 +304,7 @@ proptest! {
     }
 
     #[test]
-    fn nodes_that_only_join_carry_their_share_to_the_replica(
+    fn joins_keep_replica_counts_within_one(
         joins in 0u32..12, nodes in 0usize..12, factor in 1u32..=5, shards in 1u32..80,
     ) {
         let mut placement = Placement::first(shards, topology(nodes, factor));
@@ -319,7 +319,7 @@ proptest! {
     }
 
     #[test]
-    fn the_order_in_which_members_are_listed_says_nothing(
+    fn placement_is_independent_of_member_order(
         names in prop::collection::vec(any::<u8>(), 0..12), by in 0usize..12, factor in 1u32..=5,
     ) {
         let member = |name: &u8| {
@@ -338,7 +338,7 @@ proptest! {
     }
 
     #[test]
-    fn leading_is_spread_as_evenly_as_holding(
+    fn leaders_are_balanced_in_proportion_to_replicas(
         nodes in 1usize..24, factor in 1u32..=5, shards in 1u32..80, changes in changes(Kind::Alike),
     ) {
         for placement in history(nodes, factor, shards, &changes) {
@@ -372,22 +372,22 @@ fn counts(placement: &Placement) -> Vec<usize> {
 fn a_cluster_grows_from_one_node_to_five_and_shrinks_back() {
     let of = |nodes| cluster(nodes, |_, _| {});
     let mut placement = Placement::first(16, of(1));
-    let mut story = vec![counts(&placement)];
+    let mut scenario = vec![counts(&placement)];
     for nodes in [2, 3, 4, 5, 4, 3, 2, 1] {
         placement = placement.next(of(nodes));
-        story.push(counts(&placement));
+        scenario.push(counts(&placement));
     }
     let [one, two, three] = [1, 2, 3].map(|nodes| vec![16; nodes]);
     let grown = [one.clone(), two.clone(), three.clone(), vec![12; 4]];
-    assert_eq!(story[..4], grown);
-    assert_eq!(story[4], [10, 9, 10, 10, 9]);
-    assert_eq!(story[5], [11, 12, 13, 12], "what the fifth held, and nothing else, has moved");
-    assert_eq!(story[6..], [three, two, one]);
+    assert_eq!(scenario[..4], grown);
+    assert_eq!(scenario[4], [10, 9, 10, 10, 9]);
+    assert_eq!(scenario[5], [11, 12, 13, 12], "what the fifth held, and nothing else, has moved");
+    assert_eq!(scenario[6..], [three, two, one]);
     assert_eq!(placement.epoch, Epoch(9));
 }
 
 #[test]
-fn the_first_placement_stays_what_it_is_over_versions() {
+fn initial_placement_is_stable_across_releases() {
     let placement = Placement::first(4, cluster(5, |_, _| {}));
     let names = |shard| placement.nodes(ShardId(shard)).iter().map(|it| it.0.as_str());
     let all: Vec<String> = (0..4).map(|it| names(it).collect::<Vec<_>>().join(" ")).collect();
@@ -398,7 +398,7 @@ fn the_first_placement_stays_what_it_is_over_versions() {
 }
 
 #[test]
-fn weights_are_met_from_nothing_and_when_they_change() {
+fn weights_are_respected_initially_and_after_changes() {
     let weighing =
         |weight| cluster(6, move |number, it| it.weight = Weight([weight, 100][number.min(1)]));
     let placement = Placement::first(140, weighing(200));
@@ -416,7 +416,7 @@ fn weights_are_met_from_nothing_and_when_they_change() {
 }
 
 #[test]
-fn a_node_that_is_replaced_gives_all_to_the_one_that_comes() {
+fn replacement_node_takes_most_replicas_of_the_old_node() {
     let placement = Placement::first(64, cluster(8, |_, _| {}));
     let mut topology = placement.topology.clone();
     topology.members.remove(&"m0003".into());
@@ -436,7 +436,7 @@ fn a_third_zone_gets_one_replica_of_each_shard() {
     let next = placement.next(zoned(5));
     assert_eq!(counts(&next)[4], 60);
     assert_eq!(moved(&placement, &next).len(), 60, "one for each shard, and nothing else");
-    holds_what_it_promises(&next);
+    assert_constraints(&next);
 }
 
 #[test]
@@ -444,5 +444,5 @@ fn a_lower_replication_factor_moves_nothing() {
     let placement = Placement::first(100, cluster(7, |_, _| {}));
     let next = placement.next(Topology { replication_factor: 2, ..placement.topology.clone() });
     assert!(moved(&placement, &next).is_empty());
-    holds_what_it_promises(&next);
+    assert_constraints(&next);
 }

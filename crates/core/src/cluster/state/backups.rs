@@ -1,46 +1,48 @@
-//! The backups that a cluster makes of itself: when, which ones stay, and how the last one went.
+//! Scheduled backups: the interval, the retention policy and the result of the last backup. They
+//! are part of the cluster state, so they survive leader changes.
 
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, TransitionError, UnknownFields, refuse};
 use crate::util::time::Timestamp;
 
-/// Least and most seconds between two backups: a minute and 31 days.
+/// The allowed backup interval in seconds: one minute to 31 days.
 const EVERY_SECONDS: std::ops::RangeInclusive<u32> = 60..=31 * 24 * 3_600;
 
 /// The backups to keep. A backup stays if any of the rules keeps it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionPolicy {
-    /// So many of the newest.
+    /// Keeps this many of the most recent backups.
     pub last: u32,
-    /// The newest of so many hours that have backups.
+    /// Keeps the newest backup of each hour, for this many hours that have backups.
     pub hourly: u32,
-    /// The newest of so many days that have backups.
+    /// Keeps the newest backup of each day, for this many days that have backups.
     pub daily: u32,
-    /// The newest of so many weeks that have backups.
+    /// Keeps the newest backup of each week, for this many weeks that have backups.
     pub weekly: u32,
 }
 
-/// See the [module](self).
+/// The backup schedule and the status of the latest scheduled backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPlan {
-    /// Seconds from one to the next, counted from 1970.
+    /// The backup interval in seconds. Intervals are aligned to the Unix epoch.
     pub every_seconds: u32,
-    /// Those that stay. All do if no rule is set.
+    /// The retention policy. If no rule is set, all backups are kept.
     pub keep: RetentionPolicy,
-    /// The beginning of the newest one that was finished, in milliseconds since 1970; 0: none was.
+    /// The start time of the latest completed backup in milliseconds since the Unix epoch, or 0 if
+    /// there is none.
     #[serde(default)]
     pub made_ms: u64,
-    /// The time that it took, in milliseconds.
+    /// The duration of that backup, in milliseconds.
     #[serde(default)]
     pub took_ms: u64,
-    /// Bytes that it added to the place.
+    /// The bytes that the backup added to the backup target.
     #[serde(default)]
     pub added_bytes: u64,
-    /// The number of those that failed.
+    /// The number of failed backups.
     #[serde(default)]
     pub failures: u64,
-    /// The failure of the last one.
+    /// The error of the last backup, if it had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
     /// See [`UnknownFields`].
@@ -48,24 +50,24 @@ pub struct BackupPlan {
     pub unknown: UnknownFields,
 }
 
-/// A backup that was finished.
+/// The statistics of a completed backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompletedBackup {
-    /// Its beginning, in milliseconds since 1970.
+    /// The start time, in milliseconds since the Unix epoch.
     pub begun_ms: u64,
-    /// The time that it took, in milliseconds.
+    /// The duration, in milliseconds.
     pub took_ms: u64,
-    /// Bytes that it added to the place.
+    /// The bytes added to the backup target.
     pub added_bytes: u64,
 }
 
 impl BackupPlan {
-    /// Returns the beginning of the newest one that was finished, if there is one.
+    /// Returns the start time of the latest completed backup, if there is one.
     pub fn made(&self) -> Option<Timestamp> {
         (self.made_ms > 0).then(|| Timestamp::from_millis(self.made_ms))
     }
 
-    /// Returns true if a backup is to be made at `now_ms`.
+    /// Returns true if a backup is due at `now_ms`.
     pub fn is_due(&self, now_ms: u64) -> bool {
         let every_ms = u64::from(self.every_seconds.max(1)) * 1_000;
         self.made_ms / every_ms < now_ms / every_ms
@@ -73,11 +75,11 @@ impl BackupPlan {
 }
 
 impl ClusterState {
-    /// Has the cluster back itself up every so many seconds; 0: no longer.
+    /// Schedules a backup every `every_seconds` seconds. 0 disables scheduled backups.
     ///
     /// # Errors
     ///
-    /// When the time is out of range.
+    /// Fails if the interval is out of range.
     pub fn schedule_backups(
         &mut self,
         every_seconds: u32,
@@ -89,7 +91,7 @@ impl ClusterState {
         }
         if !EVERY_SECONDS.contains(&every_seconds) {
             return refuse(format!(
-                "a backup every {every_seconds} seconds: it is {} to {}, or 0 for none",
+                "the backup interval is {every_seconds} seconds; it must be {} to {}, or 0 to disable backups",
                 EVERY_SECONDS.start(),
                 EVERY_SECONDS.end()
             ));
@@ -99,7 +101,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Notes a new backup, or that there is none, and what went wrong. The schedule may be gone.
+    /// Records the result of a scheduled backup: `made` is `None` if it failed, and `trouble` is
+    /// its error. Does nothing if the schedule has been removed.
     pub fn note_backup(&mut self, made: Option<CompletedBackup>, trouble: Option<String>) {
         let Some(backups) = &mut self.backups else { return };
         match made {
@@ -108,7 +111,7 @@ impl ClusterState {
                 backups.made_ms = begun_ms;
                 (backups.took_ms, backups.added_bytes) = (took_ms, added_bytes);
             }
-            // Another leader has made a newer one.
+            // Another leader has already recorded a newer backup.
             Some(_) => {}
             None => backups.failures += 1,
         }

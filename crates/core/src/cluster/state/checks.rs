@@ -51,8 +51,8 @@ impl CheckRecord {
 }
 
 impl ClusterState {
-    /// Returns the number by which clients know a shard; `None` if the shard does not serve. The
-    /// shard that has all keys before the split is number 0.
+    /// Returns the shard number that clients see, or `None` if the shard is not serving. The
+    /// unsplit shard is number 0.
     #[doc(hidden)]
     pub fn client_number(&self, id: ShardId) -> Option<ShardId> {
         (0..).zip(self.serving()).find(|(_, (other, _))| *other == id).map(|it| ShardId(it.0))

@@ -1,21 +1,21 @@
-//! Replicas that lost their data, and the new ones that their nodes get instead.
+//! Replacement of a replica that lost its data by a new replica on the same node.
 //!
-//! A replica that lost its log or its vote may have promised what it no longer knows. Under its old
-//! number it could vote for a leader without the entries that it once helped to commit. So its
-//! number becomes **void**: the node never makes that replica again, and it counts as absent.
-//! [`ClusterState::plan`] then brings a replica with a new number to the same node, and takes the
-//! void one out of the group by the same change.
+//! A replica that lost its log or its vote has forgotten promises that Raft's safety depends on.
+//! Under its old number, it could vote for a leader that lacks entries which the replica helped to
+//! commit. Its number is therefore **retired** (`void` in the code): the node never recreates that
+//! replica, and it counts as down. [`ClusterState::plan`] then adds a replica with a new number on
+//! the same node, and removes the retired replica in the same change.
 //!
 //! | step | done by |
 //! |---|---|
-//! | [`ClusterState::renew_replica`] voids the number | the node that lost the data, or an operator for it |
-//! | [`ClusterState::plan`] begins the change: a new replica comes, the void one goes | the leader of the meta group |
-//! | [`ClusterState::report`] forgets the void number, once no membership has it | the shard's leader |
+//! | [`ClusterState::renew_replica`] retires the number | the node that lost the data, or an operator |
+//! | [`ClusterState::plan`] starts the change that swaps the replicas | the leader of the meta group |
+//! | [`ClusterState::report`] drops the retired number once no membership contains it | the shard's leader |
 //!
-//! A number is void only while the group has a majority without it. Otherwise no change could be
-//! committed, and the refusal says so.
+//! A number can only be retired if the group has a quorum without it, because the change could not
+//! commit otherwise. The error says so.
 //!
-//! Callers: `node/corruption`.
+//! Used by `node/corruption`.
 
 use std::collections::BTreeSet;
 
@@ -23,12 +23,12 @@ use super::{ClusterState, NodeName, ReplicaChange, ReplicaNumber, Shard, Transit
 use crate::types::ShardId;
 
 impl ClusterState {
-    /// Voids a replica that lost its data. Its node gets a new one from the others. Nothing changes
-    /// if the shard has no such replica, or if it is void already, so a call may be repeated.
+    /// Retires a replica that lost its data, so that its node gets a new replica from its peers.
+    /// Idempotent: does nothing if the replica does not exist or is already retired.
     ///
     /// # Errors
     ///
-    /// When the other replicas are no majority.
+    /// Fails if the remaining replicas do not form a quorum.
     pub fn renew_replica(
         &mut self,
         id: ShardId,
@@ -41,7 +41,7 @@ impl ClusterState {
         let whole = shard.whole_voters().filter(|other| *other != replica).count();
         if shard.voters.contains_key(&replica) && 2 * whole <= shard.voters.len() {
             return refuse(format!(
-                "{id} has {} voting replicas; {whole} of them are whole without replica {replica}, which is no majority, so the group cannot replace it",
+                "{id} has {} voting replicas; {whole} of them are intact without replica {replica}, which is not a quorum, so the group cannot replace it",
                 shard.voters.len()
             ));
         }
@@ -50,20 +50,21 @@ impl ClusterState {
             Some(ReplicaChange { add: Some((coming, _)), cancelled, .. }) if *coming == replica => {
                 *cancelled = true;
             }
-            // One replica is too many. Without another one the rest could be no majority.
+            // The shard is shedding a surplus replica. Remove this one instead, because removing a
+            // healthy replica could cost the quorum.
             Some(ReplicaChange { add: None, remove, .. }) => *remove = Some(replica),
             _ => {}
         }
         Ok(())
     }
 
-    /// Gives a node another number for its replica of the meta group, if that is still `replica`.
-    /// The meta group's leader then exchanges the two. Whether the others are a majority is known
-    /// to the group alone: the caller asks it.
+    /// Assigns a new number to the node's meta group replica, if the number is still `replica`. The
+    /// meta group's leader then swaps the two replicas. The caller must check with the meta group
+    /// that the other replicas form a quorum, because this state does not record that.
     ///
     /// # Errors
     ///
-    /// When there is no such node.
+    /// Fails if the node does not exist.
     pub fn renew_meta(
         &mut self,
         name: &NodeName,
@@ -80,12 +81,12 @@ impl ClusterState {
 }
 
 impl Shard {
-    /// Returns the voters that have their data.
+    /// Returns the voters that are not retired.
     pub(super) fn whole_voters(&self) -> impl Iterator<Item = ReplicaNumber> {
         self.voters.keys().copied().filter(|replica| !self.void.contains(replica))
     }
 
-    /// Forgets void numbers that neither the group nor a change names.
+    /// Drops the retired numbers that appear in neither the membership nor the pending change.
     pub(super) fn forget_void(&mut self) {
         let named: BTreeSet<ReplicaNumber> =
             self.all_replicas().map(|(replica, _)| replica).collect();
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_replica_is_replaced_on_its_node_by_a_new_number() {
+    fn corrupt_replica_is_replaced_on_its_node_under_a_new_number() {
         let mut state = founded(&["n1", "n2", "n3"]);
         let old = on(&state, "n2");
         state.renew_replica(SHARD, old).expect("two are left");
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_is_not_void_if_others_are_no_majority() {
+    fn replica_is_not_retired_without_a_remaining_quorum() {
         let mut state = founded(&["n1", "n2", "n3"]);
         let [first, second] = ["n1", "n2"].map(|node| on(&state, node));
         state.renew_replica(SHARD, first).expect("two are left");
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_damaged_on_its_way_is_taken_back_and_sent_anew() {
+    fn replica_corrupted_while_being_added_is_cancelled_and_added_again() {
         let mut state = founded(&["n1", "n2", "n3"]);
         state.renew_replica(SHARD, on(&state, "n2")).expect("two are left");
         state.plan(&all(&state), &BTreeSet::new());
@@ -158,7 +159,7 @@ mod tests {
         settle(&mut state);
         assert!(on(&state, "n2") > coming);
 
-        // The new replica votes, and its leader has not told yet.
+        // The new replica is already a voter, but the leader has not reported that yet.
         state.renew_replica(SHARD, on(&state, "n2")).expect("two are left");
         state.plan(&all(&state), &BTreeSet::new());
         let Some(ReplicaChange { add: Some((coming, node)), remove: Some(old), .. }) =
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_replica_leaves_in_place_of_a_surplus_one() {
+    fn corrupt_replica_is_removed_instead_of_a_surplus_replica() {
         let mut state = founded(&["n1", "n2", "n3"]);
         let fewer = Settings { replication_factor: 2, ..state.settings.clone() };
         state.set(fewer).expect("it is in range");

@@ -1,5 +1,5 @@
-//! Tests the life of a cluster through its state: nodes come and go, and every planned change ends
-//! in the promised way.
+//! Tests the cluster state through joins and removals, and checks that every planned change
+//! completes correctly.
 
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -30,7 +30,7 @@ pub(super) fn all(state: &ClusterState) -> BTreeSet<NodeName> {
     state.members.keys().cloned().collect()
 }
 
-/// The list of members, as peers know it.
+/// Returns the member list as the peer layer sees it.
 fn directories(state: &ClusterState) -> BTreeMap<&NodeName, Incarnation> {
     state.members.iter().map(|(name, node)| (name, node.incarnation)).collect()
 }
@@ -54,7 +54,7 @@ pub(super) fn carry_on(state: &mut ClusterState) {
     }
 }
 
-/// Carries on until no change is in progress. Returns how many replicas came.
+/// Runs changes until none is in progress. Returns the number of replicas added.
 pub(super) fn settle(state: &mut ClusterState) -> usize {
     let mut came = 0;
     for _ in 0..1_000 {
@@ -70,11 +70,11 @@ pub(super) fn settle(state: &mut ClusterState) -> usize {
         came += state.shards.iter().filter_map(|shard| shard.change.as_ref()?.add.as_ref()).count();
         carry_on(state);
     }
-    panic!("it does not come to an end: {state:?}");
+    panic!("the state does not converge: {state:?}");
 }
 
 #[test]
-fn a_cluster_begins_where_it_is_to_be() {
+fn new_cluster_matches_its_planned_placement() {
     let state = founded(&["n3", "n1", "n2"]);
     assert!(state.is_settled());
     assert_eq!(state, founded(&["n1", "n2", "n3"]), "in whatever order they are named");
@@ -116,12 +116,12 @@ fn leaving_node_stays_in_the_meta_group_while_it_holds_shards() {
     let mut state = founded(&["n1", "n2", "n3", "n4"]);
     let meta = state.members[&NodeName::from("n2")].meta;
     state.remove(&"n2".into()).expect("three are left");
-    assert!(state.meta_replicas().contains_key(&meta), "it has to hear what becomes of its shards");
+    assert!(state.meta_replicas().contains_key(&meta), "it must receive updates about its shards");
     assert!(!state.meta_voters(&state.meta_replicas().keys().copied().collect()).contains(&meta));
 }
 
 #[test]
-fn nobody_leaves_who_is_needed() {
+fn node_cannot_leave_if_too_few_nodes_would_remain() {
     let mut state = founded(&["n1", "n2", "n3"]);
     for refused in
         [state.remove(&"n1".into()), state.drain(&"n1".into()), state.give_up(&"n1".into())]
@@ -143,7 +143,7 @@ fn nobody_leaves_who_is_needed() {
 }
 
 #[test]
-fn a_node_takes_the_place_of_another_in_one_move() {
+fn replacing_a_node_moves_each_replica_once() {
     let mut state = founded(&["n1", "n2", "n3"]);
     state.replace(&"n2".into(), &"n4".into()).expect("n4 is to come");
     assert!(state.is_settled(), "nothing moves before it has come");
@@ -153,7 +153,7 @@ fn a_node_takes_the_place_of_another_in_one_move() {
 }
 
 #[test]
-fn what_comes_to_a_node_that_went_silent_is_taken_back() {
+fn moves_to_an_unreachable_node_are_cancelled() {
     let mut state = founded(&["n1", "n2", "n3"]);
     state.admit(newcomer("n4")).expect("there is room");
     let (reached, nobody) = (all(&state), BTreeSet::new());
@@ -167,7 +167,7 @@ fn what_comes_to_a_node_that_went_silent_is_taken_back() {
 }
 
 #[test]
-fn nothing_begins_that_would_leave_a_shard_without_a_majority() {
+fn no_change_starts_that_would_cost_a_shard_its_quorum() {
     let mut state = founded(&["n1", "n2", "n3", "n4"]);
     let fewer = Settings { replication_factor: 1, ..state.settings.clone() };
     state.set(fewer).expect("it is in range");
@@ -182,7 +182,7 @@ fn nothing_begins_that_would_leave_a_shard_without_a_majority() {
 }
 
 #[test]
-fn a_report_that_is_late_changes_nothing() {
+fn stale_report_is_ignored() {
     let mut state = founded(&["n1", "n2", "n3"]);
     let before = state.shards[0].voters.clone();
     let after: Replicas = before.iter().skip(1).map(|(it, node)| (*it, node.clone())).collect();
@@ -236,13 +236,13 @@ fn the_meta_group_has_an_odd_number_of_voters_over_all_zones() {
 }
 
 #[test]
-fn a_state_of_another_format_is_refused() {
+fn unsupported_state_format_is_rejected() {
     let state = founded(&["n1"]);
     let text = String::from_utf8(state.to_json()).expect("JSON is text");
     assert_eq!(ClusterState::from_json(text.as_bytes()), Ok(state));
     let later = text.replace("\"format\":1", "\"format\":3");
     let error = ClusterState::from_json(later.as_bytes()).expect_err("it is later");
-    assert_eq!(error, "the cluster's state has format 3, this program reads 1 to 2");
+    assert_eq!(error, "the cluster state has format 3, but this binary supports 1 to 2");
     assert!(ClusterState::from_json(b"{}").is_err());
 }
 
@@ -281,7 +281,7 @@ fn first_shard_is_split_when_nodes_outnumber_replicas() {
     settle(&mut state);
 }
 
-/// Carries on while one shard has all keys.
+/// Runs the changes of an unsplit cluster to completion.
 fn settle_whole(state: &mut ClusterState) {
     let id = ShardId(SHARDS);
     while state.plan(&all(state), &BTreeSet::new()) {
@@ -304,10 +304,10 @@ enum Event {
     Replicate(u32),
     /// The replica of a shard on a node loses its data.
     Lose(u8, u8),
-    /// A node loses its data directory and gets its name back.
+    /// A node loses its data directory and rejoins under its old name.
     Renew(u8),
-    /// The controller begins the changes that it may. The number gives the nodes that are up; the
-    /// flag says whether the others are gone.
+    /// The controller plans changes. The bit mask selects the reachable nodes, and the flag says
+    /// whether the other nodes count as gone.
     Plan(u16, bool),
     CarryOn,
     Forget,
@@ -335,7 +335,7 @@ fn apply(state: &mut ClusterState, event: &Event) {
     let names: Vec<NodeName> = state.members.keys().cloned().collect();
     let chosen = |number: &u8| names[usize::from(*number) % names.len()].clone();
     let joining = |number: &u8| format!("j{number}");
-    // A refused transition changes nothing.
+    // A rejected transition changes nothing.
     let _ = match event {
         Event::Join(number) => state.admit(newcomer(&joining(number))),
         Event::Remove(number) => state.remove(&chosen(number)),
@@ -387,7 +387,7 @@ fn apply(state: &mut ClusterState, event: &Event) {
 proptest! {
     #[test]
     #[ignore = "long"]
-    fn whatever_happens_it_comes_to_an_end(events in events()) {
+    fn any_event_sequence_converges(events in events()) {
         let mut state = founded(&["n1", "n2", "n3"]);
         let mut seen: BTreeMap<ReplicaNumber, NodeName> = BTreeMap::new();
         for event in &events {
@@ -404,7 +404,7 @@ proptest! {
                 }
                 let kept = before.shards[index].change.as_ref().zip(shard.change.as_ref());
                 if let Some((before, now)) = kept && before.add == now.add {
-                    prop_assert!(now.cancelled >= before.cancelled, "what was taken back stays so");
+                    prop_assert!(now.cancelled >= before.cancelled, "a cancelled change stays cancelled");
                 }
             }
             prop_assert!(state.revision >= before.revision);

@@ -1,4 +1,4 @@
-//! Changes that nodes and operators ask for: who is a member, and the settings.
+//! State transitions that nodes and operators request: membership changes and settings.
 
 use super::{
     ClusterState, JoiningNode, NODES_MAX, NodeLifecycle, NodeName, NodeRecord, Settings,
@@ -16,19 +16,19 @@ impl ClusterState {
         })
     }
 
-    /// Admits a node, or updates the facts about a member.
+    /// Admits a new node, or updates the record of an existing member.
     ///
     /// # Errors
     ///
-    /// When another data directory has the node's name, which is not open ([`Self::renew`]), the
-    /// node was removed while it waited for its name, its program does not speak the cluster's
-    /// version, or the cluster is full.
+    /// Fails if the name belongs to another data directory and has not been released
+    /// ([`Self::renew`]), if the node was removed while it waited to rejoin, if its release does
+    /// not support the cluster version, or if the cluster is full.
     pub fn admit(&mut self, newcomer: JoiningNode) -> Result<(), TransitionError> {
         self.check_program(&newcomer)?;
         let known = self.members.get(&newcomer.name);
         if newcomer.returns && known.is_none() {
             return refuse(format!(
-                "node {} was removed from this cluster while it waited to get its name back; to add it again, start it with kvstore.cluster.join",
+                "node {} was removed from this cluster while it waited to rejoin; to add it again, start it with kvstore.cluster.join",
                 newcomer.name
             ));
         }
@@ -62,16 +62,16 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Lets a node that drains, or was given up, hold shards again.
+    /// Lets a draining or lost node hold shards again.
     ///
     /// # Errors
     ///
-    /// When there is no such node, or it is leaving.
+    /// Fails if the node does not exist or is leaving.
     pub fn restore(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
             NodeLifecycle::Leaving => {
                 return refuse(format!(
-                    "node {name} is being removed; wait until it has gone, and join it under a new name"
+                    "node {name} is being removed; wait for the removal to finish, then join it under a new name"
                 ));
             }
             NodeLifecycle::Member => {}
@@ -82,11 +82,11 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Makes a node give its shards away.
+    /// Starts moving all replicas off a node.
     ///
     /// # Errors
     ///
-    /// When there is no such node, or too few are left to hold the shards.
+    /// Fails if the node does not exist, or too few nodes would remain for the replication factor.
     pub fn drain(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
             NodeLifecycle::Draining | NodeLifecycle::Leaving | NodeLifecycle::Lost => {}
@@ -98,11 +98,11 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Makes a node give its shards away and leave.
+    /// Starts moving all replicas off a node, which is removed afterwards.
     ///
     /// # Errors
     ///
-    /// When there is no such node, or too few are left to hold the shards.
+    /// Fails if the node does not exist, or too few nodes would remain for the replication factor.
     pub fn remove(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
             NodeLifecycle::Leaving => {}
@@ -117,11 +117,11 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Gives up a node that was silent for too long.
+    /// Marks a node as lost after it has been unreachable for too long.
     ///
     /// # Errors
     ///
-    /// Those of [`Self::remove`].
+    /// Same as [`Self::remove`].
     pub fn give_up(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
             NodeLifecycle::Leaving | NodeLifecycle::Lost => {}
@@ -134,16 +134,17 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Puts `by` in the place of `name`: at once when it is a member, otherwise when it joins.
+    /// Replaces the node `name` with `by`: immediately if `by` is a member, and otherwise when it
+    /// joins.
     ///
     /// # Errors
     ///
-    /// When there is no node `name`, or both names are equal.
+    /// Fails if the node `name` does not exist, or the names are equal.
     pub fn replace(&mut self, name: &NodeName, by: &NodeName) -> Result<(), TransitionError> {
         self.node(name)?;
         if name == by {
             return refuse(format!(
-                "node {name} cannot take its own place; join the new one under a new name"
+                "node {name} cannot replace itself; join the replacement under a new name"
             ));
         }
         if self.members.contains_key(by) {
@@ -162,12 +163,12 @@ impl ClusterState {
     pub fn set(&mut self, settings: Settings) -> Result<(), TransitionError> {
         if !(1..=9).contains(&settings.replication_factor) {
             return refuse(format!(
-                "replication factor {}: it is 1 to 9",
+                "replication factor {}: it must be 1 to 9",
                 settings.replication_factor
             ));
         }
         if !(1..=1_000).contains(&settings.moves_max) {
-            return refuse(format!("moves {}: they are 1 to 1,000", settings.moves_max));
+            return refuse(format!("moves {}: it must be 1 to 1,000", settings.moves_max));
         }
         self.settings = settings;
         self.place();
@@ -181,7 +182,7 @@ impl ClusterState {
         self.place();
     }
 
-    /// Refuses if a shard could not have all its replicas without `name`.
+    /// Fails if too few nodes would remain for the replication factor without `name`.
     fn check_spare(&self, name: &NodeName, what: &str) -> Result<(), TransitionError> {
         let rest: Vec<_> = self.usable().filter(|other| *other != name).collect();
         let wanted = self.settings.replication_factor as usize;
@@ -190,7 +191,7 @@ impl ClusterState {
         }
         let rest = if rest.is_empty() { "none".to_owned() } else { list(rest) };
         refuse(format!(
-            "node {name} cannot be {what}: every shard is to have {wanted} replicas, and the other nodes that hold shards are {rest}; add a node first, or lower the replication factor (kvstore cluster settings --replication-factor)"
+            "node {name} cannot be {what}: every shard needs {wanted} replicas, but the other nodes that can hold shards are {rest}; add a node first, or lower the replication factor (kvstore cluster settings --replication-factor)"
         ))
     }
 }

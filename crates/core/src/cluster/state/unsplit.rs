@@ -1,18 +1,18 @@
-//! The one shard with which a cluster begins, and its split into the others.
+//! The single shard with which a cluster starts, and its split into the configured shards.
 //!
-//! A cluster with no more nodes than replicas has every key on every node. More shards would only
-//! cost more messages. So a new cluster has one shard for all keys. It is split when the cluster
-//! gets more nodes than each shard has replicas. Shards are never merged.
+//! While a cluster has no more nodes than the replication factor, every node holds every key, so
+//! more shards would only add messages. A new cluster therefore has one shard for all keys, which
+//! is split once the number of nodes exceeds the replication factor. Shards are never merged.
 //!
 //! | step | done by |
 //! |---|---|
-//! | [`ClusterState::plan`] gives all other shards their first replicas | the leader of the meta group |
-//! | [`ClusterState::claim_split`] numbers an attempt to copy all rows | the leader of the one shard |
-//! | [`ClusterState::end_split`] ends the one shard: the others have all rows | the same |
+//! | [`ClusterState::plan`] creates the initial replicas of the child shards | the leader of the meta group |
+//! | [`ClusterState::claim_split`] assigns a number to an attempt to copy all rows | the leader of the unsplit shard |
+//! | [`ClusterState::end_split`] removes the unsplit shard once the children have all rows | the leader of the unsplit shard |
 //!
-//! A claim ends all earlier attempts: their [`ClusterState::end_split`] is refused. So the one
-//! shard may take writes again as soon as a new attempt was claimed. `node/controller/splitting`
-//! has the copy.
+//! A claim fences off all earlier attempts, whose [`ClusterState::end_split`] is then rejected. The
+//! unsplit shard can therefore accept writes again as soon as a new attempt is claimed.
+//! `node/controller/splitting` performs the copy.
 
 use std::collections::BTreeSet;
 
@@ -24,22 +24,22 @@ use super::{
 use crate::cluster::JoiningNode;
 use crate::cluster::placement::Placement;
 
-/// See the [module](self).
+/// The shard that holds all keys until the cluster is split, with the progress of the split.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsplitShard {
-    /// Its present place.
+    /// The shard's actual replicas.
     pub shard: Shard,
-    /// Its planned place: a placement of one shard.
+    /// The shard's planned nodes, as a single-shard placement.
     pub placement: Placement,
-    /// True once the other shards have replicas, which get its rows.
+    /// True once the child shards have replicas and can receive rows.
     pub is_splitting: bool,
-    /// The number of the last attempt to copy its rows; 0: there was none.
+    /// The number of the latest copy attempt, or 0 if there was none.
     pub attempt: u64,
 }
 
 impl ClusterState {
-    /// Returns the state of a new cluster with these nodes, in which one shard has all keys. It can
-    /// be split into `shards`.
+    /// Returns the state of a new cluster with these nodes and a single unsplit shard, which can
+    /// later be split into `shards` shards.
     pub fn found_whole(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self::empty(founders, shards, settings);
         state.place();
@@ -53,13 +53,13 @@ impl ClusterState {
         state
     }
 
-    /// True if the rows of the one shard are being copied to the others.
+    /// True if the unsplit shard's rows are being copied to the child shards.
     pub fn is_splitting(&self) -> bool {
         self.whole.as_ref().is_some_and(|whole| whole.is_splitting)
     }
 
-    /// Gives the other shards their first replicas if a split is due. All nodes that get some must
-    /// be up. True if anything changed.
+    /// Creates the initial replicas of the child shards if a split is due and all nodes that may
+    /// hold replicas are reachable. Returns true if the state changed.
     pub(super) fn begin_split(&mut self, reached: &BTreeSet<NodeName>) -> bool {
         let replicas = self.settings.replication_factor as usize;
         let is_due = self.whole.is_some()
@@ -73,11 +73,11 @@ impl ClusterState {
         is_due
     }
 
-    /// Returns the number of a new attempt to copy the rows of the one shard.
+    /// Starts a new attempt to copy the unsplit shard's rows, and returns its number.
     ///
     /// # Errors
     ///
-    /// When no shard is being split.
+    /// Fails if no split is in progress.
     pub fn claim_split(&mut self) -> Result<u64, TransitionError> {
         match self.whole.as_mut().filter(|whole| whole.is_splitting) {
             Some(whole) => {
@@ -88,15 +88,16 @@ impl ClusterState {
         }
     }
 
-    /// Returns the first of 2^32 numbers for attempts to copy rows from outside. They are larger
-    /// than `newest` and all that were given out for splits, and later splits have larger ones.
+    /// Reserves 2^32 attempt numbers for importing rows from outside the cluster, and returns the
+    /// first. They are above `newest` and all earlier split attempts, and below all later split
+    /// attempts.
     ///
     /// # Errors
     ///
-    /// When the one shard is being split.
+    /// Fails if a split is in progress.
     pub fn claim_copy(&mut self, newest: u64) -> Result<u64, TransitionError> {
         if self.is_splitting() {
-            return refuse("the cluster's one shard is being split; try again when that is done");
+            return refuse("the cluster's initial shard is being split; retry when the split is complete");
         }
         let newest = self.whole.as_ref().map_or(newest, |whole| whole.attempt.max(newest));
         let first = ((newest >> 32) + 1) << 32;
@@ -106,15 +107,15 @@ impl ClusterState {
         Ok(first)
     }
 
-    /// Ends the one shard. The others have all its rows, by the copy of `attempt`.
+    /// Completes the split by removing the unsplit shard, after `attempt` has copied all its rows.
     ///
     /// # Errors
     ///
-    /// When there was a later attempt, or the shard has ended.
+    /// Fails if a later attempt exists, or the split is already complete.
     pub fn end_split(&mut self, attempt: u64) -> Result<(), TransitionError> {
         if !self.whole.as_ref().is_some_and(|it| it.is_splitting && it.attempt == attempt) {
             return refuse(format!(
-                "the attempt {attempt} to split the shard was not the last one"
+                "split attempt {attempt} is not the current attempt"
             ));
         }
         self.whole = None;

@@ -1,23 +1,23 @@
-//! The version of the cluster, which grows when all its nodes have a newer program.
+//! The cluster version, which is raised once all nodes run a release that supports the new version.
 //!
-//! | moment | version |
+//! | event | cluster version |
 //! |---|---|
-//! | the cluster is founded | the newest that all founders speak, as soon as each has told |
-//! | a node joins that does not speak it | it is refused, by the same write that would admit it |
-//! | all nodes speak a newer one, and were up for an hour | that one (`node/controller/reconcile`) |
+//! | the cluster bootstraps | the newest that all initial members support, once each has reported its release |
+//! | a node that does not support the version tries to join | unchanged: the write that would admit the node rejects it |
+//! | all nodes support a newer version, and have been up for an hour | the newer version (`node/controller/reconcile`) |
 //!
-//! Until the version grows, each node can go back to its program of before. Afterwards that program
-//! is refused. So operators can have it grow at their word only
+//! Until the version is raised, any node can be rolled back to its previous release. Afterwards
+//! that release is rejected, so operators can choose to raise the version only manually
 //! ([`Settings::upgrade_by_hand`](super::Settings)).
 
 use super::{ClusterState, JoiningNode, TransitionError, refuse};
 use crate::cluster::features::Feature;
 use crate::cluster::list;
 
-/// The version of a new cluster in which some founders have yet to tell what they speak.
+/// The version of a new cluster until all initial members have reported their releases.
 pub(super) const UNDECIDED: u32 = 0;
 
-/// The version of clusters that older programs have founded.
+/// The version of clusters created by releases that stored no version.
 pub(super) const fn first() -> u32 {
     1
 }
@@ -28,24 +28,23 @@ impl ClusterState {
         self.version >= feature.since()
     }
 
-    /// True once the founders of the cluster have told what they speak.
+    /// True once the initial members have reported their releases, which decides the version.
     pub fn has_version(&self) -> bool {
         self.version != UNDECIDED
     }
 
-    /// The newest version that all nodes speak.
+    /// Returns the newest version that all nodes support.
     pub fn next_version(&self) -> u32 {
         let programs = self.members.values().map(|node| node.program.clone().unwrap_or_default());
         let newest = programs.map(|program| program.newest).min();
         newest.unwrap_or(self.version).max(self.version)
     }
 
-    /// Moves the cluster to the newest version that all nodes speak, and returns it.
+    /// Raises the cluster to the newest version that all nodes support, and returns that version.
     ///
     /// # Errors
     ///
-    /// When some nodes have an older program than others, and no newer version is left without
-    /// them.
+    /// Fails if some nodes support a newer version, but outdated nodes prevent any upgrade.
     pub fn upgrade(&mut self) -> Result<u32, TransitionError> {
         let next = self.next_version();
         let newest =
@@ -53,7 +52,7 @@ impl ClusterState {
         if next == self.version && self.members.values().any(|node| newest(node) > next) {
             let old = self.members.iter().filter(|(_, node)| newest(node) == next);
             return refuse(format!(
-                "the cluster stays at version {next}, the newest that {} can speak; upgrade that first",
+                "the cluster stays at version {next}, the newest that {} can run; upgrade the outdated nodes first",
                 list(old.map(|(name, _)| name))
             ));
         }
@@ -61,14 +60,14 @@ impl ClusterState {
         Ok(next)
     }
 
-    /// Decides the version of a new cluster once all founders have told what they speak.
+    /// Decides a new cluster's version once all initial members have reported their releases.
     pub(super) fn decide_version(&mut self) {
         if self.version == UNDECIDED && self.members.values().all(|node| node.program.is_some()) {
             self.version = self.next_version();
         }
     }
 
-    /// Refuses a node whose program does not speak the cluster's version.
+    /// Rejects a node whose release does not support the cluster version.
     pub(super) fn check_program(&self, newcomer: &JoiningNode) -> Result<(), TransitionError> {
         let program = newcomer.program.clone().unwrap_or_default();
         let version = self.version.max(first());
@@ -76,7 +75,7 @@ impl ClusterState {
             return Ok(());
         }
         refuse(format!(
-            "the cluster has version {version}, and the program of node {} speaks {} to {}; start it with the program of the other nodes",
+            "the cluster has version {version}, but node {} supports versions {} to {}; start it with the same release as the other nodes",
             newcomer.name, program.oldest, program.newest
         ))
     }
@@ -100,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn new_cluster_gets_the_version_that_all_founders_speak() {
+    fn new_cluster_gets_the_version_that_all_initial_members_support() {
         assert_eq!(founded(&[speaking("n1", 3)]).version, 3);
         let silent = |name| JoiningNode { program: None, ..newcomer(name) };
         let mut state = founded(&[speaking("n1", 3), silent("n2")]);
@@ -112,33 +111,33 @@ mod tests {
     }
 
     #[test]
-    fn upgrade_waits_for_the_last_old_program() {
+    fn upgrade_waits_for_the_last_outdated_node() {
         let mut state = founded(&["n1", "n2", "n3"].map(|name| speaking(name, 1)));
         assert_eq!(state.upgrade(), Ok(1), "there is nothing to do");
         for name in ["n1", "n2"] {
-            state.admit(speaking(name, 2)).expect("it speaks both");
+            state.admit(speaking(name, 2)).expect("it supports both");
             let Err(TransitionError(why)) = state.upgrade() else {
-                panic!("n3 has an old program")
+                panic!("n3 runs an old release")
             };
             assert!(why.contains("version 1, the newest that") && why.contains("n3"), "{why}");
         }
-        // An operator takes a node back to its old program, and upgrades it again.
+        // An operator rolls a node back to its old release, and upgrades it again.
         state.admit(speaking("n1", 1)).expect("the cluster has version 1 still");
-        state.admit(speaking("n1", 2)).expect("it speaks both");
-        state.admit(speaking("n3", 2)).expect("it speaks both");
+        state.admit(speaking("n1", 2)).expect("it supports both");
+        state.admit(speaking("n3", 2)).expect("it supports both");
         assert_eq!((state.version, state.next_version()), (1, 2));
         assert_eq!(state.upgrade(), Ok(2));
         for late in ["n3", "n4"] {
             let Err(TransitionError(why)) = state.admit(speaking(late, 1)) else {
                 panic!("it is old")
             };
-            assert!(why.starts_with("the cluster has version 2, and the program of"), "{why}");
+            assert!(why.starts_with("the cluster has version 2, but node"), "{why}");
         }
         assert_eq!(state.members.len(), 3);
     }
 
     #[test]
-    fn state_of_an_older_program_has_version_1() {
+    fn state_from_an_older_release_has_version_1() {
         let state = founded(&[newcomer("n1")]);
         let mut json: serde_json::Value =
             serde_json::from_slice(&state.to_json()).expect("it is JSON");
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_members_of_the_state_survive_a_change() {
+    fn unknown_json_fields_survive_a_transition() {
         let mut state = founded(&["n1", "n2", "n3"].map(newcomer));
         let (reached, gone) = (state.members.keys().cloned().collect(), [].into());
         state.drain(&"n1".into()).expect_err("three replicas need three nodes");
@@ -170,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn this_program_speaks_its_newest_version_at_most() {
+    fn configured_version_is_capped_at_the_newest_supported() {
         let newest = |asked| Release::this(asked).newest;
         assert_eq!([newest(None), newest(Some(1)), newest(Some(99))], [NEWEST, 1, NEWEST]);
     }

@@ -1,22 +1,23 @@
-//! Nodes that lost their data directory, and get their name back with an empty one.
+//! Lets a node that lost its data directory rejoin under its old name with an empty directory.
 //!
-//! An empty directory does not know what its node voted for and acknowledged. So it gets new
-//! replicas with new numbers, and the numbers of the former ones become void in the same write. No
-//! vote is given twice, because no number is.
+//! A wiped node has forgotten its Raft votes and the entries that it acknowledged. It therefore
+//! gets replicas with new numbers, and the same write retires the old numbers. No replica can vote
+//! twice in a term, because numbers are never reused.
 //!
 //! | step | done by |
 //! |---|---|
-//! | [`ClusterState::note_absence`] notes nodes that were silent for long | the leader of the meta group |
-//! | [`ClusterState::renew`] opens the name of such a node | an operator, or the member that the node asks |
-//! | [`ClusterState::admit`] gives the name to the next data directory that asks for it | the member that the node asks |
-//! | [`ClusterState::plan`] brings the new replicas, one at a time | the leader of the meta group |
+//! | [`ClusterState::note_absence`] marks nodes that have long been unreachable | the leader of the meta group |
+//! | [`ClusterState::renew`] releases the name of such a node | an operator, or the member that the node contacts |
+//! | [`ClusterState::admit`] assigns the name to the next data directory that requests it | the member that the node contacts |
+//! | [`ClusterState::plan`] adds the new replicas, one at a time | the leader of the meta group |
 //!
-//! Nobody can tell a lost directory from one that is only away. So a name is opened only after a
-//! long silence, and an answer of the former directory closes it again. If that one returns later,
-//! the members refuse it: they know the node with another incarnation.
+//! A lost directory is indistinguishable from a temporarily unreachable one. A name is therefore
+//! released only after a long absence, and any response from the old directory cancels the release.
+//! If the old directory returns after the name was reassigned, the members reject it because its
+//! incarnation no longer matches.
 //!
-//! A node is renewed only if each of its groups has a majority without it. The meta group needs no
-//! check, because the write itself proves its majority.
+//! A node can only be renewed if each of its groups has a quorum without it. The meta group needs
+//! no such check, because committing the write proves that it has a quorum.
 
 use std::collections::BTreeSet;
 
@@ -29,19 +30,19 @@ use super::{
 use crate::cluster::list;
 use crate::types::ShardId;
 
-/// The state of a node that was silent for long.
+/// The state of a node that has been unreachable for a long time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Absence {
-    /// It may come back as it was. An operator may renew it.
+    /// The node may return with its data, or an operator may renew it.
     Silent,
-    /// Its name is open: the next data directory that asks for it gets it.
+    /// The node's name is released: the next data directory that requests the name gets it.
     Open,
 }
 
 impl ClusterState {
-    /// Notes which nodes are absent: those in `silent`, until they are in `reached`. True if
-    /// anything changed.
+    /// Marks the nodes in `silent` as absent, and clears the mark of the nodes in `reached`.
+    /// Returns true if the state changed.
     pub fn note_absence(
         &mut self,
         reached: &BTreeSet<NodeName>,
@@ -60,22 +61,22 @@ impl ClusterState {
         changed
     }
 
-    /// Opens the name of a node that lost its data directory.
+    /// Releases the name of a node that lost its data directory, so that it can rejoin.
     ///
     /// # Errors
     ///
-    /// When there is no such node, it was heard lately, it is being removed, or a shard has no
-    /// majority without it.
+    /// Fails if the node does not exist, was reachable recently or is being removed, or if a shard
+    /// has no quorum without it.
     pub fn renew(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         let node = self.node(name)?;
         if node.life == NodeLifecycle::Leaving {
             return refuse(format!(
-                "node {name} is being removed; wait until it has gone, then start it with kvstore.cluster.join"
+                "node {name} is being removed; wait for the removal to finish, then start it with kvstore.cluster.join"
             ));
         }
         if node.absence.is_none() {
             return refuse(format!(
-                "node {name} was heard lately, with the data directory that this cluster knows; if that is lost now, ask again when it has been silent for 30 election timeouts (30 s by default)"
+                "node {name} was recently reachable with its registered data directory; if that directory is now lost, retry after the node has been unreachable for 30 election timeouts (30 s by default)"
             ));
         }
         self.check_majorities(name)?;
@@ -85,22 +86,22 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Gives the name of a member to another data directory, if the name is open.
+    /// Assigns a member's name to a new data directory, if the name has been released.
     pub(super) fn readmit(&mut self, newcomer: &JoiningNode) -> Result<(), TransitionError> {
         let name = &newcomer.name;
         let node = self.node(name)?;
         let (absence, former) = (node.absence, node.meta);
         if absence != Some(Absence::Open) {
             let other = format!(
-                "this cluster knows node {name} with another data directory than the one that asks"
+                "this cluster knows node {name} with another data directory"
             );
             return refuse(if absence.is_none() {
                 format!(
-                    "{other}, and has heard that one lately; if {name} runs elsewhere, start this node under another kvstore.node.id; if its directory was wiped or replaced, run this in half a minute: kvstore node renew {name}"
+                    "{other}, which was recently reachable; if {name} runs elsewhere, start this node under another kvstore.node.id; if its directory was wiped or replaced, wait 30 s and run: kvstore node renew {name}"
                 )
             } else {
                 format!(
-                    "{other}; if that was wiped or replaced, give the node its name back: kvstore node renew {name}"
+                    "{other}; if that directory was wiped or replaced, let the node rejoin with: kvstore node renew {name}"
                 )
             });
         }
@@ -117,7 +118,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Returns the replicas of shards that are on `name` or come to it.
+    /// Returns the shard replicas that are on the node `name` or are being added to it.
     fn replicas_of(&self, name: &NodeName) -> Vec<(ShardId, ReplicaNumber)> {
         let on_node = |(id, shard): (ShardId, &Shard)| {
             let here = shard.replicas().filter(|(_, node)| *node == name);
@@ -126,7 +127,7 @@ impl ClusterState {
         self.numbered().flat_map(on_node).collect()
     }
 
-    /// Refuses if a shard in which `name` votes has no majority without it.
+    /// Fails if any shard in which `name` is a voter has no quorum without it.
     fn check_majorities(&self, name: &NodeName) -> Result<(), TransitionError> {
         let mut stuck = 0;
         let mut missing = BTreeSet::new();
@@ -148,11 +149,11 @@ impl ClusterState {
         let shards = if stuck == 1 { "1 shard".to_owned() } else { format!("{stuck} shards") };
         refuse(if missing.is_empty() {
             format!(
-                "node {name} cannot be renewed: {shards} had too few replicas elsewhere to go on without it; start it with its own data directory, or, if that is lost, see kvstore cluster recover"
+                "node {name} cannot be renewed: {shards} had too few replicas elsewhere for a quorum without it; start it with its own data directory, or, if that is lost, see kvstore cluster recover"
             )
         } else {
             format!(
-                "node {name} cannot be renewed: without it {shards} would need {} as well, which is away or has yet to get its data; wait until it is back, or, if its data is lost, see kvstore cluster recover",
+                "node {name} cannot be renewed: without it {shards} would need {} as well, which is unreachable or still catching up; wait until it is back, or, if its data is lost, see kvstore cluster recover",
                 list(missing)
             )
         })
@@ -165,7 +166,7 @@ impl Shard {
         self.voters.iter().any(|(replica, on)| on == node && !self.void.contains(replica))
     }
 
-    /// True if `node` has lost its voting replica, and the new one does not vote yet.
+    /// True if `node` has lost its voting replica, and the replacement is not a voter yet.
     pub fn renews(&self, node: &NodeName) -> bool {
         !self.votes_on(node) && self.voters.values().any(|on| on == node)
     }
@@ -195,20 +196,20 @@ mod tests {
     }
 
     #[test]
-    fn wiped_node_of_three_gets_its_name_and_place_back() {
+    fn wiped_node_of_three_regains_its_name_and_shards() {
         let mut state = founded(&["n1", "n2", "n3"]);
         let before = state.clone();
         silence(&mut state, &["n3"]);
         state.renew(&"n3".into()).expect("two are left");
         assert_eq!(ClusterState::from_json(&state.to_json()), Ok(state.clone()));
-        state.admit(wiped("n3")).expect("its name is open");
+        state.admit(wiped("n3")).expect("its name is released");
         assert_eq!(state.placement, before.placement);
         assert_eq!(state.revision, before.revision + 1, "peers have to learn the new list");
         let node = &state.members[&NodeName::from("n3")];
         assert_eq!((node.incarnation, node.absence), (wiped("n3").incarnation, None));
         assert!(node.meta > before.last_replica);
         for (id, shard) in before.numbered() {
-            assert_eq!(state.replica_on(id, &"n3".into()), None, "nobody makes the old one again");
+            assert_eq!(state.replica_on(id, &"n3".into()), None, "the old replica is not recreated");
             let old = before.replica_on(id, &"n3".into()).expect("it had all shards");
             assert!(
                 shard.voters.contains_key(&old) && state.shards[id.0 as usize].void.contains(&old)
@@ -220,7 +221,7 @@ mod tests {
         assert_eq!(settle(&mut state), before.shards.len(), "only its own replicas come");
         let is_new = |(id, _)| state.replica_on(id, &"n3".into()) > Some(node_meta(&again, "n3"));
         assert!(before.numbered().all(is_new));
-        // The next one may be wiped then.
+        // After that, another node can be wiped.
         silence(&mut state, &["n1"]);
         state.renew(&"n1".into()).expect("two are left");
     }
@@ -230,17 +231,17 @@ mod tests {
     }
 
     #[test]
-    fn name_is_given_away_only_by_command_after_a_silence() {
+    fn name_is_reassigned_only_on_request_after_a_long_absence() {
         let mut state = founded(&["n1", "n2", "n3"]);
-        let TransitionError(why) = state.admit(wiped("n3")).expect_err("it was heard lately");
-        assert!(why.contains("heard that one lately") && why.contains("node renew n3"), "{why}");
-        let TransitionError(why) = state.renew(&"n3".into()).expect_err("it was heard lately");
-        assert!(why.contains("node n3 was heard lately"), "{why}");
+        let TransitionError(why) = state.admit(wiped("n3")).expect_err("it was just reachable");
+        assert!(why.contains("was recently reachable") && why.contains("node renew n3"), "{why}");
+        let TransitionError(why) = state.renew(&"n3".into()).expect_err("it was just reachable");
+        assert!(why.contains("node n3 was recently reachable"), "{why}");
         silence(&mut state, &["n3"]);
-        let TransitionError(why) = state.admit(wiped("n3")).expect_err("nobody has said so");
-        assert!(why.ends_with("give the node its name back: kvstore node renew n3"), "{why}");
+        let TransitionError(why) = state.admit(wiped("n3")).expect_err("it was not renewed");
+        assert!(why.ends_with("let the node rejoin with: kvstore node renew n3"), "{why}");
         state.renew(&"n3".into()).expect("it is silent");
-        // The former directory answers after all.
+        // The old directory responds after all.
         silence(&mut state, &[]);
         state.admit(wiped("n3")).expect_err("the name is taken");
         assert!(state.renew(&"n9".into()).is_err());
@@ -251,7 +252,7 @@ mod tests {
         let TransitionError(why) = state.renew(&"n3".into()).expect_err("it leaves");
         assert!(why.contains("is being removed"), "{why}");
 
-        // The node waits, and asks again when it has gone.
+        // The waiting node retries after it has been removed.
         state.members.remove(&NodeName::from("n3"));
         let waited = JoiningNode { returns: true, ..wiped("n3") };
         let TransitionError(why) = state.admit(waited).expect_err("it was removed");
@@ -266,7 +267,7 @@ mod tests {
         assert!(why.contains("without it 8 shards would need n2 as well"), "{why}");
         silence(&mut state, &["n3"]);
         state.renew(&"n3".into()).expect("n2 is back");
-        state.admit(wiped("n3")).expect("its name is open");
+        state.admit(wiped("n3")).expect("its name is released");
         silence(&mut state, &["n2"]);
         let TransitionError(why) = state.renew(&"n2".into()).expect_err("n3 has no data yet");
         assert!(why.contains("would need n3 as well"), "{why}");
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_on_its_way_to_a_wiped_node_is_void_as_well() {
+    fn replica_being_added_to_a_wiped_node_is_also_retired() {
         let mut state = founded(&["n1", "n2", "n3"]);
         state.admit(newcomer("n4")).expect("there is room");
         state.plan(&all(&state), &BTreeSet::new());
@@ -289,7 +290,7 @@ mod tests {
             .expect("n4 gets its share");
         silence(&mut state, &["n4"]);
         state.renew(&"n4".into()).expect("it has no vote yet");
-        state.admit(wiped("n4")).expect("its name is open");
+        state.admit(wiped("n4")).expect("its name is released");
         assert_eq!(state.replica_on(id, &"n4".into()), None);
         let change = state.shard(id).and_then(|shard| shard.change.as_ref());
         assert!(matches!(change, Some(ReplicaChange { cancelled: true, .. })), "{change:?}");
@@ -298,12 +299,12 @@ mod tests {
     }
 
     #[test]
-    fn node_that_was_given_up_holds_shards_again() {
+    fn lost_node_holds_shards_again_after_renewal() {
         let mut state = founded(&["n1", "n2", "n3", "n4"]);
         silence(&mut state, &["n4"]);
         state.give_up(&"n4".into()).expect("three are left");
         state.renew(&"n4".into()).expect("three are left");
-        state.admit(wiped("n4")).expect("its name is open");
+        state.admit(wiped("n4")).expect("its name is released");
         assert_eq!(state.members[&NodeName::from("n4")].life, NodeLifecycle::Member);
         settle(&mut state);
         assert!(state.numbered().any(|(id, _)| state.replica_on(id, &"n4".into()).is_some()));
