@@ -1,8 +1,8 @@
-//! Failures of requests. Each case that a caller can tell apart has a [`Reason`], which has a
-//! consequence ([`Kind`]).
+//! Request errors. Each case that clients can distinguish has a [`Reason`], and each reason belongs
+//! to a [`Kind`] that determines how the client should react.
 //!
-//! Only `api/` turns the kind into the codes of gRPC and HTTP. Reasons are part of the public API:
-//! they are never renamed.
+//! Only `api/` maps kinds to gRPC and HTTP status codes. Reasons are part of the public API and are
+//! never renamed.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,38 +12,38 @@ use crate::{storage, wal};
 /// The result of every layer above the engines.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The consequence of a failure for the caller.
+/// The category of an error, which determines how the client should react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Fix the request. Repeating it cannot help.
+    /// The request is invalid, so retrying cannot help.
     Invalid,
-    /// The key is not there.
+    /// The key does not exist.
     NotFound,
     /// `if_version` did not hold. Read again, then decide.
     Mismatch,
-    /// Certainly not applied: the node reached a limit. Slow down.
+    /// Definitely not applied, because the node reached a limit. Back off.
     Overloaded,
-    /// Certainly not applied: no node can serve it at the moment. Try again, here or elsewhere.
+    /// Definitely not applied, because no node can currently serve the request. Retry on any node.
     Unavailable,
-    /// May or may not have been applied. Repeat only with the same request id.
+    /// The write may or may not have been applied. Retry only with the same request id.
     Unknown,
-    /// A read did not end in time.
+    /// A read timed out.
     Deadline,
     /// The request is valid, but the state of the system does not allow it.
     Precondition,
-    /// The caller may not send the request.
+    /// The client is not authorized.
     Forbidden,
-    /// The caller has to show who it is.
+    /// The client must authenticate.
     Unauthenticated,
     /// There is no such path or method.
     Unimplemented,
-    /// Data on this node is damaged. Another replica can answer.
+    /// Data on this node is corrupt. Another replica can serve the request.
     Corruption,
-    /// A defect of this program.
+    /// An internal error, such as a bug.
     Internal,
 }
 
-/// The reason of a failure. Clients see it as `as_str`.
+/// The specific reason for an error. Clients receive the name that `as_str` returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Reason {
     /// The key does not exist or has expired.
@@ -60,17 +60,17 @@ pub enum Reason {
     InvalidRange,
     /// A page limit of zero.
     InvalidLimit,
-    /// A page token that this query did not give out.
+    /// A page token that was not issued for this query.
     InvalidPageToken,
-    /// A watch token of another cluster, of other keys, or of no watch.
+    /// A watch token that is malformed, or belongs to another cluster or to other keys.
     InvalidToken,
-    /// The changes behind a watch token are not kept any more.
+    /// The changes after a watch token are no longer retained.
     TokenExpired,
-    /// The moment of a snapshot has ended on the nodes.
+    /// The snapshot has expired or was lost.
     SnapshotGone,
     /// A request id that is empty, too long, or was used for another kind of write.
     InvalidRequestId,
-    /// A consistency that does not exist or is not switched on.
+    /// A consistency level that is unknown or not enabled.
     InvalidConsistency,
     /// A required version that is malformed.
     InvalidVersion,
@@ -84,11 +84,11 @@ pub enum Reason {
     VersionMismatch,
     /// Too much is in flight.
     Overloaded,
-    /// The disk is full, or no more files can be opened. The message tells which.
+    /// The disk is full, or no more files can be opened. The message says which.
     DiskFull,
     /// The node is starting or stopping.
     NotServing,
-    /// The node refuses writes after a failed disk.
+    /// The node rejects writes after a disk failure.
     ReadOnly,
     /// The shard has no leader at the moment.
     NoLeader,
@@ -96,27 +96,27 @@ pub enum Reason {
     NoQuorum,
     /// The write may or may not have been applied.
     OutcomeUnknown,
-    /// A read did not end in time.
+    /// A read timed out.
     DeadlineExceeded,
     /// The state of the node or cluster does not allow it.
     FailedPrecondition,
     /// There is no such path.
     UnknownPath,
-    /// The path does not take this method.
+    /// The path does not support this method.
     MethodNotAllowed,
     /// A browser sent the request for a page of another site.
     CrossOrigin,
     /// The call needs a credential.
     LoginRequired,
-    /// The credential is unknown, was revoked or has ended.
+    /// The credential is unknown, revoked or expired.
     BadCredential,
-    /// The user does not have the right.
+    /// The user lacks the required permission.
     NotAllowed,
-    /// The user has reached a limit of its own.
+    /// The user has reached a rate or concurrency limit.
     Quota,
-    /// Stored data is damaged.
+    /// Stored data is corrupt.
     Corruption,
-    /// A defect of this program.
+    /// An internal error, such as a bug.
     Internal,
 }
 
@@ -292,7 +292,7 @@ impl Reason {
         Self::ALL.into_iter().find(|reason| reason.as_str() == name)
     }
 
-    /// Returns the consequence for the caller.
+    /// Returns the category of this reason.
     pub const fn kind(self) -> Kind {
         match self {
             Self::KeyNotFound | Self::UnknownPath => Kind::NotFound,
@@ -329,7 +329,7 @@ impl Reason {
     }
 }
 
-/// A failed request: reason, a sentence for people, facts for programs.
+/// A request error: a reason, a human-readable message and machine-readable metadata.
 #[derive(Clone)]
 pub struct Error(Box<Inner>);
 
@@ -339,19 +339,19 @@ struct Inner {
     message: String,
     metadata: Vec<(&'static str, String)>,
     retry_after: Option<Duration>,
-    /// Goes to no caller.
+    /// An internal cause that is logged but never sent to the client.
     why: Option<&'static str>,
 }
 
 impl Error {
-    /// Creates a failure for `reason`. `message` names the thing and the allowed values, in lower
-    /// case without a full stop.
+    /// Creates an error. `message` should state what failed and the allowed values, in lower case
+    /// and without a final period.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         let (message, metadata) = (message.into(), Vec::new());
         Self(Box::new(Inner { reason, message, metadata, retry_after: None, why: None }))
     }
 
-    /// Creates the failure for `what`, which exceeds `max`.
+    /// Creates the error for `what` exceeding `max`.
     pub fn limit(
         limit: &'static str,
         what: &str,
@@ -369,36 +369,36 @@ impl Error {
         .with("unit", unit)
     }
 
-    /// Creates the failure for a full queue or limit of this node. The request was certainly not
-    /// applied.
+    /// Creates the error for a full queue or another limit of this node. The request was definitely
+    /// not applied.
     pub fn overloaded(message: impl Into<String>, retry_after: Duration) -> Self {
         let mut error = Self::new(Reason::Overloaded, message);
         error.0.retry_after = Some(retry_after);
         error
     }
 
-    /// Creates the failure for a limit of the user. The request was certainly not applied.
+    /// Creates the error for a per-user limit. The request was definitely not applied.
     pub fn quota(message: impl Into<String>, retry_after: Duration) -> Self {
         let mut error = Self::new(Reason::Quota, message);
         error.0.retry_after = Some(retry_after);
         error
     }
 
-    /// Adds a fact for programs.
+    /// Adds a metadata entry.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: impl fmt::Display) -> Self {
         self.0.metadata.push((name, value.to_string()));
         self
     }
 
-    /// Adds the cause, for the log of this node. The caller does not learn it.
+    /// Attaches an internal cause, which is logged but not sent to the client.
     #[must_use]
     pub fn because(mut self, why: &'static str) -> Self {
         self.0.why = Some(why);
         self
     }
 
-    /// Returns the cause that only the log of this node may have.
+    /// Returns the internal cause, which may only appear in this node's log.
     pub const fn why(&self) -> Option<&'static str> {
         self.0.why
     }
@@ -408,33 +408,33 @@ impl Error {
         self.0.reason
     }
 
-    /// Returns the consequence for the caller.
+    /// Returns the category of the error.
     pub const fn kind(&self) -> Kind {
         self.0.reason.kind()
     }
 
-    /// Returns the sentence for people.
+    /// Returns the human-readable message.
     pub fn message(&self) -> &str {
         &self.0.message
     }
 
-    /// Returns the facts for programs.
+    /// Returns the machine-readable metadata.
     pub fn metadata(&self) -> &[(&'static str, String)] {
         &self.0.metadata
     }
 
-    /// Returns the time after which another try makes sense, if that is known.
+    /// Returns the suggested retry delay, if there is one.
     pub const fn retry_after(&self) -> Option<Duration> {
         self.0.retry_after
     }
 
-    /// Converts the error of a failed **write** that may have been applied all the same.
+    /// Converts the error of a failed **write**, which may nevertheless have been applied.
     pub fn from_failed_write(error: &storage::Error) -> Self {
-        // The engine cannot tell how much of the write reached the disk.
+        // The engine does not know how much of the write reached the disk.
         Self::new(
             Reason::OutcomeUnknown,
             format!(
-                "the write may or may not survive a restart, this node takes no more writes: {error}"
+                "the write may or may not survive a restart, and this node no longer accepts writes: {error}"
             ),
         )
     }
@@ -444,8 +444,8 @@ impl From<storage::Error> for Error {
     fn from(error: storage::Error) -> Self {
         use storage::Error as E;
         let reason = match &error {
-            // File and offset are for operators (admin calls, the log), not for the public: see
-            // `api/`.
+            // The file and offset are meant for operators (admin calls and the log). `api/` hides
+            // them from other clients.
             E::Corruption { .. } => Reason::Corruption,
             // The node ran out of space or of files. Either way the write was not applied, and may
             // succeed later.
@@ -482,7 +482,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_is_known_by_its_name() {
+    fn every_reason_round_trips_through_its_name() {
         for (position, reason) in Reason::ALL.into_iter().enumerate() {
             assert_eq!(reason as usize, position, "{reason:?} stands where it is declared");
             assert_eq!(Reason::from_name(reason.as_str()), Some(reason));

@@ -1,7 +1,7 @@
-//! The values and pure logic that all layers of kvstore share: keys, errors, commands, cluster state,
-//! access control and telemetry. This crate knows neither Raft nor gRPC.
+//! Types and pure logic shared by all layers of kvstore: keys, errors, commands, cluster state,
+//! access control and telemetry. This crate depends on neither Raft nor gRPC.
 //!
-//! It is internal. Programs use these modules through the `kvstore` crate.
+//! The crate is internal. Applications use these modules through the `kvstore` crate.
 
 pub mod access;
 pub mod cluster;

@@ -1,14 +1,15 @@
-//! The two halves of a command in flight: a [`Ticket`] for the task that waits, and a [`Caller`]
-//! for the side that serves it.
+//! A cancellable one-shot channel for an in-flight command: a [`Ticket`] for the task that waits
+//! for the outcome, and a [`Caller`] for the side that executes the command.
 //!
-//! Exactly one side takes a command: the server, to run it, or the waiting task, to cancel it. A
-//! task that cancels in time knows that the command was not applied. If the server was first, the
-//! outcome is unknown until the answer comes.
+//! Exactly one side claims the command: either the server, to execute it, or the waiting task, to
+//! cancel it. If the cancellation wins, the command is guaranteed not to be applied. If the server
+//! wins, the outcome is unknown until the response arrives.
 //!
-//! The answer brings the stages of the write, which the [`Ticket`] tells to the call that waits
-//! ([`stages`]).
+//! The response includes the write's stage timings, which the [`Ticket`] reports to the waiting
+//! call ([`stages`]).
 //!
-//! Callers: `shard/` and `raft/` serve; `router/` waits. Any thread.
+//! `shard/` and `raft/` execute commands, and `router/` waits for them. Both halves are
+//! thread-safe.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -27,13 +28,13 @@ use crate::telemetry::stages::{self, Stages};
 const QUEUED: u8 = 0;
 /// As [`QUEUED`], and the shard has no leader.
 const LEADERLESS: u8 = 1;
-/// The serving side has taken the command.
+/// The serving side has claimed the command.
 const TAKEN: u8 = 2;
-/// The waiting task has left. No other state follows.
+/// The waiting task has cancelled or dropped its ticket. This state is final.
 const LEFT: u8 = 3;
 
-/// Time after which a caller may try again when its command waited in vain. A few groups of writes
-/// take about as long.
+/// Suggested retry delay after a command timed out in the queue. It is about the duration of a few
+/// group commits.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Creates the two halves.
@@ -43,7 +44,7 @@ pub fn ticket() -> (Caller, Ticket) {
     (Caller { state: Arc::clone(&state), reply }, Ticket { state, answer })
 }
 
-/// The serving side's handle on a waiting task.
+/// The serving side's handle for responding to a waiting task.
 #[derive(Debug)]
 pub struct Caller {
     state: Arc<AtomicU8>,
@@ -54,29 +55,29 @@ pub struct Caller {
 type Answer = (Result<Outcome>, Option<Stages>);
 
 impl Caller {
-    /// Takes the command to serve it. False if the waiting task has cancelled it: then it must not
-    /// be applied.
+    /// Claims the command for execution. Returns false if the waiting task has cancelled the
+    /// command, which then must not be applied.
     pub fn take(&self) -> bool {
         let take = |state| matches!(state, QUEUED | LEADERLESS).then_some(TAKEN);
         self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).is_ok()
     }
 
-    /// Returns a command to the queue that was taken and certainly not applied. Its waiting task
-    /// may cancel it again. A cancelled command stays cancelled.
+    /// Releases the claim on a command that was definitely not applied, so that the waiting task
+    /// can cancel it again. A cancelled command stays cancelled.
     pub fn put_back(&self) {
         let _ = self.state.compare_exchange(TAKEN, QUEUED, Ordering::AcqRel, Ordering::Relaxed);
     }
 
-    /// True if the waiting task has gone.
+    /// True if the waiting task has dropped its ticket.
     pub fn has_left(&self) -> bool {
         self.reply.is_closed()
     }
 
-    /// Notes whether the command waits because there is no leader. Changes nothing once the command
-    /// was taken.
+    /// Records whether the command is waiting because the shard has no leader. Has no effect once
+    /// the command is claimed.
     pub fn set_leaderless(&self, leaderless: bool) {
         let (from, to) = if leaderless { (QUEUED, LEADERLESS) } else { (LEADERLESS, QUEUED) };
-        // Fails if the command was taken, or the state is noted already.
+        // Fails if the command was claimed or is already in that state.
         let _ = self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Relaxed);
     }
 
@@ -85,17 +86,17 @@ impl Caller {
         self.answer_with(answer, None);
     }
 
-    /// Sends the outcome of the command, and the time that it took.
+    /// Sends the outcome of the command with its stage timings.
     pub fn answer_with(self, answer: Result<Outcome>, stages: Option<Stages>) {
         // The waiting task may be gone, which does not affect other commands.
         let _ = self.reply.send((answer, stages));
     }
 }
 
-/// The answer to a proposal, once it comes.
+/// A future that resolves to the outcome of a proposed command.
 ///
-/// Dropping it cancels the command, which is not applied if it was still queued. Otherwise it may
-/// be applied, and its answer is lost.
+/// Dropping the ticket cancels the command if it is still queued. Otherwise the command may be
+/// applied, and its outcome is discarded.
 #[derive(Debug)]
 pub struct Ticket {
     state: Arc<AtomicU8>,
@@ -103,8 +104,8 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Gives up waiting. The error tells whether the command was certainly not applied (OVERLOADED,
-    /// NO_LEADER) or the outcome is unknown (OUTCOME_UNKNOWN).
+    /// Stops waiting. The error indicates whether the command was definitely not applied
+    /// (OVERLOADED, NO_LEADER) or its outcome is unknown (OUTCOME_UNKNOWN).
     pub fn give_up(&self) -> Error {
         match self.state.swap(LEFT, Ordering::AcqRel) {
             QUEUED => {
@@ -154,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticket_taken_by_one_side_is_lost_to_the_other() {
+    fn only_one_side_can_claim_a_command() {
         let (caller, left) = ticket();
         assert_eq!(left.give_up().reason(), Reason::Overloaded);
         assert!(!caller.take());
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_answer_tells_the_waiting_call_its_stages() {
+    async fn response_reports_stage_timings_to_the_waiting_call() {
         let stages = Stages { log: Duration::from_millis(3), ..Stages::default() };
         for told in [None, Some(stages)] {
             let (caller, waiting) = ticket();
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_without_a_leader_says_so_until_it_is_taken() {
+    fn leaderless_command_fails_with_no_leader_until_claimed() {
         let (caller, waiting) = ticket();
         caller.set_leaderless(true);
         assert_eq!(waiting.give_up().reason(), Reason::NoLeader);

@@ -1,7 +1,7 @@
-//! The values that every layer uses: keys, values, versions, shards, and their limits.
+//! Basic types used by every layer: keys, values, versions, shard ids and request limits.
 //!
-//! Values only: no I/O, no clock. Every existing [`Key`] and [`RequestId`] is valid, so that no
-//! layer below `api/` checks them again.
+//! This module does no I/O and reads no clock. [`Key`] and [`RequestId`] are validated on
+//! construction, so the layers below `api/` do not have to check them again.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// Longest key the store can hold, in bytes. Configuration may only lower it. It leaves room for
-/// the shard's own prefix.
+/// Maximum key size in bytes, which leaves space for the shard's internal prefix. The configuration
+/// can only lower it.
 pub const KEY_BYTES_MAX: usize = 4096;
 
 /// Longest request id, in bytes.
 pub const REQUEST_ID_BYTES_MAX: usize = 64;
 
-/// Time for which the result of a write with a request id is kept for repeats, by the shard's
-/// clock.
+/// How long the result of a write with a request id is retained for idempotent retries, measured by
+/// the shard's clock.
 pub const REQUEST_ID_KEPT: Duration = Duration::from_mins(10);
 
 /// The key of a document: 1 to [`KEY_BYTES_MAX`] bytes of UTF-8, ordered by its bytes.
@@ -25,8 +25,7 @@ pub const REQUEST_ID_KEPT: Duration = Duration::from_mins(10);
 pub struct Key(String);
 
 impl Key {
-    /// Returns `text` as a key. Fails with the text when it is empty or longer than
-    /// [`KEY_BYTES_MAX`].
+    /// Creates a key. Returns `text` as the error if it is empty or longer than [`KEY_BYTES_MAX`].
     pub fn new(text: String) -> Result<Self, String> {
         if text.is_empty() || text.len() > KEY_BYTES_MAX { Err(text) } else { Ok(Self(text)) }
     }
@@ -53,7 +52,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// A stored value. It keeps its kind, and comes back byte for byte.
+/// A stored value. Reads return the same kind and exactly the same bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
     /// JSON text: valid UTF-8 that was checked to be JSON.
@@ -71,7 +70,8 @@ impl Value {
     }
 }
 
-/// Returns the first byte string beyond all that begin with `prefix`; `None` when there is none.
+/// Returns the exclusive upper bound of all byte strings that start with `prefix`, or `None` if
+/// there is no such bound.
 pub fn beyond_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|&byte| byte != 0xff)?;
     let mut beyond = prefix[..=last].to_vec();
@@ -79,8 +79,8 @@ pub fn beyond_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(beyond)
 }
 
-/// Numbers the writes of one shard. A key has the version of its last write. Zero is before the
-/// first write, and stands for "absent" in conditions.
+/// A per-shard write sequence number. A key has the version of its last write. Zero precedes the
+/// first write, and means "absent" in conditions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u64);
 
@@ -101,7 +101,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// Numbers the slices of the hash space, from 0.
+/// Identifies a shard, which owns one slice of the hash space. Ids start at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u32);
 
@@ -132,7 +132,8 @@ impl fmt::Display for ShardId {
     }
 }
 
-/// The caller's own id of a write: 1 to [`REQUEST_ID_BYTES_MAX`] bytes. Clones share the text.
+/// A client-chosen id of 1 to [`REQUEST_ID_BYTES_MAX`] bytes that makes retries of a write
+/// idempotent. Clones share the string.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RequestId(Arc<str>);
 
@@ -153,36 +154,36 @@ impl RequestId {
     }
 }
 
-/// Limits of one request. An error names the limit that caused it.
+/// Per-request limits. When a limit is exceeded, the error names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestLimits {
     /// Longest key, in bytes; at most [`KEY_BYTES_MAX`].
     pub key_bytes: usize,
     /// Longest value, in bytes.
     pub value_bytes: usize,
-    /// Most entries of a batch, and most keys of a batch read.
+    /// Maximum number of entries in a batch write, or of keys in a batch read.
     pub batch_entries: usize,
-    /// Most bytes of keys and values in a batch.
+    /// Maximum total size of the keys and values in a batch.
     pub batch_bytes: usize,
-    /// Items of a page when the request names no limit.
+    /// Number of items per page if the request sets no limit.
     pub page_items_default: usize,
-    /// Most items of a page.
+    /// Maximum number of items per page.
     pub page_items: usize,
-    /// Most bytes of keys and values in a page or a batch read.
+    /// Maximum total size of the keys and values in a page or a batch read.
     pub page_bytes: usize,
-    /// Most bytes of a request, after decompression.
+    /// Maximum request size, after decompression.
     pub request_bytes: usize,
-    /// Most operations of a session that wait for their answer.
+    /// Maximum number of in-flight operations per session.
     pub session_operations: usize,
-    /// Most bytes of a session's operations that wait for their answer.
+    /// Maximum total size of a session's in-flight operations.
     pub session_bytes: usize,
-    /// Most callers that wait for changes at a time.
+    /// Maximum number of concurrent watchers.
     pub watchers: usize,
-    /// Deadline of a call that has none.
+    /// The deadline for calls that do not set one.
     pub deadline_default: Duration,
-    /// Longest deadline. Longer ones are shortened.
+    /// The maximum deadline. Longer deadlines are clamped.
     pub deadline_max: Duration,
-    /// True if reads may trust the leader's lease.
+    /// True if reads may rely on the leader's lease.
     pub leases: bool,
 }
 

@@ -1,20 +1,20 @@
-//! The part of its past that a shard keeps, for those who watch it.
+//! The command that maintains a shard's change log, from which watches are served.
 
 use crate::types::Key;
 
-/// Changes what a shard keeps of its past. The first one begins its history.
+/// Trims or initializes a shard's change log. The first such command starts the change log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ChangeLogUpdate {
-    /// The number of the oldest change to keep.
+    /// The sequence number of the oldest change to keep.
     pub from: u64,
-    /// Keys from before the history that will expire.
+    /// Keys with a TTL that were written before the change log started.
     pub expiring: Vec<Key>,
-    /// True if all such keys have been named.
+    /// True once all such keys have been listed.
     pub is_whole: bool,
 }
 
 impl ChangeLogUpdate {
-    /// Returns the bytes of its keys.
+    /// Returns the total size of the keys.
     pub fn size_bytes(&self) -> usize {
         self.expiring.iter().map(|key| key.as_bytes().len()).sum()
     }

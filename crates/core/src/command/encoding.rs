@@ -1,7 +1,6 @@
-//! The encoding of commands and their outcomes, in the log and between nodes. Pure: values in,
-//! bytes out.
+//! The binary encoding of commands and their outcomes, used in the Raft log and between nodes.
 //!
-//! # A proposal: the commands that one entry of the log carries
+//! # A proposal: the commands of one log entry
 //!
 //! | bytes | what |
 //! |---|---|
@@ -14,23 +13,23 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` history, `8` step of a transaction over several shards, `9` delete many, `10` consistency check |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check |
 //! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition |
 //! | slice | request id |
 //! | varint | ttl in seconds, at least 1 |
-//! | varint | the version that the key must have; delete many: the newest that goes |
+//! | varint | the version that the key must have; delete many: the highest version to delete |
 //! | put | key (slice), kind of value (1), value (slice) |
 //! | delete | key (slice) |
 //! | put many | number of entries (varint), then each as of a put |
 //! | delete many | number of keys (varint), each a slice |
 //! | split | step (1), attempt (varint); steps: `1` begin, `2` close, `3` receive, `4` rows, `5` serve, `6` align clock |
-//! | rows | their step's number (varint), how many (varint), each: key (slice), flags (1): bit 0 it has a value, bit 1 it expires; value (slice), milliseconds that it lives (varint) |
+//! | rows | batch number (varint), row count (varint), each: key (slice), flags (1): bit 0 it has a value, bit 1 it expires; value (slice), remaining lifetime in milliseconds (varint) |
 //! | serve | last version (varint) |
 //! | align clock | elapsed milliseconds (varint) |
 //! | transaction | see `txn.rs` |
-//! | step of a transaction | see `txn_step.rs` |
+//! | two-phase commit step | see `txn_step.rs` |
 //! | consistency check | id (varint) |
-//! | history | oldest change to keep (varint), whole (1), number of keys (varint), each a slice |
+//! | change log update | oldest change to keep (varint), key list is complete (1), number of keys (varint), each a slice |
 //!
 //! Kinds of value: `1` JSON text, `2` raw bytes. A slice is its length as a varint, then the bytes.
 //!
@@ -40,10 +39,10 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` tick; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn.rs`; `10` step of a transaction, see `txn_step.rs`; `11` locked; `12` delete many: keys done, keys deleted, newest version that goes (varints); `13` deferred; `14` too large; `15` retry too large |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` tick; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large |
 //!
 //! Fixed-width numbers are little-endian, varints LEB128. Tags and versions are never reused for
-//! something else. Decoding never panics on wrong bytes, and never reserves more memory than the
+//! something else. Decoding never panics on invalid input, and never allocates more memory than the
 //! input justifies.
 
 use std::fmt;
@@ -104,17 +103,17 @@ const OUTCOME_DEFERRED: u8 = 13;
 const OUTCOME_TOO_LARGE: u8 = 14;
 const OUTCOME_RETRY_TOO_LARGE: u8 = 15;
 
-/// Bytes that encode no proposal or outcomes of this version.
+/// The input is not a valid proposal or outcome list in a supported version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{0} bytes that are no commands of a version that this program reads")]
+#[error("cannot decode {0} bytes: invalid data or unsupported encoding version")]
 pub struct DecodeError(usize);
 
-/// The commands of one entry of the log, encoded. Cheap to clone. Unchecked until [`Self::decode`].
+/// The encoded commands of one log entry. Cheap to clone. Not validated until [`Self::decode`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proposal(Bytes);
 
 impl Proposal {
-    /// Encodes `commands`, stamped `stamp`.
+    /// Encodes `commands` with the leader's timestamp `stamp`.
     pub fn encode<'a>(
         stamp: Timestamp,
         commands: impl Iterator<Item = &'a Command> + Clone,
@@ -560,7 +559,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_proposal_reads_back(
+        fn proposals_round_trip(
             stamp: u64, commands in proptest::collection::vec(commands(), 1..5), cut: prop::sample::Index,
         ) {
             let stamp = Timestamp::from_millis(stamp);
@@ -571,14 +570,14 @@ mod tests {
         }
 
         #[test]
-        fn outcomes_of_transactions_read_back(outcome in txn_outcomes(), answer in answers()) {
+        fn transaction_outcomes_round_trip(outcome in txn_outcomes(), answer in answers()) {
             let outcomes = [Outcome::Txn(Box::new(outcome)), Outcome::TxnStep(Box::new(answer))];
             let bytes = encode_outcomes(&outcomes);
             prop_assert_eq!(decode_outcomes(&bytes), Ok(outcomes.to_vec()));
         }
 
         #[test]
-        fn any_bytes_are_decoded_or_refused(mut bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(mut bytes: Vec<u8>) {
             let _ = decode_outcomes(&bytes);
             if let Some(first) = bytes.first_mut() {
                 *first = VERSION;
@@ -589,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn outcomes_read_back() {
+    fn outcomes_round_trip() {
         let outcomes = [
             Outcome::Put { version: Version(300) },
             Outcome::Delete { deleted: true },
@@ -611,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_without_commands_is_refused() {
+    fn proposal_without_commands_is_rejected() {
         let empty = Proposal::encode(Timestamp::BEGINNING, [].iter());
         assert!(empty.decode().is_err());
     }

@@ -1,7 +1,7 @@
-//! Commands: changes of one shard, and their outcomes.
+//! The commands of a shard's replicated state machine, and their outcomes.
 //!
-//! Every replica applies a command alike. The command carries its time, and nothing in it depends
-//! on the node. `encoding.rs` has its bytes.
+//! Applying a command is deterministic, because the log entry carries its own timestamp and nothing
+//! depends on the local node. `encoding.rs` defines the binary format.
 
 mod change_log;
 mod encoding;
@@ -28,13 +28,13 @@ use crate::types::{Key, RequestId, Value, Version};
 /// Seconds until a key expires, at least 1.
 pub type TtlSeconds = std::num::NonZeroU32;
 
-/// One change of one shard, applied whole or not at all.
+/// An atomic change to one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
     /// The change.
     pub change: Change,
-    /// Makes a repeat of this command return the first outcome. Another command with the same id is
-    /// refused.
+    /// Makes retries idempotent: a retry returns the original outcome, and a different command with
+    /// the same id is rejected.
     pub request_id: Option<RequestId>,
 }
 
@@ -44,16 +44,17 @@ impl Command {
         match &self.change {
             Change::Delete { .. } | Change::DeleteMany { .. } | Change::History(_) => true,
             Change::Txn(txn) => txn.is_delete(),
-            // The last steps free what is locked.
+            // The steps after the commit decision only release locks and records.
             Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
             _ => false,
         }
     }
 
-    /// True if the command may be sent again after it may have been applied.
+    /// True if it is safe to resend the command when an earlier attempt may have been applied.
     pub fn is_repeatable(&self) -> bool {
         match &self.change {
-            // Their coordinator has to know that there may be an earlier one on its way.
+            // Prepare and Commit are not resent, because the coordinator must know that an earlier
+            // attempt may still be in flight.
             Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
             _ => self.request_id.is_some(),
         }
@@ -76,7 +77,7 @@ pub enum Change {
         key: Key,
         /// The value.
         value: Value,
-        /// Its lifetime, counted from the command's stamp; `None`: unlimited.
+        /// The time to live, counted from the command's timestamp. `None` means no expiry.
         ttl: Option<TtlSeconds>,
         /// Required version of the key. [`Version::ABSENT`] requires that there is no such key.
         if_version: Option<Version>,
@@ -90,27 +91,27 @@ pub enum Change {
     },
     /// Stores many values.
     PutMany {
-        /// Keys with their values. The last value of a repeated key stays.
+        /// The keys and their values. For a duplicate key, the last value wins.
         entries: Vec<(Key, Value)>,
-        /// The lifetime of all of them, as in `Put`.
+        /// The time to live of all entries, as in `Put`.
         ttl: Option<TtlSeconds>,
     },
-    /// Removes many keys. It may stop before the last one.
+    /// Removes many keys. May process only a prefix of the list.
     DeleteMany {
         /// The keys.
         keys: Vec<Key>,
-        /// Keys with newer versions stay. `None`: the newest version that the shard has given out.
+        /// Keys with a newer version are kept. `None` means the shard's latest version.
         upto: Option<Version>,
     },
-    /// Does one of two lists of operations.
+    /// Executes a single-shard transaction.
     Txn(Box<Txn>),
-    /// Takes a step of a transaction over several shards.
+    /// Executes a two-phase commit step of a cross-shard transaction.
     TxnStep(Box<TxnStep>),
-    /// Changes only the shard's clock, so that keys expire while no writes come.
+    /// Only advances the shard's clock, so that keys expire even when there are no writes.
     Tick,
-    /// Takes a step of a split.
+    /// Executes a step of a shard split.
     Split(Split),
-    /// Changes what the shard keeps of its past.
+    /// Trims or initializes the shard's change log.
     History(ChangeLogUpdate),
     /// Marks the log position at which every replica hashes its state for a consistency check.
     /// Like [`Self::Tick`], it changes only the clock. Needs cluster version 3.
@@ -121,7 +122,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// The keys that the change reads or writes. Some may come several times.
+    /// Returns the keys that the change reads or writes, possibly with duplicates.
     pub fn keys(&self) -> Vec<&Key> {
         match self {
             Self::Put { key, .. } | Self::Delete { key, .. } => vec![key],
@@ -174,20 +175,20 @@ pub enum Outcome {
         /// Their number.
         count: u32,
     },
-    /// The first keys of a list are absent, but for those with newer versions.
+    /// A prefix of the key list was deleted, except for keys with newer versions.
     DeleteMany {
-        /// The number of these keys, at least 1.
+        /// The number of keys processed, at least 1.
         done: u32,
         /// The number of keys that were removed.
         deleted: u32,
-        /// The newest version that was to go.
+        /// The highest version that was eligible for deletion.
         upto: Version,
     },
-    /// The transaction is over.
+    /// The outcome of a single-shard transaction.
     Txn(Box<TxnOutcome>),
-    /// The answer to a step of a transaction over several shards.
+    /// The result of a two-phase commit step.
     TxnStep(Box<TxnStepResult>),
-    /// A transaction over several shards has locked a key of the command; nothing changed.
+    /// A cross-shard transaction has locked one of the command's keys; nothing changed.
     Locked,
     /// The condition did not hold; nothing changed.
     Mismatch {
@@ -198,20 +199,20 @@ pub enum Outcome {
     },
     /// The request id belongs to another write; nothing changed.
     RequestIdReused,
-    /// The clock moved, or the history was changed.
+    /// The clock advanced, or the change log was updated.
     Tick,
-    /// The answer to a step of a split.
+    /// The result of a split step.
     Split {
         /// False if a later attempt has begun.
         done: bool,
     },
-    /// The shard takes no writes, because it is split; nothing changed. The shards that follow it
-    /// take the write.
+    /// The shard is closed for writes because of a split; nothing changed. The write must go to the
+    /// child shards.
     Closed,
-    /// The log entry had written too many bytes to take this command; nothing changed. The node
-    /// that proposed the command proposes it again.
+    /// The log entry reached its write budget before this command; nothing changed. The proposing
+    /// node proposes the command again.
     Deferred,
-    /// The command alone would write more than one log entry may; nothing changed.
+    /// The command by itself exceeds the write budget of a log entry; nothing changed.
     TooLarge,
     /// An earlier attempt applied the transaction, and its gets now find too many bytes to return.
     RetryTooLarge,

@@ -1,37 +1,37 @@
-//! The steps that copy the rows of one shard into others.
+//! The commands that split a shard by copying its rows into child shards.
 //!
-//! One shard is the **source**. Attempts to copy it are numbered, and later ones have larger
-//! numbers. A step of an earlier attempt is refused, whenever it arrives. A step that comes twice
-//! has an effect once. `node/controller/splitting` takes the steps, `state_machine/split` applies
+//! The shard that is split is the **source**. Copy attempts have increasing numbers, which act as
+//! fencing tokens: a step of an older attempt is rejected whenever it arrives. Steps are
+//! idempotent. `node/controller/splitting` proposes the steps, and `state_machine/split` applies
 //! them.
 
 use bytes::Bytes;
 
 use crate::types::Version;
 
-/// See the [module](self).
+/// One step of a shard split, applied to the source or to a child shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Split {
-    /// The source takes writes during this attempt, even if an earlier attempt had closed it.
+    /// The source accepts writes during this attempt, even if an earlier attempt closed it.
     Begin {
         /// The attempt.
         attempt: u64,
     },
-    /// The source takes no more writes.
+    /// The source stops accepting writes.
     Close {
         /// The attempt.
         attempt: u64,
     },
-    /// A new shard forgets all rows, and waits for those of this attempt.
+    /// A child shard discards all its rows, and waits for the rows of this attempt.
     Receive {
         /// The attempt.
         attempt: u64,
     },
-    /// A new shard gets rows.
+    /// A child shard receives a batch of rows.
     Rows {
         /// The attempt.
         attempt: u64,
-        /// Counts these steps of the attempt in this shard, from 0.
+        /// The batch's sequence number within this attempt and shard, starting at 0.
         number: u64,
         /// The rows.
         rows: Vec<CopiedRow>,
@@ -48,16 +48,16 @@ pub enum Split {
         /// Milliseconds by which the source's clock has advanced since before the first step.
         elapsed_ms: u64,
     },
-    /// A new shard has all rows, and takes writes.
+    /// A child shard has received all rows, and starts accepting writes.
     Serve {
         /// The attempt.
         attempt: u64,
-        /// The newest version that the source gave out. Those of the new shard follow it.
+        /// The source's latest version. The child shard continues numbering from there.
         last_version: Version,
     },
 }
 
-/// A row as the source has it.
+/// A raw engine row copied from the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopiedRow {
     /// The key in the engine.
@@ -80,7 +80,7 @@ impl Split {
 }
 
 impl CopiedRow {
-    /// Returns the bytes of the row, with those around it.
+    /// Returns the size of the row, including its encoding overhead.
     pub fn size_bytes(&self) -> usize {
         16 + self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }

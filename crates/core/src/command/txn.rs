@@ -1,16 +1,17 @@
-//! A transaction: conditions on keys, and two lists of operations. The first list is done if all
-//! conditions hold, else the second. Either is done whole or not at all. A transaction within one
-//! shard is one command. One over several shards takes steps (`txn_step.rs`).
+//! Conditional transactions in the style of etcd's `Txn`: conditions on keys, and two branches of
+//! operations. The first branch runs if all conditions hold, and the second runs otherwise. The
+//! chosen branch is applied atomically. A single-shard transaction is one command, while a
+//! cross-shard transaction uses two-phase commit (`txn_step.rs`).
 //!
-//! # Bytes
+//! # Encoding
 //!
 //! | part | bytes |
 //! |---|---|
-//! | transaction | most bytes that gets may find (varint); conditions, operations, other operations: of each list the number (varint), then its parts |
+//! | transaction | size limit for get results (varint); then the conditions, `operations` and `otherwise`, each as a count (varint) followed by its items |
 //! | condition | key (slice), test (1): `1` version (varint); `2` exists (1); `3` value |
 //! | operation | tag (1): `1` put, key (slice), value, ttl in seconds (varint, 0: none); `2` delete, key (slice); `3` get, key (slice); `4` add, key (slice), number (8) |
 //! | value | kind (1): `1` JSON text, `2` raw bytes; content (slice) |
-//! | outcome | `0` refused: conditions held (1), operation (varint), reason (1); or `1` the conditions held, or `2` they did not; then the failed conditions (varints, their number first) and the results (their number first) |
+//! | outcome | `0` rejected: conditions held (1), operation (varint), reason (1); or `1` the conditions held, or `2` they did not; then the failed conditions (count-prefixed varints) and the results (count-prefixed) |
 //! | result | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` get, nothing found; `4` get, version (varint), milliseconds until it expires (varint, 0: never), value; `5` add, sum (8), version (varint) |
 
 use bytes::Bytes;
@@ -19,16 +20,16 @@ use super::TtlSeconds;
 use crate::types::{Key, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
-/// See the [module](self).
+/// A transaction: conditions, and the operations to run if they hold or fail.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Txn {
-    /// All of them must hold for `operations`.
+    /// The conditions that must all hold for `operations` to run.
     pub conditions: Vec<Condition>,
-    /// Done if the conditions hold. No list writes a key twice.
+    /// The branch that runs if all conditions hold. A branch never writes a key twice.
     pub operations: Vec<Operation>,
-    /// Done if a condition does not hold.
+    /// The branch that runs if any condition fails.
     pub otherwise: Vec<Operation>,
-    /// Most bytes of keys and values that all gets may find.
+    /// Maximum total size of the keys and values that the gets may return.
     pub found_bytes_max: u64,
 }
 
@@ -37,11 +38,11 @@ pub struct Txn {
 pub struct Condition {
     /// The key.
     pub key: Key,
-    /// The test that it must pass.
+    /// The predicate that the key must satisfy.
     pub test: Predicate,
 }
 
-/// A test of a key.
+/// A predicate on a key's current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Predicate {
     /// The key has this version. [`Version::ABSENT`]: it does not exist.
@@ -61,7 +62,7 @@ pub enum Operation {
         key: Key,
         /// The value.
         value: Value,
-        /// Its lifetime, counted from the command's stamp; `None`: unlimited.
+        /// The time to live, counted from the command's timestamp. `None` means no expiry.
         ttl: Option<TtlSeconds>,
     },
     /// Removes a key.
@@ -86,7 +87,7 @@ pub enum Operation {
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TxnOutcome {
-    /// One list of operations was done.
+    /// One branch was applied.
     Done {
         /// True if all conditions held.
         succeeded: bool,
@@ -95,25 +96,25 @@ pub enum TxnOutcome {
         /// The results of the operations, in their order.
         results: Vec<OperationResult>,
     },
-    /// An operation was not possible. Nothing changed.
+    /// An operation failed, so nothing changed.
     Refused {
         /// True if all conditions held.
         succeeded: bool,
-        /// Its position in the list that was chosen.
+        /// The operation's index in the chosen branch.
         operation: u32,
         /// The reason.
         why: OperationError,
     },
 }
 
-/// A reason for which an operation is not possible.
+/// The reason why an operation failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OperationError {
-    /// The value is no JSON integer of 64 bits.
+    /// The value is not a 64-bit JSON integer.
     NoInteger,
     /// The sum does not fit into 64 bits.
     Overflow,
-    /// The gets find too many bytes.
+    /// The results of the gets exceed the size limit.
     TooLarge,
 }
 
@@ -181,7 +182,7 @@ impl Txn {
         Self { operations: entries.into_iter().map(put).collect(), ..Self::default() }
     }
 
-    /// The keys of all conditions and operations. Some may come several times.
+    /// Returns the keys of all conditions and operations, possibly with duplicates.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         let conditions = self.conditions.iter().map(|condition| &condition.key);
         conditions.chain(self.operations.iter().chain(&self.otherwise).map(Operation::key))
@@ -208,7 +209,7 @@ impl Txn {
         keys.chain(tests).chain(values).sum()
     }
 
-    /// Returns the bytes of the transaction.
+    /// Encodes the transaction.
     #[doc(hidden)]
     pub fn encode(&self) -> Vec<u8> {
         let mut buffer = Vec::with_capacity(self.size_bytes() + 64);
@@ -216,7 +217,7 @@ impl Txn {
         buffer
     }
 
-    /// Adds the bytes of the transaction to `buffer`.
+    /// Appends the encoded transaction to `buffer`.
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
         put_varint(buffer, self.found_bytes_max);
         put_varint(buffer, self.conditions.len() as u64);
@@ -323,7 +324,8 @@ impl TxnOutcome {
         }
     }
 
-    /// The same without documents that were read, as a row keeps it for repeats.
+    /// Returns the outcome without the values of its gets, which is the form stored for idempotent
+    /// retries.
     #[doc(hidden)]
     pub fn without_found(mut self) -> Self {
         if let Self::Done { results, .. } = &mut self {
@@ -336,7 +338,7 @@ impl TxnOutcome {
         self
     }
 
-    /// Adds the bytes of the outcome to `buffer`.
+    /// Appends the encoded outcome to `buffer`.
     #[doc(hidden)]
     pub fn put(&self, buffer: &mut Vec<u8>) {
         let (succeeded, failed, results) = match self {
@@ -385,20 +387,20 @@ impl TxnOutcome {
 }
 
 impl OperationError {
-    /// The byte that stands for it.
+    /// Returns the error's encoding.
     pub(super) fn tag(self) -> u8 {
         let position = OBSTACLES.iter().position(|other| *other == self).unwrap_or_default();
         u8::try_from(position).unwrap_or_default()
     }
 
-    /// The obstacle that this byte stands for.
+    /// Decodes an error from its tag.
     pub(super) fn of_tag(tag: u8) -> Option<Self> {
         OBSTACLES.get(usize::from(tag)).copied()
     }
 }
 
 impl OperationResult {
-    /// Adds the bytes of the result to `buffer`.
+    /// Appends the encoded result to `buffer`.
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
         match self {
             Self::Put(version) => {

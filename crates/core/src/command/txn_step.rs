@@ -1,29 +1,31 @@
-//! The steps of a transaction over several shards. One of these shards, the **home**, decides.
+//! The two-phase commit steps of a cross-shard transaction. One of the shards, the **primary**
+//! (`home` in the code), records the decision. The other shards are the participants.
 //!
-//! | step | goes to | does |
+//! | step | sent to | effect |
 //! |---|---|---|
-//! | prepare | the other shards | checks the conditions, reads, **locks** the keys, and keeps the writes of both lists |
-//! | commit | the home | picks the list, does the home's part, and writes the **decision**, in one entry |
-//! | finish | the other shards | does the writes of the list that was picked, or none, and unlocks |
-//! | settle | the home | tells the decision; if there is none, the transaction is aborted from then on |
-//! | forget | the home | lets decisions go that all shards have followed |
+//! | prepare | participants | evaluates the conditions, reads, **locks** the keys, and stores the write intents of both branches |
+//! | commit | primary | picks the branch, applies the primary's sub-transaction and records the **decision**, all in one entry |
+//! | finish | participants | applies the chosen branch's writes, or none on abort, and releases the locks |
+//! | settle | primary | returns the decision; if there is none yet, aborts the transaction permanently |
+//! | forget | primary | deletes the decisions that all participants have applied |
 //!
-//! The first entry about a transaction in the home's log decides it. So anybody may settle it at
-//! any time, and no time-out matters for what is right. `router/txn` has the whole protocol.
+//! The first entry about a transaction in the primary's log decides it. Any node can therefore
+//! resolve a transaction at any time, and correctness never depends on a timeout. `router/txn`
+//! describes the complete protocol.
 //!
-//! # Bytes
+//! # Encoding
 //!
-//! | part | bytes |
+//! | item | bytes |
 //! |---|---|
 //! | step | tag (1), then as below; `1` prepare, `2` commit, `3` finish, `4` settle, `5` forget |
-//! | prepare | id (16), age (8), home (varint), latest commit (8), the part (see `txn.rs`) |
-//! | commit | id, age, latest commit, fingerprint of the whole transaction (16), votes, the part, positions of its conditions (varints, their number first), failed conditions elsewhere (likewise), room for each list (2 varints), both lists |
-//! | votes | number (varint), each: shard, vote (varints) |
-//! | list | number of operations (varint), each: `0` of the home, `1` a result, `2` an obstacle (1) |
-//! | finish | id, decision (1): `0` aborted, `1` operations, `2` otherwise; vote (varint) |
-//! | settle | id, latest commit |
-//! | forget | number of ids (varint), the ids |
-//! | answer | tag (1): `1` prepared, vote (varint), failed conditions, both lists; `2` answered, committed (1), outcome; `3` late, clock (8); `4` over; `5` settled, decision (1), votes; `6` done |
+//! | prepare | id (16), age (8), primary shard (varint), commit deadline (8), sub-transaction (see `txn.rs`) |
+//! | commit | id, age, commit deadline, fingerprint of the entire transaction (16), prepare numbers, sub-transaction, indexes of its conditions (count-prefixed varints), participants' failed conditions (likewise), read budget of each branch (2 varints), both branches |
+//! | prepare numbers | count (varint), each: shard, prepare number (varints) |
+//! | branch | operation count (varint), each: `0` belongs to the primary, `1` a result, `2` an error (1) |
+//! | finish | id, decision (1): `0` aborted, `1` operations, `2` otherwise; prepare number (varint) |
+//! | settle | id, commit deadline |
+//! | forget | id count (varint), the ids |
+//! | result | tag (1): `1` prepared, prepare number (varint), failed conditions, both branches; `2` answered, committed (1), outcome; `3` late, clock (8); `4` over; `5` settled, decision (1), prepare numbers; `6` done |
 
 use bytes::Bytes;
 
@@ -32,63 +34,64 @@ use crate::types::ShardId;
 use crate::util::coding::{Cursor, put_varint};
 use crate::util::time::Timestamp;
 
-/// Names one try of a transaction. It is drawn at random.
+/// A random id that identifies one attempt of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TxnId(pub u128);
 
-/// The number that a shard gives to a transaction that it has prepared. It gives out each one once.
+/// The sequence number that a shard assigns when it prepares a transaction. It is never reused.
 pub type PrepareNumber = u64;
 
-/// The votes of the shards that have prepared a transaction.
+/// The prepare number of each participant.
 pub type PrepareNumbers = Vec<(ShardId, PrepareNumber)>;
 
-/// The result of an operation, or the reason why it is not possible.
+/// The result or error of an operation, computed during prepare.
 pub type PreparedResult = Result<OperationResult, OperationError>;
 
-/// See the [module](self).
+/// A two-phase commit message to the primary shard or to a participant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TxnStep {
-    /// Locks the keys of one shard's part.
+    /// Locks the keys of a participant's sub-transaction.
     Prepare(Prepare),
-    /// Decides at the home.
+    /// Makes the commit decision on the primary shard.
     Commit(Commit),
-    /// Ends the part of one shard.
+    /// Applies the decision on a participant, and releases its locks.
     Finish {
         /// The transaction.
         id: TxnId,
-        /// The decision; `None`: it is aborted.
+        /// The commit decision, or `None` if the transaction aborted.
         decided: Option<CommitDecision>,
     },
-    /// Asks the home for the decision.
+    /// Requests the decision from the primary shard, which aborts the transaction if it is
+    /// undecided.
     Settle {
         /// The transaction.
         id: TxnId,
         /// As in [`Prepare`].
         not_after: Timestamp,
     },
-    /// Lets decisions go.
+    /// Deletes decision records that are no longer needed.
     Forget {
         /// The transactions.
         ids: Vec<TxnId>,
     },
 }
 
-/// The part of a shard that is not the home.
+/// The prepare request to a participant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Prepare {
     /// The transaction.
     pub id: TxnId,
-    /// The time of its first try, in milliseconds. Older transactions go first.
+    /// The time of the first attempt, in milliseconds. Older transactions have priority (wait-die).
     pub age: u64,
-    /// The shard that decides.
+    /// The primary shard, which records the decision.
     pub home: ShardId,
-    /// The home commits it up to this time of its clock, and not later.
+    /// The commit deadline, by the primary shard's clock.
     pub not_after: Timestamp,
-    /// The conditions and operations on keys of the shard.
+    /// The conditions and operations on the participant's keys.
     pub part: Txn,
 }
 
-/// The home's part, with the votes of the others.
+/// The commit request to the primary shard, which includes the participants' prepare results.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Commit {
     /// The transaction.
@@ -97,73 +100,75 @@ pub struct Commit {
     pub age: u64,
     /// As in [`Prepare`].
     pub not_after: Timestamp,
-    /// The fingerprint of the whole transaction, by which a repeat is known.
+    /// The fingerprint of the entire transaction, which identifies an idempotent retry.
     pub fingerprint: [u8; 16],
-    /// The votes of all other shards.
+    /// The prepare numbers of all participants.
     pub votes: PrepareNumbers,
-    /// The conditions and operations on keys of the home.
+    /// The conditions and operations on the primary shard's keys.
     pub part: Txn,
-    /// The parts of the other shards, as they were prepared.
+    /// The results of the participants' sub-transactions.
     pub rest: ParticipantResults,
 }
 
-/// The parts of the other shards. With them the home knows the outcome of the whole transaction.
+/// The participants' prepare results, from which the primary shard derives the outcome of the
+/// entire transaction.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ParticipantResults {
-    /// The positions of the home's conditions in the whole transaction.
+    /// The indexes of the primary's conditions in the entire transaction.
     pub conditions: Vec<u32>,
-    /// The positions of conditions that do not hold in other shards.
+    /// The indexes of the conditions that failed on participants.
     pub failed: Vec<u32>,
-    /// Most bytes that the home's gets may find, for each list.
+    /// For each branch, the maximum number of bytes that the primary's gets may return.
     pub room: [u64; 2],
-    /// Both lists of the whole transaction. `None` stands for an operation of the home.
+    /// The results of both branches of the entire transaction. `None` marks an operation on the
+    /// primary.
     pub lists: [Vec<Option<PreparedResult>>; 2],
 }
 
-/// The decision about a transaction that has committed, for one shard.
+/// The decision of a committed transaction, as sent to one participant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommitDecision {
     /// True if all conditions held.
     pub succeeded: bool,
-    /// The vote of the shard.
+    /// The participant's prepare number.
     pub vote: PrepareNumber,
 }
 
-/// The answer to a step.
+/// The result of a two-phase commit step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TxnStepResult {
     /// The keys are locked.
     Prepared {
-        /// The vote of the shard.
+        /// The participant's prepare number.
         vote: PrepareNumber,
-        /// The positions of conditions that do not hold, in the part.
+        /// The indexes of the failed conditions within the sub-transaction.
         failed: Vec<u32>,
-        /// The results that each list of the part will have.
+        /// The results that each branch of the sub-transaction would have.
         lists: [Vec<PreparedResult>; 2],
     },
-    /// The home has answered the transaction.
+    /// The primary shard has determined the transaction's outcome.
     Answered {
-        /// True if this try has committed. Otherwise an earlier one has, or the transaction is not
-        /// possible.
+        /// True if this attempt committed. Otherwise an earlier attempt committed, or an operation
+        /// failed.
         committed: bool,
-        /// The outcome of the whole transaction.
+        /// The outcome of the entire transaction.
         outcome: TxnOutcome,
     },
-    /// The home does not commit at its present time.
+    /// The primary shard's clock is outside the transaction's commit window.
     Late {
-        /// That time.
+        /// The primary shard's current time.
         clock: Timestamp,
     },
-    /// Somebody has settled the transaction before it was committed. It never commits.
+    /// A Settle step aborted the transaction before the commit arrived. This attempt never commits.
     Over,
-    /// The decision is this for good.
+    /// The final decision.
     Settled {
         /// True if all conditions held; `None`: the transaction is aborted.
         succeeded: Option<bool>,
-        /// The votes with which it was committed.
+        /// The prepare numbers with which the transaction committed.
         votes: PrepareNumbers,
     },
-    /// The step was taken, now or before.
+    /// The step was applied, either now or earlier.
     Done,
 }
 
@@ -193,7 +198,7 @@ impl TxnStep {
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Prepare(Prepare { part, .. }) => part.size_bytes(),
-            // The rest has a few bytes for each operation.
+            // The participants' results take a few bytes per operation.
             Self::Commit(Commit { part, rest, .. }) => {
                 part.size_bytes() + 16 * rest.lists.iter().map(Vec::len).sum::<usize>()
             }
@@ -202,7 +207,7 @@ impl TxnStep {
         }
     }
 
-    /// Adds the bytes of the step to `buffer`.
+    /// Appends the encoded step to `buffer`.
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
         match self {
             Self::Prepare(Prepare { id, age, home, not_after, part }) => {
@@ -298,7 +303,7 @@ impl TxnStep {
 }
 
 impl TxnStepResult {
-    /// Adds the bytes of the answer to `buffer`.
+    /// Appends the encoded result to `buffer`.
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
         match self {
             Self::Prepared { vote, failed, lists } => {
@@ -330,7 +335,7 @@ impl TxnStepResult {
         }
     }
 
-    /// Reads an answer. Its values are copied.
+    /// Decodes a result. Its values are copied.
     pub(super) fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
         let foreseen = |cursor: &mut Cursor<'_>| read_foreseen(cursor.u8()?, cursor);
         Some(match cursor.u8()? {
@@ -355,7 +360,7 @@ impl TxnStepResult {
     }
 }
 
-/// Adds votes to `buffer`.
+/// Appends the encoded prepare numbers to `buffer`.
 #[doc(hidden)]
 pub fn put_votes(buffer: &mut Vec<u8>, votes: &[(ShardId, PrepareNumber)]) {
     put_varint(buffer, votes.len() as u64);
@@ -414,7 +419,7 @@ fn read_decision(cursor: &mut Cursor<'_>) -> Option<u8> {
     cursor.u8().filter(|decision| [ABORTED, OPERATIONS, OTHERWISE].contains(decision))
 }
 
-/// Returns true if a decision has picked the first list; `None`: it has picked none.
+/// Returns whether a decision chose the first branch, or `None` if the transaction aborted.
 fn picked(decision: u8) -> Option<bool> {
     (decision != ABORTED).then_some(decision == OPERATIONS)
 }
@@ -446,7 +451,7 @@ fn read_list(cursor: &mut Cursor<'_>) -> Option<Vec<Option<PreparedResult>>> {
     })
 }
 
-/// Reads a number, and then so many items.
+/// Reads a count-prefixed list.
 fn many<T>(cursor: &mut Cursor<'_>, read: impl Fn(&mut Cursor<'_>) -> Option<T>) -> Option<Vec<T>> {
     let mut all = Vec::new();
     for _ in 0..cursor.varint()? {
