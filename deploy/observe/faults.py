@@ -150,7 +150,7 @@ class Node:
         if "KVSTORE_SECURITY_DIR" in self.environment:
             # Health tells strangers no details, and the certificates of users end with that of the node.
             lines = [line for line in (self.home / "log").read_text().splitlines() if f'alarm="{alarm}"' in line]
-            return bool(lines) and "is over" not in lines[-1]
+            return bool(lines) and "alarm cleared" not in lines[-1]
         health = json.loads(self.ask("/actuator/health") or "{}")
         return alarm in health["components"]["alarms"].get("details", {}) if "components" in health else None
 

@@ -213,7 +213,7 @@ async fn a_metric_is_summed_over_the_tags_that_match() {
     let got = node.get(&format!("{name}?tag=outcome:ok")).await;
     let expected = json!({
         "name": "kvstore_operations_total",
-        "description": "Operations by kind and outcome",
+        "description": "API calls, by operation and outcome",
         "baseUnit": "operations",
         "measurements": [{"statistic": "COUNT", "value": 3.0}],
         "availableTags": [{"tag": "op", "values": [
@@ -232,7 +232,7 @@ async fn a_metric_is_summed_over_the_tags_that_match() {
     let got = node.get("/actuator/metrics/kvstore_operation_duration_seconds?tag=op:put").await;
     let expected = json!({
         "name": "kvstore_operation_duration_seconds",
-        "description": "Time of an operation on this node",
+        "description": "API call latency on this node, by operation",
         "baseUnit": "seconds",
         "measurements": [
             {"statistic": "COUNT", "value": 1.0},
@@ -274,7 +274,7 @@ async fn prometheus_reads_text_and_open_metrics() {
     let path = "/actuator/prometheus?includedNames=kvstore_rejected_total";
     let got = node.get(path).await;
     assert_eq!(got.header("content-type"), "text/plain;version=0.0.4;charset=utf-8");
-    let text = "# HELP kvstore_rejected_total Requests refused, by reason\n\
+    let text = "# HELP kvstore_rejected_total Rejected requests, by error reason\n\
                 # TYPE kvstore_rejected_total counter\n\
                 kvstore_rejected_total{reason=\"OVERLOADED\"} 1\n";
     assert_eq!((got.status, got.body.as_str()), (200, text));
@@ -287,7 +287,7 @@ async fn prometheus_reads_text_and_open_metrics() {
         got.header("content-type"),
         "application/openmetrics-text;version=1.0.0;charset=utf-8"
     );
-    let text = "# TYPE kvstore_rejected counter\n# HELP kvstore_rejected Requests refused, by reason\n\
+    let text = "# TYPE kvstore_rejected counter\n# HELP kvstore_rejected Rejected requests, by error reason\n\
                 kvstore_rejected_total{reason=\"OVERLOADED\"} 1\n# EOF\n";
     assert_eq!((got.status, got.body.as_str()), (200, text));
 }

@@ -256,7 +256,7 @@ async fn batch_that_only_some_shards_store_has_an_unknown_outcome() {
     let error = bench.batch_put(entries.clone()).await.expect_err("refused by one");
     assert_eq!(error.reason(), Reason::OutcomeUnknown);
     assert!(
-        error.message().contains("not all") && error.message().contains("have to stay free"),
+        error.message().contains("not all") && error.message().contains("below the minimum of"),
         "{error}"
     );
     assert_eq!(stored(&bench, &entries).await, [true, false, true]);

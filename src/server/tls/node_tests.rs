@@ -232,7 +232,7 @@ async fn peers_reject_a_tls_terminating_proxy() {
     let n2 = Node::start("n2", &authority, REQUIRED).await;
     let between = relay(&authority, &n2.endpoint).await;
     let why = n1.call(&between).await.expect_err("a proxy terminates TLS");
-    assert!(why.contains("something between the two nodes ends TLS"), "{why}");
+    assert!(why.contains("a proxy between the two nodes terminates TLS"), "{why}");
     let n1 = Node::start("n1", &authority, REQUIRED).await;
     n1.call(&n2.endpoint).await.expect("a direct connection works");
 }

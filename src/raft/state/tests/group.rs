@@ -145,7 +145,7 @@ async fn proposal_that_cannot_be_applied_returns_an_error() {
     one.wait_for("the failure is reported", |metrics| metrics.running_state.is_err()).await;
     let failure = one.raft.metrics().borrow_watched().running_state.clone();
     let failure = failure.expect_err("it has ended").to_string();
-    assert!(failure.contains("8 bytes that are no commands"), "{failure}");
+    assert!(failure.contains("cannot decode 8 bytes"), "{failure}");
     one.write(proposal(NOON, put("k", "1", 0))).await.expect_err("later writes fail");
     assert!(documents(&one.state).is_empty());
 }

@@ -4,7 +4,7 @@
 //! (`group`).
 
 mod apply;
-mod change_log;
+mod model;
 mod closed;
 mod commands;
 mod determinism;
@@ -22,7 +22,7 @@ use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use self::change_log::{History, entry};
+use self::model::{History, entry};
 use super::super::types::{Entry, Outcomes, Payload, SnapshotMeta};
 use super::*;
 use crate::command::{Change, Command, Outcome, Proposal, TtlSeconds};
