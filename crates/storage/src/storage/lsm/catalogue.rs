@@ -137,7 +137,7 @@ impl Catalogue {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let (body, checksum) = bytes.split_last_chunk::<4>().ok_or("it is cut")?;
+        let (body, checksum) = bytes.split_last_chunk::<4>().ok_or("the catalogue is truncated")?;
         let Some(fields) = body.strip_prefix(MAGIC) else {
             return Err("not a catalogue: wrong magic".to_owned());
         };
@@ -145,11 +145,11 @@ impl Catalogue {
             return Err("the checksum does not match".to_owned());
         }
         let mut cursor = Cursor::new(fields);
-        let version = cursor.u32().ok_or("it is cut")?;
+        let version = cursor.u32().ok_or("the catalogue is truncated")?;
         if version != VERSION {
-            return Err(format!("version {version}; this program reads version {VERSION}"));
+            return Err(format!("unsupported format version {version}, expected {VERSION}"));
         }
-        Self::decode_engines(&mut cursor).ok_or_else(|| "it is malformed".to_owned())
+        Self::decode_engines(&mut cursor).ok_or_else(|| "the catalogue is malformed".to_owned())
     }
 
     fn decode_engines(cursor: &mut Cursor<'_>) -> Option<Self> {

@@ -118,7 +118,7 @@ fn read_whole(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<(VersionEdit
         let path = files.table_path(added.number);
         let table = Table::open(&**fs, &path, &cache, Some(added.metadata.uid))?;
         if *table.properties() != added.metadata.properties {
-            return Err(Error::corruption(&path, 0, "this is another table than the one named"));
+            return Err(Error::corruption(&path, 0, "the table does not match the checkpoint"));
         }
         table.verify()?;
     }
@@ -188,19 +188,19 @@ pub(super) fn encode(tree: &VersionEdit) -> Vec<u8> {
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<VersionEdit, String> {
-    let (body, checksum) = bytes.split_last_chunk::<4>().ok_or("it is cut")?;
+    let (body, checksum) = bytes.split_last_chunk::<4>().ok_or("the checkpoint is truncated")?;
     let fields = body.strip_prefix(MAGIC).ok_or("not a checkpoint: wrong magic")?;
     if crc32c::crc32c(body).to_le_bytes() != *checksum {
         return Err("the checksum does not match".to_owned());
     }
-    let (version, tree) = fields.split_first_chunk::<4>().ok_or("it is cut")?;
+    let (version, tree) = fields.split_first_chunk::<4>().ok_or("the checkpoint is truncated")?;
     let version = u32::from_le_bytes(*version);
     if version != VERSION {
-        return Err(format!("version {version}; this program reads version {VERSION}"));
+        return Err(format!("unsupported format version {version}, expected {VERSION}"));
     }
     let tree = decode_edit(tree)?;
     if tree.flushed.is_none() || !tree.removed.is_empty() {
-        return Err("it is no tree of its own".to_owned());
+        return Err("the checkpoint does not describe a complete tree".to_owned());
     }
     Ok(tree)
 }

@@ -98,7 +98,7 @@ impl Inspection {
                 ids.insert(id);
             } else if !named.contains(&id) {
                 let path = self.directory.join(id.directory_name());
-                found.remark(&path, "no engine's; the next opening removes it");
+                found.remark(&path, "not in the catalogue; the next opening removes it");
             }
         }
         let mut flushed = BTreeMap::new();
@@ -145,7 +145,7 @@ impl Inspection {
     }
 
     fn catalogue(&self) -> Result<Catalogue> {
-        let missing = || Catalogue::damaged(&self.directory, "it is missing");
+        let missing = || Catalogue::damaged(&self.directory, "the catalogue is missing");
         Catalogue::inspect(&*self.fs, &self.directory)?.ok_or_else(missing)
     }
 
@@ -276,7 +276,7 @@ impl Inspection {
             return;
         };
         if known.is_some_and(|known| known.properties() != table.properties()) {
-            let what = "this is another table than the one that the manifest names";
+            let what = "the table's properties do not match the manifest";
             found.damage.push(Error::corruption(path, 0, what));
         } else if found.note(table.verify()).is_some() {
             found.count(&*self.fs, path);

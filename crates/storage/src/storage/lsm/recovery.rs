@@ -61,7 +61,7 @@ pub(super) fn open_catalogue(shared: &Shared) -> Result<Catalogue> {
     let names = fs.list(directory).map_err(|error| Error::io(Operation::List, directory, error))?;
     let ours = |name: &&String| *name == LOG_DIRECTORY || EngineId::parse(name).is_some();
     if let Some(name) = names.iter().find(ours) {
-        return Err(Catalogue::damaged(directory, &format!("it is missing, but there is {name}")));
+        return Err(Catalogue::damaged(directory, &format!("the file is missing, but {name} exists")));
     }
     let catalogue = Catalogue::default();
     catalogue.store(fs, directory)?;
@@ -155,7 +155,7 @@ fn replay(
             if catalogue.knew(id) {
                 return Ok(());
             }
-            let why = format!("it is an older one: the log has writes of engine {}", id.0);
+            let why = format!("the catalogue is stale: the log has writes of unknown engine {}", id.0);
             return Err(Catalogue::damaged(&shared.directory, &why));
         };
         engine.replay(path, &record)?;
@@ -253,7 +253,7 @@ impl LoggedBatch {
     pub(super) fn read(path: &Path, record: &RecordRef<'_>) -> Result<Self> {
         let damaged = |detail: String| damaged(path, record, detail);
         if record.kind != KIND_BATCH {
-            return Err(damaged(format!("an engine's record of unknown kind {}", record.kind.0)));
+            return Err(damaged(format!("unknown log record kind {}", record.kind.0)));
         }
         let (first, batch) = decode(record.body)
             .ok_or_else(|| damaged("the record of a batch is malformed".to_owned()))?;

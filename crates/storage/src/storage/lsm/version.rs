@@ -155,7 +155,7 @@ impl Version {
         changed: &'a mut [Option<Vec<Arc<TableFile>>>; LEVELS],
         level: usize,
     ) -> Result<&'a mut Vec<Arc<TableFile>>, String> {
-        let no_level = || format!("level {level}, there are {LEVELS}");
+        let no_level = || format!("invalid level {level}: must be below {LEVELS}");
         let tables = changed.get_mut(level).ok_or_else(no_level)?;
         Ok(tables.get_or_insert_with(|| self.levels[level].tables().to_vec()))
     }
@@ -163,10 +163,10 @@ impl Version {
     fn next_flushed(&self, edit: &VersionEdit) -> Result<FlushPoint, String> {
         let (old, new) = (self.flushed, edit.flushed.unwrap_or(self.flushed));
         if new.seqno > SEQNO_MAX {
-            return Err(format!("write {} was flushed, there are only 2^56", new.seqno.0));
+            return Err(format!("flushed seqno {} does not fit in 56 bits", new.seqno.0));
         }
         if new.seqno < old.seqno || new.clock < old.clock || new.log < old.log {
-            return Err(format!("what was flushed goes back from {old:?} to {new:?}"));
+            return Err(format!("the flush point moves backwards from {old:?} to {new:?}"));
         }
         Ok(new)
     }
@@ -176,7 +176,7 @@ impl Version {
         let mut numbers: Vec<_> = self.tables().map(|(_, table)| table.number()).collect();
         numbers.sort_unstable();
         match numbers.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(format!("table {} is there twice", pair[0].0)),
+            Some(pair) => Err(format!("table {} is listed twice", pair[0].0)),
             None => Ok(()),
         }
     }
@@ -191,11 +191,11 @@ fn check_table(
     let number = number.0;
     if properties.seqno_max > flushed.seqno {
         let (seqno, upto) = (properties.seqno_max.0, flushed.seqno.0);
-        return Err(format!("table {number} holds write {seqno}, flushed is only {upto}"));
+        return Err(format!("table {number} has seqno {seqno}, above the flushed seqno {upto}"));
     }
     let (start, end) = (&properties.smallest, &properties.largest);
     if *start > end.key || *start == end.key && !end.inclusive {
-        return Err(format!("table {number} ends before it begins"));
+        return Err(format!("table {number} has an empty key range"));
     }
     Ok(())
 }

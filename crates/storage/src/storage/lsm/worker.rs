@@ -183,7 +183,7 @@ impl Queue {
             Job::Compact => engine.compact_in_background(false),
         }));
         if done.is_err() {
-            engine.poison("a thread in the background panicked");
+            engine.poison("a background thread panicked");
         }
         drop(engine);
         let mut state = self.state.lock();

@@ -51,7 +51,7 @@ impl Engine {
         self.check_alive()?;
         let first = Seqno(writer.last.0 + 1);
         if first.0 + batch.len() as u64 > SEQNO_MAX.0 {
-            return Err(Error::Invalid("there are no more sequence numbers".to_owned()));
+            return Err(Error::Invalid("sequence numbers are exhausted".to_owned()));
         }
         if self.tree().active.is_full() {
             let log_end = self.log_end();

@@ -1,33 +1,34 @@
-//! The block cache: the blocks of all open tables of a process, in main memory, up to one budget.
+//! The block cache: an S3-FIFO cache of the blocks of all open tables, with one memory budget.
 //!
-//! There is no hash table. Each table has an array of **slots**, one for each block ([`Slots`]). A
-//! slot is empty or points to a block. The index of a table knows the number of a block, so a
-//! lookup is one load. It takes no lock, allocates nothing and changes no count that readers share.
-//! The cache itself keeps two queues of (table, number), touched only when a block comes or goes.
+//! There is no hash table. Each table has an array of **slots**, one per block ([`Slots`]), and
+//! each slot is empty or points to its block. The table's index gives the block number, so a lookup
+//! is a single load: it takes no lock, allocates nothing and updates no shared reference count. The
+//! cache itself keeps two queues of (table, block number), which are only touched on insertion and
+//! eviction.
 //!
-//! **Eviction** follows S3-FIFO (Yang et al., SOSP '23). A new block enters a small queue, which
-//! has a tenth of the budget. At the end of it, the block leaves the cache, unless it was used
-//! again meanwhile. Then it moves to the main queue, and goes round there for as long as it is
-//! used. A scan passes through the small queue and takes nothing from the main one. A block that
-//! comes back soon after it left goes to the main queue at once. Its empty slot notes when it left,
-//! so the paper's list of departed blocks is not needed.
+//! **Eviction** follows S3-FIFO (Yang et al., SOSP '23). A new block enters the small queue, which
+//! has a tenth of the budget. When it reaches the front, it is evicted unless it was accessed
+//! again, in which case it moves to the main queue and is requeued there for as long as it keeps
+//! being accessed. Scans thus pass through the small queue without displacing the main queue. A
+//! block that is read again soon after its eviction enters the main queue directly. Unlike the
+//! paper, we need no ghost queue, because the empty slot records when the block was evicted.
 //!
-//! **Admission**: while there is room, every block comes in. A full cache takes only a block that
-//! was missed before, not longer ago than the cache is deep. Most blocks of a database that does
-//! not fit are read once, and then not again for long. Each of them would take memory that is in no
-//! processor cache, and would push out another block. The second read of a wanted block finds it in
-//! the system's page cache.
+//! **Admission**: every block is admitted while there is free capacity. A full cache only admits a
+//! block that missed recently, meaning within as many evictions as the cache has blocks. When the
+//! database exceeds the cache, most blocks are read once and then not again for a long time, so
+//! admitting them would touch memory that is cold in the CPU caches and evict other blocks for
+//! nothing. The second read of a hot block is served by the OS page cache.
 //!
-//! **Concurrent misses** of one block share one read ([`Slots::get_or_read`]).
+//! **Concurrent misses** on the same block share one read ([`Slots::get_or_read`]).
 //!
-//! **Charges**: every block in a slot, with its own overhead, and the memory that tables keep while
-//! they are open ([`BlockCache::pin`]). Pinned bytes take from the budget for blocks, down to a
-//! quarter of it. With less, reads would come to a stand, so the owner of too many open tables must
-//! close some. A block that takes more than a quarter of the budget is not kept.
+//! **Accounting**: the cache charges each cached block with its overhead, and the memory that open
+//! tables hold ([`BlockCache::pin`]). Pinned bytes reduce the budget for blocks, but not below a
+//! quarter, because reads would grind to a halt. The owner of too many open tables must close some.
+//! A block larger than a quarter of the budget is not cached.
 //!
-//! Invariants: the bytes of the two queues are those of the blocks in slots of open tables; a block
-//! is in at most one queue. Lock order: a table's list of reads, then the queues. No file is read
-//! under the queues' lock.
+//! Invariants: the queues' byte counts equal the size of the cached blocks of open tables, and a
+//! block is in at most one queue. Lock order: a table's list of in-flight reads, then the queues.
+//! No file is read under the queue lock.
 
 mod queues;
 mod slots;
@@ -43,43 +44,43 @@ use self::queues::Queues;
 pub(crate) use self::slots::{CachedBlock, Priority, Slots};
 use super::table::Lookups;
 
-/// A block that takes a larger part of the budget than one in this many is not kept.
+/// A block larger than the budget divided by this number is not cached.
 const BLOCK_PARTS_MIN: usize = 4;
 
-/// Pinned bytes leave at least one part in this many of the budget to blocks.
+/// Blocks keep at least the budget divided by this number, however much is pinned.
 const FLOOR_PARTS: usize = 4;
 
-/// The blocks of all tables of a process. See the [module](self).
+/// An S3-FIFO cache for the blocks of all open tables.
 #[derive(Debug)]
 pub(crate) struct BlockCache {
     budget_bytes: usize,
-    // Own synchronisation.
+    // Internally synchronised.
     pinned_bytes: AtomicUsize,
     reads: AtomicU64,
     queues: Mutex<Queues>,
     lookups: Arc<Lookups>,
 }
 
-/// Figures of a cache.
+/// Block cache statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct CacheStatus {
-    /// Most bytes that the cache may hold.
+    /// The capacity of the cache.
     pub(crate) budget_bytes: usize,
-    /// Bytes of the blocks in slots.
+    /// Total size of the cached blocks.
     pub(crate) block_bytes: usize,
-    /// Number of the blocks in slots.
+    /// Number of cached blocks.
     pub(crate) blocks: usize,
     /// Bytes that open tables hold outside the queues.
     pub(crate) pinned_bytes: usize,
-    /// Blocks read from files, since the start. Hits are not counted: that would make readers share
-    /// a counter.
+    /// Total number of blocks read from files. Hits are not counted, because readers would contend
+    /// on the counter.
     pub(crate) reads: u64,
-    /// Blocks pushed out, or not let in, since the start.
+    /// Total number of blocks evicted or denied admission.
     pub(crate) evictions: u64,
 }
 
 impl BlockCache {
-    /// Makes an empty cache of `budget_bytes`; 0 keeps nothing.
+    /// Creates an empty cache with a capacity of `budget_bytes`; 0 disables caching.
     pub(crate) fn new(budget_bytes: usize) -> Arc<Self> {
         Arc::new(Self {
             budget_bytes,
@@ -102,7 +103,7 @@ impl BlockCache {
         &self.lookups
     }
 
-    /// Returns the present figures.
+    /// Returns the current statistics.
     pub(crate) fn status(&self) -> CacheStatus {
         let queues = self.queues.lock();
         CacheStatus {
@@ -115,12 +116,12 @@ impl BlockCache {
         }
     }
 
-    /// True if a block of that size is kept at all.
+    /// True if a block of this size is small enough to be cached.
     const fn takes(&self, bytes: usize) -> bool {
         bytes <= self.budget_bytes / BLOCK_PARTS_MIN
     }
 
-    /// Returns the bytes that blocks may take at present.
+    /// Returns the capacity currently available to blocks.
     fn block_budget_bytes(&self) -> usize {
         let pinned = self.pinned_bytes.load(Ordering::Relaxed);
         self.budget_bytes.saturating_sub(pinned).max(self.budget_bytes / FLOOR_PARTS)

@@ -1,28 +1,27 @@
-//! The two queues of S3-FIFO, which choose the block that goes when there is no room.
+//! The small and main queues of S3-FIFO, which choose the blocks to evict.
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Weak;
 
-/// The small queue gives up blocks first if it takes more than this part of the budget.
+/// Eviction starts with the small queue if it exceeds the budget divided by this number.
 const SMALL_PARTS: usize = 10;
 
-/// The queues are swept if more than this many of their items, and more than half, are of closed
-/// tables.
+/// Items of closed tables are purged once they exceed both this count and half of all items.
 const STALE_MIN: usize = 1024;
 
-/// The slots of one table, as the queues see them. Called under the lock of the queues.
+/// The queues' interface to the slots of one table. Called with the queue lock held.
 pub(super) trait Owner: fmt::Debug + Send + Sync {
     /// True if the table was closed: its blocks are not charged.
     fn is_closed(&self) -> bool;
 
-    /// Returns the count of uses of block `index`, up to a few. Takes one off if `spend` is set.
+    /// Returns the saturating access count of block `index`, and decrements it if `spend` is set.
     fn usage(&self, index: u32, spend: bool) -> u8;
 
-    /// Empties slot `index`, and notes the number `now` of this eviction.
+    /// Empties slot `index`, and records `now` as its eviction number.
     fn evict(&self, index: u32, now: u32);
 
-    /// Notes that `bytes` went from one queue to another, or away.
+    /// Accounts for `bytes` that moved between queues, or were evicted if `to` is `None`.
     fn moved(&self, from: Queue, to: Option<Queue>, bytes: usize);
 }
 
@@ -43,7 +42,7 @@ struct Item {
 pub(super) struct Queues {
     small: VecDeque<Item>,
     main: VecDeque<Item>,
-    /// Bytes without those of closed tables.
+    /// Bytes per queue, excluding closed tables.
     small_bytes: usize,
     main_bytes: usize,
     /// Items of closed tables that are still queued.
@@ -69,20 +68,22 @@ impl Queues {
         self.evictions
     }
 
-    /// Numbers evictions, wrapping; never zero, which stands for "never".
+    /// Returns the current eviction number, a wrapping logical clock. It is never zero, because
+    /// zero means "never evicted".
     fn now(&self) -> u32 {
         u32::try_from(self.evictions & 0x7fff_ffff).expect("31 bits") | 1 << 31
     }
 
-    /// True if a block that left at eviction `then` left so recently that it should have stayed.
-    /// That means: not more evictions ago than there are blocks in the main queue.
+    /// True if eviction number `then` was recent, meaning no more evictions ago than there are
+    /// blocks in the main queue. This replaces S3-FIFO's ghost queue.
     pub(super) fn left_recently(&self, then: u32) -> bool {
         self.is_within(then, self.main.len())
     }
 
-    /// Decides whether a block of `bytes` that left at eviction `then` may come in. It may if there
-    /// is room, or if it was asked for not more evictions ago than there are blocks. Otherwise it
-    /// counts as one that has just left, and the error is the number of that eviction.
+    /// Decides whether to admit a block of size `bytes` that was last evicted or rejected at
+    /// eviction number `then`. It is admitted if it fits, or if `then` was no more evictions ago
+    /// than there are cached blocks. A rejection counts as an eviction, whose number is returned as
+    /// the error.
     pub(super) fn admit(
         &mut self,
         then: u32,
@@ -116,7 +117,7 @@ impl Queues {
         }
     }
 
-    /// Forgets the bytes and blocks of a table that was closed.
+    /// Stops accounting for the blocks of a closed table.
     pub(super) fn forget(&mut self, small_bytes: usize, main_bytes: usize, blocks: usize) {
         self.small_bytes -= small_bytes;
         self.main_bytes -= main_bytes;
@@ -131,22 +132,22 @@ impl Queues {
 
     /// Evicts until the blocks take at most `budget_bytes`.
     pub(super) fn shrink(&mut self, budget_bytes: usize) {
-        // Readers may use blocks as fast as the queues pass them. After this many steps, uses do
-        // not count.
-        let mut patience = 4 * (self.small.len() + self.main.len());
+        // Readers may access blocks as fast as they are requeued. To guarantee termination, ignore
+        // accesses after this many steps.
+        let mut steps_left = 4 * (self.small.len() + self.main.len());
         while self.bytes() > budget_bytes {
             let from_small = self.small_bytes > budget_bytes / SMALL_PARTS || self.main.is_empty();
             if from_small {
                 self.pass_small();
             } else {
-                self.pass_main(patience > 0);
+                self.pass_main(steps_left > 0);
             }
-            patience = patience.saturating_sub(1);
+            steps_left = steps_left.saturating_sub(1);
         }
     }
 
-    /// Takes the oldest block off the small queue. It moves to the main queue if it was used again,
-    /// else it goes.
+    /// Pops the oldest block of the small queue. Promotes it to the main queue if it was accessed
+    /// again, and evicts it otherwise.
     fn pass_small(&mut self) {
         let Some(item) = self.small.pop_front() else { return };
         let Some(owner) = item.owner.upgrade().filter(|owner| !owner.is_closed()) else {
@@ -165,15 +166,15 @@ impl Queues {
         }
     }
 
-    /// Takes the oldest block off the main queue. It goes round once more if it was used, else it
-    /// goes.
-    fn pass_main(&mut self, patient: bool) {
+    /// Pops the oldest block of the main queue. Requeues it if it was accessed and requeueing is
+    /// allowed, and evicts it otherwise.
+    fn pass_main(&mut self, may_requeue: bool) {
         let Some(item) = self.main.pop_front() else { return };
         let Some(owner) = item.owner.upgrade().filter(|owner| !owner.is_closed()) else {
             self.stale -= 1;
             return;
         };
-        if patient && owner.usage(item.index, true) > 0 {
+        if may_requeue && owner.usage(item.index, true) > 0 {
             self.main.push_back(item);
         } else {
             self.main_bytes -= item.bytes;

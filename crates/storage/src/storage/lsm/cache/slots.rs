@@ -1,8 +1,8 @@
-//! The slots of one table, which hold its blocks while they are in memory.
+//! The per-table slots that hold cached blocks.
 //!
-//! A slot is an [`ArcSwapOption`]. A load notes the block in a list of the thread itself, not in a
-//! count that all threads write. A store waits for no reader. Epochs or hazard pointers would do
-//! the same, but would need unsafe code here.
+//! A slot is an [`ArcSwapOption`]. A load registers the block in a thread-local list rather than in
+//! a shared reference count, and a store never waits for readers. Epoch-based reclamation or hazard
+//! pointers would achieve the same, but would need unsafe code here.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -14,22 +14,23 @@ use super::BlockCache;
 use super::queues::{Owner, Queue};
 use crate::storage::Result;
 
-/// Uses counted for a block between two visits of its queue; more make no difference.
+/// The access count of a block saturates at this value.
 const USAGE_MAX: u8 = 3;
 
-/// Bytes that a block takes beside its own: counts of references and uses, and its item in a queue.
+/// Per-block overhead: reference counts, the access count and the queue item.
 pub(super) const BLOCK_OVERHEAD_BYTES: usize = 64;
 
 /// The queue in which a block starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Priority {
-    /// In the small queue: it must be used again to stay.
+    /// The small queue: the block must be accessed again to stay cached.
     Data,
-    /// In the main queue, as if it had been used often: filters and indexes, which many keys need.
+    /// The main queue, with the maximum access count. For filters and indexes, which serve many
+    /// keys.
     Meta,
 }
 
-/// A block with its count of uses.
+/// A block with its access count.
 #[derive(Debug)]
 pub(crate) struct CachedBlock<T> {
     usage: AtomicU8,
@@ -37,7 +38,7 @@ pub(crate) struct CachedBlock<T> {
 }
 
 impl<T> CachedBlock<T> {
-    /// A block that no cache has yet.
+    /// Wraps a block that is not cached yet.
     pub(crate) const fn new(block: T) -> Self {
         Self { usage: AtomicU8::new(0), block }
     }
@@ -48,8 +49,8 @@ impl<T> CachedBlock<T> {
         &self.block
     }
 
-    /// Notes a use. Writes only the first few times, so that a hot block does not wander between
-    /// processors.
+    /// Records an access. Stops writing once the count saturates, so that the cache line of a hot
+    /// block does not bounce between cores.
     #[inline]
     fn touch(&self) {
         let usage = self.usage.load(Ordering::Relaxed);
@@ -65,8 +66,7 @@ pub(crate) struct Slots<T: std::fmt::Debug + Send + Sync + 'static> {
     cache: Arc<BlockCache>,
     priority: Priority,
     inner: Arc<Inner<T>>,
-    /// Reads that are under way, one for each block. There are at most as many as threads with a
-    /// miss.
+    /// In-flight reads, at most one per block. The length is bounded by the number of threads.
     reads: Mutex<Vec<(u32, Arc<SharedRead<T>>)>>,
 }
 
@@ -85,7 +85,7 @@ struct Inner<T> {
 #[derive(Debug)]
 struct Slot<T> {
     block: ArcSwapOption<CachedBlock<T>>,
-    /// The eviction that emptied the slot, or kept its block out; 0 if there was none.
+    /// The eviction number at which the block was last evicted or rejected; 0 if never.
     evicted: AtomicU32,
 }
 
@@ -113,8 +113,8 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         self.inner.slots.len() * size_of::<Slot<T>>()
     }
 
-    /// Returns block `index` if it is in memory. Takes no lock and allocates nothing. The guard
-    /// must be short-lived: a thread has only a few that are cheap.
+    /// Returns block `index` if it is cached. Takes no lock and allocates nothing. The guard must
+    /// be short-lived, because each thread has only a few fast guards.
     #[inline]
     pub(crate) fn get(&self, index: u32) -> Option<PinnedBlock<T>> {
         let guard = self.inner.slots[index as usize].block.load();
@@ -122,16 +122,15 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         Some(PinnedBlock(guard))
     }
 
-    /// Returns block `index`, to be kept for a while, if it is in memory.
+    /// Returns an owned reference to block `index`, if it is cached.
     pub(crate) fn get_owned(&self, index: u32) -> Option<Arc<CachedBlock<T>>> {
         let block = self.inner.slots[index as usize].block.load_full()?;
         block.touch();
         Some(block)
     }
 
-    /// Returns block `index` from memory or by `read`, which also returns its size in bytes.
-    /// Threads that miss the same block at the same time wait for one `read`, and get its error as
-    /// well.
+    /// Returns block `index` from the cache, or loads it with `read`, which also returns its size
+    /// in bytes. Concurrent misses on the same block share the result of one `read`, even an error.
     pub(crate) fn get_or_read(
         &self,
         index: u32,
@@ -142,7 +141,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         }
         let shared = self.join(index);
         let result = shared.get_or_init(|| {
-            // Another read may have begun and ended between the look at the slot and joining.
+            // Another read may have completed between the slot check and `join`.
             if let Some(block) = self.get_owned(index) {
                 return Ok(block);
             }
@@ -154,7 +153,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         result.clone()
     }
 
-    /// Returns how many threads are in a read of block `index`.
+    /// Returns the number of threads that share the in-flight read of block `index`.
     #[cfg(test)]
     pub(super) fn waiting(&self, index: u32) -> usize {
         let reads = self.reads.lock();
@@ -173,8 +172,8 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
         shared
     }
 
-    /// Takes the read off the list, unless another thread has done so. A later read of the same
-    /// block stays on it.
+    /// Removes the read from the in-flight list, unless another thread already has. A later read of
+    /// the same block is not affected.
     fn leave(&self, index: u32, shared: &Arc<SharedRead<T>>) {
         let mut reads = self.reads.lock();
         let same = |(number, other): &(u32, Arc<SharedRead<T>>)| {
@@ -207,7 +206,8 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
                 if queues.left_recently(then) { Queue::Main } else { Queue::Small }
             }
         };
-        // Room is made before the block comes in: it is not used yet, and would be the one to go.
+        // Evict before inserting, because the new block has no accesses yet and could be evicted
+        // itself.
         queues.shrink(self.cache.block_budget_bytes().saturating_sub(bytes));
         // One read at a time fills a slot, so the slot is empty here.
         slot.block.store(Some(Arc::clone(&block)));
@@ -272,7 +272,7 @@ impl<T: std::fmt::Debug + Send + Sync> Owner for Inner<T> {
     }
 }
 
-/// A block that stays while this lives, even if it leaves the cache.
+/// A guard that keeps a block alive, even if it is evicted.
 pub(crate) struct PinnedBlock<T>(Guard<Option<Arc<CachedBlock<T>>>>);
 
 impl<T> std::ops::Deref for PinnedBlock<T> {

@@ -1,5 +1,5 @@
-//! The promises of the cache: its budget, one read for each miss, and scans that take nothing from
-//! hot blocks.
+//! Tests the cache's guarantees: it stays within its budget, concurrent misses share one read, and
+//! scans do not evict hot blocks.
 
 use std::sync::Arc;
 use std::sync::Barrier;
@@ -65,17 +65,17 @@ fn full_cache_admits_only_recently_missed_blocks() {
     let slots = slots(&cache, 10_000);
     (0..100).for_each(|index| assert!(misses(&slots, index)));
     assert!(misses(&slots, 500));
-    assert!(slots.get(500).is_none(), "there is no room for everybody");
+    assert!(slots.get(500).is_none(), "a full cache rejects the first miss");
     assert!(misses(&slots, 500));
-    assert!(slots.get(500).is_some(), "it is wanted");
+    assert!(slots.get(500).is_some(), "the second miss is admitted");
     assert!(misses(&slots, 600));
     (1000..1101).for_each(|index| assert!(misses(&slots, index)));
     assert!(misses(&slots, 600));
-    assert!(slots.get(600).is_none(), "that was long ago");
+    assert!(slots.get(600).is_none(), "the previous miss is too old");
 }
 
 #[test]
-fn a_block_that_comes_back_soon_stays() {
+fn recently_evicted_block_enters_the_main_queue() {
     let cache = BlockCache::new(100 * CHARGE);
     let slots = slots(&cache, 10_000);
     let comes_in = |index| {
@@ -163,7 +163,7 @@ fn concurrent_misses_of_one_block_share_one_read_and_its_error() {
                     barrier.wait();
                     let result = slots.get_or_read(1, || {
                         reads.fetch_add(1, Ordering::Relaxed);
-                        // Until all the others wait for this read: each holds a reference to it.
+                        // Block until all other threads have joined this read.
                         while slots.waiting(1) < threads {
                             thread::yield_now();
                         }

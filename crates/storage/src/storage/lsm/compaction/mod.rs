@@ -1,15 +1,15 @@
-//! Compaction: rewrites tables so that reads ask few of them, and frees the space of entries that
-//! no reader sees.
+//! Leveled compaction: rewrites tables to bound read amplification, and to reclaim the space of
+//! entries that no reader can see.
 //!
-//! | part | what |
+//! | module | purpose |
 //! |---|---|
-//! | [`picker`] | which tables next: pure |
-//! | [`rules`] | what of a key may be dropped: pure |
+//! | [`picker`] | chooses the tables to compact; no I/O |
+//! | [`rules`] | decides which versions of a key may be dropped; no I/O |
 //! | [`job`] | merges tables into new ones |
-//! | [`pacer`] | slows writes down before the tree falls behind |
+//! | [`pacer`] | throttles writes before compaction falls too far behind |
 //!
-//! The engine asks the picker, runs its choice, commits the edit to the manifest and switches
-//! readers to the new version. No part here does that by itself.
+//! The engine drives these parts: it calls the picker, runs the plan, commits the edit to the
+//! manifest and installs the new version.
 
 pub(crate) mod job;
 pub(crate) mod pacer;
@@ -20,8 +20,8 @@ use super::table::Fragment;
 use super::version::Version;
 use crate::storage::Result;
 
-/// Returns the range deletions of a tree, as runs of fragments in key order. Each table of level 0
-/// gives one run, and each other level one. Opens the tables that have some.
+/// Returns all range deletions of a version, as sorted runs of fragments: one run per level 0
+/// table, and one per deeper level. Opens the tables that contain range deletions.
 pub(crate) fn range_deletions(version: &Version) -> Result<Vec<Vec<Fragment>>> {
     let mut runs = Vec::new();
     for (number, level) in version.levels().iter().enumerate() {

@@ -1,14 +1,16 @@
-//! Slows writes down before the tree falls behind, so that no write has to stop for long.
+//! Write throttling, like RocksDB's write stalls but gradual: slows writes down as flushes and
+//! compactions fall behind, so that writes rarely have to stop.
 //!
-//! The **pressure** is 0 if all is well, and 1 if writes are as slow as they get. It is the largest
-//! of three values: for level 0, for the debt and for the sealed memtables. Each grows evenly from
-//! its soft to its hard limit. The rate at which bytes are admitted falls with the pressure, from
-//! [`rate_max`](PacerOptions::rate_max) to [`rate_min`](PacerOptions::rate_min). Equal steps change
-//! it by the same factor, so there is no cliff on the way. The delay is spread: each write waits
-//! for the bytes before it.
+//! The **pressure** ranges from 0 (no throttling) to 1 (maximum throttling). It is the largest of
+//! three values, for the level 0 table count, the compaction debt (estimated pending compaction
+//! bytes) and the sealed memtable count. Each grows linearly from its soft to its hard limit. The
+//! admitted write rate falls exponentially with the pressure, from
+//! [`rate_max`](PacerOptions::rate_max) to [`rate_min`](PacerOptions::rate_min), so there is no
+//! sudden drop. Delays are spread over all writes: each write waits for the bytes admitted before
+//! it.
 //!
-//! The engine reports the load whenever the tree or the memtables change, and asks before each
-//! write, outside of every lock. Time comes from the caller.
+//! The engine reports the load whenever its tree changes, and requests admission before each write,
+//! with no lock held. The caller supplies the time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,19 +22,20 @@ use parking_lot::Mutex;
 pub struct PacerOptions {
     /// Tables in level 0 above which writes are slowed down. Default 8.
     pub l0_soft: usize,
-    /// Tables in level 0 at which writes are as slow as they get. Default 20.
+    /// Tables in level 0 at which writes are throttled to `rate_min`. Default 20.
     pub l0_hard: usize,
     /// Tables in level 0 at which writes stop. Default 36.
     pub l0_stop: usize,
-    /// Debt above which writes are slowed down. Default 16 GiB.
+    /// Compaction debt (estimated pending compaction bytes) above which writes are slowed down.
+    /// Default 16 GiB.
     pub debt_soft_bytes: u64,
-    /// Debt at which writes are as slow as they get. Default 64 GiB.
+    /// Compaction debt at which writes are throttled to `rate_min`. Default 64 GiB.
     pub debt_hard_bytes: u64,
     /// Sealed memtables at which writes stop. More than one slows writes down. Default 4.
     pub sealed_stop: usize,
-    /// Bytes a second when slowing begins. Default 512 MiB.
+    /// Write rate in bytes per second when throttling begins. Default 512 MiB.
     pub rate_max: u64,
-    /// Bytes a second when writes are as slow as they get. Default 2 MiB.
+    /// Write rate in bytes per second at maximum throttling. Default 2 MiB.
     pub rate_min: u64,
 }
 
@@ -51,7 +54,7 @@ impl Default for PacerOptions {
     }
 }
 
-/// The load that the pacer judges by.
+/// The flush and compaction backlog that determines throttling.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Load {
     /// Tables in level 0.
@@ -62,29 +65,29 @@ pub(crate) struct Load {
     pub(crate) sealed: usize,
 }
 
-/// The reason why writes are held up.
+/// The cause of a write stall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// Level 0 has too many tables.
     LevelZero,
-    /// Too much is waiting for compaction.
+    /// The compaction debt is too high.
     Debt,
     /// Too many memtables are waiting to be flushed.
     Memtables,
 }
 
-/// The answer to a write that asks to begin.
+/// The pacer's decision about a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Go ahead.
+    /// Write immediately.
     Now,
-    /// Wait for so long, or until no write is held up ([`Pacer::rate`]), then go ahead.
+    /// Write after this delay, or as soon as throttling ends ([`Pacer::rate`]).
     After(Duration),
-    /// Wait until the load has been reported again, then ask again.
+    /// Wait for the next load report, then request admission again.
     Stop,
 }
 
-/// The delays that one cause has made so far.
+/// Cumulative write stall statistics for one cause.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Stalls {
     /// Writes that had to wait.
@@ -95,28 +98,29 @@ pub(crate) struct Stalls {
     pub(crate) stops: u64,
 }
 
-/// See the [module](self).
+/// A write rate limiter driven by the flush and compaction backlog.
 #[derive(Debug)]
 pub(crate) struct Pacer {
-    // Constant.
+    // Immutable.
     options: PacerOptions,
-    // Own synchronisation.
-    /// Bytes a second; [`UNLIMITED`] and [`STOPPED`] are the ends. A write asks only this if all is
-    /// well.
+    // Internally synchronised.
+    /// The admitted rate in bytes per second, or [`UNLIMITED`] or [`STOPPED`]. Unthrottled writes
+    /// read only this field.
     rate: AtomicU64,
-    // Only while writes are held up.
+    // Writes lock this only while they are throttled.
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     cause: Option<Cause>,
-    /// The time at which the bytes admitted so far will have passed.
+    /// The time at which all bytes admitted so far are paid for at the limited rate.
     passed_at: Duration,
     stalls: [Stalls; 3],
 }
 
-/// Shorter delays are put off until they add up to this, because no thread can sleep for less.
+/// Shorter delays accumulate until they reach this length, because threads cannot sleep more
+/// precisely.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 
 const UNLIMITED: u64 = u64::MAX;
@@ -127,14 +131,14 @@ impl Pacer {
     pub(crate) fn new(options: PacerOptions) -> Self {
         assert!(
             options.l0_soft < options.l0_hard && options.l0_hard <= options.l0_stop,
-            "writes are slowed down before they stop"
+            "pacer limits must satisfy l0_soft < l0_hard <= l0_stop"
         );
         assert!(options.debt_soft_bytes < options.debt_hard_bytes && options.sealed_stop > 1);
         assert!(0 < options.rate_min && options.rate_min <= options.rate_max);
         Self { options, rate: AtomicU64::new(UNLIMITED), state: Mutex::default() }
     }
 
-    /// Takes the new load of the tree.
+    /// Updates the rate for the given load.
     pub(crate) fn report(&self, load: Load) {
         let (cause, pressure) = self.options.pressure(load);
         let rate = match cause {
@@ -150,8 +154,8 @@ impl Pacer {
         self.rate.store(rate, Ordering::Relaxed);
     }
 
-    /// Asks to write `bytes` bytes. `now` returns the time since any fixed moment, and never goes
-    /// back. It is called only while writes are slowed down.
+    /// Requests admission for a write of size `bytes`. `now` returns monotonic time since an
+    /// arbitrary origin, and is only called while writes are throttled.
     #[inline]
     pub(crate) fn admit(&self, bytes: u64, now: impl FnOnce() -> Duration) -> Admission {
         match self.rate.load(Ordering::Relaxed) {
@@ -172,7 +176,7 @@ impl Pacer {
         }
         let start = state.passed_at.max(now);
         state.passed_at = start + duration_of(bytes, rate);
-        // A write does not wait for its own bytes: they may pass while it is written.
+        // A write waits only for earlier bytes. Its own bytes delay the next write.
         let delay = start.saturating_sub(now);
         if delay < DELAY_MIN {
             return Admission::Now;
@@ -183,20 +187,20 @@ impl Pacer {
         Admission::After(delay)
     }
 
-    /// Returns the delays that a cause has made so far.
+    /// Returns the stall statistics for `cause`.
     pub(crate) fn stalls(&self, cause: Cause) -> Stalls {
         self.state.lock().stalls[cause as usize]
     }
 
-    /// Returns the bytes a second that are admitted at present; `None` without a limit.
+    /// Returns the current rate limit in bytes per second, or `None` if unlimited.
     pub(crate) fn rate(&self) -> Option<u64> {
         Some(self.rate.load(Ordering::Relaxed)).filter(|&rate| rate != UNLIMITED)
     }
 }
 
 impl PacerOptions {
-    /// Returns the largest pressure, from above 0 to 1, and its cause. There is no cause if all is
-    /// well.
+    /// Returns the highest pressure, from 0 to 1, and its cause. The cause is `None` if the
+    /// pressure is 0.
     #[expect(clippy::cast_precision_loss, reason = "a ratio")]
     fn pressure(&self, load: Load) -> (Option<Cause>, f64) {
         let grows = |value: u64, soft: u64, hard: u64| {
@@ -258,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn tree_in_shape_admits_writes_without_reading_the_clock() {
+    fn unthrottled_writes_do_not_read_the_clock() {
         let pacer = pacer(Load { l0_tables: 8, debt_bytes: 16 << 30, sealed: 1 });
         assert_eq!(pacer.rate(), None);
         assert_eq!(pacer.admit(1 << 40, || panic!("asked")), Admission::Now);
@@ -285,11 +289,11 @@ mod tests {
         assert_eq!(pacer.admit(MIB, at(1000)), Admission::Now);
         assert_eq!(pacer.admit(MIB, at(1000)), Admission::After(Duration::from_millis(500)));
         assert_eq!(pacer.admit(MIB, at(1200)), Admission::After(Duration::from_millis(800)));
-        // A pause is not saved up.
+        // Idle time does not accumulate credit.
         assert_eq!(pacer.admit(MIB, at(9000)), Admission::Now);
         let stalls = pacer.stalls(Cause::LevelZero);
         assert_eq!((stalls.delays, stalls.delayed.as_millis(), stalls.stops), (2, 1300, 0));
-        // Bytes from before a pause in the pressure do not count.
+        // Bytes admitted before throttling ended do not count when it resumes.
         pacer.report(Load::default());
         pacer.report(l0(20));
         assert_eq!(pacer.admit(MIB, at(9000)), Admission::Now);

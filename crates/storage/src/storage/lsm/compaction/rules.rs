@@ -1,47 +1,48 @@
-//! The entries that a compaction may drop: pure, one user key at a time.
+//! MVCC garbage collection rules: decide which versions of a user key a compaction may drop, using
+//! snapshot stripes as in RocksDB.
 //!
-//! Every reader stands at a [`ReadPoint`]: an open view at its own, all others at the present, which
-//! sees every write. The moments cut the history of a key into **stripes**: the writes that became
-//! visible between one moment and the next. A stripe is named by the first moment that sees it.
-//! Only the newest write of each stripe can matter, because a reader that sees the others sees it
-//! as well.
+//! Every reader has a [`ReadPoint`]. An open view has its own, and all other readers use the
+//! present, which sees every write. The read points divide a key's versions into **stripes**: the
+//! writes between one read point and the next. A stripe is identified by the first read point that
+//! sees it. Only the newest write in each stripe matters, because any reader that sees an older
+//! write of the stripe sees the newest too.
 //!
 //! | entry | result |
 //! |---|---|
-//! | a version with a newer one, or a newer range deletion of its key, in its stripe | dropped |
-//! | a version that has expired by the clock of the first moment that sees it | a tombstone: without one, the older value in a deeper level would come back |
-//! | a tombstone, or a range deletion, that every reader sees, with nothing of its keys in deeper levels | dropped |
-//! | a value that every reader sees, with nothing of its key below it in any way | gets seqno 0, which costs no bytes |
+//! | a version shadowed by a newer version or range deletion in the same stripe | dropped |
+//! | a version that has expired at its stripe's read point | becomes a tombstone, so that an older value in a deeper level does not reappear |
+//! | a tombstone or range deletion in the oldest stripe, with no overlapping data in deeper levels | dropped |
+//! | a value in the oldest stripe, with no deeper data or older range deletion for its key | gets seqno 0, which takes no space |
 //! | a range deletion with a newer one of the same range in its stripe | dropped |
 //! | anything else | kept |
 //!
-//! "Every reader sees it" means that it is in the oldest stripe. Everything that a tombstone there
-//! hides is in that stripe too, or in a deeper level.
+//! The oldest stripe is visible to every reader. Everything that a tombstone in this stripe shadows
+//! is in the same stripe or in a deeper level.
 //!
-//! Views that begin after the compaction read its result, and see the present. So the list of
-//! moments may be taken once.
+//! Views created later see the present, so the read points only need to be collected once per
+//! compaction.
 
 use crate::storage::Seqno;
 use crate::storage::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
 use crate::util::time::Timestamp;
 
-/// The point in the history at which a reader reads.
+/// The seqno and clock at which a reader reads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ReadPoint {
-    /// The newest write it sees.
+    /// The newest visible seqno.
     pub(crate) seqno: Seqno,
-    /// Its clock.
+    /// The time against which expiry is checked.
     pub(crate) clock: Timestamp,
 }
 
-/// All moments that readers use or will use: those of the open views, and the present.
+/// The read points that a compaction must preserve: those of the open views, and the present.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Readers {
     /// From the oldest to the newest; the last one is the present.
     moments: Vec<ReadPoint>,
 }
 
-/// The writes that one moment sees and the moment before it does not.
+/// The writes that are visible at one read point but not at the previous one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Stripe(usize);
 
@@ -51,34 +52,33 @@ impl Stripe {
 }
 
 impl Readers {
-    /// Takes the moments of open views, in any order, and adds the present with `clock`. That is
-    /// the clock of the flushed writes, see
-    /// [`Flushed::clock`](crate::storage::lsm::version::Flushed). An older view never has a later
-    /// clock.
+    /// Combines the read points of open views, in any order, with the present at `clock`. This must
+    /// be the clock of the flushed writes, see
+    /// [`FlushPoint::clock`](crate::storage::lsm::version::FlushPoint). An older view never has a
+    /// later clock.
     pub(crate) fn new(views: &[ReadPoint], clock: Timestamp) -> Self {
-        // A view may be ahead of the flushed writes. A crash may lose the log after them, and its
-        // clock.
+        // Clamp to the flushed clock, because a view's clock may come from log records that a crash
+        // can lose.
         let view = |view: &ReadPoint| ReadPoint { clock: view.clock.min(clock), ..*view };
         let mut moments: Vec<_> = views.iter().map(view).collect();
         moments.push(ReadPoint { seqno: SEQNO_MAX, clock });
-        // Among moments that see the same writes, the one with the earliest clock sees most.
+        // Of read points with the same seqno, keep the earliest clock, which sees the most entries.
         moments.sort_unstable_by_key(|moment| (moment.seqno, moment.clock));
         moments.dedup_by_key(|moment| moment.seqno);
         Self { moments }
     }
 
-    /// Returns the moment that sees least.
+    /// Returns the oldest read point.
     pub(crate) fn oldest(&self) -> ReadPoint {
         self.moments[0]
     }
 
-    /// Returns the moment that sees everything.
+    /// Returns the read point that sees all writes.
     pub(crate) fn present(&self) -> ReadPoint {
         self.moments[self.moments.len() - 1]
     }
 
-    /// True if some reader sees the write `from`, or one after it, without seeing `hiding`, which
-    /// is newer.
+    /// True if some reader's seqno is at least `from` but below `hiding`.
     pub(crate) fn any_between(&self, from: Seqno, hiding: Seqno) -> bool {
         self.stripe(from) != self.stripe(hiding)
     }
@@ -92,8 +92,8 @@ impl Readers {
         entry.expires_at.is_some_and(|expires_at| expires_at <= self.moments[stripe.0].clock)
     }
 
-    /// Returns those of `seqnos` that stay. These are the range deletions that cover one range,
-    /// newest first. `is_last` is true if no deeper level has anything in the range.
+    /// Returns the range deletions to keep, given the `seqnos` of all that cover one range, newest
+    /// first. `is_last` is true if no deeper level overlaps the range.
     pub(crate) fn keep_deletions(&self, seqnos: &[Seqno], is_last: bool) -> Vec<Seqno> {
         let mut newer = None;
         let mut kept = seqnos.to_vec();
@@ -107,32 +107,33 @@ impl Readers {
     }
 }
 
-/// Goes through the versions of one user key, from the newest to the oldest.
+/// Applies the rules to the versions of one user key, newest first.
 #[derive(Debug)]
 pub(crate) struct KeyRules<'a> {
     readers: &'a Readers,
     /// Seqnos of the range deletions that cover the key, newest first.
     covering: &'a [Seqno],
-    /// True if no deeper level has anything about the key.
+    /// True if no deeper level can contain the key.
     is_last: bool,
-    /// The stripe of the version before.
+    /// The stripe of the previous (newer) version.
     newer: Option<Stripe>,
 }
 
 impl<'a> KeyRules<'a> {
-    /// Begins a key. `covering` has the seqnos of the range deletions that cover it, newest first.
-    /// `is_last` is true if no deeper level has anything about it.
+    /// Starts a key. `covering` holds the seqnos of the range deletions that cover the key, newest
+    /// first. `is_last` is true if no deeper level can contain the key.
     pub(crate) const fn new(readers: &'a Readers, covering: &'a [Seqno], is_last: bool) -> Self {
         Self { readers, covering, is_last, newer: None }
     }
 
-    /// Returns what becomes of the next version; `None` if it is dropped.
+    /// Returns the entry to write for the next version, or `None` to drop it.
     pub(crate) fn next<'e>(&mut self, entry: &InternalEntry<'e>) -> Option<InternalEntry<'e>> {
         let stripe = self.readers.stripe(entry.seqno);
         let has_newer = self.newer.replace(stripe) == Some(stripe);
         let newer_deletions = self.covering.partition_point(|&deletion| deletion > entry.seqno);
         let (newer, older) = self.covering.split_at(newer_deletions);
-        // The oldest of the newer range deletions hides the version from most readers.
+        // Of the newer range deletions, only the oldest needs checking: it is the closest to this
+        // version's stripe.
         if has_newer || newer.last().is_some_and(|&seqno| self.readers.stripe(seqno) == stripe) {
             return None;
         }
@@ -141,7 +142,8 @@ impl<'a> KeyRules<'a> {
             let tombstone = InternalEntry::delete(entry.key, entry.seqno);
             return (!everybody).then_some(tombstone);
         }
-        // With the seqno 0, an older range deletion would hide it.
+        // Keep the seqno if there is an older range deletion, which would shadow an entry with
+        // seqno 0.
         let seqno = if everybody && older.is_empty() { Seqno(0) } else { entry.seqno };
         Some(InternalEntry { seqno, ..*entry })
     }
@@ -208,7 +210,7 @@ mod tests {
         const DEEPER: bool = false;
         const LAST: bool = true;
         let table: &[Row] = &[
-            // Newer versions hide older ones, unless a view stands between.
+            // Newer versions shadow older ones, unless a view lies between them.
             (&[], 0, "9= 7= 5=", &[], DEEPER, "9="),
             (&[(8, 0)], 0, "9= 7= 5=", &[], DEEPER, "9= 7="),
             (&[(9, 0)], 0, "9= 7= 5=", &[], DEEPER, "9="),
@@ -217,18 +219,18 @@ mod tests {
             // Seqno zero: only in the last level, only for values that every reader sees.
             (&[], 0, "9= 7=", &[], LAST, "0="),
             (&[(8, 0)], 0, "9= 7=", &[], LAST, "9= 0="),
-            // Tombstones go in the last level, if every reader sees them.
+            // Tombstones are dropped in the last level, if every reader sees them.
             (&[], 0, "9- 7=", &[], DEEPER, "9-"),
             (&[], 0, "9- 7=", &[], LAST, ""),
             (&[(8, 0)], 0, "9- 7=", &[], LAST, "9- 0="),
             (&[(8, 0)], 0, "9- 7-", &[], LAST, "9-"),
             (&[(6, 0)], 0, "9- 7=", &[], LAST, "9-"),
-            // Expired values become tombstones, and go where those go.
+            // Expired values become tombstones, and are dropped under the same conditions.
             (&[], 50, "9=@50 7=", &[], DEEPER, "9-"),
             (&[], 49, "9=@50 7=", &[], DEEPER, "9=@50"),
             (&[], 50, "9=@50 7=", &[], LAST, ""),
             (&[], 49, "9=@50 7=", &[], LAST, "0=@50"),
-            // An entry that has expired at the present has not for a view with an older clock.
+            // An entry that has expired by now is still live for a view with an older clock.
             (&[(9, 40)], 60, "9=@50 7=", &[], LAST, "0=@50"),
             (&[(9, 50)], 60, "9=@50 7=", &[], LAST, ""),
             (&[(8, 40)], 60, "9=@50 7=@50", &[], LAST, "9- 0=@50"),
@@ -236,7 +238,7 @@ mod tests {
             (&[(9, 55), (9, 40)], 60, "9=@50", &[], LAST, "0=@50"),
             // A view whose clock is ahead of what is flushed.
             (&[(9, 70)], 40, "9=@50", &[], DEEPER, "9=@50"),
-            // Range deletions hide what is older, unless a view stands between.
+            // Range deletions shadow older versions, unless a view lies between them.
             (&[], 0, "9= 7=", &[8], DEEPER, "9="),
             (&[], 0, "7= 5=", &[8], DEEPER, ""),
             (&[(7, 0)], 0, "7= 5=", &[8], DEEPER, "7="),
@@ -284,7 +286,7 @@ mod tests {
         DeleteRange,
     }
 
-    /// Returns when the value expires that a read at `moment` sees; `None` if it sees no value.
+    /// Returns the expiry time of the value visible at `moment`, or `None` if no value is visible.
     fn read(history: &BTreeMap<u64, Write>, moment: ReadPoint) -> Option<u64> {
         match history.range(..=moment.seqno.0).next_back()?.1 {
             Write::Put(Some(at)) if *at <= moment.clock.as_millis() => None,

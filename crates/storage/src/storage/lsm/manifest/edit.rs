@@ -1,6 +1,6 @@
-//! A [`VersionEdit`] as bytes: items one after the other, each behind the number of its kind. These
-//! numbers never get another meaning. An unknown kind is damage: leaving its item out would change
-//! the tree.
+//! The encoding of a [`VersionEdit`]: a sequence of items, each prefixed with a tag byte. Tags are
+//! never reassigned. An unknown tag is treated as corruption, because skipping the item would
+//! produce a different tree.
 //!
 //! | item | bytes |
 //! |---|---|
@@ -46,12 +46,12 @@ pub(in crate::storage::lsm) fn encode(edit: &VersionEdit, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads an edit. The error tells what is wrong with it.
+/// Decodes an edit, or returns a description of the corruption.
 pub(in crate::storage::lsm) fn decode(body: &[u8]) -> Result<VersionEdit, String> {
     let mut edit = VersionEdit::default();
     let mut cursor = Cursor::new(body);
     while let Some(kind) = cursor.u8() {
-        let cut = || format!("an item of kind {kind} is cut");
+        let cut = || format!("edit item of kind {kind} is truncated");
         match kind {
             FLUSHED => edit.flushed = Some(decode_flushed(&mut cursor).ok_or_else(cut)?),
             REMOVED => edit.removed.push(decode_table(&mut cursor).ok_or_else(cut)?),
@@ -63,7 +63,7 @@ pub(in crate::storage::lsm) fn decode(body: &[u8]) -> Result<VersionEdit, String
                 let metadata = TableMetadata { uid, size_bytes, properties };
                 edit.added.push(AddedTable { level, number, metadata });
             }
-            _ => return Err(format!("an item of the unknown kind {kind}")),
+            _ => return Err(format!("unknown edit item kind {kind}")),
         }
     }
     Ok(edit)
@@ -97,7 +97,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_edit_reads_back(
+        fn every_edit_round_trips(
             tables in proptest::collection::vec((0..7usize, any::<u64>()), 0..5),
             removed in proptest::collection::vec((0..7usize, any::<u64>()), 0..5),
             flushed in proptest::option::of((any::<u64>(), any::<u64>(), any::<u64>())),
@@ -123,15 +123,15 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_cut_anywhere_but_between_items_is_refused() {
+    fn edit_truncated_within_an_item_is_rejected() {
         let flushed = Some(FlushPoint { seqno: Seqno(300), ..FlushPoint::default() });
         let removed = vec![(2, FileNumber(7))];
         let edit = VersionEdit { added: vec![added(3, 9)], removed, flushed };
         let mut bytes = Vec::new();
         encode(&edit, &mut bytes);
         let whole = (0..bytes.len()).filter(|&end| decode(&bytes[..end]).is_ok());
-        // Before each item.
+        // The offsets at which the items start.
         assert_eq!(whole.collect::<Vec<_>>(), [0, 5, 8]);
-        assert_eq!(decode(&[4]), Err("an item of the unknown kind 4".to_owned()));
+        assert_eq!(decode(&[4]), Err("unknown edit item kind 4".to_owned()));
     }
 }

@@ -1,4 +1,4 @@
-//! The decoders of the manifest, for fuzzers: see [`crate::fuzzing`].
+//! Fuzz targets for the manifest decoders: see [`crate::fuzzing`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::util::fs::sim::SimFileSystem;
 const DIRECTORY: &str = "/engine-1";
 const NUMBER: FileNumber = FileNumber(3);
 
-/// Numbers of the tables that there are.
+/// File numbers of the tables that exist in the directory.
 const TABLES: std::ops::Range<u64> = 4..40;
 
-/// One edit.
+/// Fuzzes the decoder of a single edit.
 pub fn manifest_edit(data: &[u8]) {
     let Ok(decoded) = edit::decode(data) else { return };
     let mut again = Vec::new();
@@ -28,11 +28,11 @@ pub fn manifest_edit(data: &[u8]) {
     let _ = Version::default().apply(&decoded, &directory(&SimFileSystem::new(0)));
 }
 
-/// A whole manifest, in the directory of an engine with some tables.
+/// Fuzzes recovery from an entire manifest, in an engine directory with some tables.
 pub fn manifest(data: &[u8]) {
     judge(data);
     let mut sealed = data.to_vec();
-    // The end of the snapshot stays what it is.
+    // Repair the checksums, but keep the input's snapshot end offset.
     let Some(header) = sealed.first_chunk_mut::<HEADER_BYTES>() else { return };
     let snapshot_end = header[24..].first_chunk().map_or(0, |end| u64::from_le_bytes(*end));
     let made_steps = u16::from(header[14] & 1);
@@ -65,7 +65,7 @@ fn judge(bytes: &[u8]) {
         Err(error) => panic!("neither opened nor refused: {error}"),
     };
     let again = Manifest::open(&directory(&fs.restart(0))).expect("it opens again");
-    assert_eq!(again.version().snapshot(), found, "and says the same");
+    assert_eq!(again.version().snapshot(), found, "reopening gives the same version");
 }
 
 fn directory(fs: &SimFileSystem) -> Arc<TableDirectory> {

@@ -1,39 +1,39 @@
-//! The manifest: the tables of each level, and the writes that they hold. It makes each change of
-//! the tree one step, which happens or does not, even across a crash.
+//! The manifest: a log of version edits, as in LevelDB. It records the tables in each level and the
+//! flush point, and makes each change to the tree atomic, even across a crash.
 //!
-//! | file | what |
+//! | module | purpose |
 //! |---|---|
-//! | [`record`] | the bytes of the file, damage and torn tails |
-//! | [`edit`] | the bytes of an edit |
-//! | [`recovery`] | opening: reading, checking, removing orphans |
+//! | [`record`] | the file format, and detection of corruption and torn tails |
+//! | [`edit`] | the encoding of an edit |
+//! | [`recovery`] | reading and validating a manifest, and finding orphans |
 //!
 //! # Files
 //!
-//! `NNNNNN.manifest` begins with a snapshot of the tree and goes on with edits. `CURRENT` names the
-//! manifest in use: `NNNNNN.manifest`, a blank, the xxh3-64 of that name in 16 hexadecimal digits,
-//! a line feed. A new manifest follows one that has grown to four times its snapshot.
+//! `NNNNNN.manifest` contains a snapshot of the tree, followed by edits. `CURRENT` identifies the
+//! live manifest, and contains `NNNNNN.manifest`, a space, the xxh3-64 of that name as 16
+//! hexadecimal digits, and a newline. The manifest is rolled over when it has grown to four times
+//! the size of its snapshot.
 //!
-//! # Order of things
+//! # Ordering
 //!
-//! * **Commit**: the caller has synced the new tables. Their names are synced, and space for the
-//!   edit is reserved. Then the edit is written and synced, and so it has happened. Only then
-//!   readers get the new version, and files go.
-//! * **New manifest**: it is written and synced, then its name, then `CURRENT` is replaced. Its
-//!   snapshot includes the edit to commit, so this too is one step.
-//! * **Opening**: the bytes that were read are written again and synced before anything is done
-//!   because of them. A killed process may have left an edit in the page cache only. A power loss
-//!   may take that edit. If orphans had been removed because of it, their data would be lost.
-//!   Orphans stay until the log has been replayed: that shows that the manifest is not an older
-//!   one.
+//! * **Commit**: the caller has synced the new tables. The manifest syncs their directory entries
+//!   and preallocates space, then writes and syncs the edit, which is the commit point. Only then
+//!   do readers see the new version, and may obsolete files be deleted.
+//! * **Rollover**: the new manifest is written and synced, the directory is synced, and `CURRENT`
+//!   is replaced. The new snapshot includes the edit being committed, so this is atomic too.
+//! * **Opening**: the edits that were read are rewritten and synced before anything relies on them,
+//!   because a killed process may have left an edit only in the page cache. If files were deleted
+//!   because of that edit and a power loss then undid it, their data would be lost. Orphans are
+//!   kept until log replay has confirmed that the manifest is not stale.
 //!
 //! # Failures
 //!
-//! A full disk is found when space is reserved, before anything is written: [`Error::DiskFull`],
-//! and nothing has happened. The same is true if there is no handle to sync the names of tables
-//! with: [`Error::NoHandles`]. If a new manifest cannot be made, the old one grows until a later
-//! attempt succeeds. After any other failure, it is unknown whether the edit survives. Then all
-//! further commits fail with [`Error::Poisoned`]. The tables before and after the edit must both
-//! stay.
+//! A full disk is detected during preallocation, before anything is written, so [`Error::DiskFull`]
+//! means that the commit had no effect. The same holds for [`Error::NoHandles`], when no file
+//! descriptor is available to sync the directory. If a new manifest cannot be created, the old one
+//! keeps growing until a later attempt succeeds. After any other failure it is unknown whether the
+//! edit is durable, so all further commits fail with [`Error::Poisoned`], and the tables of both
+//! the old and the new version must be kept.
 
 mod edit;
 #[cfg(any(test, feature = "testing"))]
@@ -61,44 +61,44 @@ use crate::util::fs::{File, Operation, is_disk_full, replace_file};
 /// Name of the file that names the manifest in use.
 pub(super) const CURRENT: &str = "CURRENT";
 
-/// A smaller manifest is not followed by a new one. Small in tests, so that they reach it.
+/// Minimum size for a rollover. Small in tests, so that they exercise rollovers.
 const REWRITE_BYTES_MIN: u64 = if cfg!(test) { 1 << 10 } else { 64 << 10 };
 
-/// A new manifest follows when the old one is this many times as large as its snapshot.
+/// The manifest is rolled over when it is this many times as large as its snapshot.
 const REWRITE_FACTOR: u64 = 4;
 
-/// Tables in one record of a snapshot.
+/// Maximum number of tables per snapshot record.
 const SNAPSHOT_TABLES: usize = 1_000;
 
-/// The manifest of an open engine. See the [module](self).
+/// The manifest of an open engine, and its current version.
 #[derive(Debug)]
 pub(crate) struct Manifest {
     directory: Arc<TableDirectory>,
     version: Arc<Version>,
     current: CurrentFile,
     rewrite_bytes_min: u64,
-    /// The first failure that ended writing.
+    /// The failure that poisoned the manifest, if any.
     poison: Option<String>,
 }
 
-/// The file in use.
+/// The live manifest file.
 #[derive(Debug)]
 struct CurrentFile {
     file: Arc<dyn File>,
     number: FileNumber,
     snapshot_end: u64,
-    /// Where the next record goes.
+    /// The offset of the next record.
     end: u64,
-    /// Space is reserved up to here.
+    /// The end of the preallocated space.
     reserved: u64,
 }
 
 impl Manifest {
-    /// Writes the first manifest of the directory. `version` is empty for a new engine. The version
-    /// of a checkpoint has tables that are in the directory already, synced.
+    /// Writes the first manifest of a directory. `version` is empty for a new engine. When
+    /// installing a checkpoint, its tables must already be in the directory and synced.
     pub(crate) fn create(directory: &Arc<TableDirectory>, version: &Version) -> Result<Self> {
         let snapshot = version.snapshot();
-        let (version, _) = Version::default().apply(&snapshot, directory).expect("it is a version");
+        let (version, _) = Version::default().apply(&snapshot, directory).expect("a version's snapshot is valid");
         if let Some(number) = version.tables().map(|(_, table)| table.number()).max() {
             directory.skip(number);
         }
@@ -122,21 +122,21 @@ impl Manifest {
         &self.version
     }
 
-    /// Returns the failure that ended writing, if there was one.
+    /// Returns the failure that poisoned the manifest, if any.
     pub(crate) fn poison(&self) -> Option<&str> {
         self.poison.as_deref()
     }
 
-    /// Makes the edit durable and returns the next version. The tables that it adds must be synced;
-    /// their names are made durable here. Nothing has happened after [`Error::DiskFull`],
-    /// [`Error::NoHandles`] and [`Error::Invalid`] (an edit that does not fit).
+    /// Durably commits `edit` and returns the new version. Added tables must already be synced;
+    /// this function syncs their directory entries. The commit had no effect if it fails with
+    /// [`Error::DiskFull`], [`Error::NoHandles`] or [`Error::Invalid`] (an inconsistent edit).
     pub(crate) fn commit(&mut self, edit: &VersionEdit) -> Result<Arc<Version>> {
         if let Some(cause) = &self.poison {
             return Err(Error::Poisoned { cause: cause.clone() });
         }
         let (version, removed) = self.version.apply(edit, &self.directory).map_err(|why| {
             let path = self.directory.path().display();
-            Error::Invalid(format!("an edit that does not fit the tree in {path}: {why}"))
+            Error::Invalid(format!("invalid version edit for the tree in {path}: {why}"))
         })?;
         if let Err(error) = self.write(&version, edit) {
             if !changed_nothing(&error) {
@@ -145,7 +145,8 @@ impl Manifest {
             return Err(error);
         }
         self.version = Arc::new(version);
-        // Tables become obsolete only after the commit: before it, nothing was certain.
+        // Mark tables obsolete only after the commit has succeeded, because that allows their
+        // deletion.
         for table in removed {
             table.set_obsolete();
         }
@@ -167,7 +168,7 @@ impl Manifest {
         let path = self.directory.path().join(self.current.number.manifest_name());
         self.current.append(&path, edit)?;
         if let Err(error) = self.current.mark(&path) {
-            // The edit is durable, so the commit has not failed. But no other commit may follow.
+            // The edit is durable, so this commit succeeded, but further commits must be rejected.
             self.poison = Some(error.to_string());
         }
         Ok(())
@@ -178,7 +179,7 @@ impl Manifest {
         self.current.end > large.max(self.rewrite_bytes_min)
     }
 
-    /// Goes on in the file `next`.
+    /// Switches to the manifest `next`, and deletes the old one.
     fn switch(&mut self, next: CurrentFile) -> Result<()> {
         next.switch(&self.directory).inspect_err(|error| {
             if changed_nothing(error) {
@@ -193,8 +194,8 @@ impl Manifest {
 }
 
 impl CurrentFile {
-    /// Writes and syncs a new manifest that begins with `version`. It is not in use yet. After an
-    /// error, the file is removed as far as possible.
+    /// Writes and syncs a new manifest with a snapshot of `version`, without making it live. On
+    /// error, tries to delete the file.
     fn create(directory: &TableDirectory, version: &Version) -> Result<Self> {
         let (number, _) = directory.allocate();
         let name = number.manifest_name();
@@ -222,10 +223,10 @@ impl CurrentFile {
         Ok(Self { file, number, snapshot_end: end, end, reserved })
     }
 
-    /// Puts this manifest into use.
+    /// Makes this manifest live by replacing `CURRENT`.
     fn switch(&self, directory: &TableDirectory) -> Result<()> {
-        // Syncs the names of the manifest and of new tables: `CURRENT` must not be durable before
-        // them.
+        // The directory entries of the manifest and of new tables must be durable before `CURRENT`
+        // is.
         directory.sync()?;
         let text = current_text(self.number);
         replace_file(directory.fs(), directory.path(), CURRENT, text.as_bytes())
@@ -270,7 +271,7 @@ impl CurrentFile {
     }
 }
 
-/// Returns a whole manifest that holds only `version`.
+/// Encodes a complete manifest file that contains only a snapshot of `version`.
 fn encode_snapshot(number: FileNumber, version: &Version, engine: u16) -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     let VersionEdit { added, flushed, .. } = version.snapshot();

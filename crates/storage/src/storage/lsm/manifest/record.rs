@@ -1,62 +1,63 @@
-//! The file: a header, then records. Pure: bytes in, bytes out. All numbers are little-endian.
+//! The manifest file format: a header followed by checksummed records. This module does no I/O. All
+//! integers are little-endian.
 //!
-//! | header, bytes | what |
+//! | header bytes | contents |
 //! |---|---|
 //! | 0..8 | magic, `kvs-lsmm` |
-//! | 8..12 | version of the format, 1 |
-//! | 12..14 | which engine it belongs to, the low 16 bits of its number; 0: not said |
-//! | 14..16 | size of the file when it was made, in 64 KiB; 0: not said |
-//! | 16..24 | number of the file |
-//! | 24..32 | where the snapshot ends: records below were on stable storage before the file came into use |
+//! | 8..12 | format version, 1 |
+//! | 12..14 | low 16 bits of the owning engine's id; 0 if unspecified |
+//! | 14..16 | initial file size, in units of 64 KiB; 0 if unspecified |
+//! | 16..24 | file number |
+//! | 24..32 | end offset of the snapshot, which was synced before the file became live |
 //! | 32..40 | xxh3-64 of bytes 0..32 |
 //!
-//! A record begins at a multiple of 8:
+//! Records are aligned to 8 bytes:
 //!
-//! | record, bytes | what |
+//! | record bytes | contents |
 //! |---|---|
-//! | 0..8 | xxh3-64 of the rest, seeded with the number of the file and the offset of the record |
+//! | 0..8 | xxh3-64 of the rest, seeded with the file number and the record's offset |
 //! | 8..12 | length of the body |
-//! | 12.. | body (an edit), then zeros to the next multiple of 8 |
+//! | 12.. | body (an edit), zero-padded to a multiple of 8 |
 //!
-//! A record without a body is a **mark**: everything before it is on stable storage. A mark follows
-//! every edit. It is written after the sync of that edit, and not synced itself. So it costs
-//! little, and tells damage from a torn tail:
+//! A record with an empty body is a sync **mark**, which states that everything before it is
+//! durable. A mark is written after each edit has been synced. It is cheap because it is not synced
+//! itself, and it distinguishes corruption from a torn tail:
 //!
-//! * Below the end of the snapshot, or below a mark, a record that does not read is **damage**.
-//! * Otherwise it is the **torn tail**: the edit or the mark that was being written when the power
-//!   went.
+//! * An invalid record within the snapshot or before a mark is **corruption**.
+//! * Any other invalid record is a **torn tail**: the edit or mark that was being written when
+//!   power was lost.
 //!
-//! The file is never shorter than when it was made. Nor is it shorter than the space for its
-//! records, which is reserved in steps of 64 KiB. A shorter file was cut, and may have lost edits
-//! together with the marks that vouched for them.
+//! The file is never shorter than its initial size, or than the space for its records, which is
+//! preallocated in steps of 64 KiB. A shorter file was truncated, and may have lost edits together
+//! with their marks.
 //!
-//! The seed keeps bytes of other manifests, and keys that look like a record, from passing for a
-//! record. Zeros are no record: space is reserved ahead, and reads as zeros.
+//! The checksum seed keeps data from other manifests, and keys that look like records, from being
+//! accepted as records. Zeros, which fill the preallocated space, are not a valid record either.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::storage::lsm::files::FileNumber;
 use crate::util::coding::Cursor;
 
-/// Bytes of the header of a file.
+/// Size of the file header.
 pub(super) const HEADER_BYTES: usize = 40;
 
-/// Bytes of a record in front of its body.
+/// Size of a record's checksum and length fields.
 const RECORD_HEADER_BYTES: usize = 12;
 
 /// Records begin at multiples of this.
 const ALIGNMENT: usize = 8;
 
-/// Space is reserved in steps of this.
+/// Space is preallocated in multiples of this size.
 pub(super) const RESERVE_BYTES: u64 = 64 << 10;
 
-/// Bytes of a mark.
+/// Size of a sync mark.
 pub(super) const MARK_BYTES: usize = record_bytes(0);
 
 const MAGIC: [u8; 8] = *b"kvs-lsmm";
 const FORMAT_VERSION: u32 = 1;
 
-/// Damage: its offset, and what is wrong there.
+/// The offset and description of a corruption.
 pub(super) type RecordCorruption = (usize, String);
 
 /// Returns the size of a record with a body of this length.
@@ -69,7 +70,7 @@ const fn record_bytes(body: usize) -> usize {
 pub(super) struct Header {
     /// The low bits of the engine's number.
     pub(super) engine: u16,
-    /// Size when it was made, in steps of [`RESERVE_BYTES`].
+    /// Initial file size, in units of [`RESERVE_BYTES`].
     pub(super) made_steps: u16,
     /// Where the snapshot ends.
     pub(super) snapshot_end: u64,
@@ -91,7 +92,7 @@ pub(super) fn encode_header(number: FileNumber, header: Header) -> [u8; HEADER_B
 
 /// Checks the header of the file `number`.
 fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, RecordCorruption> {
-    let cut = || (bytes.len(), "the header is cut".to_owned());
+    let cut = || (bytes.len(), "the header is truncated".to_owned());
     let bytes = bytes.first_chunk::<HEADER_BYTES>().ok_or_else(cut)?;
     let mut cursor = Cursor::new(bytes);
     let magic = cursor.bytes(8);
@@ -99,10 +100,10 @@ fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, RecordCorru
     if magic != Some(&MAGIC) {
         return Err((0, "this is not a manifest".to_owned()));
     }
-    // Checked before the checksum: a later version may compute that in another way.
+    // Check the version first, because a later version may use a different checksum.
     if version != FORMAT_VERSION {
         let read = FORMAT_VERSION;
-        return Err((8, format!("manifest format version {version}, this program reads {read}")));
+        return Err((8, format!("unsupported manifest format version {version}, expected {read}")));
     }
     let made = cursor.u32().ok_or_else(cut)?.to_le_bytes();
     cursor.u64().ok_or_else(cut)?;
@@ -114,10 +115,10 @@ fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, RecordCorru
     if encode_header(number, header) == *bytes {
         return Ok(header);
     }
-    Err((0, format!("the header is damaged, or not that of manifest {}", number.0)))
+    Err((0, format!("the header is corrupt or does not belong to manifest {}", number.0)))
 }
 
-/// Appends a record to the file that is in `bytes` from `start` on. An empty body makes a mark.
+/// Appends a record to `bytes`, which begins at file offset `start`. An empty body produces a mark.
 pub(super) fn put(bytes: &mut Vec<u8>, number: FileNumber, start: u64, body: &[u8]) {
     let at = bytes.len();
     let length = u32::try_from(body.len()).expect("an edit is smaller than 4 GiB");
@@ -133,8 +134,8 @@ fn checksum(rest: &[u8], number: FileNumber, offset: u64) -> u64 {
     xxh3_64_with_seed(rest, number.0.rotate_left(32) ^ offset)
 }
 
-/// Corrects the checksum of the record at `offset`, and returns its end. Returns `None` if the
-/// record is cut.
+/// Recomputes the checksum of the record at `offset`, and returns its end. Returns `None` if the
+/// record is truncated.
 #[cfg(any(test, feature = "testing"))]
 pub(super) fn seal(bytes: &mut [u8], number: FileNumber, offset: usize) -> Option<usize> {
     let length = u32::from_le_bytes(*bytes.get(offset + 8..)?.first_chunk()?);
@@ -144,7 +145,7 @@ pub(super) fn seal(bytes: &mut [u8], number: FileNumber, offset: usize) -> Optio
     Some(end)
 }
 
-/// Returns the body of the record at `offset`, if there is a sound one.
+/// Returns the body of the record at `offset`, if it is valid.
 fn record_at(bytes: &[u8], number: FileNumber, offset: usize) -> Option<&[u8]> {
     let mut cursor = Cursor::new(bytes.get(offset..)?);
     let stated = cursor.u64()?;
@@ -162,13 +163,13 @@ pub(super) struct Records<'a> {
     pub(super) edits: Vec<(usize, &'a [u8])>,
     /// Where the snapshot ends.
     pub(super) snapshot_end: usize,
-    /// Where the last whole record ends.
+    /// The end offset of the last valid record.
     pub(super) end: usize,
-    /// Number of bytes behind that end which are not reserved space.
+    /// Length of the torn tail after `end`, excluding trailing zeros.
     pub(super) torn: usize,
 }
 
-/// Takes the file `number` of `engine` apart.
+/// Parses manifest file `number` of `engine` into its records.
 pub(super) fn parse(
     bytes: &[u8],
     number: FileNumber,
@@ -190,12 +191,12 @@ pub(super) fn parse(
     let is_mark = |&at: &usize| record_at(bytes, number, at).is_some_and(<[u8]>::is_empty);
     let vouched = (end..bytes.len()).step_by(ALIGNMENT).any(|at| is_mark(&at));
     if end < snapshot_end || vouched {
-        return Err((end, "a record is damaged, and later ones are not".to_owned()));
+        return Err((end, "a record that was already synced is corrupt".to_owned()));
     }
     let made = u64::from(header.made_steps) * RESERVE_BYTES;
     let least = (end as u64).next_multiple_of(RESERVE_BYTES).max(made);
     if header.made_steps > 0 && (bytes.len() as u64) < least {
-        return Err((bytes.len(), format!("the file ends here; it had at least {least} bytes")));
+        return Err((bytes.len(), format!("the file is truncated: expected at least {least} bytes")));
     }
     let torn = bytes[end..].iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     Ok(Records { edits, snapshot_end, end, torn })
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn torn_edit_is_cut_unless_a_mark_follows() {
+    fn invalid_edit_is_a_torn_tail_unless_a_mark_follows() {
         let bytes = file(&[b"snapshot", b"one", b"two"]);
         let (mark, edit) = (bytes.len() - MARK_BYTES, bytes.len() - MARK_BYTES - record_bytes(3));
         let mut torn = bytes[..mark].to_vec();
@@ -268,10 +269,10 @@ mod tests {
     }
 
     #[test]
-    fn manifest_that_is_cut_or_of_another_engine_is_refused() {
+    fn truncated_or_foreign_manifest_is_rejected() {
         let bytes = file(&[b"snapshot", b"one"]);
         assert_eq!(parse(&bytes, NUMBER, ENGINE + 1).expect_err("another engine").0, 12);
-        assert!(parse(&bytes, NUMBER, 0).is_ok(), "who does not know takes it");
+        assert!(parse(&bytes, NUMBER, 0).is_ok(), "an unknown engine id skips the check");
         let mut made = bytes;
         let snapshot_end = u64::from_le_bytes(*made[24..].first_chunk().expect("a header"));
         let header = Header { engine: ENGINE, made_steps: 1, snapshot_end };
@@ -295,7 +296,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_judged_without_panic(tail: Vec<u8>) {
+        fn parsing_arbitrary_bytes_does_not_panic(tail: Vec<u8>) {
             let _ = parse(&tail, NUMBER, ENGINE);
             let mut bytes = file(&[b"snapshot"]);
             bytes.extend_from_slice(&tail);

@@ -1,6 +1,6 @@
-//! Opening a manifest: reads it, and checks that its tables exist. Only then the torn tail is
-//! cleared, and files that the manifest does not name are noted for a later removal. A manifest
-//! that is refused stays as it was found.
+//! Manifest recovery: reads the manifest and checks that its tables exist. Only then does it zero
+//! the torn tail and record unreferenced files for later deletion, so a rejected manifest is left
+//! unmodified.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,7 +14,7 @@ use crate::storage::lsm::version::{AddedTable, FlushPoint, Version, VersionEdit}
 use crate::storage::{Error, Result};
 use crate::util::fs::{Operation, read_file, write_again};
 
-/// Larger files are refused before they are read.
+/// Larger files are rejected without being read.
 const MANIFEST_BYTES_MAX: u64 = 4 << 30;
 
 /// Largest size of `CURRENT`.
@@ -26,7 +26,7 @@ const MANIFEST: &str = "manifest";
 const TEMPORARY: &str = ".tmp";
 
 impl Manifest {
-    /// Opens the manifest of the directory. Files that it does not name become orphans
+    /// Opens the directory's manifest. Unreferenced files are recorded as orphans
     /// ([`TableDirectory::remove_orphans`]).
     pub(crate) fn open(directory: &Arc<TableDirectory>) -> Result<Self> {
         let RecoveredManifest { number, version, snapshot_end, end, torn } = find(directory)?;
@@ -40,30 +40,31 @@ impl Manifest {
         };
         let file = directory.fs().open_write(&path).map_err(io(Operation::Open))?;
         if torn > 0 {
-            // Cleared, not cut: the size shows that nothing is missing.
+            // Zero the tail instead of truncating, because the file size is used to detect lost
+            // data.
             file.write_at(&vec![0; torn], end).map_err(io(Operation::Write))?;
         }
         write_again(&*file, snapshot_end, end).map_err(|(failed, error)| io(failed)(error))?;
         directory.sync()?;
         note_orphans(directory, number, &version, names);
-        // Zeros that follow need not be reserved space: a copy of the file may have holes.
+        // Do not assume that the trailing zeros are allocated, because a copied file may be sparse.
         let current = CurrentFile { file, number, snapshot_end, end, reserved: end };
         Ok(Self::new(directory, version, current))
     }
 }
 
-/// The content of the manifest in use, which is not changed.
+/// The contents of the live manifest, read without modifying it.
 #[derive(Debug)]
 pub(crate) struct RecoveredManifest {
-    /// Its number.
+    /// The manifest's file number.
     pub(crate) number: FileNumber,
-    /// The tree. Its tables may be missing.
+    /// The recovered version. Its tables have not been checked to exist.
     pub(crate) version: Version,
     /// Where its snapshot ends.
     pub(crate) snapshot_end: u64,
     /// Where its last edit ends.
     pub(crate) end: u64,
-    /// Number of bytes behind that end which a crash has torn. The next opening clears them.
+    /// Length of the torn tail after `end`, which the next open zeroes.
     pub(crate) torn: usize,
 }
 
@@ -88,11 +89,11 @@ fn read_current(directory: &TableDirectory) -> Result<FileNumber> {
     });
     number.ok_or_else(|| {
         let path = directory.path().join(CURRENT);
-        Error::corruption(path, 0, "this is not the name of a manifest and its checksum")
+        Error::corruption(path, 0, "expected a manifest name followed by its checksum")
     })
 }
 
-/// Reads a whole file. A missing file is damage.
+/// Reads an entire file. A missing file is reported as corruption.
 fn read(directory: &TableDirectory, name: &str, bytes_max: u64) -> Result<Vec<u8>> {
     let path = directory.path().join(name);
     read_file(directory.fs(), &path, bytes_max).map_err(|error| match error.kind() {
@@ -104,7 +105,7 @@ fn read(directory: &TableDirectory, name: &str, bytes_max: u64) -> Result<Vec<u8
     })
 }
 
-/// Returns the version that the edits make, one after the other.
+/// Applies all edits in order, and returns the resulting version.
 fn replay(
     records: &Records<'_>,
     directory: &Arc<TableDirectory>,
@@ -114,13 +115,13 @@ fn replay(
         let edit = edit::decode(body).map_err(|why| (at, why))?;
         tree.apply(edit).map_err(|why| (at, why))?;
     }
-    // Overlaps show only here. The edit that has made them is unknown then.
+    // Overlapping tables are only detected here, so the error cannot point to the responsible edit.
     let (version, _) =
         Version::default().apply(&tree.into_edit(), directory).map_err(|why| (records.end, why))?;
     Ok(version)
 }
 
-/// The sum of the edits. Unlike a version, it costs nothing to change.
+/// Accumulates edits during replay, which is cheaper than building a version for each edit.
 #[derive(Default)]
 struct Tree {
     tables: BTreeMap<FileNumber, (usize, TableMetadata)>,
@@ -137,7 +138,7 @@ impl Tree {
         }
         for AddedTable { level, number, metadata } in edit.added {
             if self.tables.insert(number, (level, metadata)).is_some() {
-                return Err(format!("table {} is there twice", number.0));
+                return Err(format!("table {} is listed twice", number.0));
             }
         }
         self.flushed = edit.flushed.unwrap_or(self.flushed);
@@ -169,8 +170,8 @@ fn check_tables(directory: &TableDirectory, version: &Version, names: &[String])
     Ok(())
 }
 
-/// Notes the orphans: unused tables and manifests, and temporary files. All other files are left
-/// alone.
+/// Records the orphans: unreferenced tables and manifests, and temporary files. Ignores all other
+/// files.
 fn note_orphans(
     directory: &TableDirectory,
     current: FileNumber,
@@ -182,8 +183,8 @@ fn note_orphans(
     let is_orphan = |name: &String| {
         let table = FileNumber::parse(name, TABLE);
         let manifest = FileNumber::parse(name, MANIFEST);
-        // This includes the numbers of orphans: a crash may undo their removal, and then they must
-        // not be in the way.
+        // Skip the numbers of orphans too, because a crash may undo their deletion, and they must
+        // not collide with new files.
         table.into_iter().chain(manifest).for_each(|number| directory.skip(number));
         table.is_some_and(|number| !tables.contains(&number))
             || manifest.is_some_and(|number| number != current)

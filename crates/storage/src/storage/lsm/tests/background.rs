@@ -1,4 +1,4 @@
-//! The threads in the background, and what each of them waits for.
+//! Tests the background threads, and which jobs may block which.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,19 +11,19 @@ const DEADLINE: Duration = Duration::from_secs(20);
 fn wait_until(what: &str, happened: impl Fn() -> bool) {
     let started = Instant::now();
     while !happened() {
-        assert!(started.elapsed() < DEADLINE, "waited in vain for {what}");
+        assert!(started.elapsed() < DEADLINE, "timed out waiting for {what}");
         std::thread::yield_now();
     }
 }
 
-fn figure(engine: &Arc<dyn StorageEngine>, name: &str) -> f64 {
+fn statistic(engine: &Arc<dyn StorageEngine>, name: &str) -> f64 {
     engine.status().figures[name]
 }
 
-/// Lets held syncs go on when it is dropped, so that a failure does not hang.
-struct Held<'a>(&'a SimFileSystem);
+/// Releases blocked syncs when dropped, so that a failing test does not hang.
+struct SyncBlockGuard<'a>(&'a SimFileSystem);
 
-impl Drop for Held<'_> {
+impl Drop for SyncBlockGuard<'_> {
     fn drop(&mut self) {
         self.0.hold_syncs(false);
     }
@@ -52,7 +52,7 @@ fn level_zero_does_not_wait_for_a_merge_of_deeper_levels() {
     }
     deep.write(&batch, Durability::None).expect("writes");
     deep.compact(KeyRange::ALL).expect("compacts");
-    let held = Held(&fs);
+    let held = SyncBlockGuard(&fs);
     fs.hold_next_sync(".sst");
     let mut tick = WriteBatch::new();
     tick.advance_clock(Timestamp::from_millis(10));
@@ -60,17 +60,17 @@ fn level_zero_does_not_wait_for_a_merge_of_deeper_levels() {
     deep.flush().expect("flushes");
     fs.wait_for_held_sync();
 
-    // Level 0 of any engine is compacted while that merge goes on.
+    // Level 0 of every engine is compacted while that merge is blocked.
     for engine in &engines {
         for value in [b"1", b"2"] {
             engine.write(&put(b"z", value), Durability::None).expect("writes");
             engine.flush().expect("flushes");
         }
-        wait_until("level 0", || figure(engine, "compactions_level_zero") > 0.0);
+        wait_until("level 0", || statistic(engine, "compactions_level_zero") > 0.0);
     }
-    assert_eq!(figure(deep, "compactions_expired"), 0.0, "the merge has ended");
+    assert_eq!(statistic(deep, "compactions_expired"), 0.0, "the merge has ended");
     drop(held);
-    wait_until("the merge", || figure(deep, "compactions_expired") > 0.0);
+    wait_until("the merge", || statistic(deep, "compactions_expired") > 0.0);
     assert_eq!(rows(&**deep).len(), 51);
 }
 

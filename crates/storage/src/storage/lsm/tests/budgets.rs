@@ -1,4 +1,4 @@
-//! The memory and disk that all engines take together, and their reports about it.
+//! Tests the memory and disk budgets shared by all engines, and the reported usage.
 
 use super::*;
 use crate::storage::lsm::testing::allocations;
@@ -83,7 +83,7 @@ fn memtables_of_all_engines_keep_within_their_budget() {
         let memory: u64 = engines.iter().map(|engine| engine.status().memory_bytes).sum();
         most = most.max(memory);
     }
-    // Memory is taken in pieces of up to a quarter of what the largest memtable has.
+    // Memory is allocated in chunks of up to a quarter of the maximum memtable size.
     assert!(most < BUDGET + BUDGET / 2, "{most} bytes, the budget is {BUDGET}");
     let flushes = |engine: &Arc<dyn StorageEngine>| engine.status().figures["flushes"];
     let flushes: f64 = engines.iter().map(flushes).sum();
@@ -97,7 +97,8 @@ fn replaced_entries_take_a_small_part_of_the_budget() {
 
 #[test]
 fn reserved_keys_take_a_small_part_of_the_budget() {
-    // Numbers begin with a zero. Each engine gets some other keys between them.
+    // The encoded numbers start with a zero byte, which makes them reserved keys. Each engine also
+    // gets some ordinary keys.
     assert_flushed_early(|number| match number % 5 {
         0 => b"document".to_vec(),
         _ => number.to_be_bytes().to_vec(),
@@ -126,7 +127,7 @@ fn assert_flushed_early(key: impl Fn(u32) -> Vec<u8>) {
             most = most.max(environment.status().memory_bytes);
         }
     }
-    // Memory is taken in pieces of 256 KiB.
+    // Memory is allocated in chunks of 256 KiB.
     assert!(most < BUDGET as u64 / 4, "{most} bytes in memory");
     let flushes: f64 = engines.iter().map(|engine| engine.status().figures["flushes"]).sum();
     assert!((20.0..300.0).contains(&flushes), "{flushes} flushes of 40 MB");
@@ -150,7 +151,8 @@ fn a_disk_that_is_nearly_full_takes_deletes_only() {
     let engine = environment.open("main").expect("opens");
     fs.set_capacity(u64::MAX);
     engine.write(&put(b"l", b"1"), Durability::Sync).expect("there is room again");
-    // The engine has a credit. Then other programs fill the disk, and that is found in time.
+    // Another process fills the disk while the engine still has credit. The engine must notice in
+    // time.
     fs.set_capacity(fs.used() + reserve / 2);
     let fills = |number: u32| put(&number.to_be_bytes(), &[7; 1000]);
     let refused = (0..2000).find(|&number| {

@@ -1,20 +1,21 @@
-//! Damage to a whole database. Every byte of every file is flipped. Every file is cut, emptied,
-//! swapped with another of its kind, replaced by an older copy of itself, and removed. Each time,
-//! everything that is opened and read is right, or refused with the name of the file. There is
-//! never a wrong or missing value, a panic, or memory without bound.
+//! Corruption tests for an entire database. Each file has its bytes flipped, and is truncated,
+//! emptied, swapped with another file of its kind, replaced by an older copy, and deleted. In every
+//! case, each open and read must either give the correct result or fail with an error that names
+//! the file. There must be no wrong or missing value, no panic and no unbounded allocation.
 //!
-//! # Damage that cannot be found
+//! # Undetectable corruption
 //!
-//! * The end of the log, beyond what its last sound record vouches for, may look like anything
-//!   after a power loss. Damage there takes away writes that no later record vouches for, from the
-//!   newest on. [`Extent::Log`] allows that for the log only, and only down to the last synced
-//!   write. Later records were written after its sync, and say so.
-//! * An older copy of a file is a sound file. The log uncovers an older manifest or catalogue, or
-//!   missing tables do. Nothing shows if all newer writes were flushed and the log was cut since.
-//!   The only segment of a log, if it is removed or older, makes a log that ends earlier.
+//! * The tail of the log, past the sync point recorded by its last valid record, may contain
+//!   anything after a power loss. Corruption there therefore looks like a torn tail, and drops the
+//!   newest writes. [`Extent::Log`] allows this only for the log, and only back to the last synced
+//!   write, whose sync is recorded by the records after it.
+//! * An older copy of a file is itself valid. A stale manifest or catalogue is detected through the
+//!   log or through missing tables, but not if all newer writes were flushed and the log has since
+//!   been truncated. If the log has only one segment, deleting it or restoring an older copy just
+//!   yields a shorter log.
 //!
-//! By default one byte in five is flipped, and fewer of the zeros that are reserved space.
-//! `KVSTORE_TEST_SEED` chooses the bytes, and `KVSTORE_TEST_EVERY_BYTE=1` flips them all.
+//! By default one byte in five is flipped, and fewer in preallocated zeros. `KVSTORE_TEST_SEED`
+//! selects the bytes, and `KVSTORE_TEST_EVERY_BYTE=1` flips them all.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,8 +28,8 @@ use crate::storage::{Direction, Reader};
 use crate::util::fs::sim::Operation;
 use crate::util::fs::{FileSystem, read_file};
 
-/// Largest single allocation: windows and buffers have up to 256 KiB, and a file of the sample is
-/// read whole.
+/// Limit on a single allocation. Buffers are at most 256 KiB, and some sample files are read in one
+/// piece.
 const ALLOCATION_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes that are flipped in each run of zeros.
@@ -40,7 +41,7 @@ const STEP: usize = 5;
 /// Rows of both engines.
 type Content = [Vec<Row>; 2];
 
-/// A database that has everything, and the content that can be read from it.
+/// A database with every kind of file, and its expected content.
 struct Sample {
     fs: SimFileSystem,
     /// The same disk, some writes ago.
@@ -120,8 +121,8 @@ impl Sample {
         files_in(&self.fs)
     }
 
-    /// Opens and reads everything. The content must be the newest, or one that `extent` allows.
-    /// Returns the errors of all that was refused.
+    /// Opens and reads everything. The content must be the newest, or an older state that `extent`
+    /// allows. Returns all errors encountered.
     fn judge(&self, fs: &SimFileSystem, extent: Extent, what: &str) -> Vec<Error> {
         let (errors, used) = allocations(|| self.read_all(fs, extent, what));
         assert!(
@@ -167,20 +168,20 @@ impl Sample {
 enum Extent {
     /// Only the newest content.
     Exact,
-    /// Also the content before some of the unsynced writes: the end of the log was damaged.
+    /// Also the content before some of the unsynced writes, because the tail of the log is corrupt.
     Log,
 }
 
 impl Extent {
-    /// Returns the loss that damage to this file may cause: unsynced writes for the log, in
-    /// whichever segment they are.
+    /// Returns the data loss that corruption of this file may cause. Only log segments may lose
+    /// anything, namely unsynced writes.
     fn of(path: &Path) -> Self {
         let in_log = path.extension().is_some_and(|extension| extension == "wal");
         if in_log { Self::Log } else { Self::Exact }
     }
 }
 
-/// Reads in all ways. Each answer must be right or refused.
+/// Performs every kind of read. Each must return the correct result or an error.
 fn check_reader(
     reader: &dyn Reader,
     allowed: &[&Vec<Row>],
@@ -230,7 +231,7 @@ fn assert_names(errors: &[Error], files: &[&Path], what: &str) {
         let text = error.to_string();
         let name = |path: &&Path| path.file_name().expect("a file").to_string_lossy().into_owned();
         assert!(files.iter().any(|path| text.contains(&name(path))), "{what}: {text}");
-        assert!(matches!(error, Error::Corruption { .. }), "{what}: not damage: {text}");
+        assert!(matches!(error, Error::Corruption { .. }), "{what}: not a corruption error: {text}");
     }
 }
 
@@ -255,7 +256,7 @@ fn overwrite(fs: &SimFileSystem, path: &Path, bytes: &[u8]) {
     file.truncate(0).and_then(|()| file.write_at(bytes, 0)).expect("writes");
 }
 
-/// Returns the offsets to damage: all of them, but only some in long runs of zeros.
+/// Returns a sample of offsets to corrupt, which is sparser within long runs of zeros.
 fn places(bytes: &[u8]) -> Vec<usize> {
     if std::env::var_os("KVSTORE_TEST_EVERY_BYTE").is_some() {
         return (0..bytes.len()).collect();
@@ -273,7 +274,7 @@ fn places(bytes: &[u8]) -> Vec<usize> {
 
 #[test]
 #[ignore = "long"]
-fn every_flipped_byte_is_refused_by_name_or_changes_nothing() {
+fn every_flipped_byte_is_reported_with_its_file_or_harmless() {
     let sample = Sample::new();
     let (mut refused, mut flipped) = (0, 0);
     for (path, bytes) in sample.files() {
@@ -297,7 +298,7 @@ fn every_flipped_byte_is_refused_by_name_or_changes_nothing() {
 
 #[test]
 #[ignore = "long"]
-fn cut_file_is_refused_by_name_or_loses_nothing() {
+fn truncated_file_is_reported_or_loses_nothing() {
     let sample = Sample::new();
     for (path, bytes) in sample.files() {
         let extent = Extent::of(&path);
@@ -311,7 +312,7 @@ fn cut_file_is_refused_by_name_or_loses_nothing() {
 }
 
 #[test]
-fn swapped_files_are_refused_by_the_name_of_one() {
+fn swapped_files_are_detected_and_named() {
     let sample = Sample::new();
     let files = sample.files();
     let mut refused = 0;
@@ -327,7 +328,7 @@ fn swapped_files_are_refused_by_the_name_of_one() {
             let errors = sample.judge(&fs, Extent::Exact, &what);
             assert_names(&errors, &[one, other], &what);
             assert!(!errors.is_empty() || one.ends_with("CURRENT"), "{what}");
-            // The other file gets the content as well, so that one of them is there twice.
+            // Also copy one file over the other, so that the same content exists under both names.
             let fs = sample.fs.restart_killed();
             overwrite(&fs, other, its);
             let what = format!("{} also under the name of {}", one.display(), other.display());
@@ -380,7 +381,7 @@ fn bits_flipped_while_reading_are_found_and_do_not_last() {
     let engine = environment.open(NAMES[0]).expect("opens");
     // Nothing is cached: a read goes to the disk each time.
     fs.corrupt(&table, 5, 0x40).expect("a byte of the file");
-    let error = scan(&*engine, Direction::Forward).expect_err("the damage is met");
+    let error = scan(&*engine, Direction::Forward).expect_err("the read detects the corruption");
     assert_names(&[error], &[&table], "while the bit is flipped");
     fs.corrupt(&table, 5, 0x40).expect("a byte of the file");
     let found = scan(&*engine, Direction::Forward).expect("reads again");

@@ -1,4 +1,4 @@
-//! Power losses at every step of a workload, and again at every step of the recovery.
+//! Simulates a power loss at every step of a workload, and again at every step of recovery.
 
 use super::*;
 
@@ -30,8 +30,9 @@ fn steps_of(seed: u64) -> u64 {
     fs.steps()
 }
 
-/// Opens the disk after the loss, compares the engines with their histories, and goes on with them.
-fn go_on(fs: &SimFileSystem, seed: u64, histories: &[History], what: &str) {
+/// Recovers after the power loss, checks the engines against their histories, and continues the
+/// workload.
+fn recover_and_continue(fs: &SimFileSystem, seed: u64, histories: &[History], what: &str) {
     let environment =
         open(fs, seed).unwrap_or_else(|error| panic!("{what}: {error}\n{}", fs.log_text()));
     let survived = survivors(&environment, histories, what);
@@ -40,11 +41,11 @@ fn go_on(fs: &SimFileSystem, seed: u64, histories: &[History], what: &str) {
         .unwrap_or_else(|error| panic!("{what}: opened a second time: {error}"));
     workload.check();
     for _ in 0..10 {
-        workload.step().unwrap_or_else(|error| panic!("{what}: going on: {error}"));
+        workload.step().unwrap_or_else(|error| panic!("{what}: after recovery: {error}"));
         workload.check();
     }
     let histories = workload.histories.clone();
-    // Everything that was safe must be there after one more power loss.
+    // Every durable write must also survive another power loss.
     let environment = open(&fs.restart(seed), seed).expect("opens after another power loss");
     survivors(&environment, &histories, what);
 }
@@ -60,14 +61,14 @@ fn power_loss_at_any_step_keeps_synced_writes_without_holes() {
             let histories = run_until(&fs, seed, step);
             for survival in 0..2 {
                 let what = format!("seed {seed}, step {step} of {steps}, survival {survival}");
-                go_on(&fs.restart(survival * 7919 + step), seed, &histories, &what);
+                recover_and_continue(&fs.restart(survival * 7919 + step), seed, &histories, &what);
             }
         }
     }
 }
 
-/// The same, with flushes and compactions on several threads. No two runs lose power at the same
-/// place. Each loses it somewhere in the middle of flushes and compactions.
+/// Like the previous test, but with flushes and compactions on background threads, so that each run
+/// loses power at a different, nondeterministic point.
 #[test]
 #[ignore = "long"]
 fn power_loss_among_threads_keeps_synced_writes_without_holes() {
@@ -87,7 +88,7 @@ fn power_loss_among_threads_keeps_synced_writes_without_holes() {
         }
         for survival in 0..2 {
             let what = format!("seed {seed}, survival {survival}");
-            go_on(&fs.restart(survival * 7919 + seed), seed, &histories, &what);
+            recover_and_continue(&fs.restart(survival * 7919 + seed), seed, &histories, &what);
         }
     }
 }

@@ -86,8 +86,8 @@ fn scan_caches_only_blocks_with_visible_entries() {
     assert!(shown > 0.0 && (3.5..4.5).contains(&(others / shown)), "{shown} and {others} blocks");
 }
 
-/// One key wanders: each batch deletes it and puts it elsewhere. So there is exactly one key at
-/// each moment, among tombstones.
+/// Each batch deletes the only key and puts another, so every scan must find exactly one key among
+/// the tombstones.
 #[test]
 #[ignore = "long"]
 fn moving_key_is_found_once_by_each_scan() {
@@ -113,7 +113,8 @@ fn moving_key_is_found_once_by_each_scan() {
             batch.delete(&[&key(number - 1)]);
             batch.put(&[&key(number)], &[], None);
             engine.write(&batch, Durability::None).expect("writes");
-            // Pauses for a scan now and then. Otherwise every scan would run beside a write.
+            // Occasionally scan between writes, because otherwise every scan would race with a
+            // write.
             if number % 8 == 0 {
                 assert_eq!(keys(&*engine, KeyRange::ALL, Direction::Forward), [key(number)]);
             }

@@ -1,5 +1,5 @@
-//! Calls of the file system that fail, at every step. No promised write is lost, and a full disk is
-//! survived. Any other failure ends writes but not reads.
+//! Injects file system errors at every step. No acknowledged write may be lost, and the engine must
+//! recover from a full disk. Other write failures poison the engine, but reads continue to work.
 
 use super::*;
 use crate::storage::testing::{put, value};
@@ -17,7 +17,7 @@ fn steps_of(seed: u64) -> u64 {
     fs.steps()
 }
 
-/// The seeds of the workloads that are disturbed.
+/// The seeds of the workloads that faults are injected into.
 const SEEDS: [u64; 3] = [40, 41, 42];
 
 #[test]
@@ -108,7 +108,7 @@ fn full_disk_at_any_step_loses_no_acknowledged_write() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_until_there_is_room() {
+fn full_disk_rejects_writes_until_space_is_freed() {
     let fs = SimFileSystem::new(9);
     let mut workload = Workload::new(&fs, 9).expect("opens");
     for _ in 0..60 {
@@ -148,7 +148,7 @@ fn missing_handle_at_any_call_loses_no_acknowledged_write() {
                 match workload.step() {
                     Ok(()) => {}
                     Err(error) if is_shortage(&error) => refused += 1,
-                    // A rename was not synced, so it is unknown whether it lasts.
+                    // A rename was not synced, so its durability is unknown.
                     Err(_) => break,
                 }
                 if workload.engines.len() < NAMES.len() {
@@ -173,7 +173,7 @@ fn missing_handle_at_any_call_loses_no_acknowledged_write() {
 }
 
 #[test]
-fn without_handles_writes_go_on_while_there_is_memory() {
+fn writes_continue_without_file_handles_until_memtables_are_full() {
     for log in [true, false] {
         let fs = SimFileSystem::new(9);
         let options = LsmOptions { log, open_files_max: 10_000, ..simulated(9) };
@@ -201,7 +201,7 @@ fn without_handles_writes_go_on_while_there_is_memory() {
             assert!(refused.to_string().contains("kvstore.storage.open-files-max"), "{refused}");
             assert!(matches!(engine.flush(), Err(Error::NoHandles { .. })));
             assert!(engine.status().writable);
-            assert!(rows(&*engine).len() > before + 10, "writes went on, and reads do");
+            assert!(rows(&*engine).len() > before + 10, "writes and reads still work");
             fs.set_handles(true);
         }
         (0..2000).for_each(|_| write().expect("nothing fails"));
@@ -239,7 +239,7 @@ fn table_is_written_later_if_its_creation_fails() {
             assert!(engine.status().writable, "{effect:?}");
             assert_eq!(rows(&*engine), expected);
         }
-        engine.compact(KeyRange::ALL).expect("goes on");
+        engine.compact(KeyRange::ALL).expect("the retry succeeds");
     }
     let environment = open(&fs.restart(1), 3).expect("opens");
     assert_eq!(rows(&*environment.open("main").expect("opens")), expected);
@@ -265,7 +265,7 @@ fn failed_flush_is_repeated_at_the_interval() {
 }
 
 #[test]
-fn table_is_written_anew_if_its_sync_finds_no_space() {
+fn table_is_rewritten_if_its_sync_hits_a_full_disk() {
     let fs = SimFileSystem::new(3);
     let options = LsmOptions { memtable_bytes: 1 << 20, compaction: false, ..simulated(3) };
     let environment =
@@ -280,14 +280,14 @@ fn table_is_written_anew_if_its_sync_finds_no_space() {
         engine.write(&put(&[b'k', round], b"1"), Durability::None).expect("writes");
         expected.push((vec![b'k', round], b"1".to_vec(), None));
         let before = tables();
-        // File systems that allocate space late report a full disk in the sync.
+        // File systems with delayed allocation report a full disk during the sync.
         fs.inject(Fault::next(Operation::Sync, ".sst", Effect::DiskFull));
         let work = || if round < 3 { engine.flush() } else { engine.compact(KeyRange::ALL) };
         let error = work().expect_err("there is no room");
         let Error::DiskFull { path } = &error else { panic!("{error}") };
-        assert!(!fs.exists(path).expect("asked"), "what was begun is gone");
+        assert!(!fs.exists(path).expect("asked"), "the partial table is deleted");
         assert_eq!(tables(), before);
-        assert!(engine.status().writable, "nothing was lost, so writes go on");
+        assert!(engine.status().writable, "nothing was lost, so writes continue");
         assert_eq!(rows(&*engine), expected);
         work().expect("there is room again");
         assert!(!tables().iter().any(|name| path.ends_with(name)), "not the same file again");
@@ -300,7 +300,7 @@ fn table_is_written_anew_if_its_sync_finds_no_space() {
 }
 
 #[test]
-fn failed_sync_of_a_table_ends_writes() {
+fn failed_table_sync_poisons_the_engine() {
     let fs = SimFileSystem::new(3);
     let environment = open(&fs, 3).expect("opens");
     let engine = environment.open("main").expect("opens");
@@ -315,8 +315,7 @@ fn failed_sync_of_a_table_ends_writes() {
     assert_eq!(value(&*engine, b"a").as_deref(), Some(&b"1"[..]));
 }
 
-/// Returns a disk with something in memtables, tables and log, and the histories that must be
-/// there.
+/// Returns a post-crash disk with data in both tables and the log, and the expected histories.
 fn left_behind(seed: u64) -> (SimFileSystem, Vec<History>) {
     let fs = SimFileSystem::new(seed);
     let mut workload = Workload::new(&fs, seed).expect("opens");
@@ -346,8 +345,8 @@ fn failed_opening_loses_nothing_for_the_next_one() {
                     assert!(kind, "{what}: {error}");
                 }
             }
-            // A fault that struck after the opening does not matter. The same disk must open, and
-            // so must one after a power loss.
+            // A fault that fired after the open is irrelevant. The disk must open again, both as it
+            // is and after a power loss.
             for fs in [fs.restart_killed(), fs.restart(step)] {
                 let environment = open(&fs, seed).unwrap_or_else(|error| panic!("{what}: {error}"));
                 let found = survivors(&environment, &histories, &what);
@@ -359,8 +358,8 @@ fn failed_opening_loses_nothing_for_the_next_one() {
     }
 }
 
-/// Checks a failed read, or a failed opening of a file to read. The file is opened for the first
-/// time, or again because its handle was closed.
+/// Checks that a failure to read or open a file fails only the read that caused it. Covers both the
+/// first open and a reopen after the handle was evicted.
 fn only_that_read_fails(operation: Operation) {
     let is_of_a_read = |error: &Error| {
         matches!(error, Error::Io { operation: Operation::Read | Operation::Open, .. })
@@ -386,8 +385,8 @@ fn only_that_read_fails(operation: Operation) {
                 assert!(is_of_a_read(&error), "{what}: {error}");
                 failed += 1;
             }
-            engine.write(&put(b"later", b"1"), Durability::Sync).expect("writes go on");
-            engine.write(&deleted(b"later"), Durability::Sync).expect("writes go on");
+            engine.write(&put(b"later", b"1"), Durability::Sync).expect("writes continue");
+            engine.write(&deleted(b"later"), Durability::Sync).expect("writes continue");
         }
         assert!(failed <= 1, "{what}: {failed} reads failed");
         let struck = fs.faults_struck() > 0;

@@ -1,15 +1,15 @@
-//! Directories that earlier versions wrote, kept in `tests/fixtures/lsm-*`. This version and every
-//! later one must open them and find their content.
+//! Format compatibility tests. `tests/fixtures/lsm-*` contains directories written by earlier
+//! versions, which this and every later version must read correctly.
 //!
 //! | in `tests/fixtures/lsm-NAME/` | |
 //! |---|---|
 //! | `data/` | an environment as a killed process left it |
 //! | `checkpoint/` | a checkpoint of its engine `shard-0` |
-//! | `contents.ndjson`, `checkpoint.ndjson` | every entry that can be read there: engine, key and value in hexadecimal, expiry in milliseconds |
+//! | `contents.ndjson`, `checkpoint.ndjson` | every live entry: engine, key and value in hexadecimal, expiry in milliseconds |
 //!
-//! When a format gets a new version, keep the old fixture and make one more, then commit it:
-//! `KVSTORE_TEST_FIXTURE=v2 cargo test -p kvstore-storage --lib fixtures`. It is the same bytes
-//! each time.
+//! When a format version changes, keep the old fixture, and generate and commit a new one with
+//! `KVSTORE_TEST_FIXTURE=v2 cargo test -p kvstore-storage --lib fixtures`. The output is
+//! deterministic.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -80,7 +80,7 @@ fn inspected(inspection: &Inspection) -> String {
     lines
 }
 
-/// Writes everything that a directory may have, in a few kilobytes.
+/// Writes a fixture of a few kilobytes that covers every on-disk feature.
 fn write_fixture(directory: &Path) {
     let data = directory.join("data");
     let mut options = LsmOptions::new(0x1f1f);
@@ -148,7 +148,7 @@ fn write_fixture(directory: &Path) {
     copy(&live, &data);
 }
 
-/// Returns options under which as little as possible happens by itself.
+/// Returns options that minimise background activity.
 fn quiet() -> LsmOptions {
     LsmOptions { threads: 0, log_segment_bytes: 4096, ..LsmOptions::new(7) }
 }
@@ -173,7 +173,7 @@ fn directories_of_earlier_versions_keep_their_content() {
         let data = scratch.path().join("data");
         copy(&fixture.join("data"), &data);
         let expected = fs::read_to_string(fixture.join("contents.ndjson")).expect("readable");
-        let inspection = Inspection::open(Arc::new(RealFileSystem), &data).expect("nobody has it");
+        let inspection = Inspection::open(Arc::new(RealFileSystem), &data).expect("the directory is not locked");
         let found = inspection.verify();
         assert!(found.is_sound(), "{name}: {:?}", found.damage);
         assert_eq!(inspected(&inspection), expected, "{name}, without opening it");

@@ -1,4 +1,5 @@
-//! More tables than handles: each table is opened again and again, unnoticed by its readers.
+//! Tests with more tables than file handles, so that tables are repeatedly and transparently
+//! reopened.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,8 +15,8 @@ use crate::util::fs::{FileSystem, RealFileSystem};
 /// Keys of each table.
 const KEYS: u8 = 8;
 
-/// Returns settings under which each read that misses memory asks a file, and no compaction starts
-/// by itself.
+/// Returns options without a block cache or automatic compaction, so that every table read accesses
+/// the file.
 fn few(open_files_max: usize) -> LsmOptions {
     LsmOptions {
         threads: 0,
@@ -31,7 +32,7 @@ fn opened(fs: &SimFileSystem, open_files_max: usize) -> LsmEnvironment {
     LsmEnvironment::open(Arc::new(fs.clone()), DIRECTORY, few(open_files_max)).expect("opens")
 }
 
-/// Adds a table with keys of its own. Its values name their owner, and each has a block for itself.
+/// Adds a table with its own key range. The values identify their owner, and each fills a block.
 fn add_table(engine: &dyn StorageEngine, owner: u8, round: u8) {
     for number in 0..KEYS {
         let batch = put(&[round, number], &[owner + round; 9_000]);
@@ -40,8 +41,8 @@ fn add_table(engine: &dyn StorageEngine, owner: u8, round: u8) {
     engine.flush().expect("flushes");
 }
 
-/// Adds a table that lies over all others. With it, a compaction merges them; without it, it would
-/// only move them.
+/// Adds a table that overlaps all others, which forces a compaction to merge them instead of moving
+/// them.
 fn add_table_over_all(engine: &dyn StorageEngine) {
     let mut batch = put(&[0], b"first");
     batch.put(&[&[255]], &[b"last"], None);
@@ -64,7 +65,7 @@ fn tables(fs: &dyn FileSystem) -> Vec<PathBuf> {
 }
 
 #[test]
-fn scan_goes_on_in_compacted_and_closed_tables() {
+fn scan_continues_in_compacted_and_closed_tables() {
     const ROUNDS: u8 = 3;
     let fs = SimFileSystem::new(1);
     let environment = opened(&fs, 1);
@@ -87,7 +88,7 @@ fn scan_goes_on_in_compacted_and_closed_tables() {
     assert_eq!(seen, expected);
     drop(scan);
     add_table(&*engine, 0, ROUNDS + 1);
-    assert!(!before.iter().any(is_there), "nobody needs them");
+    assert!(!before.iter().any(is_there), "unreferenced tables are deleted");
     check(&*engine, 0, 0);
     assert_eq!(environment.status().figures["files_open"], 1.0);
 }
@@ -133,7 +134,7 @@ fn failed_reopening_of_a_table_fails_only_its_readers() {
         (1..4).for_each(|round| check(&*engine, 0, round));
         check(&*other, 50, 0);
         assert!(engine.status().writable && other.status().writable);
-        other.write(&put(b"w", b"1"), Durability::Sync).expect("writes go on");
+        other.write(&put(b"w", b"1"), Durability::Sync).expect("writes continue");
     };
     let fault = || Fault::next(Operation::Open, &named.to_string_lossy(), Effect::Io);
 
@@ -145,7 +146,7 @@ fn failed_reopening_of_a_table_fails_only_its_readers() {
     all_others_are_well();
 
     add_table_over_all(&*engine);
-    // A compaction reads the table as well. It fails once, and works when it is asked for again.
+    // A compaction reads the table too. It fails once, and succeeds when retried.
     fs.inject(fault());
     let error = engine.compact(KeyRange::ALL).expect_err("it cannot be opened");
     assert!(names_it(&error), "{error}");
@@ -153,7 +154,8 @@ fn failed_reopening_of_a_table_fails_only_its_readers() {
     check(&*engine, 0, 0);
     all_others_are_well();
 
-    // Another file under its name is damage, not other data; and no file at all is an error.
+    // A different file at the table's path must be reported as corruption, and a missing file as an
+    // error.
     fs.remove(&named).expect("removes");
     fs.hard_link(&tables(&fs)[1], &named).expect("links");
     let error = engine.get(&[0, 0]).expect_err("it is another file");
@@ -170,7 +172,7 @@ fn failed_reopening_of_a_table_fails_only_its_readers() {
 #[cfg(target_os = "linux")]
 fn descriptors(directory: &Path) -> usize {
     let links = std::fs::read_dir("/proc/self/fd").expect("lists");
-    // Other tests close theirs meanwhile.
+    // Other tests may close their descriptors concurrently.
     let targets = links.filter_map(|link| std::fs::read_link(link.ok()?.path()).ok());
     targets
         .filter(|target| target.starts_with(directory) && target.to_string_lossy().contains(".sst"))
@@ -224,7 +226,7 @@ fn engines_and_readers_share_a_few_descriptors() {
     });
     let most = most.into_inner();
     assert!(most <= MOST, "{most} descriptors");
-    assert_eq!(descriptors(&home), usize::from(LIMIT), "nobody reads");
+    assert_eq!(descriptors(&home), usize::from(LIMIT), "no read is in progress");
     assert_eq!(environment.status().figures["files_open"], f64::from(LIMIT));
     drop((views, engines, environment));
     assert_eq!(descriptors(&home), 0);

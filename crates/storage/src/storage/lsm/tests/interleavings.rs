@@ -1,6 +1,7 @@
-//! Readers beside flushes and compactions, under many orders of the threads (shuttle). A read takes
-//! the tree, then the moment. Trees may be exchanged in between or after. No live key may be
-//! missing, and no table may go that a reader holds.
+//! Runs readers concurrently with flushes and compactions under many thread schedules, using
+//! shuttle. A read loads the tree and then the read point, and the tree may be replaced between or
+//! after these steps. No live key may be missed, and no table may be deleted while a reader
+//! references it.
 
 use shuttle::thread;
 
@@ -32,7 +33,7 @@ fn a_live_key_is_never_missing_and_never_older_than_before() {
         let environment = LsmEnvironment::open(fs, DIRECTORY, options).expect("opens");
         let engine = environment.open(NAMES[0]).expect("opens");
         let environment = Arc::new(environment);
-        // This table goes without ever having been opened, while a view holds it.
+        // This table becomes obsolete without ever being opened, while a view references it.
         engine.write(&put(b"gone", b"1"), Durability::None).expect("writes");
         engine.flush().expect("flushes");
         let old = engine.view().expect("freezes");

@@ -1,11 +1,10 @@
-//! A real process that is killed, again and again, on one directory. Everything that it
-//! acknowledged is there, and no batch is half there. Nothing that survived is newer than something
-//! that was lost.
+//! Repeatedly kills a real process that writes to one directory. Every acknowledged write must
+//! survive, batches must be atomic, and no surviving write may be newer than a lost one.
 //!
-//! The child is this test program once more. An environment variable tells it to run [`the_child`].
-//! Several threads write there, each with one durability, while flushes and compactions go on. Each
-//! acknowledged batch is a line to the parent. `KVSTORE_TEST_KILLS` is the number of rounds, and
-//! `KVSTORE_TEST_SEED` chooses them.
+//! The child process is this test binary, running [`the_child`] as enabled by an environment
+//! variable. Several threads write, each with a fixed durability level, while flushes and
+//! compactions run. The child prints a line for each acknowledged batch. `KVSTORE_TEST_KILLS` sets
+//! the number of rounds, and `KVSTORE_TEST_SEED` the random seed.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
@@ -20,10 +19,10 @@ use crate::util::fs::{FileSystem, RealFileSystem};
 
 const KILLS: u64 = 20;
 
-/// Longest time that any step takes.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// Timeout for each round.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Tells the child where to write.
+/// The environment variable that holds the child's data directory.
 const DIRECTORY_VARIABLE: &str = "KVSTORE_TEST_KILL_DIRECTORY";
 const SEED_VARIABLE: &str = "KVSTORE_TEST_KILL_SEED";
 
@@ -62,8 +61,8 @@ fn part_key(writer: usize, number: u64, part: u64) -> Vec<u8> {
     format!("batch/{writer}/{:04}/{part}", number % KEPT).into_bytes()
 }
 
-/// Returns batch `number` of a writer. It names the batches of the other writers that were visible
-/// before.
+/// Returns batch `number` of a writer. The batch records which batches of the other writers were
+/// visible before it.
 fn batch_of(writer: usize, number: u64, before: Numbers) -> WriteBatch {
     let mut batch = WriteBatch::new();
     let numbers = before.map(u64::to_le_bytes).concat();
@@ -105,7 +104,7 @@ fn the_child() {
                     engine.write(&batch, durability).expect("writes");
                     visible[writer].store(number, Ordering::SeqCst);
                     if durability != Durability::None {
-                        // One write each, so that no line is torn but the last.
+                        // Use one write call per line, so that only the last line can be torn.
                         let line = format!("acknowledged {writer} {number}\n");
                         let _ = std::io::stdout().lock().write_all(line.as_bytes());
                     }
@@ -126,7 +125,7 @@ fn the_child() {
     });
 }
 
-/// The process; killed with its owner.
+/// The child process, which is killed on drop.
 struct Victim {
     child: Child,
 }
@@ -147,7 +146,7 @@ impl Victim {
     /// in `acknowledged`.
     fn kill_after(mut self, wanted: u64, acknowledged: &mut Numbers) -> u64 {
         let mut lines = BufReader::new(self.child.stdout.take().expect("a pipe"));
-        let (deadline, mut count) = (Instant::now() + PATIENCE, 0);
+        let (deadline, mut count) = (Instant::now() + TIMEOUT, 0);
         let mut line = String::new();
         while lines.read_line(&mut line).expect("a pipe") > 0 {
             if line.ends_with('\n')
@@ -161,10 +160,10 @@ impl Victim {
                     self.child.kill().expect("it is ours");
                 }
             }
-            assert!(Instant::now() < deadline, "only {count} of {wanted} after {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "only {count} of {wanted} after {TIMEOUT:?}");
             line.clear();
         }
-        assert!(count >= wanted, "the child ended by itself after {count} batches");
+        assert!(count >= wanted, "the child exited unexpectedly after {count} batches");
         count
     }
 }
@@ -195,7 +194,7 @@ fn killed_process_keeps_acknowledged_writes_without_holes() {
         let options: u64 = random.random_range(0..1 << 32);
         let wanted = random.random_range(1..400);
         total += Victim::start(&directory, options).kill_after(wanted, &mut acknowledged);
-        // The settings differ from those of the writer: none of them is needed to read.
+        // Use different options than the writer, because reading must not depend on them.
         let (_environment, engines) = open_at(&directory, options + 1);
         let survived: [_; WRITERS.len()] = std::array::from_fn(|writer| newest(&engines, writer));
         for (writer, (number, before)) in survived.iter().enumerate() {

@@ -1,5 +1,4 @@
-//! An engine over its life: failures of the log, gaps in it, settings that change, engines that
-//! come and go.
+//! Engine lifecycle tests: log failures and gaps, changed options, and engine creation and removal.
 
 use super::*;
 use crate::storage::testing::value;
@@ -7,7 +6,7 @@ use crate::util::fs::FileSystem;
 use crate::util::fs::sim::{Effect, Fault, Operation};
 
 #[test]
-fn a_failed_sync_poisons_all_engines_and_reads_go_on() {
+fn failed_log_sync_poisons_all_engines_but_allows_reads() {
     let fs = SimFileSystem::new(1);
     let environment = open(&fs, 1).expect("opens");
     let (engine, other) =
@@ -53,9 +52,10 @@ fn without_a_log_a_restart_finds_only_flushed_writes() {
     assert_eq!(engine.durable(), synced);
 }
 
-/// A killed process had not made the name of its catalogue durable. The next opening read it. After
-/// a power loss, the older catalogue was there again. So an engine that it does not name was
-/// erased, with the writes flushed to it. An engine that it does name had been erased before.
+/// A process is killed before it syncs the catalogue's directory entry, and the next open reads
+/// that catalogue. Unless the open syncs it, a power loss restores the older catalogue. A new
+/// engine and its flushed writes would then be deleted, and an already deleted engine would be
+/// listed again.
 #[test]
 fn catalogue_read_after_a_kill_survives_a_power_loss() {
     let options = || LsmOptions { log: false, ..simulated(1) };
@@ -140,7 +140,7 @@ fn removed_engine_leaves_nothing_and_its_name_is_free() {
     environment.remove("main").expect("removes");
     let names = fs.list(Path::new(DIRECTORY)).expect("lists");
     assert!(!names.iter().any(|name| name.starts_with("engine-")), "{names:?}");
-    let engine = environment.open("main").expect("is made anew");
+    let engine = environment.open("main").expect("is recreated");
     assert_eq!(rows(&*engine), []);
     engine.write(&put(b"b", b"1"), Durability::Sync).expect("writes");
     let environment = open(&fs.restart(1), 1).expect("opens");
@@ -148,7 +148,7 @@ fn removed_engine_leaves_nothing_and_its_name_is_free() {
 }
 
 #[test]
-fn an_idle_engine_does_not_keep_the_log_from_being_cut() {
+fn idle_engine_does_not_block_log_truncation() {
     let fs = SimFileSystem::new(1);
     let mut options = simulated(1);
     options.memtable_bytes = 4096;

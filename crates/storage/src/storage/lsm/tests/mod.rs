@@ -1,7 +1,7 @@
-//! The engine as a whole, for properties that only it can show. All tests here run on the simulated
-//! file system, and most on one thread, so that a run repeats exactly: the workload drives the
-//! background work. `background`, `soak` and one test each of `crash`, `handles` and
-//! `deleted_ranges` use threads.
+//! End-to-end tests of the LSM engine. Most run on the simulated file system and on one thread,
+//! with the workload driving background jobs, so that runs are deterministic. `background`, `soak`
+//! and one test each in `crash`, `handles` and `deleted_ranges` use threads. `fixtures`, `kill` and
+//! one test in `handles` use the real file system.
 
 mod background;
 mod budgets;
@@ -34,7 +34,8 @@ use crate::util::time::Timestamp;
 const DIRECTORY: &str = "/node/data";
 const NAMES: [&str; 2] = ["one", "two"];
 
-/// Settings for one thread, so small that a few writes do everything.
+/// Returns single-threaded options that are small enough for a few writes to exercise every code
+/// path.
 fn simulated(seed: u64) -> LsmOptions {
     LsmOptions { threads: 0, ..LsmOptions::tiny(seed) }
 }
@@ -50,7 +51,7 @@ struct History {
     clock: u64,
     /// The rows that could be read after each write. The first state is empty.
     states: Vec<Vec<Row>>,
-    /// The state that a power loss must leave at least.
+    /// Index of the newest state known to be durable.
     safe: usize,
 }
 
@@ -63,7 +64,7 @@ impl History {
         self.states.last().expect("there is the empty one")
     }
 
-    /// Notes that everything written so far is safe.
+    /// Records that all writes so far are durable.
     fn all_safe(&mut self) {
         self.safe = self.states.len() - 1;
     }
@@ -118,8 +119,8 @@ struct Workload {
     engines: Vec<Arc<dyn StorageEngine>>,
     histories: Vec<History>,
     random: StdRng,
-    /// A part of the names of its copies, because an earlier workload on the same file system may
-    /// have left some.
+    /// Part of the checkpoint directory names, to avoid collisions with earlier workloads on the
+    /// same file system.
     seed: u64,
     copies: usize,
 }
@@ -140,8 +141,8 @@ impl Workload {
         Self::open(fs, seed, vec![History::new(); NAMES.len()])
     }
 
-    /// Does one step. After a [shortage](is_shortage) nothing has changed, and the workload may go
-    /// on. After any other error it may not.
+    /// Performs one step. After a [shortage](is_shortage), nothing has changed and the workload may
+    /// continue. After any other error it must stop.
     fn step(&mut self) -> Result<()> {
         let which = self.random.random_range(0..NAMES.len());
         match self.random.random_range(0..40) {
@@ -212,8 +213,8 @@ fn is_shortage(error: &Error) -> bool {
     matches!(error, Error::DiskFull { .. } | Error::NoHandles { .. })
 }
 
-/// Checks that each engine has survived in one of its states, not before the safe one. Returns the
-/// histories up to there.
+/// Checks that each engine recovered to a state in its history that includes all durable writes.
+/// Returns the histories truncated to those states.
 fn survivors(environment: &LsmEnvironment, histories: &[History], what: &str) -> Vec<History> {
     let names = environment.list().expect("lists");
     let survivor = |(name, history): (&&str, &History)| {
@@ -224,8 +225,8 @@ fn survivors(environment: &LsmEnvironment, histories: &[History], what: &str) ->
         let engine = environment.open(name).unwrap_or_else(|error| panic!("{what}: {error}"));
         let found = rows(&*engine);
         let number = history.states.iter().rposition(|state| *state == found);
-        let number = number.unwrap_or_else(|| panic!("{what}: {name} is no state there was"));
-        assert!(number >= history.safe, "{what}: {name} is {number}, {} is safe", history.safe);
+        let number = number.unwrap_or_else(|| panic!("{what}: {name} matches no state in its history"));
+        assert!(number >= history.safe, "{what}: {name} is at {number}, below {}", history.safe);
         let mut entries = BTreeMap::new();
         for (key, value, expiry) in found {
             entries.insert(key, (value, expiry));

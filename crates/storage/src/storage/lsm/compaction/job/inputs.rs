@@ -1,5 +1,5 @@
-//! The inputs of a merge: all entries of its tables in the order of internal keys, and a look at
-//! deeper levels.
+//! The inputs of a compaction: a heap-based merge of the input tables in internal key order, and a
+//! check for whether deeper levels may contain a key.
 
 use std::slice;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl<'a> Run<'a> {
     }
 
     fn entry(&self) -> InternalEntry<'_> {
-        self.cursor.entry().expect("a run that has ended is not kept")
+        self.cursor.entry().expect("exhausted runs are removed from the heap")
     }
 
     /// Moves to the next entry. Returns false if there is none.
@@ -56,15 +56,15 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Reads around the cache: blocks that are read once must not push out those that are read often.
+/// Bypasses the block cache, so that blocks read only once do not evict hot blocks.
 fn cursor(table: &Arc<TableFile>) -> Result<TableCursor<&Table>> {
     Ok(Table::cursor(&**table.table()?, Access::Sequential, KeyRange::ALL))
 }
 
 /// All entries, merged. Every table of level 0 is a run of its own.
 pub(super) struct Inputs<'a> {
-    /// A heap: the run at place `n` is before those at the places `2n + 1` and `2n + 2`.
-    #[expect(clippy::vec_box, reason = "they are large, and change places at many steps")]
+    /// A binary min-heap, ordered by each run's current entry.
+    #[expect(clippy::vec_box, reason = "runs are large and are swapped often")]
     heap: Vec<Box<Run<'a>>>,
 }
 
@@ -115,9 +115,9 @@ impl<'a> Inputs<'a> {
     }
 }
 
-/// Looks up keys, which come in order, in all levels below one.
+/// Checks whether keys, given in ascending order, may exist below the output level.
 pub(super) struct LowerLevels<'a> {
-    /// Each level, with its first table that does not lie before the last key.
+    /// Each level, with the index of its first table that is not entirely before the previous key.
     levels: Vec<(&'a Level, usize)>,
 }
 
@@ -127,7 +127,7 @@ impl<'a> LowerLevels<'a> {
         Self { levels: levels.map(|level| (&**level, 0)).collect() }
     }
 
-    /// True if one of the levels has a table that reaches over `key`.
+    /// True if any of the levels has a table whose range covers `key`.
     pub(super) fn may_hold(&mut self, key: &[u8]) -> bool {
         let mut holds = false;
         for (level, at) in &mut self.levels {

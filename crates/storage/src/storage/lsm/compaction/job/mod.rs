@@ -1,9 +1,9 @@
-//! A merge: reads tables, writes new ones, and returns the edit that replaces the old ones by the
-//! new ones. Nothing is visible before that edit is committed, so a merge may fail or be given up
-//! at any point. Then its tables are removed, or become orphans.
+//! A compaction job: merges input tables into new tables, and returns the version edit that swaps
+//! them. Nothing is visible until that edit is committed, so a job may fail or be aborted at any
+//! point. Its output tables are then deleted, or become orphans.
 //!
-//! Invariants: the entries of one user key are in one output table. An output holds range deletions
-//! only between the cut before it and the cut behind it, so outputs do not overlap.
+//! Invariants: all entries of a user key go into the same output table. Range deletions are
+//! truncated at the output table boundaries, so outputs do not overlap.
 
 mod inputs;
 mod outputs;
@@ -23,33 +23,33 @@ use crate::storage::lsm::table::{Fragment, RangeDeletions};
 use crate::storage::lsm::version::{Version, VersionEdit};
 use crate::storage::{KeyRange, Result};
 
-/// A merge to be done.
+/// The parameters of one merge.
 #[derive(Debug)]
 pub(crate) struct Job<'a> {
     /// The directory of the tables.
     pub(crate) directory: &'a TableDirectory,
     /// The version it was picked from.
     pub(crate) version: &'a Version,
-    /// From the newest data to the oldest.
+    /// The input tables, newest data first.
     pub(crate) inputs: &'a [Input],
     /// Level of the new tables.
     pub(crate) to: usize,
-    /// All readers. Taken after the version: a view that began before must be among them.
+    /// The read points to preserve. Must be collected after loading the version, so that all older
+    /// views are included.
     pub(crate) readers: &'a Readers,
     /// Layout of the new tables.
     pub(crate) layout: TableOptions,
-    /// Size aimed at for a table.
+    /// Target size of an output table.
     pub(crate) table_bytes: u64,
-    /// No table is larger, unless one key alone is.
+    /// Maximum size of an output table, exceeded only if a single key requires it.
     pub(crate) table_bytes_max: u64,
-    /// Set to make the merge give up soon.
+    /// Set to abort the merge.
     pub(crate) abort: &'a AtomicBool,
 }
 
 impl Job<'_> {
-    /// Writes and syncs the new tables. Returns the edit that replaces the old ones by them, or
-    /// `None` if the merge was given up. In that case, and after an error, the new tables are
-    /// removed.
+    /// Writes and syncs the output tables. Returns the edit that replaces the inputs with them, or
+    /// `None` if the merge was aborted. After an abort or an error, the output tables are deleted.
     pub(crate) fn run(&self) -> Result<Option<VersionEdit>> {
         let flushed = self.version.flushed().clock;
         assert!(self.readers.present().clock <= flushed, "a later clock may be lost in a crash");
@@ -79,7 +79,7 @@ impl Job<'_> {
         }
     }
 
-    /// Returns false if the merge was given up.
+    /// Returns false if the merge was aborted.
     fn merge(&self, outputs: &mut Outputs<'_>) -> Result<bool> {
         let deletions = self.range_deletions()?;
         outputs.set_range_deletions(self.kept_deletions(&deletions));
@@ -126,7 +126,7 @@ impl Job<'_> {
         Ok(RangeDeletions::fragment(&all))
     }
 
-    /// Returns the range deletions that stay.
+    /// Returns the range deletions that must be written to the output.
     fn kept_deletions(&self, deletions: &RangeDeletions) -> Vec<Fragment> {
         let deeper = &self.version.levels()[self.to + 1..];
         let kept = |fragment: &Fragment| {

@@ -1,12 +1,15 @@
-//! The outputs of a merge: tables, cut where it costs least.
+//! Writes a compaction's output tables, and chooses boundaries that keep later compactions cheap.
+//! As in LevelDB, the tables in the level below the output level are called grandparents.
 //!
-//! A table ends before a key in these cases:
+//! A new table is started before a key in these cases:
 //!
-//! * It has the size aimed at, or would pass the largest one with the next entry.
-//! * The key lies behind a border of the level below, the grandparents, and the table has half the
-//!   size aimed at. So a later merge takes whole tables of that level, not parts.
-//! * The key lies behind such a border, and the table overlaps too much of that level for a cheap
-//!   merge.
+//! * The current table has reached the target size, or would exceed the maximum with the next
+//!   entry.
+//! * The key crosses a grandparent boundary, and the table has at least half the target size.
+//!   Aligned boundaries keep a later merge from rewriting grandparents that it only partly
+//!   overlaps.
+//! * The key crosses a grandparent boundary, and the table already overlaps too many grandparent
+//!   bytes for a cheap merge.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -20,25 +23,25 @@ use crate::storage::lsm::level::Span;
 use crate::storage::lsm::table::{Fragment, TableBuilder};
 use crate::storage::lsm::version::AddedTable;
 
-/// A table is large enough if it overlaps this many tables' worth of the level below.
+/// An output table ends once it overlaps this many tables' worth of grandparent bytes.
 const GRANDPARENT_TABLES_MAX: u64 = 10;
 
-/// See the [module](self).
+/// Splits the merged entries and range deletions into output tables.
 pub(super) struct Outputs<'a> {
-    // Constant.
+    // Immutable.
     job: &'a Job<'a>,
     grandparents: &'a [Arc<TableFile>],
     // The tables.
-    /// The numbers of all tables that were begun.
+    /// The file numbers of all output tables, including an unfinished one.
     numbers: Vec<FileNumber>,
     finished: Vec<AddedTable>,
     builder: Option<TableBuilder>,
-    // The keys to come.
-    /// Range deletions behind the last cut.
+    // Progress through the key space.
+    /// Range deletions that have not been written yet.
     deletions: Peekable<vec::IntoIter<Fragment>>,
-    /// Grandparents that do not lie before the last key.
+    /// Index of the first grandparent that is not entirely before the previous key.
     ahead: usize,
-    /// Bytes of the grandparents between the last cut and the last key.
+    /// Grandparent bytes passed since the current table was started.
     passed_bytes: u64,
 }
 
@@ -57,12 +60,12 @@ impl<'a> Outputs<'a> {
         }
     }
 
-    /// The range deletions to be written, in the order of keys.
+    /// Sets the range deletions to write, in key order.
     pub(super) fn set_range_deletions(&mut self, deletions: Vec<Fragment>) {
         self.deletions = deletions.into_iter().peekable();
     }
 
-    /// Begins a new key, whose newest entry is `entry`. A table may be cut only here.
+    /// Starts a new user key, whose newest entry is `entry`. Tables may only be split here.
     pub(super) fn begin_key(&mut self, entry: &InternalEntry<'_>) -> Result<()> {
         let passed = self.pass_grandparents(entry.key);
         let Some(builder) = &self.builder else {
@@ -80,7 +83,7 @@ impl<'a> Outputs<'a> {
         Ok(())
     }
 
-    /// Adds an entry of the key that is kept.
+    /// Adds a retained entry of the current key.
     pub(super) fn add(&mut self, entry: &InternalEntry<'_>, hash: KeyHash) -> Result<()> {
         self.builder()?.add(entry, hash)
     }
@@ -95,7 +98,7 @@ impl<'a> Outputs<'a> {
         }
         self.passed_bytes = 0;
         let Some(builder) = self.builder.take() else { return Ok(()) };
-        let number = *self.numbers.last().expect("the builder has one");
+        let number = *self.numbers.last().expect("every builder has a file number");
         let metadata = builder.finish()?;
         self.finished.push(AddedTable { level: self.job.to, number, metadata });
         Ok(())
@@ -113,7 +116,7 @@ impl<'a> Outputs<'a> {
         Some(before)
     }
 
-    /// True if the key lies behind the end of a grandparent, and the key before it did not.
+    /// Advances to `key`, and returns true if that crosses the end of a grandparent.
     fn pass_grandparents(&mut self, key: &[u8]) -> bool {
         let before = self.ahead;
         while let Some(table) = self.grandparents.get(self.ahead) {

@@ -1,5 +1,5 @@
-//! Finds all tables that have to be compacted together with level 0, or with a table that should go
-//! down.
+//! Expands a starting point, either level 0 or a single table, into a complete compaction plan: a
+//! trivial move if possible, and otherwise a merge with the overlapping tables.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,18 +10,16 @@ use crate::storage::lsm::files::TableFile;
 use crate::storage::lsm::level::Span;
 use crate::storage::lsm::version::LAST_LEVEL;
 
-/// A table that overlaps more than this many tables' worth of the level below the next is not
-/// moved. It is merged into smaller ones: otherwise it would have to be merged with all of them
-/// later.
+/// A table that would overlap more than this many tables' worth of grandparent bytes is split by a
+/// merge instead of being moved, because its next compaction would be too expensive.
 const GRANDPARENT_TABLES_MAX: u64 = 10;
 
-/// A merge may take more of its own level if that costs no more of the next. It stays below this
-/// many tables' worth.
+/// Limit, in tables' worth of bytes, for expanding a merge's inputs in its source level.
 const GROWN_TABLES_MAX: u64 = 25;
 
 impl Picker<'_> {
-    /// Takes level 0 to the base level. Moves the tables that need no rewriting; otherwise merges
-    /// all of it.
+    /// Plans the compaction of level 0 into the base level. Moves the tables that need no
+    /// rewriting, if there are any, and otherwise merges all of level 0.
     pub(super) fn level_zero(self) -> Option<CompactionPlan> {
         let tables = self.version.level(0).tables();
         if tables.is_empty() || self.any_taken(tables) {
@@ -44,8 +42,8 @@ impl Picker<'_> {
         for (index, table) in tables.iter().enumerate() {
             let span = Span::of(table);
             let older = &tables[index + 1..];
-            // An older table that overlaps is in the way, no matter if it stays or goes to the same
-            // level.
+            // An overlapping older table prevents the move, whether it stays in level 0 or moves to
+            // the same level.
             let free = !older.iter().any(|older| Span::of(older).overlaps(span));
             if free && self.fits_below(span, to) {
                 movable.push(Arc::clone(table));
@@ -54,7 +52,7 @@ impl Picker<'_> {
         movable
     }
 
-    /// True if a table with these keys may be put into level `to` as it is.
+    /// True if a table covering `span` can be moved to level `to` without rewriting.
     fn fits_below(self, span: Span<'_>, to: usize) -> bool {
         let grandparents = self.version.levels().get(to + 1).map_or(0, |level| {
             level.overlapping(span).iter().map(|table| table.size_bytes()).sum()
@@ -64,8 +62,9 @@ impl Picker<'_> {
             && !self.hints.running.puts(to, span)
     }
 
-    /// Takes tables from `level` to the next. Moves those that overlap nothing there, up to
-    /// `excess` bytes. Otherwise merges the table that needs least of the next level for its size.
+    /// Plans a compaction from `level` to the next level. Moves about `excess` bytes of tables that
+    /// overlap nothing there. If there are none, merges the table with the smallest overlap ratio,
+    /// like RocksDB's `kMinOverlappingRatio`.
     pub(super) fn shrink(self, level: usize, excess: u64) -> Option<CompactionPlan> {
         let tables = self.version.level(level).tables();
         let idle = |table: &&Arc<TableFile>| !self.hints.running.takes(table);
@@ -94,8 +93,8 @@ impl Picker<'_> {
         by_cost.into_iter().find_map(|(_, index)| self.push_down(level, index))
     }
 
-    /// Returns the bytes of the next level that a table has to be merged with, for each byte of its
-    /// own.
+    /// Returns the overlap ratio: the overlapping bytes in the next level divided by the table's
+    /// size.
     #[expect(clippy::cast_precision_loss, reason = "a ratio, to compare")]
     fn cost(self, level: usize, table: &TableFile) -> f64 {
         let into = self.version.level(level + 1).overlapping(Span::of(table));
@@ -103,7 +102,7 @@ impl Picker<'_> {
         bytes as f64 / table.size_bytes().max(1) as f64
     }
 
-    /// Takes one table of `level` to the next.
+    /// Plans the move or merge of one table from `level` to the next level.
     pub(super) fn push_down(self, level: usize, index: usize) -> Option<CompactionPlan> {
         let from = self.version.level(level);
         let to = self.version.level(level + 1);
@@ -121,14 +120,15 @@ impl Picker<'_> {
         self.allowed(merge(level, tables, level + 1, into))
     }
 
-    /// Adds tables of `level` that need no more tables of the next one. They lie between the
-    /// outermost keys of the tables that are merged anyway.
+    /// Expands the inputs with tables of `level` that lie within the merge's key range, and thus
+    /// add no inputs from the next level.
     fn grown(self, level: usize, taken: Range<usize>, into: &Range<usize>) -> Range<usize> {
         let (from, to) = (self.version.level(level), self.version.level(level + 1));
         let both = from.tables()[taken.clone()].iter().chain(&to.tables()[into.clone()]);
         let Some(hull) = Span::hull(both) else { return taken };
         let Range { mut start, mut end } = from.range(hull);
-        // The outermost two may reach further. The tables that were taken do not, so some are left.
+        // The first and last table may extend beyond the hull. The original inputs do not, so the
+        // range stays non-empty.
         start += usize::from(Span::of(&from.tables()[start]).start < hull.start);
         end -= usize::from(Span::of(&from.tables()[end - 1]).end > hull.end);
         let tables = &from.tables()[start..end];
@@ -137,8 +137,8 @@ impl Picker<'_> {
         if too_much || self.any_taken(tables) { taken } else { start..end }
     }
 
-    /// Rewrites one table in place if nothing lies below it, so that its dead entries go. Otherwise
-    /// takes it one level down, on its way there.
+    /// Plans the removal of a table's dead entries. Rewrites the table in place if no deeper level
+    /// overlaps it, and otherwise pushes it down one level.
     pub(super) fn clean(self, level: usize, index: usize) -> Option<CompactionPlan> {
         if level == 0 {
             return self.level_zero();
@@ -151,13 +151,13 @@ impl Picker<'_> {
         self.allowed(merge(level, tables, level, &[]))
     }
 
-    /// True if no level below `level` has anything of these keys.
+    /// True if no level below `level` overlaps `span`.
     pub(super) fn is_last(self, level: usize, span: Span<'_>) -> bool {
         (level + 1..=LAST_LEVEL).all(|below| self.version.level(below).range(span).is_empty())
     }
 }
 
-/// Returns a merge of tables of one level with those of the level they go to, if there are any.
+/// Returns a plan that merges `tables` with the overlapping tables `into` of level `to`.
 fn merge(
     level: usize,
     tables: &[Arc<TableFile>],

@@ -1,70 +1,72 @@
-//! Chooses the tables to compact next: a pure function of a tree. From level 1 on, each level is
-//! one sorted run. It may hold [`growth`](PickerOptions::growth) times as much as the one above it.
+//! The leveled compaction picker: a pure function that chooses the next compaction for a version.
+//! Each level except level 0 is one sorted run, and may hold [`growth`](PickerOptions::growth)
+//! times as much as the level above it.
 //!
-//! | file | what |
+//! | module | purpose |
 //! |---|---|
-//! | [`shape`] | what each level may hold |
-//! | [`merge`] | from a table, or level 0, to what has to be compacted with it |
-//! | [`running`] | what is being done already |
-//! | [`space`] | work that only saves space |
+//! | [`shape`] | target size of each level |
+//! | [`merge`] | expands a table, or level 0, into a complete set of inputs |
+//! | [`running`] | tracks running compactions |
+//! | [`space`] | compactions that only reclaim space |
 //!
-//! The most urgent work comes first:
+//! Priorities, highest first:
 //!
-//! 1. Tables that no reader sees anything of. Dropping them costs nothing.
-//! 2. Level 0, which every read has to ask table by table.
-//! 3. The level that is most over its size.
-//! 4. Work that only saves space, if asked for: tombstones, then expired entries.
+//! 1. Dead tables, which contain nothing visible to any reader and can be dropped for free.
+//! 2. Level 0, because reads search its tables one by one.
+//! 3. The level that exceeds its target size by the largest factor.
+//! 4. Space reclamation, if requested: tombstones first, then expired entries.
 //!
-//! # Compactions at the same time
+//! # Concurrent compactions
 //!
-//! Several compactions may run, each on its own thread. [`RunningCompactions`] tells the picker about them,
-//! and it chooses nothing that is [in their way](Running::allows). A compaction judges by the
-//! version it was chosen from. Its edit is committed some time later, in any order. Two rules make
-//! that safe:
+//! Several compactions may run on separate threads. [`RunningCompactions`] tracks them, and the
+//! picker never chooses a plan that [conflicts](RunningCompactions::allows) with them. A compaction
+//! makes its decisions based on the version it was picked from, and edits are committed later in
+//! any order. Two rules make this safe:
 //!
-//! 1. **No table is taken twice.**
-//! 2. **Tables that two compactions put into one level do not overlap.** A merge may put tables
-//!    anywhere between the least and the greatest key of its inputs, their *hull*. A table that
-//!    moves stays where its keys are.
+//! 1. **No table is an input of two compactions.**
+//! 2. **The outputs of two compactions into the same level do not overlap.** A merge may write
+//!    anywhere between the smallest and largest key of its inputs, their *hull*. A moved table
+//!    keeps its key range.
 //!
-//! Merges whose inputs have a gap need the second rule. Take a merge of `d..e` and `k..m` from
-//! level L, without a table of `f..j`. Such a table may be put into level L while the merge runs.
-//! That is right, because it is newer and stays above. But if nothing in level L+1 is in its way,
-//! it could move on. There the merge is about to put tables around it. The merges of `merge.rs`
-//! have no such gaps below level 0, but nothing here relies on that.
+//! Rule 2 is needed for merges whose inputs have a gap. For example, consider a merge of `d..e` and
+//! `k..m` from level L. A table covering `f..j` may be added to level L while the merge runs, which
+//! is correct because that table is newer and stays above the output. But if nothing in level L+1
+//! overlaps it, it could then move down, into the range that the merge's output will span. The
+//! plans of `merge.rs` have no such gaps below level 0, but correctness does not depend on that.
 //!
-//! The rest follows. Let J be a compaction from level L to level `to`. That is L+1, the base level
-//! for level 0, or L itself if a table is only rewritten. Let V be the version J was chosen from.
+//! For the correctness argument, let J be a compaction picked from version V, from level L to level
+//! `to`. Here `to` is L+1, the base level if L is 0, or L itself for an in-place rewrite.
 //!
-//! * **The edit of J fits whenever it is committed.** Its inputs are still there by rule 1. A table
-//!   of `to` that overlaps its hull is an input if it was in V, because `merge.rs` takes all of
-//!   them. Rule 2 excludes that it came later.
-//! * **All older entries of its keys are in its inputs or below `to`.** This is so in V. Tables of
-//!   a level do not overlap. J takes all of level 0, or tables that overlap nothing older there.
-//!   The levels between level 0 and the base level are empty. They stay so: only another compaction
-//!   of level 0 could fill them, and only one of those runs at a time. While J runs, tables below
-//!   `to` can only sink further or go.
-//! * **No newer entries of its keys get below it.** They would have to pass through `to`. A
-//!   compaction takes a table one level down, or from level 0 to the base level. The base level is
-//!   no deeper than any input of J, whose tables stay in the tree until its edit is committed. Rule
-//!   2 keeps newer entries out of `to`.
-//! * So **entries that J drops, or gives the seqno 0**, because V has nothing of their key below
-//!   `to`, may go for good. J looks there for older entries, and none appear later.
-//! * **A table is dead** (`space.rs`) for one of two reasons. The first is a newer range deletion
-//!   that hides it, from a level above or from level 0. A merge of that deletion has this table in
-//!   its version. Either the table is among its inputs, and is taken, or it is below, and the
-//!   deletion is kept. The table of the deletion may itself be dead because of a still newer
-//!   deletion. Then that one hides this table as well. The second reason is that the table hides
-//!   nothing. Older entries would be below it, in the tree until they are gone.
-//! * **The clock** of J is that of V. A later clock in another compaction finds more expired
-//!   entries, never fewer. Entries that are hidden from all readers at one clock are hidden at each
-//!   later one.
-//! * **Level 0** has gaps, and its tables lie one above the other: one compaction takes from it at
-//!   a time.
+//! * **J's edit applies whenever it is committed.** Its inputs still exist by rule 1. Any table in
+//!   `to` that overlaps J's hull and was in V is an input, because `merge.rs` includes all such
+//!   tables, and by rule 2 no such table is added later.
+//! * **All older entries of J's keys are in its inputs or below `to`.** This holds in V: tables
+//!   within a level do not overlap, and from level 0, J takes either all tables or only tables that
+//!   overlap nothing older there. The levels between level 0 and the base level are empty and stay
+//!   empty, because only another level 0 compaction could fill them. While J runs, tables below
+//!   `to` can only move further down or be deleted.
+//! * **No newer entries of J's keys get below its output.** They would have to pass through `to`,
+//!   because a compaction moves data down one level, or from level 0 to the base level. The base
+//!   level is no deeper than any input of J, because J's inputs stay in the tree until its edit is
+//!   committed. Rule 2 keeps newer entries out of `to`.
+//! * It follows that **J may drop entries, or zero their seqnos,** when V has nothing for their key
+//!   below `to`, because no older entries can appear there later.
+//! * **Dropping a dead table** (`space.rs`) is safe in both cases. In the first case, the table is
+//!   shadowed by a newer range deletion in a higher level or in level 0. A merge of that deletion
+//!   has the table in its version, so either the table is an input and cannot be dropped
+//!   concurrently, or it lies below and the merge keeps the deletion. If the deletion's own table
+//!   is dead because of an even newer deletion, that deletion shadows the table too. In the second
+//!   case, the table has no live entries and shadows nothing: any older entries would still be in
+//!   the tree below it.
+//! * **J uses the clock of V.** Another compaction with a later clock can only find more expired
+//!   entries, and an entry that is invisible to all readers at one clock stays invisible at later
+//!   clocks.
+//! * **Only one level 0 compaction runs at a time,** because level 0 has gaps and overlapping
+//!   tables.
 //!
-//! Level 0 waits for a compaction that takes tables of the base level which it overlaps. That one
-//! takes about one table's worth of the base level. Level 0 never waits for a compaction between
-//! deeper levels.
+//! A level 0 compaction may have to wait for a compaction of overlapping base level tables, which
+//! covers about one table's worth of that level. It never waits for a compaction between deeper
+//! levels.
 
 mod merge;
 mod running;
@@ -86,19 +88,19 @@ use crate::storage::lsm::level::Span;
 use crate::storage::lsm::table::Fragment;
 use crate::storage::lsm::version::{AddedTable, Version, VersionEdit};
 
-/// The shape that a tree is kept in.
+/// Level sizes and compaction triggers.
 #[derive(Debug, Clone)]
 pub struct PickerOptions {
     /// Number of tables in level 0 at which they are compacted. Default 4.
     pub l0_tables: usize,
-    /// Most bytes in the first level below level 0. Default 256 MiB.
+    /// Maximum target size of the base level, the level that level 0 is compacted into. Default 256
+    /// MiB.
     pub base_bytes: u64,
     /// Ratio between the sizes of a level and the one above it; at least 2. Default 10.
     pub growth: u64,
-    /// Size aimed at for a table. Default 64 MiB.
+    /// Target size of a table. Default 64 MiB.
     pub table_bytes: u64,
-    /// Percentage of dense data blocks at which a table is rewritten for its tombstones. Default
-    /// 10.
+    /// A table is rewritten when this percentage of its data blocks is tombstone-dense. Default 10.
     pub dense_percent: u64,
     /// Estimated percentage of expired entries at which a table is rewritten for them. Default 10.
     pub expired_percent: u64,
@@ -121,10 +123,10 @@ impl Default for PickerOptions {
     }
 }
 
-/// The reason for a choice, for figures.
+/// Why a compaction was picked, for statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum CompactionReason {
-    /// No reader sees anything of a table.
+    /// A table contains nothing visible to any reader.
     Dead,
     /// Level 0 has too many tables.
     LevelZero,
@@ -134,7 +136,7 @@ pub(crate) enum CompactionReason {
     Tombstones,
     /// A table has expired entries.
     Expired,
-    /// An operator asked for it.
+    /// A manual compaction was requested.
     Manual,
 }
 
@@ -147,10 +149,10 @@ pub(crate) struct Input {
     pub(crate) tables: Vec<Arc<TableFile>>,
 }
 
-/// The work to do next.
+/// A compaction to perform.
 #[derive(Debug, Clone)]
 pub(crate) enum CompactionPlan {
-    /// The tables go to a deeper level as they are.
+    /// A trivial move: the tables go to a deeper level without being rewritten.
     Move {
         /// The tables, and the level that they leave.
         input: Input,
@@ -169,7 +171,7 @@ pub(crate) enum CompactionPlan {
 }
 
 impl CompactionPlan {
-    /// Returns the tables that it takes, by level.
+    /// Returns the input tables, grouped by level.
     pub(crate) fn inputs(&self) -> &[Input] {
         match self {
             Self::Move { input, .. } => std::slice::from_ref(input),
@@ -177,12 +179,12 @@ impl CompactionPlan {
         }
     }
 
-    /// All its tables.
+    /// Returns all input tables.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<TableFile>> {
         self.inputs().iter().flat_map(|input| &input.tables)
     }
 
-    /// Returns the level that it puts tables into; `None` if it only removes some.
+    /// Returns the output level, or `None` if the plan only deletes tables.
     pub(crate) fn to(&self) -> Option<usize> {
         match self {
             Self::Move { to, .. } | Self::Merge { to, .. } => Some(*to),
@@ -190,7 +192,7 @@ impl CompactionPlan {
         }
     }
 
-    /// Returns the spans of the keys that it puts there.
+    /// Returns the key ranges that the plan may write in the output level.
     fn put_spans(&self) -> Vec<Span<'_>> {
         match self {
             Self::Move { input, .. } => input.tables.iter().map(|table| Span::of(table)).collect(),
@@ -199,8 +201,8 @@ impl CompactionPlan {
         }
     }
 
-    /// Returns the edit that removes its tables, and adds them where they move to. A merge has new
-    /// tables to add.
+    /// Returns an edit that removes the inputs and, for a move, adds them to the output level. For
+    /// a merge, the output tables must be added separately.
     pub(crate) fn edit(&self) -> VersionEdit {
         let mut edit = VersionEdit::default();
         for input in self.inputs() {
@@ -217,10 +219,10 @@ impl CompactionPlan {
     }
 }
 
-/// How far down the order of urgency to look for work.
+/// The lowest priority of work that the picker considers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
-    /// Only tables that no reader sees anything of, and level 0.
+    /// Only dead tables and level 0.
     LevelZero,
     /// Also levels that are too large.
     Size,
@@ -231,9 +233,9 @@ pub(crate) enum Scope {
 /// The facts that the picker needs besides the tree.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PickerContext<'a> {
-    /// The compactions that run.
+    /// The running compactions.
     pub(crate) running: &'a RunningCompactions,
-    /// All readers.
+    /// The read points to preserve.
     pub(crate) readers: &'a Readers,
     /// The range deletions of the tree, see [`range_deletions`](super::range_deletions).
     pub(crate) deletions: &'a [Vec<Fragment>],
@@ -241,7 +243,7 @@ pub(crate) struct PickerContext<'a> {
     pub(crate) scope: Scope,
 }
 
-/// A tree and what is known about it.
+/// The inputs of one picking decision.
 #[derive(Clone, Copy)]
 struct Picker<'a> {
     version: &'a Version,
@@ -249,8 +251,8 @@ struct Picker<'a> {
     hints: &'a PickerContext<'a>,
 }
 
-/// Returns the most urgent work. `None` means that the tree is in shape, or that all possible work
-/// is being done.
+/// Returns the most urgent compaction, or `None` if no compaction is needed or all candidates
+/// conflict with running ones.
 pub(crate) fn choose(
     version: &Version,
     options: &PickerOptions,
@@ -276,12 +278,13 @@ impl Picker<'_> {
         tables.into_iter().any(|table| self.hints.running.takes(table))
     }
 
-    /// Returns the choice, unless it is in the way of a running compaction.
+    /// Returns the plan, unless it conflicts with a running compaction.
     fn allowed(self, choice: CompactionPlan) -> Option<CompactionPlan> {
         self.hints.running.allows(&choice).then_some(choice)
     }
 
-    /// Shrinks the level that is most over its size and has tables that no compaction takes yet.
+    /// Plans a compaction of the level that exceeds its target by the largest factor, ignoring
+    /// tables that are already being compacted.
     fn large_level(self) -> Option<CompactionPlan> {
         let shape = Shape::of(self.version, self.options);
         let mut levels: Vec<_> = (1..self.version.levels().len() - 1)
@@ -293,7 +296,7 @@ impl Picker<'_> {
         levels.into_iter().find_map(|(_, level)| self.shrink(level, excess(level)))
     }
 
-    /// Returns the bytes of a level that no compaction is taking away already.
+    /// Returns the size of a level, excluding tables that are being compacted.
     fn idle_bytes(self, level: usize) -> u64 {
         let idle = |table: &&Arc<TableFile>| !self.hints.running.takes(table);
         self.version.level(level).tables().iter().filter(idle).map(|table| table.size_bytes()).sum()

@@ -1,5 +1,5 @@
-//! The compactions that run, as the picker sees them: the tables that they take, and the places
-//! where they put tables.
+//! Tracks the input tables and output key ranges of running compactions, so that the picker can
+//! avoid conflicts.
 
 use std::collections::HashSet;
 
@@ -7,14 +7,14 @@ use super::CompactionPlan;
 use crate::storage::lsm::files::{FileNumber, TableFile};
 use crate::storage::lsm::level::Span;
 
-/// See the [module](self).
+/// The running compactions of one engine.
 #[derive(Debug, Default)]
 pub(crate) struct RunningCompactions {
     jobs: Vec<Job>,
     begun: u64,
 }
 
-/// Names a running compaction.
+/// Identifies a running compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct JobNumber(u64);
 
@@ -27,9 +27,9 @@ struct Job {
 }
 
 impl RunningCompactions {
-    /// Registers `choice`, which is about to run. It was chosen beside all others that run.
+    /// Registers a plan that is about to run. It must not conflict with any running compaction.
     pub(crate) fn begin(&mut self, choice: CompactionPlan) -> JobNumber {
-        assert!(self.allows(&choice), "a compaction is in the way of another one");
+        assert!(self.allows(&choice), "compaction conflicts with a running one");
         let tables = choice.tables().map(|table| table.number()).collect();
         self.begun += 1;
         let number = JobNumber(self.begun);
@@ -37,7 +37,7 @@ impl RunningCompactions {
         number
     }
 
-    /// Removes a compaction that has ended. Its result is in the tree, or it has none.
+    /// Unregisters a compaction that has committed or failed.
     pub(crate) fn end(&mut self, number: JobNumber) {
         self.jobs.retain(|job| job.number != number);
     }
@@ -47,29 +47,29 @@ impl RunningCompactions {
         self.jobs.is_empty()
     }
 
-    /// True if a compaction has committed its edit already, but still has its tables.
+    /// True if a compaction has committed its edit but still references its input tables.
     pub(crate) fn has_obsolete(&self) -> bool {
         self.jobs.iter().any(|job| job.choice.tables().any(|table| table.is_obsolete()))
     }
 
-    /// Returns the number of tables that the compactions take.
+    /// Returns the total number of input tables.
     pub(crate) fn tables(&self) -> usize {
         self.jobs.iter().map(|job| job.tables.len()).sum()
     }
 
-    /// True if one of them takes the table.
+    /// True if `table` is an input of a running compaction.
     pub(crate) fn takes(&self, table: &TableFile) -> bool {
         self.jobs.iter().any(|job| job.tables.contains(&table.number()))
     }
 
-    /// True if one of them may put keys of `span` into `level`.
+    /// True if a running compaction may write keys within `span` to `level`.
     pub(crate) fn puts(&self, level: usize, span: Span<'_>) -> bool {
         let into = |job: &&Job| job.choice.to() == Some(level);
         let overlaps = |job: &Job| job.choice.put_spans().iter().any(|put| put.overlaps(span));
         self.jobs.iter().filter(into).any(overlaps)
     }
 
-    /// True if `choice` may run beside them.
+    /// True if `choice` does not conflict with any running compaction.
     pub(crate) fn allows(&self, choice: &CompactionPlan) -> bool {
         let puts = |to| choice.put_spans().into_iter().any(|span| self.puts(to, span));
         !choice.tables().any(|table| self.takes(table)) && !choice.to().is_some_and(puts)

@@ -1,24 +1,26 @@
-//! The sizes that the levels may have, counted from the bottom. The largest level is what it is,
-//! the one above it may hold a tenth of that, and so on. The first one that may hold no more than
-//! [`base_bytes`](PickerOptions::base_bytes) is the **base level**, where level 0 goes to. The
-//! levels above it are empty. So nine tenths of the data are in the last level, whatever its size.
-//! That keeps space amplification near 1.1 (Dong et al., CIDR '17).
+//! Dynamic level sizing, like RocksDB's `level_compaction_dynamic_level_bytes`. Targets are
+//! computed bottom-up: the last level's target is the size of the largest level, and by default
+//! each level above gets a tenth of the next. The first level whose target is at most
+//! [`base_bytes`](PickerOptions::base_bytes) is the **base level**, which level 0 is compacted
+//! into, and the levels in between are empty. About 90 % of the data is thus in the last level at
+//! any database size, which keeps space amplification near 1.1 (Dong et al., CIDR '17).
 
 use super::PickerOptions;
 use crate::storage::lsm::version::{LAST_LEVEL, LEVELS, Version};
 
-/// See the [module](self).
+/// The base level and the target size of each level.
 pub(super) struct Shape {
     base: usize,
     targets: [u64; LEVELS],
 }
 
 impl Shape {
-    /// Returns the shape that this tree should have.
+    /// Computes the targets for `version`.
     pub(super) fn of(version: &Version, options: &PickerOptions) -> Self {
         let bytes = |level| version.level(level).size_bytes();
         let largest = (1..LEVELS).map(bytes).max().unwrap_or(0);
-        // A table must not be put below an older one.
+        // The base level must not be below a non-empty level, or newer data would end up below
+        // older data.
         let highest = (1..LEVELS).find(|&level| bytes(level) > 0).unwrap_or(LAST_LEVEL);
         let mut targets = [0; LEVELS];
         targets[LAST_LEVEL] = largest.max(options.base_bytes);
@@ -30,24 +32,25 @@ impl Shape {
         Self { base: base.min(highest), targets }
     }
 
-    /// Returns the level that level 0 goes to.
+    /// Returns the base level, which level 0 is compacted into.
     pub(super) const fn base(&self) -> usize {
         self.base
     }
 
-    /// Returns the bytes that a level may hold; 0 above the level that should be the base.
+    /// Returns the target size of a level, which is 0 above the ideal base level.
     pub(super) const fn target_bytes(&self, level: usize) -> u64 {
         self.targets[level]
     }
 
-    /// Returns how full a level with `bytes` bytes is; 1.0 is as much as it may hold.
+    /// Returns the compaction score: `bytes` divided by the level's target size.
     #[expect(clippy::cast_precision_loss, reason = "a ratio, to compare")]
     pub(super) fn fullness(&self, level: usize, bytes: u64) -> f64 {
         if bytes == 0 { 0.0 } else { bytes as f64 / self.targets[level] as f64 }
     }
 }
 
-/// Estimates the bytes that compactions have to write until the tree is in shape, for the pacer.
+/// Estimates the compaction debt for the pacer: the bytes that must be written to bring all levels
+/// within their targets.
 pub(crate) fn debt_bytes(version: &Version, options: &PickerOptions) -> u64 {
     let shape = Shape::of(version, options);
     let zero = version.level(0);

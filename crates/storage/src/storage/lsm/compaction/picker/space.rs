@@ -1,8 +1,8 @@
-//! Work that only saves space: tables that no reader sees anything of, tombstones, expired entries,
-//! and manual compactions.
+//! Compactions that only reclaim space: dead tables, tombstones, expired entries and manual
+//! compactions.
 //!
-//! Each of these ends: a rewritten table has nothing left for which it would be picked again. That
-//! is why tombstones are left alone while a view keeps them from being dropped.
+//! Each kind must terminate, so a rewritten table must not qualify again. For this reason, a table
+//! is not picked for its tombstones while a view prevents dropping them.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::storage::{KeyRange, Seqno};
 use crate::util::time::Timestamp;
 
 impl Picker<'_> {
-    /// Drops all tables that no reader sees anything of.
+    /// Plans the deletion of all dead tables, which contain nothing visible to any reader.
     pub(super) fn dead(self) -> Option<CompactionPlan> {
         let mut inputs = Vec::new();
         for level in 0..LEVELS {
@@ -37,7 +37,7 @@ impl Picker<'_> {
             || self.is_empty_for_all(table) && self.hides_nothing(level, table)
     }
 
-    /// True if there is nothing older of the table's keys.
+    /// True if no older table overlaps `table`.
     fn hides_nothing(self, level: usize, table: &TableFile) -> bool {
         let older = |other: &Arc<TableFile>| {
             other.properties().seqno_max < table.properties().seqno_min
@@ -47,8 +47,9 @@ impl Picker<'_> {
         !among_level_zero && self.is_last(level, Span::of(table))
     }
 
-    /// True if newer range deletions hide all of the table from all readers that see some of it.
-    /// They also hide what the table's own tombstones hide in deeper levels.
+    /// True if newer range deletions shadow the entire table for every reader that can see any of
+    /// its entries. They then also shadow everything that the table's own tombstones shadow in
+    /// deeper levels.
     fn is_deleted(self, table: &TableFile, run: &[Fragment]) -> bool {
         let (span, properties) = (Span::of(table), table.properties());
         let readers = self.hints.readers;
@@ -77,14 +78,15 @@ impl Picker<'_> {
             && properties.deletions + properties.expiring == properties.entries
     }
 
-    /// Takes the table with most tombstones nearer to the place where they can be dropped.
+    /// Picks the most tombstone-dense table, to drop its tombstones or push them towards the last
+    /// level.
     pub(super) fn tombstones(self) -> Option<CompactionPlan> {
         let oldest = self.hints.readers.oldest().seqno;
         self.clean_worst(|properties| {
             if properties.seqno_max > oldest {
                 return None;
             }
-            // One range deletion may free more than any count shows.
+            // A single range deletion may free any amount of space, so give it top priority.
             if properties.range_deletions > 0 {
                 return Some(100);
             }
@@ -105,8 +107,8 @@ impl Picker<'_> {
         })
     }
 
-    /// Cleans the table with the highest `badness`, if that is possible. `None` is a table to be
-    /// left alone.
+    /// Plans a cleanup of the available table with the highest `badness`. Tables scored `None` are
+    /// skipped.
     fn clean_worst(self, badness: impl Fn(&Properties) -> Option<u64>) -> Option<CompactionPlan> {
         let mut worst = Vec::new();
         for level in 0..LEVELS {
@@ -133,28 +135,29 @@ fn expired_percent(properties: &Properties, clock: Timestamp) -> u64 {
     u64::try_from(percent).unwrap_or(100)
 }
 
-/// A range that an operator wants rewritten. All of it comes down to the last level, and the tables
-/// there are rewritten.
+/// A manually requested compaction of a key range. It pushes the range down to the last level, and
+/// rewrites the tables there that contain garbage.
 #[derive(Debug, Clone)]
 pub(crate) struct ManualCompaction {
-    /// First key.
+    /// Start key (inclusive).
     pub(crate) start: Vec<u8>,
-    /// First key beyond.
+    /// End key (exclusive), or `None` if unbounded.
     pub(crate) end: Option<Vec<u8>>,
-    /// The last write that was flushed when it began. Later writes are not waited for.
+    /// The last flushed seqno when the compaction was requested. Later writes need not be
+    /// compacted.
     pub(crate) upto: Seqno,
-    /// Tables from this number on were written after it began.
+    /// Tables with this file number or higher were written after the request.
     pub(crate) before: FileNumber,
 }
 
 /// The next step of a [`ManualCompaction`].
 #[derive(Debug, Clone)]
 pub(crate) enum ManualStep {
-    /// Do this work.
+    /// Run this plan.
     Do(CompactionPlan),
-    /// Ask again when a running compaction has ended.
+    /// Retry after a running compaction has finished.
     Wait,
-    /// It is done.
+    /// The manual compaction is complete.
     Done,
 }
 

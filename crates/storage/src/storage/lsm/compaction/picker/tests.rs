@@ -1,14 +1,15 @@
-//! Scripts that draw a tree and print what the picker chooses. After a change that is meant:
-//! `UPDATE_GOLDENFILES=1 cargo test -p kvstore-storage --lib picker`, then read the difference.
+//! Golden scripts that describe a tree and print the picker's choices. After an intended change,
+//! run `UPDATE_GOLDENFILES=1 cargo test -p kvstore-storage --lib picker` and review the diff.
 //!
-//! `table 5 7 a..c 60` is table 7 of level 5, with the keys from `a` to `c`, of 60 MiB. Its other
-//! properties are given by name: `seqnos=10..20` (in level 0, by default ten times the number),
-//! `dense=30` (of 100 blocks), `tombstones=100` and `expiring=50` (of 100 entries),
-//! `expires=10..20`, `deletes=a..c seqno` (a range deletion).
+//! `table 5 7 a..c 60` adds table 7 to level 5, with keys `a` to `c` and a size of 60 MiB. Other
+//! properties are named arguments: `seqnos=10..20` (in level 0, by default ten times the table
+//! number), `dense=30` (of 100 blocks), `tombstones=100` and `expiring=50` (of 100 entries),
+//! `expires=10..20`, and `deletes=a..c seqno` (a range deletion).
 //!
-//! `do` acts as chosen: a merge makes one clean table of its inputs. `begin` and `end 7` do so in
-//! two steps. Between them, the choice that takes table 7 is running. `merge 3 4 to=6` begins a
-//! merge that the picker has not chosen, and `busy 1` the deletion of a table.
+//! `do` executes the last choice, where a merge turns its inputs into one clean table. `begin` and
+//! `end 7` do the same in two steps, between which the compaction of table 7 counts as running.
+//! `merge 3 4 to=6` starts a merge that the picker did not choose, and `busy 1` starts the deletion
+//! of table 1.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -75,7 +76,7 @@ enum Command {
         #[arg(key)]
         deletes: Option<String>,
     },
-    /// The last key is not in the table.
+    /// Makes the table's upper bound exclusive.
     Open(u64),
     View {
         seqno: u64,
@@ -85,7 +86,7 @@ enum Command {
     Clock(u64),
     /// Begins the last choice.
     Begin,
-    /// Ends the compaction that takes this table.
+    /// Finishes the compaction that has this table as an input.
     End(u64),
     /// Begins a merge of these tables.
     Merge {
@@ -93,14 +94,14 @@ enum Command {
         #[arg(key)]
         to: Option<usize>,
     },
-    /// Makes these the only tables that are taken.
+    /// Marks exactly these tables as being compacted.
     Busy(Vec<u64>),
-    /// Ends all that run.
+    /// Discards all running compactions.
     Idle,
     /// Chooses only urgent work.
     Urgent,
     Choose,
-    /// Chooses also work that only saves space.
+    /// Also considers compactions that only reclaim space.
     Space,
     Manual {
         keys: String,
@@ -109,7 +110,7 @@ enum Command {
         #[arg(key)]
         before: Option<u64>,
     },
-    /// Acts on the last choice.
+    /// Executes the last choice.
     Do,
     Tree,
     /// Shows the base level, the size that each level may have, and the debt, in MiB.
@@ -154,11 +155,11 @@ impl Default for Runner {
 
 /// Splits `a..c` into its two parts.
 fn pair(text: &str) -> Result<(&str, &str), String> {
-    text.split_once("..").ok_or_else(|| format!("{text:?} is no pair"))
+    text.split_once("..").ok_or_else(|| format!("{text:?} is not a range"))
 }
 
 fn number(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("{text:?} is no number"))
+    text.parse().map_err(|_| format!("{text:?} is not a number"))
 }
 
 impl Runner {

@@ -1,20 +1,20 @@
-//! Damaged files: refused with file and offset and left as they were, or read as they were meant.
-//! They never give another tree.
+//! Tests that a corrupt manifest never yields a wrong tree. It is either rejected with file and
+//! offset and left unmodified, or read correctly.
 
 use super::*;
 use crate::util::fs::read_file;
 
-/// Returns the disk and the state of a finished story.
+/// Runs a short scenario, and returns the disk and the committed state.
 fn finished() -> (SimFileSystem, VersionEdit) {
     let fs = new_disk(1);
     let mut engine = Engine::create(&fs).expect("created");
-    let mut told = Told::default();
+    let mut outcome = ScenarioOutcome::default();
     // Keeps the commits in this manifest as edits.
     engine.manifest.rewrite_bytes_min = REWRITE_BYTES_MIN;
     for number in 0..4 {
-        engine.step(number, &mut told).expect("committed");
+        engine.step(number, &mut outcome).expect("committed");
     }
-    (fs, told.state.expect("committed"))
+    (fs, outcome.state.expect("committed"))
 }
 
 fn contents(fs: &SimFileSystem) -> Vec<(String, Vec<u8>)> {
@@ -22,8 +22,8 @@ fn contents(fs: &SimFileSystem) -> Vec<(String, Vec<u8>)> {
     names(fs).iter().map(|name| (name.clone(), read(name))).collect()
 }
 
-/// Returns true if the damage is refused. Then the error names the file, and nothing changes.
-/// Otherwise the state must be as expected.
+/// Returns true if opening reports corruption, in which case the error must name the file and no
+/// file may change. Otherwise the state must equal `expected`.
 fn is_refused_or_harmless(fs: &SimFileSystem, expected: &VersionEdit, what: &str) -> bool {
     let before = contents(fs);
     match open(fs) {
@@ -53,8 +53,8 @@ fn every_flipped_bit_is_refused_or_harmless() {
                 let fs = fs.restart_killed();
                 fs.corrupt(&path(file), at as u64, 1 << bit).expect("flipped");
                 let refused = is_refused_or_harmless(&fs, &expected, &format!("{file} at {at}"));
-                // The last mark vouches for the records before it, but nothing vouches for that
-                // mark.
+                // The last mark protects the records before it, but corruption of the mark itself
+                // looks like a torn tail.
                 assert_eq!(refused, file == CURRENT || at < mark, "{file} at {at}");
             }
         }
@@ -62,7 +62,7 @@ fn every_flipped_bit_is_refused_or_harmless() {
 }
 
 #[test]
-fn a_file_cut_anywhere_is_refused_and_left_alone() {
+fn truncated_manifest_is_rejected_and_left_unmodified() {
     let (fs, expected) = finished();
     let manifest = open(&fs).expect("opened");
     let name = path(&manifest.current.number.manifest_name());
@@ -75,7 +75,7 @@ fn a_file_cut_anywhere_is_refused_and_left_alone() {
         let before = contents(&fs);
         let error = open(&fs).expect_err("cut");
         let named = matches!(&error, Error::Corruption { file, .. } if *file == name);
-        // A table that a lost edit removed is missing: damage as well.
+        // A table that a lost edit removed is reported as missing, which is also corruption.
         assert!(named || error.to_string().contains("missing"), "cut at {length}: {error}");
         assert_eq!(contents(&fs), before, "cut at {length}");
     }
@@ -83,7 +83,7 @@ fn a_file_cut_anywhere_is_refused_and_left_alone() {
 }
 
 #[test]
-fn a_lost_file_is_refused_by_its_name() {
+fn missing_file_is_reported_by_name() {
     let (fs, _) = finished();
     for name in names(&fs) {
         let fs = fs.restart_killed();
@@ -108,8 +108,8 @@ fn torn_tail_is_cleared_and_overwritten() {
     assert_eq!(state(&engine.manifest), expected);
     let bytes = read_file(&fs, &name, u64::MAX).expect("read");
     assert!(bytes[usize::try_from(end).expect("small")..].iter().all(|&byte| byte == 0));
-    let mut told = Told::default();
+    let mut outcome = ScenarioOutcome::default();
     engine.manifest.rewrite_bytes_min = REWRITE_BYTES_MIN;
-    engine.step(5, &mut told).expect("committed");
-    assert_eq!(Some(state(&open(&fs.restart(3)).expect("opened"))), told.state);
+    engine.step(5, &mut outcome).expect("committed");
+    assert_eq!(Some(state(&open(&fs.restart(3)).expect("opened"))), outcome.state);
 }

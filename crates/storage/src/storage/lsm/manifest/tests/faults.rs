@@ -1,5 +1,6 @@
-//! Every call fails once, in every way. Committed edits stay, and a failed edit has happened or
-//! not. Only a failure that is found before the edit is written lets the manifest go on.
+//! Injects every kind of fault into every file system call. Committed edits must survive, and a
+//! failed edit must be atomic. The manifest stays writable only if the failure occurs before the
+//! edit is written.
 
 use super::*;
 use crate::util::fs::sim::{Effect, Fault, Operation};
@@ -16,7 +17,7 @@ const EFFECTS: [Effect; 5] = [
 fn a_failure_at_any_step_poisons_or_changes_nothing() {
     let steps = {
         let fs = new_disk(1);
-        drop(tell(&fs));
+        drop(run_scenario(&fs));
         fs.steps()
     };
     let (mut poisoned, mut went_on) = (0, 0);
@@ -26,16 +27,16 @@ fn a_failure_at_any_step_poisons_or_changes_nothing() {
             let fs = new_disk(1);
             fs.inject(Fault::at_step(step, effect));
             let Ok(mut engine) = Engine::create(&fs) else { continue };
-            let mut told = Told { state: Some(state(&engine.manifest)), ..Told::default() };
+            let mut outcome = ScenarioOutcome { state: Some(state(&engine.manifest)), ..ScenarioOutcome::default() };
             for number in 0..COMMITS {
                 let before = state(&engine.manifest);
-                let Err(error) = engine.step(number, &mut told) else { continue };
-                if told.pending.is_none() || engine.manifest.poison().is_none() {
+                let Err(error) = engine.step(number, &mut outcome) else { continue };
+                if outcome.pending.is_none() || engine.manifest.poison().is_none() {
                     // Writing a table, removing garbage or reserving space for the edit has failed.
-                    let again = told.pending.is_some() || told.state.as_ref() == Some(&before);
+                    let again = outcome.pending.is_some() || outcome.state.as_ref() == Some(&before);
                     assert!(engine.manifest.poison().is_none(), "{what}: {error}");
                     if again {
-                        engine.step(number, &mut told).unwrap_or_else(|e| panic!("{what}: {e}"));
+                        engine.step(number, &mut outcome).unwrap_or_else(|e| panic!("{what}: {e}"));
                     }
                     went_on += 1;
                     continue;
@@ -50,7 +51,7 @@ fn a_failure_at_any_step_poisons_or_changes_nothing() {
                 let opened = open(&fs.restart(survival));
                 let found = state(&opened.unwrap_or_else(|error| panic!("{what}: {error}")));
                 let either =
-                    Some(&found) == told.state.as_ref() || Some(&found) == told.pending.as_ref();
+                    Some(&found) == outcome.state.as_ref() || Some(&found) == outcome.pending.as_ref();
                 assert!(either, "{what}: found {found:?}");
             }
         }
@@ -64,12 +65,12 @@ fn a_full_disk_is_found_before_anything_is_written() {
         let fs = new_disk(1);
         let mut engine = Engine::create(&fs).expect("created");
         engine.manifest.rewrite_bytes_min = rewrite_bytes_min;
-        let mut told = Told::default();
+        let mut outcome = ScenarioOutcome::default();
         let mut number = 0;
         // Commits until the disk is full.
         fs.set_capacity(fs.used() + 3 * RESERVE_BYTES);
         let error = loop {
-            match engine.step(number, &mut told) {
+            match engine.step(number, &mut outcome) {
                 Ok(()) => number += 1,
                 Err(error) => break error,
             }
@@ -77,8 +78,8 @@ fn a_full_disk_is_found_before_anything_is_written() {
         assert!(matches!(error, Error::DiskFull { .. }), "{error:?}");
         assert_eq!(engine.manifest.poison(), None);
         fs.set_capacity(u64::MAX);
-        engine.step(number, &mut told).expect("there is room again");
-        assert_eq!(Some(state(&open(&fs.restart(1)).expect("opened"))), told.state);
+        engine.step(number, &mut outcome).expect("there is room again");
+        assert_eq!(Some(state(&open(&fs.restart(1)).expect("opened"))), outcome.state);
     }
 }
 
@@ -112,7 +113,7 @@ fn without_handles_the_old_manifest_stays_in_use() {
 }
 
 #[test]
-fn unsynced_switch_to_a_new_manifest_ends_writing() {
+fn unsynced_rollover_poisons_the_manifest() {
     let fs = new_disk(1);
     let mut engine = Engine::create(&fs).expect("created");
     engine.manifest.rewrite_bytes_min = u64::MAX;
@@ -123,9 +124,9 @@ fn unsynced_switch_to_a_new_manifest_ends_writing() {
     engine.manifest.rewrite_bytes_min = 0;
     let before = state(&engine.manifest);
     let edit = engine.move_oldest();
-    // The first sync is that of the names, the second one that of the new `CURRENT`.
+    // The first directory sync is for the new files, and the second for the new `CURRENT`.
     fs.inject(Fault::after(Operation::SyncDir, "", 1, Effect::NoHandles));
-    let error = engine.manifest.commit(&edit).expect_err("nobody knows");
+    let error = engine.manifest.commit(&edit).expect_err("the outcome is unknown");
     assert!(matches!(error, Error::Io { operation: Operation::Rename, .. }), "{error:?}");
     assert!(engine.manifest.poison().is_some());
     assert_eq!(state(&engine.manifest), before);
@@ -178,7 +179,7 @@ fn no_room_for_an_edit_is_found_before_it_is_written() {
 }
 
 #[test]
-fn a_failed_mark_ends_writing_but_not_the_commit_it_follows() {
+fn failed_mark_poisons_the_manifest_but_keeps_the_commit() {
     let fs = new_disk(1);
     let mut engine = Engine::create(&fs).expect("created");
     engine.manifest.rewrite_bytes_min = REWRITE_BYTES_MIN;
@@ -195,7 +196,7 @@ fn a_failed_mark_ends_writing_but_not_the_commit_it_follows() {
 #[test]
 fn failed_opening_is_an_error_and_the_next_one_works() {
     let fs = new_disk(1);
-    let told = tell(&fs);
+    let outcome = run_scenario(&fs);
     fs.create(&path("000999.sst")).expect("an orphan");
     let operations = [
         Operation::Open,
@@ -210,6 +211,6 @@ fn failed_opening_is_an_error_and_the_next_one_works() {
         fs.inject(Fault::next(operation, "", Effect::Io));
         let error = open(&fs).expect_err("it fails");
         assert!(matches!(error, Error::Io { .. }), "{operation:?}: {error:?}");
-        assert_eq!(Some(state(&open(&fs.restart(1)).expect("opened"))), told.state);
+        assert_eq!(Some(state(&open(&fs.restart(1)).expect("opened"))), outcome.state);
     }
 }

@@ -1,26 +1,26 @@
-//! The life of a manifest without mishaps.
+//! Tests the manifest in the absence of faults.
 
 use super::*;
 
 #[test]
 fn opening_finds_the_committed_tree_and_nothing_else() {
     let fs = new_disk(1);
-    let told = tell(&fs);
-    assert!(told.error.is_none(), "{:?}", told.error);
+    let outcome = run_scenario(&fs);
+    assert!(outcome.error.is_none(), "{:?}", outcome.error);
     let manifest = open(&fs).expect("opened");
-    assert_eq!(Some(state(&manifest)), told.state);
+    assert_eq!(Some(state(&manifest)), outcome.state);
     assert_eq!(names(&fs), names_of(&manifest));
 }
 
 #[test]
-fn a_manifest_that_has_grown_is_followed_by_a_new_one() {
+fn large_manifest_is_rolled_over() {
     let fs = new_disk(1);
     let mut engine = Engine::create(&fs).expect("created");
     let first = engine.manifest.current.number;
-    let mut told = Told::default();
+    let mut outcome = ScenarioOutcome::default();
     let mut largest = 0;
     for number in 0..500 {
-        engine.step(number, &mut told).expect("committed");
+        engine.step(number, &mut outcome).expect("committed");
         largest = largest.max(engine.manifest.current.end);
         // One flush may pass the limit before the next commit sees it.
         let snapshot = engine.manifest.current.snapshot_end;
@@ -34,7 +34,7 @@ fn a_manifest_that_has_grown_is_followed_by_a_new_one() {
 #[test]
 fn opening_removes_orphans_and_keeps_foreign_files() {
     let fs = new_disk(1);
-    drop(tell(&fs));
+    drop(run_scenario(&fs));
     let orphans = ["000777.sst", "000778.manifest", "CURRENT.tmp"];
     let others = ["1.sst", "000001.sst.bak", "notes", "LOCK"];
     for name in orphans.iter().chain(&others) {
@@ -77,7 +77,7 @@ fn a_table_that_moves_stays_the_same_table() {
 #[test]
 fn a_checkpoint_is_a_manifest_of_its_own() {
     let fs = new_disk(1);
-    drop(tell(&fs));
+    drop(run_scenario(&fs));
     let engine = Engine::open(&fs).expect("opened");
     let copy = PathBuf::from("/copy");
     fs.create_dir_all(&copy).expect("made");
@@ -115,10 +115,10 @@ fn an_edit_that_does_not_fit_changes_nothing() {
     let unfit = [
         (VersionEdit { removed: vec![(1, number)], ..VersionEdit::default() }, "is not in level 1"),
         (VersionEdit { removed: vec![(7, number)], ..VersionEdit::default() }, "level 7"),
-        (moved(1, vec![]), "is there twice"),
+        (moved(1, vec![]), "is listed twice"),
         (moved(9, vec![(0, number)]), "level 9"),
-        (engine.flush(2).expect("written"), "goes back"),
-        (VersionEdit { flushed: None, ..engine.flush(4).expect("written") }, "holds write 40"),
+        (engine.flush(2).expect("written"), "moves backwards"),
+        (VersionEdit { flushed: None, ..engine.flush(4).expect("written") }, "has seqno 40"),
         (
             VersionEdit {
                 added: vec![engine.write_table(0, 3).expect("written")],

@@ -1,5 +1,5 @@
-//! The manifest on the simulated disk, with one file for each property. This file has the story
-//! that all of them tell: an engine that flushes, moves, merges and removes tables.
+//! Manifest tests on the simulated disk. This file defines their shared scenario: an engine that
+//! flushes, moves, merges and removes tables.
 
 mod corruption;
 mod crash;
@@ -64,15 +64,15 @@ fn state(manifest: &Manifest) -> VersionEdit {
     state
 }
 
-/// An engine without entries: the manifest does not look into tables.
+/// An engine with dummy tables, which suffice because the manifest never reads them.
 struct Engine {
     directory: Arc<TableDirectory>,
     manifest: Manifest,
 }
 
-/// The outcome of a story.
+/// The outcome of a scenario.
 #[derive(Default)]
-struct Told {
+struct ScenarioOutcome {
     /// The tree after the last commit that succeeded; `None` if the engine was not made yet.
     state: Option<VersionEdit>,
     /// The tree after the commit that failed.
@@ -80,14 +80,14 @@ struct Told {
     error: Option<Error>,
 }
 
-/// Commits of the whole story.
+/// Number of commits in the scenario.
 const COMMITS: u64 = 10;
 
 impl Engine {
     fn create(fs: &SimFileSystem) -> Result<Self> {
         let directory = directory(fs);
         let mut manifest = Manifest::create(&directory, &Version::default())?;
-        // This gives the story several manifests.
+        // Makes the scenario roll over the manifest several times.
         manifest.rewrite_bytes_min = 0;
         Ok(Self { directory, manifest })
     }
@@ -146,13 +146,13 @@ impl Engine {
     fn merge(&self, flush: u64) -> Result<VersionEdit> {
         let first = |level: usize| {
             let tables = self.manifest.version().level(level).tables();
-            (level, tables.last().expect("the story has put one here").number())
+            (level, tables.last().expect("the scenario has put a table here").number())
         };
         let added = vec![self.write_table(6, flush)?];
         Ok(VersionEdit { added, removed: vec![first(0), first(6)], flushed: None })
     }
 
-    /// Returns the edit of the `number`th commit of the story.
+    /// Returns the edit for commit `number` of the scenario.
     fn edit(&self, number: u64) -> Result<VersionEdit> {
         match number % 5 {
             0 | 1 | 3 => self.flush(number),
@@ -161,28 +161,28 @@ impl Engine {
         }
     }
 
-    /// Does the `number`th commit of the story.
-    fn step(&mut self, number: u64, told: &mut Told) -> Result<()> {
+    /// Performs commit `number` of the scenario.
+    fn step(&mut self, number: u64, outcome: &mut ScenarioOutcome) -> Result<()> {
         let edit = self.edit(number)?;
         let (next, _) = self.manifest.version().apply(&edit, &self.directory).expect("it fits");
         let mut next = next.snapshot();
         next.added.sort_by_key(|table| table.number);
-        told.pending = Some(next);
+        outcome.pending = Some(next);
         self.manifest.commit(&edit)?;
-        told.state = Some(state(&self.manifest));
-        assert_eq!(told.state, told.pending.take());
+        outcome.state = Some(state(&self.manifest));
+        assert_eq!(outcome.state, outcome.pending.take());
         self.directory.remove_garbage()?;
         Ok(())
     }
 }
 
-/// Tells the whole story, or the part before an error.
-fn tell(fs: &SimFileSystem) -> Told {
-    let mut told = Told::default();
+/// Runs the scenario until it ends or fails.
+fn run_scenario(fs: &SimFileSystem) -> ScenarioOutcome {
+    let mut outcome = ScenarioOutcome::default();
     let result = Engine::create(fs).and_then(|mut engine| {
-        told.state = Some(state(&engine.manifest));
-        (0..COMMITS).try_for_each(|number| engine.step(number, &mut told))
+        outcome.state = Some(state(&engine.manifest));
+        (0..COMMITS).try_for_each(|number| engine.step(number, &mut outcome))
     });
-    told.error = result.err();
-    told
+    outcome.error = result.err();
+    outcome
 }

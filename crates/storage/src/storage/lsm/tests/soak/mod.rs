@@ -1,17 +1,17 @@
-//! Long random histories of the whole engine, compared with a map at each step. They have every
-//! call that a caller can make. The settings are so small that everything the engine can do
-//! happens. Views live on over flushes, compactions and more. In the middle, the engine is closed,
-//! killed, loses power or is replaced by a copy of itself. Then it goes on with other settings.
+//! Soak test: runs long random histories that use the entire engine API, and compares each step
+//! with an in-memory map. Tiny options exercise every kind of background work, and views stay open
+//! across flushes and compactions. Along the way the engine is closed, killed, loses power or is
+//! replaced by a checkpoint, and it restarts with different options.
 //!
-//! `cargo test` runs a few histories. For more, and on all processors:
+//! `cargo test` runs a few histories. For a longer run on all processors:
 //!
 //! ```text
 //! KVSTORE_SOAK_OPERATIONS=10000000 \
 //!     cargo test -p kvstore-storage --lib -- --nocapture lsm::tests::soak
 //! ```
 //!
-//! A failure prints the seed of its history. `KVSTORE_SOAK_SEED` takes one and begins with it.
-//! Settings without threads repeat exactly, others almost always.
+//! A failure prints the seed of its history, and `KVSTORE_SOAK_SEED` starts from that seed.
+//! Histories without background threads are fully reproducible, and the others almost always.
 
 mod model;
 mod run;
@@ -23,16 +23,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use self::run::{Figures, Run};
+use self::run::{Statistics, Run};
 
 /// Operations of one history.
 const OPERATIONS_EACH: u64 = 10_000;
 
-/// Operations in all, unless more are asked for.
+/// Default total number of operations.
 const OPERATIONS: u64 = 6 * OPERATIONS_EACH;
 
-/// In this many operations, everything that the engine does by itself happens somewhere, with any
-/// settings. In fewer, the rarest may be missing: a compaction because entries expired.
+/// Enough operations to trigger every kind of background work with any options. Shorter runs may
+/// miss the rarest kind, a compaction of expired entries.
 const OPERATIONS_THAT_SHOW_ALL: u64 = 100 * OPERATIONS_EACH;
 
 /// Generous, because CI runs this test at idle priority.
@@ -40,7 +40,7 @@ const STUCK_AFTER: Duration = Duration::from_mins(5);
 
 fn variable(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
 /// Prints how to repeat a history that fails.
@@ -54,8 +54,8 @@ impl Drop for Repeat {
     }
 }
 
-/// Returns when all senders of `finished` are dropped. Aborts the process if `done` stands still,
-/// because a thread that hangs cannot be stopped, and the test would never print its seed.
+/// Returns when all senders of `finished` are dropped. Aborts the process if `done` stops
+/// increasing, because a hung thread cannot be stopped, and the test would never print its seed.
 fn abort_if_stuck(finished: &Receiver<()>, done: &AtomicU64, seed: u64) {
     let mut before = 0;
     while finished.recv_timeout(STUCK_AFTER) == Err(RecvTimeoutError::Timeout) {
@@ -75,7 +75,7 @@ fn long_history_reads_as_a_map() {
     let seed = variable("KVSTORE_SOAK_SEED").unwrap_or_else(rand::random);
     println!("first seed {seed}");
     let (histories, done) = (AtomicU64::new(0), AtomicU64::new(0));
-    let figures = Mutex::new(Figures::new());
+    let figures = Mutex::new(Statistics::new());
     let work = || {
         loop {
             let number = histories.fetch_add(1, Ordering::Relaxed);
@@ -111,7 +111,7 @@ fn long_history_reads_as_a_map() {
     if operations < OPERATIONS_THAT_SHOW_ALL {
         return;
     }
-    // Without these events the test would show little.
+    // Check that the run exercised each kind of background work.
     for happened in [
         "flushes",
         "compactions_level_zero",

@@ -6,7 +6,7 @@ use crate::storage::testing::Row;
 use crate::storage::{Direction, KeyRange, Reader};
 use crate::util::time::Timestamp;
 
-/// A map with a clock. Copies cost nothing.
+/// A reference model: a persistent map, which is cheap to clone, and a clock.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Model {
     entries: OrdMap<Vec<u8>, (Vec<u8>, Option<u64>)>,

@@ -13,7 +13,7 @@ struct Subject {
     engine: Option<Arc<dyn StorageEngine>>,
     model: Model,
     newest: Seqno,
-    /// The writes that survive a power loss, and a killed process, at least.
+    /// The seqnos that are guaranteed to survive a power loss and a process kill, respectively.
     synced: Seqno,
     buffered: Seqno,
     /// The models after each write since the synced one, which is the first.
@@ -62,14 +62,14 @@ impl Subject {
         self.engine = None;
     }
 
-    /// Opens the engine after a crash that `safe` must have survived, and goes on with the writes
-    /// that have survived.
+    /// Reopens the engine after a crash, checks that write `safe` survived, and resets the model to
+    /// the recovered state.
     fn survive(&mut self, environment: &LsmEnvironment, safe: Seqno) {
         let engine = environment.open(self.name).expect("opens");
         let seqno = engine.write(&WriteBatch::new(), Durability::Sync).expect("syncs");
         assert!(seqno >= safe, "{}: {seqno:?} is left, {safe:?} was safe", self.name);
         let state = self.states.iter().find(|(number, _)| *number == seqno);
-        let (_, model) = state.unwrap_or_else(|| panic!("{seqno:?} is the end of no batch"));
+        let (_, model) = state.unwrap_or_else(|| panic!("{seqno:?} is not at a batch boundary"));
         self.model = model.clone();
         self.newest = seqno;
         self.engine = Some(engine);
@@ -83,7 +83,7 @@ impl Subject {
 #[derive(Debug, Clone, Copy)]
 enum Keys {
     Short,
-    /// A common beginning of this length.
+    /// Keys with a common prefix of this length.
     Long(usize),
 }
 
@@ -96,11 +96,11 @@ pub(super) struct Run {
     environment: Option<LsmEnvironment>,
     threads: bool,
     copies: u64,
-    /// Sum of the figures that the engines had whenever they were closed.
-    figures: Figures,
+    /// The engines' statistics, accumulated each time they are closed.
+    figures: Statistics,
 }
 
-pub(super) type Figures = BTreeMap<&'static str, f64>;
+pub(super) type Statistics = BTreeMap<&'static str, f64>;
 
 impl Run {
     pub(super) fn new(seed: u64) -> Self {
@@ -122,7 +122,7 @@ impl Run {
             environment: None,
             threads,
             copies: 0,
-            figures: Figures::new(),
+            figures: Statistics::new(),
         };
         run.start();
         run.open_all();
@@ -148,7 +148,7 @@ impl Run {
     fn key(&mut self) -> Vec<u8> {
         let number = self.random.random_range(0..self.distinct);
         let end = number.to_be_bytes();
-        // These are zeros, ends and beginnings of other keys.
+        // Produces keys that contain zero bytes or are prefixes of other keys.
         let end = &end[2..2 + self.random.random_range(1..=2)];
         match self.keys {
             Keys::Short => end.to_vec(),
@@ -225,8 +225,8 @@ impl Run {
         }
     }
 
-    /// Checks everything at the end, and again after a last kill. Returns the figures.
-    pub(super) fn finish(mut self) -> Figures {
+    /// Checks all data, then kills the environment and checks again. Returns the statistics.
+    pub(super) fn finish(mut self) -> Statistics {
         (0..NAMES.len()).for_each(|which| self.check_all(which));
         // This checks everything as well.
         self.kill();
@@ -370,7 +370,7 @@ impl Run {
         self.crash(fs, |subject| subject.synced);
     }
 
-    /// Goes on with the content of `fs`.
+    /// Simulates a crash by restarting from the disk `fs`.
     fn crash(&mut self, fs: SimFileSystem, safe: impl Fn(&Subject) -> Seqno) {
         // The old engines use the old disk until they are closed.
         self.close();

@@ -1,4 +1,4 @@
-//! The places where outputs are cut.
+//! Tests where compaction output is split into tables.
 
 use super::*;
 use crate::storage::lsm::level::Span;
@@ -20,13 +20,13 @@ fn fill(engine: &mut Engine, keys: std::ops::Range<u32>) {
 }
 
 #[test]
-fn tables_have_the_size_aimed_at() {
+fn tables_have_the_target_size() {
     let mut engine = Engine::new(PickerOptions { table_bytes: 20_000, ..tiny() });
     fill(&mut engine, 0..1000);
     merge_all(&mut engine, 6);
     let sizes = sizes(&engine, 6);
     assert_eq!(sizes.len(), 7, "{sizes:?}");
-    // Filter, index and properties come on top of it.
+    // The filter, index and properties add to the target size.
     assert!(sizes[..6].iter().all(|size| (20_000..27_000).contains(size)), "{sizes:?}");
     engine.check("cut");
 }
@@ -86,7 +86,7 @@ fn table_overlaps_at_most_ten_tables_of_the_level_below() {
     let mut engine = Engine::new(PickerOptions { table_bytes: 3_000, ..tiny() });
     fill(&mut engine, 0..1000);
     merge_all(&mut engine, 6);
-    // Few entries, far from each other: by their own size they would be one table.
+    // A few widely spaced entries, which by size alone would fit in one table.
     (0..1000).step_by(40).for_each(|key| engine.put(&format!("{key:04}"), b"x"));
     engine.flush();
     engine.table_bytes_max = 1 << 20;
@@ -103,7 +103,7 @@ fn table_overlaps_at_most_ten_tables_of_the_level_below() {
 }
 
 #[test]
-fn a_range_deletion_is_cut_where_the_tables_are() {
+fn range_deletion_is_split_at_table_boundaries() {
     let mut engine = Engine::new(tiny());
     fill(&mut engine, 0..100);
     merge_all(&mut engine, 6);
@@ -115,7 +115,7 @@ fn a_range_deletion_is_cut_where_the_tables_are() {
     merge_all(&mut engine, 5);
     assert!(engine.tables(5) > 1);
     engine.check("cut");
-    // The parts lie side by side, and cover all of it.
+    // The fragments are adjacent, and cover the entire range.
     let runs = range_deletions(&engine.version()).expect("read");
     let [run] = &runs[..] else { panic!("one level has some: {runs:?}") };
     assert!(run.len() > 1 && run.windows(2).all(|pair| pair[0].end == pair[1].start), "{run:?}");

@@ -1,11 +1,11 @@
-//! Merges that are given up or fail. Nothing has happened then, and they can be done again.
+//! Tests that aborted and failed merges have no effect and can be retried.
 
 use super::*;
 use crate::storage::lsm::cache::BlockCache;
 use crate::storage::lsm::open_files::OpenFiles;
 use crate::util::fs::sim::{Effect, Fault, Operation};
 
-/// An engine with four tables in level 0, the files that belong to it, and the merge of all four.
+/// Returns an engine with four level 0 tables, its file names, and the inputs to merge all four.
 fn ready() -> (Engine, Vec<String>, Vec<Input>) {
     let mut engine = Engine::new(tiny());
     for flush in 0..4u8 {
@@ -23,7 +23,7 @@ fn merge(engine: &Engine, inputs: &[Input], abort: &AtomicBool) -> Result<Option
 }
 
 #[test]
-fn a_merge_that_is_given_up_leaves_nothing() {
+fn aborted_merge_leaves_no_files() {
     let (engine, files, inputs) = ready();
     let abort = AtomicBool::new(true);
     assert_eq!(merge(&engine, &inputs, &abort).expect("no error"), None);
@@ -75,7 +75,7 @@ fn failed_removal_leaves_an_orphan_for_the_next_opening() {
 }
 
 #[test]
-fn a_damaged_input_is_an_error_that_names_it() {
+fn corrupt_input_error_names_the_file() {
     let (engine, files, inputs) = ready();
     let path = inputs[0].tables[2].path();
     engine.fs.corrupt(&path, 40, 1).expect("flipped");

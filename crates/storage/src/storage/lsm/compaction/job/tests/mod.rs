@@ -1,6 +1,6 @@
-//! Merges of real tables on the simulated disk, with one file for each property. This file has
-//! their common parts. One is an engine that writes in memory, flushes, and compacts as the picker
-//! says. The other is the naive model of what readers must see.
+//! Tests that merge real tables on the simulated disk. This file has the shared fixtures: a minimal
+//! engine that buffers writes in memory, flushes, and runs the picker's compactions, and a naive
+//! reference model of what readers must see.
 
 mod cuts;
 mod failures;
@@ -56,7 +56,7 @@ struct Engine {
     views: Vec<ReadPoint>,
     reasons: BTreeSet<CompactionReason>,
     running: RunningCompactions,
-    /// The running compactions, the first one first, each with its edit.
+    /// The running compactions in start order, each with its edit.
     begun: Vec<(JobNumber, VersionEdit)>,
 }
 
@@ -149,7 +149,7 @@ impl Engine {
                 builder.add(&entry, KeyHash::of(key)).expect("added");
             }
             if builder.is_empty() {
-                // Ranges without keys.
+                // The writes were all deletions of empty ranges.
                 self.directory.remove(&number.table_name()).expect("removed");
             } else {
                 let metadata = builder.finish().expect("written");
@@ -159,7 +159,7 @@ impl Engine {
         self.manifest.commit(&edit).expect("committed");
     }
 
-    /// Returns the most urgent compaction beside those that run.
+    /// Returns the most urgent compaction that does not conflict with the running ones.
     fn choose(&self, space: bool) -> Option<(CompactionReason, CompactionPlan)> {
         let version = self.version();
         let deletions = range_deletions(&version).expect("read");
@@ -209,7 +209,7 @@ impl Engine {
         self.commit(&edit);
     }
 
-    /// Begins a compaction, if there is one. Its edit comes from the present tree.
+    /// Starts a compaction, if one is needed. Its edit is computed from the current version.
     fn begin(&mut self, space: bool) -> bool {
         let Some((reason, choice)) = self.choose(space) else { return false };
         self.reasons.insert(reason);
@@ -290,8 +290,8 @@ impl Engine {
         model
     }
 
-    /// Returns the data of the tables at `moment`. Like a read, it goes level by level, and the
-    /// first answer counts.
+    /// Returns the tables' data at the read point `moment`. Like a real read, it searches level by
+    /// level and uses the first match.
     fn found(&self, moment: ReadPoint) -> BTreeMap<Vec<u8>, Value> {
         let version = self.version();
         let mut answers: BTreeMap<Vec<u8>, Option<Value>> = BTreeMap::new();
@@ -315,7 +315,8 @@ impl Engine {
         answers.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
     }
 
-    /// Checks that every view, and the present with this and later clocks, sees what it must.
+    /// Compares the tables with the model for every view, and for the latest state at the current
+    /// and later clocks.
     fn check(&self, what: &str) {
         let clock = self.version().flushed().clock.as_millis();
         let present = [0, 1, 10, 1000].map(|later| ReadPoint {
@@ -360,7 +361,7 @@ fn answer(entry: &InternalEntry<'_>, deletions: &[Fragment], moment: ReadPoint) 
     (!deleted && !expired && entry.kind != Kind::Delete).then(value)
 }
 
-/// Returns the options of a tree that is out of shape after a few hundred bytes.
+/// Returns options under which a few hundred bytes trigger compaction.
 fn tiny() -> PickerOptions {
     PickerOptions {
         l0_tables: 2,

@@ -1,5 +1,5 @@
-//! Random histories, flushed and compacted in random order, read at every view as the naive model
-//! says.
+//! Model-based tests: random writes, flushes and compactions, with every view compared against the
+//! reference model.
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -26,7 +26,7 @@ enum Step {
     Manual(u8, u8),
 }
 
-/// Keys of the stories.
+/// Number of distinct keys in the generated workloads.
 const KEYS: u8 = 30;
 
 fn key_of(number: u8) -> Vec<u8> {
@@ -103,7 +103,7 @@ proptest! {
         while !engine.begun.is_empty() {
             engine.end(0);
         }
-        // Without views, everything that is not live goes, and no work is left.
+        // Without views, compaction drops all dead entries and then has no work left.
         engine.views.clear();
         engine.flush();
         engine.settle(true);
@@ -119,7 +119,8 @@ proptest! {
     }
 }
 
-/// Checks that the random stories reach every reason. Otherwise they would show nothing.
+/// Checks that the random workloads trigger every compaction reason, because otherwise the model
+/// test would prove little.
 #[test]
 fn long_history_reaches_every_reason_to_compact() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
