@@ -1,18 +1,17 @@
 # The image of one node: docker build -t kvstore .
 #
-# Runs as uid 10001, needs nothing but /data and a port, and works on a read-only root file system.
-# BUILDER_IMAGE needs a `cargo` and the static form of the GNU C library, which Debian installs with
-# the compiler. RUNTIME_IMAGE needs a shell and the usual small programs, for docker-compose.yml too.
-# It needs no library.
+# Runs as uid 10001, needs only /data and a port, and works on a read-only root file system. BUILDER_IMAGE needs `cargo`
+# and static glibc, which Debian installs with the compiler. RUNTIME_IMAGE needs a shell and the standard utilities
+# (docker-compose.yml uses them too), but no libraries.
 ARG BUILDER_IMAGE=rust:1.95-bookworm
 ARG RUNTIME_IMAGE=busybox:1.37
-# The profile of Cargo.toml. `dist` is the one that is given out.
+# A profile from Cargo.toml. Releases use `dist`.
 ARG BUILD_PROFILE=dist
 
 FROM ${BUILDER_IMAGE} AS builder
 ARG BUILD_PROFILE
 WORKDIR /build
-# The dependencies first, with an empty crate: they are compiled again only when these files change.
+# Build the dependencies first, with an empty crate, so that they are rebuilt only when these files change.
 COPY Cargo.toml Cargo.lock build.rs ./
 COPY proto proto
 COPY benches benches
@@ -24,7 +23,8 @@ RUN mkdir src \
  && cargo rustc --profile ${BUILD_PROFILE} --locked --bin kvstore -- -C target-feature=+crt-static
 COPY console/dist console/dist
 COPY src src
-# The files keep their times, which may be older than the empty crate; cargo would take that for the present one.
+# COPY preserves modification times. Touch the sources, because cargo would consider the empty crate's build up to date
+# if they were older.
 RUN touch src/lib.rs src/main.rs \
  && cargo rustc --profile ${BUILD_PROFILE} --locked --bin kvstore -- -C target-feature=+crt-static
 

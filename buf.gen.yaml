@@ -1,4 +1,5 @@
-# The stubs that are committed, of what is public. Plugins run on this machine at pinned versions; clients/go/generate calls buf.
+# Generates the committed stubs of the public API. Plugins run locally at pinned versions; clients/go/generate calls
+# buf.
 version: v2
 clean: true
 inputs:

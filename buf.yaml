@@ -1,4 +1,4 @@
-# What buf checks: STANDARD rules and a comment on everything; wire and JSON compatibility with what is on main.
+# buf checks the STANDARD rules, that every element has a comment, and wire and JSON compatibility with main.
 version: v2
 modules:
   - path: proto

@@ -34,7 +34,7 @@ type testCase struct {
 	Steps   []map[string]any
 }
 
-// serve gives a client of the server that the tests run against.
+// serve returns a client for the server under test.
 func serve(t *testing.T) *kvstore.Client {
 	t.Helper()
 	if testing.Short() {
@@ -129,7 +129,7 @@ var (
 	entries = regexp.MustCompile(`(?s)^\$ENTRIES\(([^,]*),(\d+),(.*)\)$`)
 )
 
-// expand puts in $P, $REPEAT and $ENTRIES.
+// expand substitutes $P, $REPEAT and $ENTRIES.
 func (r *caseRun) expand(value any) any {
 	switch value := value.(type) {
 	case map[string]any:
@@ -164,7 +164,7 @@ func (r *caseRun) expand(value any) any {
 	}
 }
 
-// do runs one operation; its result has the names of the suite.
+// do runs one operation. The result uses the suite's field names.
 func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 	r.t.Helper()
 	ctx, options := context.Background(), r.options(step)
@@ -318,7 +318,7 @@ func shapeOfResult(op string, result kvstore.OperationResult) map[string]any {
 	return map[string]any{"version": number(result.Version), "sum": json.Number(strconv.FormatInt(result.Sum, 10))}
 }
 
-// raiseTogether adds 1 to the number at key, `times` times by each of `callers`.
+// raiseTogether increments key from `callers` concurrent clients, `times` times each.
 func (r *caseRun) raiseTogether(key string, step map[string]any) error {
 	r.t.Helper()
 	callers, times := int(r.unsigned(step["callers"])), int(r.unsigned(step["times"]))
@@ -362,7 +362,7 @@ func (r *caseRun) bytes(base64Text string) []byte {
 	return bytes
 }
 
-// unsigned reads a number of the suite, or one that was saved.
+// unsigned parses a literal or saved number in a case.
 func (r *caseRun) unsigned(value any) uint64 {
 	r.t.Helper()
 	if saved, given := value.(map[string]any); given {
@@ -375,7 +375,7 @@ func (r *caseRun) unsigned(value any) uint64 {
 	return parsed
 }
 
-// options turns the fields of a step into options; a field that this client has no option for fails the test.
+// options converts a step's fields to options. An unsupported field fails the test.
 func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 	r.t.Helper()
 	for name, value := range step {
@@ -422,7 +422,7 @@ func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 	return options
 }
 
-// compare checks the fields that want names.
+// compare checks the fields listed in want.
 func (r *caseRun) compare(want, got any, where string) {
 	r.t.Helper()
 	switch want := want.(type) {
@@ -507,7 +507,7 @@ func shapes(entries []*kvstore.Entry) map[string]any {
 	return map[string]any{"items": items, "count": number(len(entries))}
 }
 
-// shape names an entry's fields; what is absent is nil.
+// shape returns an entry's fields by name. Absent fields are nil.
 func shape(entry *kvstore.Entry) map[string]any {
 	if entry == nil {
 		return nil

@@ -69,7 +69,7 @@ func TestExamplesRun(t *testing.T) {
 	}
 }
 
-// term is a span of milliseconds in which a candidate has claimed to be the only one.
+// term is an interval, in milliseconds, during which a candidate claimed exclusive ownership.
 type term struct{ from, until int64 }
 
 // candidate is an example that competes for a key until it is killed.
@@ -96,7 +96,7 @@ func compete(t *testing.T, program, name string, ttl []string) *candidate {
 	return &candidate{process: process, lines: bufio.NewScanner(output)}
 }
 
-// read takes the outcome of one round. It returns false when the process has ended.
+// read parses the outcome of one round. It returns false when the process has exited.
 func (c *candidate) read() bool {
 	if !c.lines.Scan() {
 		return false

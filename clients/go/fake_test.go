@@ -22,7 +22,7 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// A server on the loopback interface that answers as the test says.
+// A loopback server with scripted responses.
 type fake struct {
 	pb.UnimplementedKvServiceServer
 	onGet     func(context.Context, *pb.GetRequest) (*pb.GetResponse, error)
@@ -34,8 +34,8 @@ type fake struct {
 	onSession func(grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]) error
 	onRing    func(context.Context) (*pb.GetRingResponse, error) // nil: UNIMPLEMENTED, as an older server
 
-	calls   atomic.Int32 // without questions for the ring
-	rings   atomic.Int32 // those
+	calls   atomic.Int32 // excludes GetRing calls
+	rings   atomic.Int32 // GetRing calls
 	health  *health.Server
 	address string
 	options []grpc.ServerOption
@@ -106,7 +106,8 @@ func (f *fake) startAt(t *testing.T, address string) *fake {
 	return f
 }
 
-// unusedAddress is one where nobody listens. A connection of the test holds the port, so that no other process gets it.
+// unusedAddress returns an address with no listener. A test connection holds the port, so that no other process can
+// bind it.
 func unusedAddress(t *testing.T) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -122,7 +123,7 @@ func unusedAddress(t *testing.T) string {
 	return holder.LocalAddr().String()
 }
 
-// waits are those of a client, which does not wait but notes how long it would, always the longest that jitter allows.
+// waits records a client's backoff delays instead of sleeping. Each is the maximum that jitter allows.
 type waits struct {
 	mutex  sync.Mutex
 	bounds []time.Duration
@@ -135,7 +136,7 @@ func (w *waits) all() (bounds, slept []time.Duration) {
 	return append([]time.Duration(nil), w.bounds...), append([]time.Duration(nil), w.slept...)
 }
 
-// connect makes a client whose waits take no time.
+// connect returns a client that skips backoff delays.
 func connect(t *testing.T, config Config, servers ...*fake) (*Client, *waits) {
 	t.Helper()
 	for _, server := range servers {
@@ -161,7 +162,7 @@ func connect(t *testing.T, config Config, servers ...*fake) (*Client, *waits) {
 	return client, waits
 }
 
-// refusal is an error as the store sends it.
+// refusal builds an error in the server's format.
 func refusal(code codes.Code, reason string) error {
 	detailed, err := status.New(code, "refused by the test").WithDetails(
 		&errdetails.ErrorInfo{Domain: "kvstore", Reason: reason, Metadata: map[string]string{"limit": "1"}},
@@ -185,7 +186,7 @@ func refusalWithRetry(code codes.Code, reason string, after time.Duration) error
 var sentinels = []error{ErrInvalidArgument, ErrVersionMismatch, ErrOverloaded, ErrUnavailable, ErrOutcomeUnknown, ErrCorruption, ErrClosed,
 	ErrUnauthenticated, ErrPermissionDenied}
 
-// mustBe checks that err is an *Error that matches want and no other sentinel; nil: none at all.
+// mustBe checks that err is an *Error that matches want and no other sentinel. If want is nil, no sentinel may match.
 func mustBe(t *testing.T, err, want error) *Error {
 	t.Helper()
 	var failure *Error
@@ -231,7 +232,7 @@ func keysOf(entries []*Entry) string {
 	return fmt.Sprint(keys)
 }
 
-// foreign is an error with the ErrorInfo of something between client and store.
+// foreign builds an error with ErrorInfo from an intermediary, such as a proxy.
 func foreign() error {
 	detailed, err := status.New(codes.Unavailable, "upstream").WithDetails(&errdetails.ErrorInfo{Domain: "proxy.example", Reason: "UPSTREAM"})
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 	"testing"
 )
 
-// The first example of the README, in an empty project that takes the module from this directory, as the README says.
+// Runs the README's first example in an empty project that imports the module from this directory, as the README
+// describes.
 func TestTheFirstExampleRunsInAnEmptyProject(t *testing.T) {
 	serve(t)
 	readme, err := os.ReadFile("README.md")

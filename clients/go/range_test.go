@@ -15,7 +15,7 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// collectAll takes a whole range.
+// collectAll reads an entire range.
 func collectAll(entries iter.Seq2[*Entry, error]) (taken []*Entry, err error) {
 	for entry, err := range entries {
 		if err != nil {
@@ -31,7 +31,7 @@ func firstError(entries iter.Seq2[*Entry, error]) error {
 	return err
 }
 
-// paged serves the keys 0 to 9 in pages of at most the asked number, else 3.
+// paged serves the keys 0 to 9 in pages of the requested size (3 by default).
 func paged(limits *[]string) *fake {
 	return &fake{onRange: func(request *pb.RangeRequest) (*pb.RangeResponse, error) {
 		size, at := 3, 0
@@ -156,7 +156,7 @@ func scanOf(keys ...string) func(*pb.ScanRequest, grpc.ServerStreamingServer[pb.
 	}
 }
 
-// endless sends ever higher keys, and calls between after each.
+// endless sends increasing keys forever, and calls between after each.
 func endless(stream grpc.ServerStreamingServer[pb.ScanResponse], between func() bool) error {
 	for n := 0; between(); n++ {
 		if err := stream.Send(&pb.ScanResponse{Key: fmt.Sprintf("%012d", n)}); err != nil {
@@ -202,8 +202,7 @@ func TestLeavingTheLoopClosesTheStream(t *testing.T) {
 	}
 }
 
-// breaking serves streams one after the other, each with its keys and then its failure; the last one for all that follow. It notes what was
-// asked for.
+// breaking serves the streams in order, repeating the last. Each sends its keys and then fails. Requests are recorded.
 func breaking(asked *[]string, streams ...scripted) *fake {
 	server := &fake{}
 	server.onScan = func(request *pb.ScanRequest, stream grpc.ServerStreamingServer[pb.ScanResponse]) error {

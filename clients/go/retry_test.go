@@ -16,7 +16,7 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// putScript answers Puts with the errors in turn, the last one for ever; nil is success. It notes the request ids.
+// putScript responds to Puts with the errors in order, repeating the last; nil is success. It records the request ids.
 type putScript struct {
 	mutex  sync.Mutex
 	errors []error
@@ -213,7 +213,7 @@ func TestTheDeadlineCoversAllRetries(t *testing.T) {
 	client.sleep = sleep
 	started := time.Now()
 	_, err := client.Put(context.Background(), "a", 1)
-	// The deadline may end a wait, or an attempt.
+	// The deadline may expire during a backoff or during an attempt.
 	if !errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("got %v", err)
 	}
@@ -326,7 +326,7 @@ func TestAnUnknownOutcomeIsSettledOnlyByAnAnswerAboutTheRequest(t *testing.T) {
 		{[]error{bareUnavailable, mismatch}, ErrVersionMismatch, 2},
 		{[]error{outcomeUnknown, refusal(codes.InvalidArgument, "LIMIT_EXCEEDED")}, ErrInvalidArgument, 2},
 		{[]error{outcomeUnknown, refusal(codes.FailedPrecondition, "READ_ONLY")}, nil, 2},
-		// All of them were certainly not applied.
+		// Every attempt is known not to have been applied.
 		{[]error{noLeader, overloaded}, ErrOverloaded, 11},
 	} {
 		script := &putScript{errors: append([]error(nil), c.answers...)}
@@ -339,7 +339,8 @@ func TestAnUnknownOutcomeIsSettledOnlyByAnAnswerAboutTheRequest(t *testing.T) {
 	}
 }
 
-// idsOf makes a client whose writes never reach a server: their answers are the errors in turn, then success. It notes the request ids.
+// idsOf returns a client whose writes never reach a server: they fail with the errors in order, then succeed. It
+// records the request ids.
 func idsOf(t *testing.T, answers ...error) (*Client, *[]string) {
 	t.Helper()
 	ids := new([]string)
@@ -421,7 +422,7 @@ func TestAnUnknownOutcomeTellsOfTheAttemptThatLeftItSoAndOfTheLast(t *testing.T)
 func TestInterceptorsSeeEveryAttempt(t *testing.T) {
 	seen := 0
 	count := func(ctx context.Context, method string, request, reply any, connection *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-		if method == pb.KvService_Put_FullMethodName { // the ring is asked for in the background
+		if method == pb.KvService_Put_FullMethodName { // the ring is fetched in the background
 			seen++
 		}
 		return invoke(ctx, method, request, reply, connection, options...)

@@ -24,14 +24,14 @@ import (
 
 const testShards = 4
 
-// node is a server of a cluster whose Puts the test may have fail.
+// node is a cluster member whose Puts the test can make fail.
 type node struct {
 	*fake
-	fail atomic.Pointer[error] // the next Put, once
+	fail atomic.Pointer[error] // fails the next Put only
 
 	mutex  sync.Mutex
 	ids    []string // request ids
-	epochs []string // that came with Puts
+	epochs []string // epochs sent with Puts
 }
 
 // cluster has two nodes that report the same ring, in which each leads every other shard.
@@ -54,7 +54,7 @@ func (c *cluster) start(t *testing.T) *node {
 	return started
 }
 
-// make gives a node that is not started.
+// make returns a node without starting it.
 func (c *cluster) make() *node {
 	started := &node{fake: &fake{}}
 	started.onRing = func(context.Context) (*pb.GetRingResponse, error) { return c.ring.Load(), nil }
@@ -81,7 +81,7 @@ func (c *cluster) make() *node {
 	return started
 }
 
-// ringOf has the nodes lead in turn.
+// ringOf returns a ring with leaders assigned round-robin.
 func ringOf(epoch uint64, addresses ...string) *pb.GetRingResponse {
 	ring := &pb.GetRingResponse{Epoch: epoch, Shards: testShards}
 	for _, address := range addresses {
@@ -94,7 +94,7 @@ func ringOf(epoch uint64, addresses ...string) *pb.GetRingResponse {
 	return ring
 }
 
-// keyOf gives a key that node 0 or 1 of two leads.
+// keyOf returns a key led by node 0 or 1 of a two-node cluster.
 func keyOf(leader int) string {
 	for n := 0; ; n++ {
 		if key := fmt.Sprintf("key/%d", n); shardOf(key, testShards)%2 == leader {
@@ -103,7 +103,7 @@ func keyOf(leader int) string {
 	}
 }
 
-// routed makes a client that knows one endpoint and asks for the ring again at once.
+// routed returns a client with one endpoint that refreshes the ring without delay.
 func routed(t *testing.T, config Config, endpoint *fake) *Client {
 	t.Helper()
 	client, _ := connect(t, config, endpoint)
@@ -120,7 +120,7 @@ func mustPut(t *testing.T, client *Client, key string, given ...Option) {
 	}
 }
 
-// untilAt puts a key until the node is the one that answers.
+// untilAt puts a key until the given node serves the request.
 func untilAt(t *testing.T, client *Client, at *node, key string) {
 	t.Helper()
 	before := at.calls.Load()
@@ -130,7 +130,7 @@ func untilAt(t *testing.T, client *Client, at *node, key string) {
 	})
 }
 
-// settled waits until nothing goes on in the background.
+// settled waits for background work to finish.
 func settled(t *testing.T, client *Client) {
 	t.Helper()
 	eventually(t, "the ring is known", func() bool {
@@ -290,7 +290,7 @@ func TestAnOverloadedLeaderStaysTheLeader(t *testing.T) {
 }
 
 func TestALeaderThatCannotBeReachedCostsNoCallAnything(t *testing.T) {
-	// Takes connections and says nothing, like a network that swallows packets.
+	// Accepts connections but never responds, like a network that drops packets.
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -378,7 +378,7 @@ func TestTheRingIsAskedForOneAtATimeAndLessOftenWhileItStaysTheSame(t *testing.T
 		if n == 6 {
 			address = "h:2"
 		}
-		r.learned(ringOf(uint64(n), address)) // only the epoch is another one, until a leader is
+		r.learned(ringOf(uint64(n), address)) // only the epoch changes, until the last ring changes a leader
 		now = now.Add(pause*time.Second - time.Millisecond)
 		if mayAsk() {
 			t.Fatalf("asked for before %d s", pause)

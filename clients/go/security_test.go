@@ -27,10 +27,10 @@ import (
 
 const testToken = "kvt_marked-secret"
 
-// pair is a certificate that signs itself, with its key, in PEM.
+// pair is a self-signed certificate and its key, in PEM.
 type pair struct{ certificate, key string }
 
-// makePair makes the certificate of 127.0.0.1.
+// makePair creates a certificate for 127.0.0.1.
 func makePair(t *testing.T, end time.Time) pair {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -57,7 +57,7 @@ func makePair(t *testing.T, end time.Time) pair {
 
 func validPair(t *testing.T) pair { return makePair(t, time.Now().AddDate(0, 1, 0)) }
 
-// fill puts files into a directory.
+// fill writes files to a directory.
 func fill(t *testing.T, directory string, files map[string]string) string {
 	t.Helper()
 	for name, content := range files {
@@ -68,7 +68,7 @@ func fill(t *testing.T, directory string, files map[string]string) string {
 	return directory
 }
 
-// callers notes the header with which each unary call of a fake came.
+// callers records the header of each unary call to a fake.
 type callers struct {
 	mutex sync.Mutex
 	seen  []string
@@ -90,7 +90,7 @@ func (c *callers) all() []string {
 	return slices.Clone(c.seen)
 }
 
-// serverTLS has a fake show a certificate, and take callers that show the same one if it asks.
+// serverTLS configures a fake's certificate. With asks, clients must present the same certificate.
 func serverTLS(t *testing.T, shown pair, asks bool) grpc.ServerOption {
 	t.Helper()
 	certificate, err := tls.X509KeyPair([]byte(shown.certificate), []byte(shown.key))
@@ -150,7 +150,7 @@ func TestCertificateIsShownWithoutAToken(t *testing.T) {
 	if err := getOnce(t, config); err != nil || !slices.Equal(seen.all(), []string{""}) {
 		t.Errorf("%v, headers %q", err, seen.all())
 	}
-	// A new connection shows the new files.
+	// A new connection uses the new files.
 	client, _ := connect(t, config)
 	foreign := validPair(t)
 	fill(t, directory, map[string]string{"tls.crt": foreign.certificate, "tls.key": foreign.key})
@@ -194,7 +194,7 @@ func TestTokenIsNotSentWhereOthersCanReadIt(t *testing.T) {
 	if text := err.Error(); !strings.Contains(text, "use https://kv.invalid:1") || strings.Contains(text, testToken) {
 		t.Error(err)
 	}
-	// The ring may name such a leader, which is not even opened.
+	// If the ring lists such a leader, the client does not connect to it.
 	client, _ := connect(t, Config{Endpoints: []string{unusedAddress(t)}, Security: directory})
 	if found := client.router.learned(ringOf(1, "kv.invalid:1")); len(found) != 0 {
 		t.Error("a leader would be asked without TLS")

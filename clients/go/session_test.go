@@ -20,7 +20,7 @@ import (
 
 type sessionServer = grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]
 
-// serveSession answers each operation by itself, and sends the response headers immediately, as the server does.
+// serveSession responds to each operation individually, and sends the response headers immediately, as the server does.
 func serveSession(answer func(*pb.SessionRequest) *pb.SessionResponse) func(sessionServer) error {
 	return func(stream sessionServer) error {
 		_ = stream.SendHeader(nil)
@@ -244,7 +244,7 @@ func TestAnUnknownOutcomeInASessionIsReportedAndNotRetriedAndItsRequestIDRepeats
 	}
 }
 
-// breakAfter takes a number of operations and ends the stream without an answer.
+// breakAfter receives a number of operations and closes the stream without responding.
 func breakAfter(operations int, err error) func(sessionServer) error {
 	return func(stream sessionServer) error {
 		_ = stream.SendHeader(nil)

@@ -13,7 +13,8 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// transactor makes a client of a store in which each key but "none" holds 1, with a version that grows with every read.
+// transactor returns a client for a store in which every key except "none" holds 1, with a version that increases on
+// every read.
 func transactor(t *testing.T, answers ...any) (*Client, *txnScript, *fake, *waits) {
 	t.Helper()
 	script, version := &txnScript{answers: answers}, uint64(0)
@@ -28,7 +29,7 @@ func transactor(t *testing.T, answers ...any) (*Client, *txnScript, *fake, *wait
 	return client, script, server, waits
 }
 
-// versionsOf are those that a transaction expects, by key.
+// versionsOf returns the versions that a transaction expects, by key.
 func versionsOf(request *pb.TxnRequest) map[string]uint64 {
 	versions := map[string]uint64{}
 	for _, condition := range request.GetConditions() {

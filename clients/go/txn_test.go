@@ -12,7 +12,7 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// txnScript answers transactions in turn, the last answer for ever. It notes what came.
+// txnScript returns scripted responses in order, repeating the last. It records the requests.
 type txnScript struct {
 	answers  []any // *pb.TxnResponse or error
 	requests []*pb.TxnRequest

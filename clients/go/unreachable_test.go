@@ -133,7 +133,7 @@ func TestCancellingALoopEndsItAtTheNextEntry(t *testing.T) {
 					break
 				}
 				if seen++; seen == 3 {
-					time.Sleep(20 * time.Millisecond) // What the server has sent is here.
+					time.Sleep(20 * time.Millisecond) // Let the server's messages arrive.
 					if end == ErrClosed {
 						_ = client.Close()
 					} else {
@@ -160,7 +160,7 @@ func TestClosingAClientEndsAllThatItStarted(t *testing.T) {
 		},
 		onRing: func(ctx context.Context) (*pb.GetRingResponse, error) { return nil, silent(ctx) },
 	}).start(t)
-	// Those of the server end with the connection; so do those of the client's side.
+	// Both server and client goroutines exit when the connection closes.
 	before := runtime.NumGoroutine()
 	client, err := New(Config{Endpoints: []string{server.address}, Timeout: time.Minute})
 	if err != nil {
@@ -183,7 +183,7 @@ func TestClosingAClientEndsAllThatItStarted(t *testing.T) {
 	for range 3 {
 		select {
 		case err := <-ended:
-			// An attempt of the put may be under way.
+			// A put attempt may be in flight.
 			if !errors.Is(err, ErrClosed) {
 				t.Errorf("got %v, want %v", err, ErrClosed)
 			}

@@ -16,7 +16,7 @@ import (
 	kvstore "github.com/kvstore/kvstore/clients/go"
 )
 
-// relay passes connections on to a server, and cuts them when a test wants it.
+// relay proxies connections to a server, and drops them on demand.
 type relay struct {
 	listener net.Listener
 	mutex    sync.Mutex
@@ -52,7 +52,7 @@ func relayTo(t *testing.T, target string) *relay {
 	return r
 }
 
-// cut ends all connections. New ones are taken.
+// cut closes all connections. New connections are still accepted.
 func (r *relay) cut() {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
@@ -81,7 +81,7 @@ func TestWatchOnANodeSurvivesACut(t *testing.T) {
 		}
 	}
 	var token string
-	// expect takes as many changes as it wants, in any order: changes in different shards are not ordered.
+	// expect reads the expected changes in any order, because changes in different shards are not ordered.
 	expect := func(next func() (*kvstore.Change, error, bool), want ...string) {
 		t.Helper()
 		var all []string

@@ -23,7 +23,7 @@ var eventKinds = map[byte]pb.EventKind{
 	'=': pb.EventKind_EVENT_KIND_PUT, '-': pb.EventKind_EVENT_KIND_DELETED, '~': pb.EventKind_EVENT_KIND_EXPIRED,
 }
 
-// message makes one of events as "a=1 a~1 a-2": key, what happened, version.
+// message builds a response from events written as "a=1 a~1 a-2": key, event type, version.
 func message(events, token string) *pb.WatchResponse {
 	made := &pb.WatchResponse{Token: token}
 	for _, event := range strings.Fields(events) {
@@ -50,7 +50,7 @@ var (
 	gone    = status.Error(codes.Unavailable, "gone")
 )
 
-// watched serves one stream after the other, and notes what was asked.
+// watched serves the streams in order, and records the requests.
 func watched(t *testing.T, streams ...broken) (*fake, *[]*pb.WatchRequest) {
 	t.Helper()
 	var requests []*pb.WatchRequest
@@ -231,7 +231,7 @@ func TestWatchWithoutAnyNodeEndsSoon(t *testing.T) {
 	}
 }
 
-// waiting sends a token and a change, and then nothing until its caller leaves.
+// waiting sends a token and a change, then blocks until the client disconnects.
 func waiting(ended chan struct{}) *fake {
 	return &fake{onWatch: func(_ *pb.WatchRequest, stream grpc.ServerStreamingServer[pb.WatchResponse]) error {
 		_ = stream.Send(message("a=1", "t0"))

@@ -1,4 +1,4 @@
-// Chromium, and what all its tests check: no request leaves the origin, nothing breaks the policy.
+// Launches Chromium. Every test checks for cross-origin requests and security policy violations.
 
 import assert from "node:assert/strict";
 
@@ -14,7 +14,7 @@ const FLAGS = [
   "--disable-sync",
 ];
 
-/** The time that a page has for anything. */
+/** The timeout for every page operation. */
 const PATIENCE_MS = 15_000;
 
 export function launch(): Promise<Browser> {

@@ -1,4 +1,4 @@
-// A cluster of three nodes, of which one is killed. Makes the screenshots too, when it is asked to.
+// Tests a three-node cluster in which one node is killed. Also takes the screenshots on request.
 
 import assert from "node:assert/strict";
 import type { ChildProcess } from "node:child_process";

@@ -15,7 +15,7 @@ export async function freePorts(count: number): Promise<number[]> {
   return ports;
 }
 
-/** Starts a node in `directory`. Settings of the environment are not for it. */
+/** Starts a node in `directory`, ignoring settings from the environment. */
 export function start(directory: string, settings: Record<string, string | number>): ChildProcess {
   const given = Object.entries(settings).flatMap(([key, value]) => ["--set", `${key}=${value}`]);
   const options = { cwd: directory, env: { PATH: process.env.PATH }, stdio: "ignore" } as const;

@@ -1,4 +1,4 @@
-// The pages in a real browser, in front of a real node.
+// Tests the pages in a real browser against a real node.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

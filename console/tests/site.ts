@@ -1,5 +1,5 @@
-// A site as the node itself will be: dist/ and the API at one origin. Everything but the console's
-// files is passed on to a node.
+// Serves dist/ and the API from one origin, as a node does. All requests except those for the
+// console's files are proxied to a node.
 
 import { once } from "node:events";
 import { readFile } from "node:fs/promises";
@@ -47,7 +47,7 @@ export async function serve(node: string, port = 0): Promise<Site> {
       answer.writeHead(response.statusCode ?? 502, response.headers);
       response.pipe(answer);
     });
-    // A node that is away looks to the page like a connection that breaks.
+    // To the page, an unreachable node looks like a broken connection.
     onward.on("error", () => answer.destroy());
     answer.on("close", () => onward.destroy());
     incoming.pipe(onward);

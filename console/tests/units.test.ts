@@ -1,4 +1,4 @@
-// Everything that needs no page: JSON as text, folders, the shard of a key, the verdict.
+// Unit tests that need no page: JSON text, folders, key-to-shard mapping and the health verdict.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -185,7 +185,7 @@ test("figures are those of the time between two samples", () => {
   assert.deepEqual([growth("n", now, before), growth("n", before, now)], [2, 7]);
 });
 
-/** A cluster of three nodes with two shards, of which the given nodes are away. */
+/** A cluster of three nodes and two shards, in which the given nodes are down. */
 function cluster(
   away: string[],
   leader = "n1",

@@ -10,7 +10,7 @@ PREFIX = "examples/settings/"
 
 
 class Cache:
-    """The entries below a prefix. `complete` is set once all of them are there."""
+    """The entries under a prefix. `complete` is set once all are loaded."""
 
     def __init__(self, kv: Client, prefix: str) -> None:
         self.entries: dict[str, Entry] = {}
@@ -30,11 +30,11 @@ class Cache:
                     self.complete.set()
                 else:
                     change.apply_to(entries)
-        except (KvError, RuntimeError) as error:  # A refusal, or the client was closed.
+        except (KvError, RuntimeError) as error:  # The watch was rejected, or the client was closed.
             self.failure = error
 
     def values(self) -> dict[str, Any]:
-        """The values by the rest of their keys."""
+        """Returns the values, keyed without the prefix."""
         return {key.removeprefix(PREFIX): entry.json() for key, entry in sorted(self.entries.copy().items())}
 
 

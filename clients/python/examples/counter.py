@@ -6,7 +6,7 @@ from kvstore import Client, add
 
 
 def count_visit(kv: Client) -> int | None:
-    """Adds 1 and gives the sum. A retry adds nothing, because the call has an id."""
+    """Adds 1 and returns the new count. The request id makes retries idempotent."""
     return kv.txn(do=[add("examples/visits")]).results[0].sum
 
 

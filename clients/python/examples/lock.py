@@ -13,17 +13,17 @@ LOCK, TTL_SECONDS = "examples/lock", 1
 
 
 def take(kv: Client, me: str) -> bool:
-    """Takes the lock if nobody has it. `me` has to be a name that no other holder has."""
+    """Acquires the lock if it is free. `me` must be unique among holders."""
     return bool(kv.txn(when=[absent(LOCK)], do=[put(LOCK, me, ttl=TTL_SECONDS)]))
 
 
 def keep(kv: Client, me: str) -> bool:
-    """Keeps the lock for another ttl. A holder calls it every third of that, and stops its work when it is false."""
+    """Renews the lock for another ttl. Call it every ttl/3, and stop working if it returns false."""
     return bool(kv.txn(when=[has_value(LOCK, me)], do=[put(LOCK, me, ttl=TTL_SECONDS)]))
 
 
 def give_back(kv: Client, me: str) -> None:
-    """Frees the lock, unless somebody else has it by now."""
+    """Releases the lock, unless another holder has acquired it."""
     kv.txn(when=[has_value(LOCK, me)], do=[delete(LOCK)])
 
 

@@ -1,4 +1,4 @@
-"""Walks over keys: pages, bounds, order, and one stream for many. Needs a server, by default at 127.0.0.1:9090."""
+"""Key ranges: paging, bounds, order and streaming scans. Needs a server, by default at 127.0.0.1:9090."""
 
 from kvstore import Client
 
@@ -13,13 +13,13 @@ def main() -> None:
         newest = kv.range(prefix="examples/day/", reverse=True, limit=3)
         print("newest:", [entry.json()["day"] for entry in newest])
 
-        # Pages are fetched on demand; leaving it fetches no more.
+        # Pages are fetched on demand, so leaving the loop stops fetching.
         for entry in kv.range(prefix="examples/day/", page_size=10):
             if entry.json()["day"] == 15:
                 print("found:", entry.key)
                 break
 
-        # One stream; the server holds no more than a page, however long the range.
+        # One stream. The server buffers at most one page, however long the range is.
         print("days:", sum(1 for _ in kv.scan(prefix="examples/day/", keys_only=True)))
 
         for entry in kv.scan(prefix="examples/day/", keys_only=True):

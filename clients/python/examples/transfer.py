@@ -7,7 +7,7 @@ from kvstore import Client, Transaction
 
 def transfer(kv: Client, source: str, target: str, amount: int) -> None:
     def move(t: Transaction) -> None:
-        # It runs again when others have changed an account that it read. So it does nothing but read and write keys.
+        # This function is retried if an account that it read has changed, so it must only read and write keys.
         left = balance(t, source) - amount
         if left < 0:
             raise ValueError(f"{source} has less than {amount}")

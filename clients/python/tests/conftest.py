@@ -11,7 +11,7 @@ from fake import CLIENTS, Act, Fake
 
 @pytest.fixture(scope="session")
 def endpoints() -> str:
-    """KVSTORE_ENDPOINTS. Fails without it: a suite that ran nothing has shown nothing."""
+    """Returns KVSTORE_ENDPOINTS. Fails if it is unset, because a skipped suite proves nothing."""
     value = os.environ.get("KVSTORE_ENDPOINTS")
     if not value:
         pytest.fail("set KVSTORE_ENDPOINTS to a running server, as in http://127.0.0.1:9090")
@@ -47,5 +47,5 @@ def serve() -> Iterator[Callable[..., Fake]]:
 
 @pytest.fixture
 def no_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Retries at once, so that their number ends a call and never the deadline."""
+    """Disables backoff, so that calls end at the retry limit and never at the deadline."""
     monkeypatch.setattr("kvstore._retry.WAIT_FIRST_SECONDS", 0.0)

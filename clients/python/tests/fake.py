@@ -1,4 +1,4 @@
-"""A server that does what a test tells it, and a common interface for both clients."""
+"""A scripted server, and a common interface for both clients."""
 
 import asyncio
 import socket
@@ -20,7 +20,7 @@ Act = Callable[[Any, grpc.ServicerContext], Any]
 
 
 def status(code: str, reason: str = "", *, retry_after: float = 0.0, **metadata: str) -> status_pb2.Status:
-    """A status as the server makes it; without `reason`, as the transport does."""
+    """Builds a server status, or a transport status if `reason` is omitted."""
     made = status_pb2.Status(code=getattr(grpc.StatusCode, code).value[0], message=f"{code} {reason}")
     details: list[Any] = []
     if reason:
@@ -45,17 +45,17 @@ def fail(context: grpc.ServicerContext, made: status_pb2.Status) -> NoReturn:
 
 
 def refuse(code: str, reason: str = "", **options: Any) -> Act:
-    """Answers with an error."""
+    """Responds with an error."""
     return lambda request, context: fail(context, status(code, reason, **options))
 
 
 def answer(message: Any) -> Act:
-    """Answers with `message`."""
+    """Responds with `message`."""
     return lambda request, context: message
 
 
 class Fake(kv_pb2_grpc.KvServiceServicer):
-    """One endpoint. Acts on its calls with `acts`, one after the other; the last for all that follow."""
+    """One endpoint. Handles calls with `acts` in order, repeating the last."""
 
     def __init__(self, *acts: Act, credentials: grpc.ServerCredentials | None = None) -> None:
         self.acts = list(acts)
@@ -104,7 +104,7 @@ class Fake(kv_pb2_grpc.KvServiceServicer):
             known = dict(context.invocation_metadata()).get("kvstore-epoch")
             self.epochs.append(known)
         if self.epoch is not None and known not in (None, str(self.epoch())):
-            # With an error both come at once, as the end.
+            # An error response combines headers and trailers in the trailers.
             told = (("kvstore-epoch", str(self.epoch())),)
             context.set_trailing_metadata(told) if self.refuses else context.send_initial_metadata(told)
         return act(request, context)
@@ -165,7 +165,7 @@ def items(keys: Iterable[str]) -> list[kv_pb2.Item]:
 
 
 class Relay:
-    """Passes connections on to a server, and cuts them when a test wants it."""
+    """Proxies connections to a server, and drops them on demand."""
 
     def __init__(self, endpoint: str) -> None:
         host, port = endpoint.removeprefix("http://").rstrip("/").rsplit(":", 1)
@@ -190,7 +190,7 @@ class Relay:
                 target.sendall(data)
 
     def cut(self) -> None:
-        """Ends all connections. New ones are taken."""
+        """Closes all connections. New connections are still accepted."""
         sockets, self._sockets = self._sockets, []
         for each in sockets:
             with suppress(OSError):

@@ -1,4 +1,4 @@
-"""Wrong arguments: refused at once, by an error that names them. Each test runs with both clients and their sessions."""
+"""Invalid arguments fail immediately, with an error that names them. Covers both clients and their sessions."""
 
 import inspect
 from collections.abc import Callable
@@ -75,7 +75,7 @@ def test_an_argument_of_another_type_is_named(
 
 
 def client_call(client: Any, method: str) -> Any:
-    """`range` and `scan` refuse arguments when they are called, and not when the loop begins."""
+    """`range` and `scan` reject arguments when called, not when iteration starts."""
     return getattr(client._client if isinstance(client, Blocking) and method in ("range", "scan") else client, method)
 
 

@@ -62,7 +62,7 @@ async def run(case: dict[str, Any], way: str, endpoints: str) -> None:
 
 
 async def perform(client: Any, keys: Any, arguments: dict[str, Any], kept: dict[str, Any]) -> dict[str, Any]:
-    """The result of a step, with the suite's names."""
+    """Returns the result of a step, using the suite's field names."""
     op = arguments.pop("op")
     if isinstance(arguments.get("if_version"), dict):
         arguments["if_version"] = kept[arguments["if_version"]["saved"]]
@@ -139,7 +139,7 @@ def operation_result(result: OperationResult) -> dict[str, Any]:
 
 
 async def raise_together(client: Any, key: str, callers: int, times: int) -> None:
-    """Adds 1 to the number at `key`, `times` times by each caller."""
+    """Increments `key` from concurrent clients, `times` times each."""
 
     def count(t: kvstore.Transaction) -> None:
         found = t.get(key)
@@ -175,7 +175,7 @@ def listed(entries: list[Entry]) -> dict[str, Any]:
 
 
 def expand(value: Any, prefix: str) -> Any:
-    """`value` with $P, $REPEAT and $ENTRIES put in."""
+    """Substitutes $P, $REPEAT and $ENTRIES in `value`."""
     if isinstance(value, dict):
         return {expand(name, prefix): expand(each, prefix) for name, each in value.items()}
     if isinstance(value, list):
@@ -191,7 +191,7 @@ def expand(value: Any, prefix: str) -> Any:
 
 
 def compare(want: Any, got: Any, kept: dict[str, Any], where: str) -> None:
-    """Asserts that `got` is what `want` names."""
+    """Asserts that `got` matches `want`."""
     if isinstance(want, dict) and isinstance(got, dict):
         for name, each in want.items():
             compare(each, got.get(name), kept, f"{where}: {name}")

@@ -73,7 +73,7 @@ def test_a_header_that_cannot_be_sent_is_named_without_its_value(open_client: Op
 
 
 class ThreadTracer(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor):
-    """Keeps the methods that were called."""
+    """Records the methods that were called."""
 
     def __init__(self) -> None:
         self.methods: list[str] = []
@@ -87,7 +87,7 @@ class ThreadTracer(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInter
 
 
 class LoopTracer(grpc.aio.UnaryUnaryClientInterceptor):  # type: ignore[type-arg,unused-ignore]
-    """As `ThreadTracer`; gRPC takes one kind of call from each interceptor."""
+    """Like `ThreadTracer`. gRPC uses each interceptor for only one kind of call."""
 
     def __init__(self, methods: list[str]) -> None:
         self.methods = methods
@@ -133,7 +133,7 @@ def test_interceptors_see_every_call(open_client: Open, serve: Serve, request: p
 
 @pytest.fixture
 def proxy(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[bytes]]:
-    """The environment names a proxy that refuses everything; gives the requests that it got."""
+    """Sets a proxy in the environment that rejects everything, and provides the requests that it received."""
     asked: list[bytes] = []
     with socket.create_server(("127.0.0.1", 0)) as listener:
 

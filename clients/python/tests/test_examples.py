@@ -1,4 +1,4 @@
-"""Every example runs as it stands and prints what it should."""
+"""Every example runs unmodified and prints the expected output."""
 
 import os
 import re

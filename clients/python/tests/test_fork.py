@@ -1,4 +1,4 @@
-"""Forked children: they get connections of their own, or an error that says why not. Each case forks in a process of its own."""
+"""A forked child gets its own connections or an explanatory error. Each case runs in a separate process."""
 
 import os
 import secrets
@@ -42,7 +42,7 @@ def fresh():
 
 @pytest.fixture(params=["", "1"], ids=["as gRPC is", "with gRPC's fork support"])
 def run(request: pytest.FixtureRequest, endpoints: str) -> object:
-    """Runs a case; gives what it printed and its errors."""
+    """Runs a case, and returns its output and errors."""
 
     def run_case(case: str) -> tuple[list[str], str]:
         environment = {name: value for name, value in os.environ.items() if name != "GRPC_ENABLE_FORK_SUPPORT"}
@@ -201,7 +201,7 @@ def test_a_fork_waits_for_slow_calls_only_so_long(run) -> None:  # type: ignore[
         sys.stdout.flush()
         os._exit(0)
     """)
-    # gRPC's own fork support hangs in the child of a call, so the fork waits for its end.
+    # gRPC's fork support hangs in a child forked during a call, so the fork waits for the call to finish.
     assert printed in (["256 True"], ["0 False"]), errors
 
 

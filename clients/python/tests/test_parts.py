@@ -1,4 +1,4 @@
-"""The parts that need no server: waits, addresses, values, errors."""
+"""Unit tests that need no server: backoff, addresses, values and errors."""
 
 import asyncio
 import os
@@ -20,7 +20,7 @@ LATER = Unavailable("later", "UNAVAILABLE", "NO_LEADER")
 
 
 class Clock:
-    """A clock that stands until it is told to go on."""
+    """A clock that is advanced manually."""
 
     now = 100.0
 

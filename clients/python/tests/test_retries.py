@@ -1,4 +1,4 @@
-"""Failover, retries, deadlines and what a failed call is said to have done. Each test runs with both clients."""
+"""Failover, retries, deadlines and the reported outcome of failed calls. Each test runs with both clients."""
 
 import socket
 import threading
@@ -40,7 +40,7 @@ def nobody() -> str:
 
 
 def cut_off() -> str:
-    """An address that takes one connection, speaks HTTP/2, ends it with the first call, and is gone."""
+    """An HTTP/2 address that accepts one connection, closes it on the first call, and stops listening."""
     listener = socket.create_server(("127.0.0.1", 0))
     settings = bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
 
@@ -57,7 +57,7 @@ def cut_off() -> str:
 
 @pytest.fixture
 def silent() -> Any:
-    """An address that takes connections and never answers."""
+    """An address that accepts connections and never responds."""
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
@@ -130,7 +130,7 @@ def test_a_repeat_sends_what_the_call_was_made_with(open_client: Open, serve: Se
     values: dict[str, Any] = {f"k{number}": number for number in range(100)}
 
     def lose(request: Any, context: Any) -> Any:
-        # The caller goes on with its values while the call is under way.
+        # The caller keeps using its values while the call is in flight.
         values.clear()
         fail(context, status("UNAVAILABLE"))
 

@@ -1,4 +1,4 @@
-"""Operations on one key go to the node that leads its shard; nothing waits for that, and nothing depends on it."""
+"""Single-key operations are routed to the shard leader. Calls never wait for routing or depend on it."""
 
 import json
 import socket
@@ -36,7 +36,7 @@ PATIENCE = 10.0
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Asks for the ring again at once."""
+    """Refreshes the ring without delay."""
     monkeypatch.setattr("kvstore._routing.PAUSE_FIRST_SECONDS", 0.0)
     monkeypatch.setattr("kvstore._routing.CONNECT_SECONDS", 0.5)
 
@@ -55,7 +55,7 @@ class Cluster:
         return self.ring
 
     def lead(self, node: Fake, epoch: int) -> None:
-        """`node` leads everything from now on."""
+        """Makes `node` the leader of every shard."""
         leader = self.nodes.index(node)
         placements = [kv_pb2.RingShard(shard=shard, leader=leader, replicas=[0, 1]) for shard in range(SHARDS)]
         self.ring = kv_pb2.GetRingResponse(epoch=epoch, shards=SHARDS, nodes=self.ring.nodes, placements=placements)
@@ -73,12 +73,12 @@ def ring(epoch: int, addresses: list[str]) -> kv_pb2.GetRingResponse:
 
 
 def key_of(leader: int) -> str:
-    """A key that node `leader` of two leads."""
+    """Returns a key led by node `leader` of a two-node cluster."""
     return next(key for key in (f"key/{n}" for n in count()) if shard_of(key, SHARDS) % 2 == leader)
 
 
 def until(reached: Callable[[], bool], call: Callable[[], object]) -> None:
-    """Calls, at least once, until something is so."""
+    """Calls at least once, and repeats until the condition holds."""
     deadline = time.monotonic() + PATIENCE
     call()
     while not reached():
@@ -87,7 +87,7 @@ def until(reached: Callable[[], bool], call: Callable[[], object]) -> None:
 
 
 def until_at(node: Fake, call: Callable[[], object]) -> None:
-    """Calls until `node` is the one that answers."""
+    """Calls until `node` serves the request."""
     before = len(node.requests)
     until(lambda: len(node.requests) > before, call)
 
@@ -217,7 +217,7 @@ def test_an_overloaded_leader_stays_the_leader(open_client: Open, serve: Serve) 
 
 def test_a_leader_that_cannot_be_reached_costs_no_call_anything(open_client: Open, serve: Serve) -> None:
     with socket.socket() as silent:
-        # Takes connections and says nothing, like a network that swallows packets.
+        # Accepts connections but never responds, like a network that drops packets.
         silent.bind(("127.0.0.1", 0))
         silent.listen()
         first = serve(STORED)
@@ -281,7 +281,7 @@ def test_the_ring_is_asked_for_less_often_while_it_stays_the_same(monkeypatch: p
     asking = router("h:1", clock=lambda: now[0])
     assert begun_by(asking, 1) == 1
     for epoch, pause in enumerate([1.0, 2.0, 4.0, 8.0, 15.0, 15.0, 1.0]):
-        # Only the epoch is another one, until a leader is.
+        # Only the epoch changes at first, and then a leader does.
         asking._learned(Ring(ring(epoch, ["h:1"] if pause == 1.0 and epoch else ["h:2"])))
         asking._learning, asking._wanted = False, True
         now[0] += pause - 0.01
@@ -317,7 +317,7 @@ def test_no_more_leaders_are_connected_than_allowed() -> None:
     for address in connecting:
         many._connected(address, SERVING)
     assert many._learned(Ring(answered)) == ({}, [])
-    # Those that lead nothing any more make room, and are closed when no call can be under way.
+    # Connections to former leaders free their slots, and are closed once no call can be in flight.
     for placement in answered.placements[:10]:
         placement.ClearField("leader")
     connecting, closing = many._learned(Ring(answered))
@@ -327,7 +327,7 @@ def test_no_more_leaders_are_connected_than_allowed() -> None:
 
 
 class Counting(Router[str, str]):
-    """Only counts how often it would ask."""
+    """Counts ring refreshes without performing them."""
 
     begun = 0
 

@@ -1,4 +1,4 @@
-"""Scans: lazy, closed with the loop, taken up where they broke. Each test runs with both clients."""
+"""Scans are lazy, close when the loop exits, and resume after a failure. Each test runs with both clients."""
 
 import asyncio
 import sys
@@ -18,7 +18,7 @@ Serve = Callable[..., Fake]
 
 
 def stream(keys: str, *, then: str = "", **options: Any) -> Act:
-    """Answers with `keys`, and breaks off with the code `then`."""
+    """Sends `keys`, then fails with the code `then`."""
 
     def act(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
         for key in keys:
@@ -56,7 +56,7 @@ def test_leaving_the_loop_closes_the_stream(open_client: Open, serve: Serve) -> 
 
 
 def endless_until(closed: threading.Event) -> Act:
-    """Streams without end, and tells when the stream is closed."""
+    """Streams forever, and signals when the stream is closed."""
 
     def act(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
         context.add_callback(closed.set)
@@ -102,7 +102,7 @@ def test_asyncio_leaving_a_loop_and_the_client_at_once_is_quiet(
                 break
 
     asyncio.run(story())
-    # gRPC complains in any loop about late events of those that earlier tests have closed.
+    # gRPC logs late events from event loops that earlier tests closed, in whichever loop is running.
     assert not [record for record in caplog.records if "PollerCompletionQueue" not in record.getMessage()]
     assert walk == "range" or closed.wait(5)
 
@@ -242,7 +242,7 @@ def test_a_stream_that_was_taken_up_has_the_whole_time_for_each_entry(open_clien
     gate = threading.Event()
 
     def late(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
-        # Leaves little of the first wait.
+        # Uses up most of the first wait.
         gate.wait(0.8)
         return iter(stream("", then="UNAVAILABLE", reason="NO_LEADER")(request, context))
 
@@ -269,7 +269,7 @@ def test_a_scan_costs_less_than_ten_times_a_range(endpoints: str) -> None:
         client.batch_put({f"speed/{number}": number for number in range(5_000)}, ttl=60)
 
         def cost(walk: Callable[..., Iterator[Any]]) -> float:
-            # Time of this process alone: others on the machine do not count.
+            # Measures this process's CPU time, so that other processes do not affect the result.
             start = time.process_time()
             assert sum(1 for _ in walk(prefix="speed/")) == 5_000
             return time.process_time() - start

@@ -1,4 +1,4 @@
-"""Security directories: the token, the certificates, and the errors that name what is wrong."""
+"""Security directories: tokens, certificates and error messages."""
 
 import re
 from collections.abc import Callable
@@ -37,7 +37,7 @@ def fill(directory: Path, files: dict[str, bytes]) -> Path:
 
 
 def secured(serve: Serve, *, asks: bool = False) -> Fake:
-    """A fake with TLS, which `asks` callers for a certificate."""
+    """A fake with TLS. With `asks`, it requires a client certificate."""
     return serve(STORED, credentials=grpc.ssl_server_credentials([(PEM, PEM)], PEM if asks else None, asks))
 
 

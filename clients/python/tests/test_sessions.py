@@ -1,4 +1,4 @@
-"""Sessions: a bounded window, an answer for every operation, and what becomes of them when the stream breaks."""
+"""Sessions: the bounded window, one response per operation, and pending operations when the stream breaks."""
 
 import asyncio
 import threading
@@ -17,7 +17,7 @@ Serve = Callable[..., Fake]
 
 
 def respond(request: SessionRequest) -> SessionResponse:
-    """Stores everything, has nothing, and finds no version right."""
+    """Accepts every put, finds no key, and fails every version check."""
     if request.WhichOneof("operation") == "get":
         return SessionResponse(id=request.id, status=status("NOT_FOUND", "KEY_NOT_FOUND"))
     if request.put.HasField("if_version"):
@@ -30,7 +30,7 @@ def respond_to_all(requests: Iterator[SessionRequest], context: Any) -> Iterator
 
 
 class Held:
-    """Takes operations and answers them, the last first, when it is released."""
+    """Buffers operations, and responds in reverse order when released."""
 
     def __init__(self) -> None:
         self.taken: list[SessionRequest] = []
@@ -39,7 +39,7 @@ class Held:
 
     def __call__(self, requests: Iterator[SessionRequest], context: Any) -> Iterator[SessionResponse]:
         def take() -> None:
-            with suppress(grpc.RpcError):  # The client has gone.
+            with suppress(grpc.RpcError):  # The client disconnected.
                 for request in requests:
                     self.taken.append(request)
                     self.arrived.release()
@@ -54,7 +54,7 @@ class Held:
 
 
 def break_after(count: int, code: str, reason: str = "") -> Any:
-    """Takes `count` operations and ends the stream without an answer."""
+    """Receives `count` operations and closes the stream without responding."""
 
     def act(requests: Iterator[SessionRequest], context: Any) -> Iterator[SessionResponse]:
         for _ in range(count):

@@ -1,4 +1,4 @@
-"""`txn` and `transact`: what they send, when the function runs again, and how they end. Each test runs with both clients."""
+"""Requests, retries and outcomes of `txn` and `transact`. Each test runs with both clients."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -41,7 +41,7 @@ def no_waits_between_runs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def store(*answers: Any) -> Any:
-    """Finds 1 under each key but `none`, with a version that grows. Answers transactions with `answers`, the last for ever."""
+    """Every key but `none` holds 1, with an increasing version. Transactions get `answers`, repeating the last."""
     left, versions = list(answers), iter(range(1, 1_000))
 
     def act(request: Any, context: Any) -> Any:
@@ -62,7 +62,7 @@ def transactions(server: Fake) -> list[Any]:
 
 
 def transact(client: Any, function: Callable[[Any], Awaitable[Any]], **options: Any) -> Any:
-    """Runs an `async` function with either client. `Client` gets it as one that does not wait."""
+    """Runs an `async` function with either client. For `Client`, the function never suspends."""
     if not isinstance(client, Client):
         return client.transact(function, **options)
 

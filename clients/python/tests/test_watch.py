@@ -1,4 +1,4 @@
-"""Watches: what they tell, how they go on after a break, and how they end. Each test runs with both clients."""
+"""The changes that watches deliver, how they resume, and how they end. Each test runs with both clients."""
 
 import asyncio
 import threading
@@ -23,11 +23,11 @@ KINDS = {"=": kv_pb2.EVENT_KIND_PUT, "-": kv_pb2.EVENT_KIND_DELETED, "~": kv_pb2
 
 @pytest.fixture(autouse=True)
 def _no_waits(no_waits: None) -> None:
-    """Streams are opened again at once."""
+    """Reopens streams without delay."""
 
 
 def message(events: str = "", token: str = "", *, reset: bool = False) -> kv_pb2.WatchResponse:
-    """Makes a message of events as `a=1 a~1 a-2`: key, what happened, version."""
+    """Builds a response from events written as `a=1 a~1 a-2`: key, event type, version."""
     made = [
         kv_pb2.Event(kind=KINDS[event[1]], item=kv_pb2.Item(key=event[0], version=int(event[2:]), value="1"))
         for event in events.split()
@@ -36,7 +36,7 @@ def message(events: str = "", token: str = "", *, reset: bool = False) -> kv_pb2
 
 
 def stream(*messages: kv_pb2.WatchResponse, then: str = "UNAVAILABLE", **options: Any) -> Act:
-    """Sends `messages`, and breaks off with the code `then`. Empty: ends as if all was well."""
+    """Sends `messages`, then fails with the code `then`. If `then` is empty, the stream ends normally."""
 
     def act(request: Any, context: Any) -> Iterator[kv_pb2.WatchResponse]:
         yield from messages
@@ -50,7 +50,7 @@ END = refuse("PERMISSION_DENIED", "NOT_ALLOWED")
 
 
 def told(changes: Any) -> list[str]:
-    """Reads until the watch is refused."""
+    """Reads until the watch is rejected."""
     found = []
     with pytest.raises(PermissionDenied):
         for change in changes:
@@ -76,7 +76,7 @@ def test_change_has_its_entry_and_a_token(open_client: Open, serve: Serve) -> No
     first, second, third = islice(open_client(server).watch(), 3)
     assert (first.kind, first.key, first.version, first.entry) == ("put", "a", 1, Entry("a", 1, text="1"))
     assert (third.kind, third.key, third.version, third.entry) == ("deleted", "a", 3, None)
-    # Only the last one has nothing of its message behind it.
+    # Only the last change in a message carries that message's token.
     assert [each.token for each in (first, second, third)] == ["t0", "t0", "t1"]
 
 
@@ -166,7 +166,7 @@ def test_waits_between_streams_grow(monkeypatch: pytest.MonkeyPatch) -> None:
             list(watching.received(each))
         return watching.wait_after(error, 0)
 
-    # The first message of a stream comes at once, so it does not tell that the stream holds.
+    # A stream's first message arrives immediately, so it does not show that the stream is stable.
     assert [waits(message(token="t")) for _ in range(7)] == [0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 2.0]
     assert [waits() for _ in range(2 * DOUBLINGS_MAX)] == [2.0] * 2 * DOUBLINGS_MAX
     assert waits(message(token="t"), message(token="u")) == 0.05
@@ -187,7 +187,7 @@ def test_silent_watch_is_opened_again(open_client: Open, serve: Serve, monkeypat
 
 
 def waiting(began: threading.Event, ended: threading.Event) -> Act:
-    """Sends a token, and then nothing until the caller leaves."""
+    """Sends a token, then blocks until the client disconnects."""
 
     def act(request: Any, context: Any) -> Iterator[kv_pb2.WatchResponse]:
         context.add_callback(ended.set)

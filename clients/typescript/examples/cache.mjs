@@ -5,14 +5,14 @@ import { fileURLToPath } from "node:url";
 
 import { applyChange, Client } from "@kvstore/client";
 
-/** The entries below a prefix. */
+/** The entries under a prefix. */
 export class Cache {
   #entries = new Map();
-  /** The same map, except while a state arrives. */
+  /** The same map, except while a snapshot is loading. */
   #newest = new Map();
   #end = new AbortController();
 
-  /** Resolves when all entries are there. From then on the cache follows the changes until `close`. */
+  /** Resolves when all entries are loaded. The cache then applies changes until `close`. */
   async open(kv, prefix) {
     const changes = kv.watch({ prefixes: [prefix], state: true, progress: true, signal: this.#end.signal });
     for (let change; change?.kind !== "progress"; ) {
@@ -76,5 +76,5 @@ async function main() {
   kv.close();
 }
 
-// Another module may import the class alone.
+// Skip the demo when another module imports the class.
 if (realpathSync(process.argv[1]) === fileURLToPath(import.meta.url)) await main();

@@ -3,7 +3,7 @@ import { Client } from "@kvstore/client";
 
 const kv = new Client();
 
-/** Adds 1 and gives the sum. A retry adds nothing, because the call has an id. */
+/** Adds 1 and returns the new count. The request id makes retries idempotent. */
 async function countVisit() {
   const { results } = await kv.txn({ do: [{ add: "example/visits" }] });
   return results[0].sum;

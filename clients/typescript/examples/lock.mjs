@@ -9,17 +9,17 @@ const kv = new Client();
 const key = "example/lock";
 const ttl = 1;
 
-/** Takes the lock if nobody has it. `me` has to be a name that no other holder has. */
+/** Acquires the lock if it is free. `me` must be unique among holders. */
 async function take(me) {
   return (await kv.txn({ when: [{ key, exists: false }], do: [{ put: key, value: me, ttl }] })).succeeded;
 }
 
-/** Keeps the lock for another ttl. A holder calls it every third of that, and stops its work when it is false. */
+/** Renews the lock for another ttl. Call it every ttl/3, and stop working if it returns false. */
 async function keep(me) {
   return (await kv.txn({ when: [{ key, value: me }], do: [{ put: key, value: me, ttl }] })).succeeded;
 }
 
-/** Frees the lock, unless somebody else has it by now. */
+/** Releases the lock, unless another holder has acquired it. */
 async function giveBack(me) {
   await kv.txn({ when: [{ key, value: me }], do: [{ delete: key }] });
 }

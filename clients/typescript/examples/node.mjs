@@ -8,7 +8,7 @@ const user = await kv.get("user/1");
 console.log(`${user.key} is ${user.text}, version ${user.version}, ${user.ttl} s left`);
 console.log(`a missing key is ${await kv.get("user/none")}`);
 
-// Change it only if nobody else has in the meantime.
+// Update the key only if it has not changed since it was read.
 await kv.put("user/1", { ...user.json(), langs: ["en", "fr"] }, { ifVersion: version });
 try {
   await kv.put("user/1", "too late", { ifVersion: version });

@@ -11,7 +11,7 @@ const FILES = {
 };
 const TYPES = { html: "text/html; charset=utf-8", js: "text/javascript; charset=utf-8", map: "application/json" };
 
-/** A server of these files, and of `more`: path to file, relative to this folder. */
+/** Serves these files and `more`, which maps URL paths to files relative to this directory. */
 export async function serve(port, more = {}) {
   const files = { ...FILES, ...more };
   const server = createServer(async (request, response) => {

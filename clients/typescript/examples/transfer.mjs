@@ -5,7 +5,7 @@ const kv = new Client({ timeoutMs: 30_000 });
 const [ada, bob] = ["example/account/ada", "example/account/bob"];
 
 async function transfer(source, target, amount) {
-  // The function runs again when others have changed an account that it read. So it does nothing but read and write keys.
+  // The function is retried if an account that it read has changed, so it must only read and write keys.
   await kv.transact(async (t) => {
     const [from, to] = await Promise.all([t.get(source), t.get(target)]);
     if (from.json() < amount) throw new RangeError(`${source} has less than ${amount}`);

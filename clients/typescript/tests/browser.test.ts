@@ -1,5 +1,5 @@
-// The built bundle in a real browser, on a page of another origin than the server: what fetch, CORS and the event loop of a page make
-// of the client. Needs Chromium (CHROMIUM, default /usr/bin/chromium) and a server (KVSTORE_HTTP) that allows the page's origin:
+// Tests the built bundle with fetch, CORS and the page's event loop, on a cross-origin page in a real browser. Needs
+// Chromium (CHROMIUM, default /usr/bin/chromium) and a server (KVSTORE_HTTP) that allows the page's origin:
 // kvstore.cors.origins=http://127.0.0.1:4173, or the port in KVSTORE_TEST_ORIGIN_PORT.
 
 import assert from "node:assert/strict";
@@ -186,7 +186,7 @@ describe("the client in a browser", () => {
   test("an origin that the server does not allow is a failure of the transport", () =>
     onPage(async (page) => {
       const errors = await page.evaluate(async (endpoint) => {
-        // Long enough for all retries: a deadline that ends one says something else.
+        // Long enough for all retries, because an expired deadline would produce a different error.
         const kv = new kit.Client({ endpoints: endpoint, timeoutMs: 30_000 });
         const calls = [() => kv.get("a"), () => kv.put("a", 1)];
         const thrown = await Promise.all(calls.map((call) => call().catch((error: unknown) => error as KvError)));

@@ -1,4 +1,5 @@
-// Runs one case of ../conformance against a client. The same code runs in Node and, served as it is, in the browser: it imports nothing.
+// Runs one case of ../conformance against a client. This file has no imports, so that it runs unchanged in Node and in
+// the browser.
 
 import type { BaseClient } from "../src/client.js";
 import type { Entry } from "../src/entry.js";
@@ -8,14 +9,14 @@ import type { Condition, Operation, OperationResult } from "../src/txn.js";
 export interface Case {
   name: string;
   steps: Record<string, unknown>[];
-  /** The clients that can express it; absent: all. */
+  /** The clients that support this case. Defaults to all. */
   clients?: string[];
 }
 
 type Json = unknown;
 type Fields = Record<string, Json>;
 
-/** Runs the steps one after the other; throws an Error that says which of them failed and how. */
+/** Runs the steps in order. Throws an Error that describes the failed step. */
 export async function runCase(client: BaseClient, { steps }: Case): Promise<void> {
   const kept = new Map<string, Json>();
   const random = crypto.getRandomValues(new Uint32Array(3));
@@ -135,7 +136,7 @@ function operationResult(of: Operation, { entry, ...result }: OperationResult): 
   return entry === undefined ? { missing: true } : fields(entry);
 }
 
-/** Adds 1 to the number at `key`, `times` times by each of `callers`. */
+/** Increments `key` from `callers` concurrent clients, `times` times each. */
 async function raiseTogether(client: BaseClient, key: string, callers: number, times: number): Promise<void> {
   const call = async (): Promise<void> => {
     for (let n = 0; n < times; n++) {
@@ -168,7 +169,7 @@ function bytesOf(base64: string): Uint8Array {
   return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 }
 
-/** `value` with $P, $REPEAT and $ENTRIES put in. */
+/** Substitutes $P, $REPEAT and $ENTRIES in `value`. */
 function expand(value: Json, prefix: string): Json {
   if (Array.isArray(value)) {
     return value.map((each) => expand(each, prefix));
@@ -192,7 +193,7 @@ function expand(value: Json, prefix: string): Json {
   return text;
 }
 
-/** Throws unless `got` is what `want` names. */
+/** Throws unless `got` matches `want`. */
 function compare(want: Json, got: Json, kept: Map<string, Json>, where: string): void {
   const check = (holds: boolean, rule = want): void => {
     if (!holds) {

@@ -1,4 +1,4 @@
-// Closing a client ends what it has started: no timer, socket or promise of it is left.
+// Tests that closing a client leaves no timer, socket or pending promise behind.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -60,7 +60,7 @@ for (const transport of ["grpc", "grpc-web"] as const) {
   test(`${transport}: a client may be closed at any moment`, { timeout: 30_000 }, async () => {
     await using server = await fake({ put: () => ({ version: 1n }) }, transport);
     const dead = await deadUrl();
-    // An error that nobody catches fails the test.
+    // An uncaught error fails the test.
     for (let turns = 0; turns < 60; turns++) {
       const client = new Client({ endpoints: turns % 2 === 0 ? server.url : dead, transport });
       const calls = Promise.allSettled([client.put("a", 1), client.get("a")]);
@@ -134,7 +134,7 @@ test("a server that minds the pings gets half as many", { timeout: 30_000 }, asy
   await connected(server, async (connection) => {
     (await connection.request("GET", "/", {}, {})).resume();
     await until("the connection has ended", () => connection.state() === "error");
-    // It may be under way when the connection is aborted.
+    // It may be in flight when the connection is aborted.
     (await connection.request("GET", "/", {}, {})).on("error", () => undefined).resume();
     await until("a pause of twice the time", () => [...timers.waiting.values()].includes(20));
   });

@@ -1,4 +1,4 @@
-// The examples run as they stand against a running server (KVSTORE_ENDPOINTS).
+// Runs the examples unmodified against a running server (KVSTORE_ENDPOINTS).
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
@@ -66,7 +66,7 @@ function compete(t: TestContext, name: string, ...words: string[]) {
   t.after(() => void child.kill("SIGKILL"));
   const ended = once(child, "exit");
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
-  /** The spans of time in which it has claimed to be the only one. */
+  /** The intervals during which the process claimed exclusive ownership. */
   const terms: { from: number; until: number }[] = [];
 
   /** Reads the outcome of one round. Returns false when the process has ended. */

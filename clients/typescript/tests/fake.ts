@@ -1,4 +1,4 @@
-// A server that does what a test tells it to: KvService with scripted handlers, on a real socket.
+// A fake server: KvService with scripted handlers, on a real socket.
 
 import { once } from "node:events";
 import http from "node:http";
@@ -23,9 +23,9 @@ export interface Fake extends AsyncDisposable {
   readonly url: string;
   /** Connections accepted so far. */
   connections(): number;
-  /** Cuts every connection, as a crash would. */
+  /** Drops every connection, as a crash would. */
   crash(): void;
-  /** The answer of its health check. */
+  /** The status that the health check returns. */
   serving: boolean;
 }
 
@@ -103,7 +103,7 @@ export function refusal(code: Code, reason: string, retryAfterMs?: number, domai
   return error;
 }
 
-/** Never answers; ends when the client gives up. */
+/** Never responds. Ends when the client cancels the call. */
 export function hang(_request: unknown, { signal }: HandlerContext): Promise<never> {
   return new Promise((_resolve, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
 }
@@ -130,7 +130,7 @@ export class TestClock implements Clock {
   }
 }
 
-/** A client of Node whose time is the test's. Without `route` it asks for no ring. */
+/** A Node client with a fake clock. Without `route`, it does not fetch the ring. */
 export class TestClient extends BaseClient {
   constructor(options: ClientOptions, clock: Clock, route?: (calls: Calls) => Router) {
     super(options, "", options.transport === "grpc-web" ? grpcWeb : grpc, route, clock);
@@ -141,7 +141,7 @@ export class TestClient extends BaseClient {
   }
 }
 
-/** How many timers of `ms` and more have been set since, and which are still waiting, with their time. */
+/** Counts new timers of at least `ms`, and tracks the pending timers with their delays. */
 export function watchTimers(t: TestContext, ms: number): { set: number; waiting: Map<NodeJS.Timeout, number> } {
   const seen = { set: 0, waiting: new Map<NodeJS.Timeout, number>() };
   const { setTimeout: set, clearTimeout: clear } = globalThis;

@@ -1,5 +1,5 @@
-// The package as users get it: packed, installed in an empty project, and used in each way that TypeScript and Node know. Needs a running server
-// (KVSTORE_ENDPOINTS) and the registry of npm.
+// Packs the package, installs it in an empty project, and imports it in every way that TypeScript and Node support.
+// Needs a running server (KVSTORE_ENDPOINTS) and the npm registry.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -14,7 +14,7 @@ import { fake } from "./fake.js";
 import { server } from "./suite.js";
 
 const ROOT = fileURLToPath(new URL("../..", import.meta.url));
-/** Still knows `moduleResolution: node`, which many projects have. */
+/** Still supports `moduleResolution: node`, which many projects use. */
 const COMPILER = "typescript@5.9.3";
 
 const USE = `
@@ -30,7 +30,7 @@ export async function version(kv: Client, key: string): Promise<bigint> {
 
 let project: string;
 
-/** Runs a program in the project, and gives what it prints. */
+/** Runs a program in the project, and returns its output. */
 async function run(program: string, ...given: string[]): Promise<string> {
   // Proxy variables must not apply to loopback.
   await using proxy = await fake({}, "grpc-web");

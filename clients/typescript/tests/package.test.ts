@@ -1,5 +1,4 @@
-// Tests the package's entry points: Node gets its own, and a browser's bundle has no module of
-// Node.
+// Tests that Node gets its own entry point, and that the browser bundle has no Node modules.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

@@ -1,4 +1,4 @@
-// Tests when a call is repeated, where it goes, how long it waits, and the final error.
+// Tests when a call is retried, which endpoint it uses, its backoff, and the final error.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -10,7 +10,7 @@ import { failureOf as failed } from "../src/errors.js";
 import { Client, KvError } from "../src/node.js";
 import { deadUrl, fake, hang, refusal, TestClient, TestClock, type Fake, type Handlers } from "./fake.js";
 
-/** Answers the calls of `put` one after the other; the last answer is kept. Collects the request ids. */
+/** Scripts the responses to `put` in order, repeating the last. Records the request ids. */
 function puts(...answers: (Error | bigint)[]): { handlers: Handlers; ids: (string | undefined)[] } {
   const ids: (string | undefined)[] = [];
   const put: Handlers["put"] = (request) => {
@@ -180,7 +180,7 @@ for (const [name, first, then, kind, attempts] of [
   ["DEADLINE_EXCEEDED", outcomeUnknown, () => refusal(Code.DeadlineExceeded, "DEADLINE_EXCEEDED"), "outcome-unknown", 2],
   ["a proxy's INVALID_ARGUMENT", cut, () => new ConnectError("no", Code.InvalidArgument), "outcome-unknown", 2],
   ["a proxy's FAILED_PRECONDITION", cut, () => new ConnectError("no", Code.FailedPrecondition), "outcome-unknown", 2],
-  // The server has looked at the request: it answers for the first attempt, too.
+  // The server evaluated the request, so its response also resolves the first attempt.
   ["VERSION_MISMATCH", cut, mismatch, "version-mismatch", 2],
   ["INVALID_ARGUMENT", outcomeUnknown, () => refusal(Code.InvalidArgument, "LIMIT_EXCEEDED"), "invalid-argument", 2],
   ["FAILED_PRECONDITION", outcomeUnknown, () => refusal(Code.FailedPrecondition, "READ_ONLY"), "other", 2],
@@ -398,7 +398,7 @@ for (const transport of ["grpc", "grpc-web"] as const) {
 
     const read = await failureOf(client.get("a", { timeoutMs: 80 }));
     assert.deepEqual([read.kind, read.code], ["deadline-exceeded", "DEADLINE_EXCEEDED"]);
-    // The second has not answered that one: the next call goes to the first again, which serves no stats.
+    // The second endpoint timed out, so the next call returns to the first, which does not implement stats.
     assert.equal((await failureOf(client.stats())).code, "UNIMPLEMENTED");
   });
 

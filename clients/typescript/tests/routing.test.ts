@@ -1,4 +1,5 @@
-// Operations on one key go to the node that leads its shard; nothing waits for that, and nothing depends on it.
+// Tests that single-key operations are routed to the shard leader, and that calls never wait for routing or depend on
+// it.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -19,19 +20,19 @@ import { LEADERS_MAX, RING_KEPT_MS, Router, shardOf, UNUSED_KEPT_MS } from "../s
 import { fake, refusal, TestClient, TestClock, type Fake } from "./fake.js";
 
 const SHARDS = 4;
-/** How long a test waits for what must happen. */
+/** The timeout for expected events. */
 const PATIENCE_MS = 10_000;
 
 const hashes = await xxhash();
 
-/** A node of a cluster that the test makes up. */
+/** A node of a fake cluster. */
 class Node {
   calls = 0;
   rings = 0;
   readonly requestIds: (string | undefined)[] = [];
   /** The epoch of each put. */
   readonly epochs: (string | null)[] = [];
-  /** How the next puts fail, each once. */
+  /** Errors for the next puts, each used once. */
   readonly failures: ConnectError[] = [];
   readonly #cluster: Cluster;
   server!: Fake;
@@ -96,7 +97,7 @@ class Cluster implements AsyncDisposable {
   }
 }
 
-/** A ring in which the nodes lead in turn. */
+/** Returns a ring with leaders assigned round-robin. */
 function ringOf(epoch: number, ...addresses: string[]): GetRingResponse {
   const placements = Array.from({ length: SHARDS }, (_, shard) => ({ shard, leader: shard % addresses.length }));
   return create(GetRingResponseSchema, {
@@ -107,7 +108,7 @@ function ringOf(epoch: number, ...addresses: string[]): GetRingResponse {
   });
 }
 
-/** A key that node 0 or 1 of two leads. */
+/** Returns a key led by node 0 or 1 of a two-node cluster. */
 function keyOf(leader: number): string {
   let n = 0;
   while (shardOf(hashes, `key/${n}`, SHARDS) % 2 !== leader) {
@@ -116,7 +117,7 @@ function keyOf(leader: number): string {
   return `key/${n}`;
 }
 
-/** A client that knows one endpoint, and asks for the ring again at once. */
+/** Returns a client with one endpoint that refreshes the ring without delay. */
 function routed(endpoint: Node, options: ClientOptions = {}): TestClient {
   return new TestClient({ endpoints: endpoint.server.url, ...options }, SYSTEM_CLOCK, (calls) => new Router(calls, 0));
 }
@@ -128,7 +129,7 @@ async function until(reached: () => boolean, call: () => Promise<unknown>): Prom
   }
 }
 
-/** Puts a key until the node is the one that answers. */
+/** Puts a key until the given node serves the request. */
 async function untilAt(node: Node, client: TestClient, key: string): Promise<void> {
   const before = node.calls;
   await until(() => node.calls > before, () => client.put(key, 1));
@@ -248,7 +249,7 @@ test("a leader that is starting is not used", async () => {
 test("a leader that cannot be reached costs no call anything", async () => {
   await using cluster = await Cluster.start();
   const { first } = cluster;
-  // Takes connections and says nothing, like a network that swallows packets.
+  // Accepts connections but never responds, like a network that drops packets.
   const silent = net.createServer().listen(0, "127.0.0.1");
   await once(silent, "listening");
   const open = new Set<net.Socket>();
@@ -354,7 +355,7 @@ test("a client of Node routes over gRPC, if all its endpoints have TLS or none",
   assert.equal(routers, 2);
 });
 
-/** Calls of a client that reaches every node at once. Time passes in the test's sleeps. */
+/** Calls of a client that reaches every node instantly. Time advances only in the test's sleeps. */
 function offline() {
   const clock = new TestClock();
   const asked: string[] = [];
@@ -381,7 +382,7 @@ test("the ring is asked for less often while it stays the same", async () => {
   const { clock, calls, asked, tell } = offline();
   const router = new Router(calls);
   for (const [epoch, seconds] of [1, 2, 4, 8, 15, 15, 1].entries()) {
-    tell(ringOf(epoch, epoch === 6 ? "h:3" : "h:2")); // Only the epoch is another one, until a leader is.
+    tell(ringOf(epoch, epoch === 6 ? "h:3" : "h:2")); // Only the epoch changes, until epoch 6 changes a leader.
     router.target("a");
     router.target("a");
     await until(() => asked.length === epoch + 1, settled);
@@ -438,7 +439,7 @@ test("no more leaders are connected than allowed, and those that lead nothing an
   assert.deepEqual(closed, Array.from({ length: 10 }, (_, n) => `http://n${n}:1`));
 });
 
-/** Lets what was begun go on until it waits for more than the next turn of the loop. */
+/** Runs pending work until it blocks for longer than one event loop turn. */
 async function settled(): Promise<void> {
   for (let n = 0; n < 20; n++) {
     await new Promise(setImmediate);

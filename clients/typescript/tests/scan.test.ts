@@ -18,7 +18,7 @@ interface Script {
   failure?: Error;
 }
 
-/** Serves streams one after the other, each with its keys and then its failure; the last one for all that follow. */
+/** Serves the streams in order, repeating the last. Each sends its keys and then fails. */
 function streams(...scripts: Script[]): { handlers: Handlers; asked: string[] } {
   const asked: string[] = [];
   async function* scan({ startKey, endKey, limit }: ScanRequest) {
@@ -34,7 +34,7 @@ function streams(...scripts: Script[]): { handlers: Handlers; asked: string[] } 
   return { handlers: { scan }, asked };
 }
 
-/** The keys of a scan, and what it ended with. */
+/** Returns the keys of a scan, and how it ended. */
 async function walk(client: TestClient, options?: ScanOptions): Promise<{ keys: string; error?: KvError }> {
   let keys = "";
   try {

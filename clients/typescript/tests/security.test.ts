@@ -1,4 +1,4 @@
-// Security directories and tokens: what is shown to whom, and the errors that name what is wrong.
+// Tests security directories and tokens: which credentials are sent where, and the error messages.
 
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -161,7 +161,7 @@ test("node that cannot be trusted is named with what to do", async (t) => {
 
 test("certificate that the node refuses is named, and nothing was sent", () => {
   const socket = bounded(new tls.TLSSocket(new net.Socket()), 60_000, "n1:1").on("error", () => undefined);
-  socket.emit("secureConnect"); // With TLS 1.3 the refusal comes after it.
+  socket.emit("secureConnect"); // With TLS 1.3, the rejection arrives after this event.
   const refused = Object.assign(new Error("unknown ca"), { code: "ERR_SSL_TLSV1_ALERT_UNKNOWN_CA" });
   socket.emit("error", refused);
   const { error, unsent } = failureOf(new ConnectError("cut", Code.Internal, undefined, undefined, refused), true);

@@ -7,7 +7,7 @@ import type { Case } from "./cases.js";
 /** From dist/tests to clients/conformance. */
 const FOLDER = new URL("../../../conformance/", import.meta.url);
 
-/** The cases that this client can express, by file. */
+/** The cases that this client supports, by file. */
 export function suite(): [file: string, cases: Case[]][] {
   const files = readdirSync(FOLDER).filter((name) => name.endsWith(".json")).sort();
   if (files.length === 0) {

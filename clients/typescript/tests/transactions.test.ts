@@ -1,4 +1,4 @@
-// Tests what `txn` and `transact` send, when the function runs again, and how they end.
+// Tests the requests, retries and outcomes of `txn` and `transact`.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -22,7 +22,10 @@ interface Store extends AsyncDisposable {
   readonly reads: string[];
 }
 
-/** A store in which each key but `none` holds 1, with a version that grows. Transactions get `answers`, the last one for ever. */
+/**
+ * A store in which every key but `none` holds 1, with an increasing version. Transactions get `answers`, repeating the
+ * last.
+ */
 async function store(...answers: (TxnResponse | Error)[]): Promise<Store> {
   const sent: TxnRequest[] = [];
   const reads: string[] = [];

@@ -1,4 +1,4 @@
-// Tests the messages of each method, the results, and the refusals before anything is sent.
+// Tests each method's requests, results and client-side validation.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -15,7 +15,7 @@ import { fake, hang, refusal, TestClient, TestClock, watchTimers, type Handlers 
 
 const item = (key: string, value = "1") => ({ key, version: 1n, content: { case: "value", value } as const });
 
-/** `count` keys, in pages of the size asked for (1000 if none). Collects the requests. */
+/** Serves `count` keys in pages of the requested size (default 1000). Records the requests. */
 function pages(count: number): { handlers: Handlers; requests: RangeRequest[] } {
   const requests: RangeRequest[] = [];
   const range: Handlers["range"] = (request) => {
@@ -307,7 +307,7 @@ for (const end of ["cancel", "close"] as const) {
       const walk = async (): Promise<void> => {
         for await (const _ of client[method]({ signal: abort.signal })) {
           if (++seen === 3) {
-            // The answer of the server is here.
+            // Let the server's response arrive.
             await new Promise((resolve) => setTimeout(resolve, 50));
             end === "cancel" ? abort.abort() : client.close();
           }

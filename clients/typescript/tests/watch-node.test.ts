@@ -1,4 +1,4 @@
-// Watches of a running server (KVSTORE_ENDPOINTS, KVSTORE_HTTP), over connections that are cut.
+// Tests watches on a running server (KVSTORE_ENDPOINTS, KVSTORE_HTTP) while connections drop.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { Client, type Change } from "../src/node.js";
 import { server } from "./suite.js";
 
-/** Passes connections on to `url`, and cuts them when a test wants it. */
+/** Proxies connections to `url`, and drops them on demand. */
 async function relay(url: string): Promise<{ url: string; cut(): void; close(): void }> {
   const { hostname, port } = new URL(url);
   const open = new Set<Socket>();
@@ -44,7 +44,7 @@ for (const [transport, variable] of [
     const changes = watcher.watch({ prefixes: [prefix], state: true, progress: true });
     let token = "";
 
-    /** Takes `count` changes. Keys in different shards have no common order. */
+    /** Reads `count` changes. Changes in different shards are not ordered. */
     async function take(count: number, from = changes): Promise<string[]> {
       const all: string[] = [];
       while (all.length < count) {

@@ -15,7 +15,7 @@ type Message = MessageInitShape<typeof WatchResponseSchema>;
 const KINDS: Record<string, EventKind> = { "=": EventKind.PUT, "-": EventKind.DELETED, "~": EventKind.EXPIRED };
 const SIGNS = { put: "=", deleted: "-", expired: "~" };
 
-/** Makes a message of events as `a=1 a~1 a-2`: key, what happened, version. */
+/** Builds a response from events written as `a=1 a~1 a-2`: key, event type, version. */
 function message(events: string, token = "", reset = false): Message {
   const made = events.split(" ").filter(Boolean).map((event) => ({
     kind: KINDS[event.charAt(1)] as EventKind,
@@ -26,14 +26,14 @@ function message(events: string, token = "", reset = false): Message {
 
 interface Script {
   messages?: Message[];
-  /** Absent: the stream ends as if all was well. */
+  /** If absent, the stream ends normally. */
   failure?: Error;
 }
 
 const GONE = refusal(Code.Unavailable, "SHUTTING_DOWN");
 const REFUSED: Script = { failure: refusal(Code.PermissionDenied, "NOT_ALLOWED") };
 
-/** Serves streams one after the other, the last one for all that follow. */
+/** Serves the streams in order, repeating the last. */
 function streams(...scripts: Script[]): { handlers: Handlers; asked: WatchRequest[] } {
   const asked: WatchRequest[] = [];
   async function* watch(request: WatchRequest) {
@@ -249,7 +249,7 @@ for (const [name, end] of [
 
 test("a silent watch is opened again", async (t) => {
   const { setTimeout: set } = globalThis;
-  // Silence of 90 seconds takes 50 ms here.
+  // The 90-second idle timeout is shortened to 50 ms here.
   t.mock.method(globalThis, "setTimeout", (callback: () => void, ms: number) => set(callback, ms === 90_000 ? 50 : ms));
   await using first = await fake({
     async *watch(_request, { signal }) {

@@ -13,12 +13,12 @@ import (
 
 const prefix = "example/settings/"
 
-// cache has the entries below a prefix.
+// cache holds the entries under a prefix.
 type cache struct {
 	mutex    sync.RWMutex
 	entries  map[string]*kvstore.Entry // readers see these
-	newest   map[string]*kvstore.Entry // the same map, except while a state arrives
-	complete chan struct{}             // closed once all entries are there
+	newest   map[string]*kvstore.Entry // the same map, except while a snapshot is loading
+	complete chan struct{}             // closed once all entries are loaded
 	once     sync.Once
 }
 
@@ -26,7 +26,7 @@ func newCache() *cache {
 	return &cache{newest: make(map[string]*kvstore.Entry), complete: make(chan struct{})}
 }
 
-// follow keeps the cache up to date until ctx ends or the watch is refused. Run it in a goroutine.
+// follow updates the cache until ctx is done or the watch is rejected. Run it in a goroutine.
 func (c *cache) follow(ctx context.Context, client *kvstore.Client) error {
 	for change, err := range client.Watch(ctx, kvstore.WithPrefix(prefix), kvstore.WithState(), kvstore.WithProgress()) {
 		if err != nil {

@@ -15,7 +15,7 @@ const (
 	each    = 10
 )
 
-// countVisit adds 1 and gives the sum. A retry adds nothing, because the call has an id.
+// countVisit adds 1 and returns the new count. The request id makes retries idempotent.
 func countVisit(ctx context.Context, client *kvstore.Client) (int64, error) {
 	result, err := client.Txn(ctx, kvstore.Do(kvstore.OpAdd(visits, 1)))
 	if err != nil {

@@ -18,17 +18,17 @@ const (
 	ttl  = time.Second
 )
 
-// take takes the lock if nobody has it. `me` has to be a name that no other holder has.
+// take acquires the lock if it is free. `me` must be unique among holders.
 func take(ctx context.Context, client *kvstore.Client, me string) (bool, error) {
 	return done(client.Txn(ctx, kvstore.When(kvstore.Absent(lock)), kvstore.Do(kvstore.OpPut(lock, me, kvstore.WithTTL(ttl)))))
 }
 
-// keep keeps the lock for another ttl. A holder calls it every third of that, and stops its work when it is false.
+// keep renews the lock for another ttl. Call it every ttl/3, and stop working if it returns false.
 func keep(ctx context.Context, client *kvstore.Client, me string) (bool, error) {
 	return done(client.Txn(ctx, kvstore.When(kvstore.HasValue(lock, me)), kvstore.Do(kvstore.OpPut(lock, me, kvstore.WithTTL(ttl)))))
 }
 
-// giveBack frees the lock, unless somebody else has it by now.
+// giveBack releases the lock, unless another holder has acquired it.
 func giveBack(ctx context.Context, client *kvstore.Client, me string) (bool, error) {
 	return done(client.Txn(ctx, kvstore.When(kvstore.HasValue(lock, me)), kvstore.Do(kvstore.OpDelete(lock))))
 }

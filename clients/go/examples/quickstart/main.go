@@ -1,4 +1,4 @@
-// Quickstart stores a document, reads it, changes it only if nobody else has, and removes it.
+// Quickstart stores a document, reads it, updates it with compare-and-swap, and deletes it.
 package main
 
 import (
@@ -44,7 +44,7 @@ func run(ctx context.Context, client *kvstore.Client) error {
 	}
 	fmt.Printf("%s is %d; stored as %s, expires in %v\n", ada.Name, ada.Age, entry.Text, entry.TTL)
 
-	// Only the first of these finds the version that it expects.
+	// Only the first of these writes matches the expected version.
 	for range 2 {
 		ada.Age++
 		_, err = client.Put(ctx, "example/ada", ada, kvstore.WithIfVersion(version))

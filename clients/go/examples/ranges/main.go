@@ -1,4 +1,4 @@
-// Ranges stores a few keys at once and walks over them, page by page and over one stream.
+// Ranges stores a batch of keys and iterates over them, first by page and then over one stream.
 package main
 
 import (

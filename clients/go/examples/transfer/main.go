@@ -15,7 +15,7 @@ const ada, bob = "example/account/ada", "example/account/bob"
 var errPoor = errors.New("there is not enough money")
 
 func transfer(ctx context.Context, client *kvstore.Client, source, target string, amount int) error {
-	// The function runs again when others have changed an account that it read. So it does nothing but read and write keys.
+	// The function is retried if an account that it read has changed, so it must only read and write keys.
 	return client.Transact(ctx, func(t *kvstore.Transaction) error {
 		from, err := balance(t, source)
 		if err != nil {
