@@ -18,9 +18,9 @@ pub(crate) enum Bug {
     /// A Raft vote is granted before it is durable.
     UnsyncedVote,
     /// A leader treats a missing response as success, and commits entries without a quorum.
-    CommitAlone,
+    CommitWithoutQuorum,
     /// A write with an unknown outcome is retried without a request id.
-    BlindRepeat,
+    BlindRetry,
     /// Retries with the same request id are applied again.
     NoDedup,
     /// Each replica applies entries using its own clock.
@@ -46,7 +46,7 @@ pub(crate) enum Bug {
     /// A split does not copy the changes made during its initial copy.
     CopyOnce,
     /// A multi-shard backup starts without a write barrier.
-    NoHold,
+    NoWriteBarrier,
     /// A range delete does not count the bytes of rows that were written earlier in its chunk.
     ChunkDependentDelete,
     /// Only the bytes that an entry carries are bounded, not the bytes that it writes.

@@ -22,7 +22,7 @@ const TIMEOUT_HEADER: &str = "grpc-timeout";
 const MARGIN: Duration = Duration::from_millis(2);
 
 /// Prefix of the request ids that are derived from a user name and the user's own id.
-const OWN_ID: char = '\u{1}';
+const USER_SCOPED_PREFIX: char = '\u{1}';
 
 /// The deadline and caller of a request.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ pub(super) struct Call {
     /// The time at which every wait of the call ends.
     pub(super) deadline: Instant,
     /// True if the client set the deadline. Streams have no default deadline.
-    pub(super) asked: bool,
+    pub(super) has_client_deadline: bool,
     /// The caller and its permissions.
     pub(super) caller: Caller,
 }
@@ -48,7 +48,7 @@ impl Call {
     pub(super) fn within(caller: Caller, asked: Option<Duration>, limits: &RequestLimits) -> Self {
         let timeout = asked.unwrap_or(limits.deadline_default).min(limits.deadline_max);
         let timeout = timeout.saturating_sub(MARGIN.min(timeout / 4));
-        Self { deadline: Instant::now() + timeout, asked: asked.is_some(), caller }
+        Self { deadline: Instant::now() + timeout, has_client_deadline: asked.is_some(), caller }
     }
 
     /// Validates the request id of a write and scopes it to the user.
@@ -60,20 +60,22 @@ impl Call {
         let id = validate::request_id(text)?;
         let user = if self.caller.is_user() { self.caller.name() } else { None };
         Ok(match (id, user) {
-            (Some(id), Some(user)) => Some(own_id(user, &id)),
+            (Some(id), Some(user)) => Some(user_scoped_id(user, &id)),
             // Other callers must not be able to forge a user-scoped id.
-            (Some(id), None) if self.caller.name().is_some() && id.as_str().starts_with(OWN_ID) => {
-                Some(own_id("", &id))
+            (Some(id), None)
+                if self.caller.name().is_some() && id.as_str().starts_with(USER_SCOPED_PREFIX) =>
+            {
+                Some(user_scoped_id("", &id))
             }
             (id, _) => id,
         })
     }
 }
 
-fn own_id(user: &str, id: &RequestId) -> RequestId {
+fn user_scoped_id(user: &str, id: &RequestId) -> RequestId {
     // User names cannot contain a zero byte, so the separator is unambiguous.
     let hash = Sha256::new().chain_update(user).chain_update([0]).chain_update(id.as_bytes());
-    let text = format!("{OWN_ID}{}", URL_SAFE_NO_PAD.encode(hash.finalize()));
+    let text = format!("{USER_SCOPED_PREFIX}{}", URL_SAFE_NO_PAD.encode(hash.finalize()));
     RequestId::new(&text).expect("a hash is short enough")
 }
 
@@ -131,8 +133,12 @@ mod tests {
         assert_eq!(id(Caller::nobody(), "x").as_str(), "x");
         assert_ne!(id(Caller::nobody(), "\u{1}x").as_str(), "\u{1}x");
         let x = RequestId::new("x").expect("legal");
-        assert_ne!(own_id("ada", &x), own_id("bob", &x));
-        assert_eq!(own_id("ada", &x), own_id("ada", &x), "a retry gets the same id");
+        assert_ne!(user_scoped_id("ada", &x), user_scoped_id("bob", &x));
+        assert_eq!(
+            user_scoped_id("ada", &x),
+            user_scoped_id("ada", &x),
+            "a retry gets the same id"
+        );
     }
 
     #[tokio::test(start_paused = true)]

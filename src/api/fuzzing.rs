@@ -41,7 +41,10 @@ pub fn access_document(data: &[u8]) {
     access.follow(Some(&document));
     let nobody = access.identify(&CONNECTION, None, SystemClock.now()).expect("it is anonymous");
     let is_admin = allow(&nobody, Permission::Admin).is_ok();
-    assert!(!is_admin || document.users.contains_key("anonymous"), "anonymous is an admin without a grant");
+    assert!(
+        !is_admin || document.users.contains_key("anonymous"),
+        "anonymous is an admin without a grant"
+    );
 }
 
 /// The names and validity period of a client certificate.
@@ -71,7 +74,10 @@ pub fn issuer_keys(data: &[u8]) {
     let Some(access) = trusting(data) else { return };
     let found = access.identify(&CONNECTION, Some(JWT), SystemClock.now());
     let has_key = data.windows(KEY.len()).any(|part| part == KEY.as_bytes());
-    assert!(has_key || data.contains(&b'\\') || found.is_err(), "accepted a token without its signing key");
+    assert!(
+        has_key || data.contains(&b'\\') || found.is_err(),
+        "accepted a token without its signing key"
+    );
 }
 
 /// A JWT, on a node that trusts one issuer.

@@ -67,19 +67,22 @@ fn public_message(error: &Error) -> Cow<'_, str> {
         }
         Kind::Corruption => {
             tracing::error!(%error, "corrupt data");
-            format!("stored data is corrupt on this node; its log names the file{}", under_id())
-                .into()
+            format!(
+                "stored data is corrupt on this node; its log names the file{}",
+                trace_id_suffix()
+            )
+            .into()
         }
         Kind::Internal => {
             tracing::error!(%error, "internal error");
-            format!("internal error; see the node's log for details{}", under_id()).into()
+            format!("internal error; see the node's log for details{}", trace_id_suffix()).into()
         }
         _ => error.message().into(),
     }
 }
 
 /// Returns a message suffix with the current trace id, for finding the call in the log.
-fn under_id() -> String {
+fn trace_id_suffix() -> String {
     current::trace_id().map(|id| format!(" (trace_id={id})")).unwrap_or_default()
 }
 

@@ -290,10 +290,18 @@ async fn epoch_is_returned_only_to_clients_with_a_different_epoch() {
         let text =
             |value: &tonic::metadata::AsciiMetadataValue| value.to_str().expect("ASCII").to_owned();
         let stored = bench.kv().put(with_epoch(put("k"), known)).await.expect("stored");
-        assert_eq!(stored.metadata().get("kvstore-epoch").map(text).as_deref(), returned, "{known:?}");
+        assert_eq!(
+            stored.metadata().get("kvstore-epoch").map(text).as_deref(),
+            returned,
+            "{known:?}"
+        );
         let missing = bench.kv().get(with_epoch(get("none"), known)).await.expect_err("missing");
         assert_eq!(missing.code(), Code::NotFound);
-        assert_eq!(missing.metadata().get("kvstore-epoch").map(text).as_deref(), returned, "{known:?}");
+        assert_eq!(
+            missing.metadata().get("kvstore-epoch").map(text).as_deref(),
+            returned,
+            "{known:?}"
+        );
         for path in
             ["/api/v1/kv/k", "/api/v1/kv/none", "/api/v1/json/k", "/api/v1/kv/", "/api/v1/ring"]
         {
@@ -390,7 +398,8 @@ async fn valid_admin_requests_reach_the_cluster_and_others_do_not() {
 async fn settings_are_returned_and_updated_within_their_bounds() {
     let bench = Bench::new(FakeCluster::new(SHARDS));
     let mut admin = bench.admin();
-    let returned = admin.get_cluster_settings(GetClusterSettingsRequest {}).await.expect("a response");
+    let returned =
+        admin.get_cluster_settings(GetClusterSettingsRequest {}).await.expect("a response");
     assert_eq!(returned.into_inner().settings.expect("set").replace_after_seconds, 1_800);
     let none = UpdateClusterSettingsRequest::default();
     let moves = UpdateClusterSettingsRequest { moves_max: Some(4), ..none };

@@ -140,7 +140,10 @@ impl Agent {
 
     pub(super) fn node(&self) -> Result<&Arc<Node>> {
         self.0.node.get().ok_or_else(|| {
-            Error::new(Reason::NotServing, "this node has not joined its cluster yet; try another node")
+            Error::new(
+                Reason::NotServing,
+                "this node has not joined its cluster yet; try another node",
+            )
         })
     }
 
@@ -219,7 +222,9 @@ impl Agent {
                 self.remove(run);
                 Ok(Bytes::new())
             }
-            BackupRequest::Look { shard } => self.look(shard).await.map(|looked| to_json(&looked)),
+            BackupRequest::Look { shard } => {
+                self.restore_state(shard).await.map(|looked| to_json(&looked))
+            }
         }
     }
 
@@ -329,7 +334,7 @@ impl Agent {
         if !self.0.runs.lock().contains_key(&run) {
             // The run ended while the checkpoint was being created.
             self.remove(run);
-            return Err(over());
+            return Err(run_ended_error());
         }
         let files = blocking(|| checkpoint_files(&*self.0.fs, &directory))?.into_iter();
         let files =
@@ -358,7 +363,7 @@ impl Agent {
     fn read_here(&self, run: Uuid, shard: u32, file: &str, offset: u64) -> Result<Bytes> {
         match self.0.runs.lock().get_mut(&run) {
             Some(run) => run.used = Instant::now(),
-            None => return Err(over()),
+            None => return Err(run_ended_error()),
         }
         if !is_name(file) {
             let message = format!("{file:?} is not a valid backup file name");
@@ -374,12 +379,12 @@ impl Agent {
             Ok::<_, io::Error>(part)
         };
         blocking(read).map(Bytes::from).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => over(),
+            io::ErrorKind::NotFound => run_ended_error(),
             _ => Error::new(Reason::Internal, format!("cannot read {}: {error}", path.display())),
         })
     }
 
-    async fn look(&self, shard: u32) -> Result<RestoreState> {
+    async fn restore_state(&self, shard: u32) -> Result<RestoreState> {
         let replica = self.replica(shard)?;
         replica.confirm().await?;
         let copying = replica.state().copying();
@@ -412,7 +417,7 @@ impl Agent {
     }
 }
 
-fn over() -> Error {
+fn run_ended_error() -> Error {
     let message = "the node has removed its checkpoints: the backup ended, the node restarted, they were idle for 10 minutes, or 8 newer backups started; start the backup again";
     Error::new(Reason::FailedPrecondition, message)
 }
@@ -433,7 +438,7 @@ impl<R> BackupHandler<R> {
 
 impl<R: RequestHandler> RequestHandler for BackupHandler<R> {
     fn answer(&self, from: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
-        if !rpc::is_question(&question) {
+        if !rpc::is_backup_request(&question) {
             return self.others.answer(from, question);
         }
         let agent = self.agent.upgrade().map(Agent);

@@ -101,7 +101,8 @@ impl Key {
         mut to: impl Write,
     ) -> io::Result<()> {
         let mut salt = [0; SALT_BYTES];
-        aws_lc_rs::rand::fill(&mut salt).map_err(|_| io::Error::other("the random number generator failed"))?;
+        aws_lc_rs::rand::fill(&mut salt)
+            .map_err(|_| io::Error::other("the random number generator failed"))?;
         to.write_all(MAGIC)?;
         to.write_all(&salt)?;
         let segments = self.segment(&salt, path);
@@ -125,7 +126,8 @@ impl Key {
         mut from: impl Read,
         mut to: impl Write,
     ) -> io::Result<()> {
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the file was modified or truncated");
+        let damaged =
+            || io::Error::new(io::ErrorKind::InvalidData, "the file was modified or truncated");
         let mut header = [0; HEADER_BYTES];
         from.read_exact(&mut header).map_err(|_| damaged())?;
         let salt = header.strip_prefix(MAGIC).ok_or_else(damaged)?;

@@ -27,7 +27,7 @@ const RENEW_AFTER: Duration = Duration::from_secs(30);
 const PRUNE_MAX: Duration = Duration::from_mins(10);
 
 /// Poll interval while waiting for a prune.
-const LOOK_AFTER: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The operation that holds a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(super) enum ClaimKind {
 impl ClaimKind {
     /// The age at which a claim expires. A killed prune's claim expires before a backup gives up
     /// waiting for it.
-    const fn left_after(self) -> Duration {
+    const fn expires_after(self) -> Duration {
         match self {
             Self::Create => Duration::from_mins(30),
             Self::Prune => Duration::from_mins(4),
@@ -65,13 +65,16 @@ impl Claim {
     pub(super) async fn sees(&self, place: &BackupTarget, work: ClaimKind) -> Result<bool> {
         let there = place.list(FOLDER).await?;
         let Some(own) = there.get(&self.0) else {
-            let message = format!("the claim file {} was removed; run the command again", place.show(&self.0));
+            let message = format!(
+                "the claim file {} was removed; run the command again",
+                place.show(&self.0)
+            );
             return Err(Error::new(Reason::FailedPrecondition, message));
         };
         let prefix = prefix(work);
         Ok(there.iter().any(|(path, other)| {
             let age = own.changed.duration_since(other.changed).unwrap_or_default();
-            *path != self.0 && path.starts_with(&prefix) && age < work.left_after()
+            *path != self.0 && path.starts_with(&prefix) && age < work.expires_after()
         }))
     }
 
@@ -84,7 +87,7 @@ impl Claim {
                     format!("timed out waiting for a prune of {}; try again later", place.show(""));
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
-            sleep(LOOK_AFTER).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -102,7 +105,7 @@ impl Claim {
                 match place.write(&self.0, b"").await {
                     Ok(()) => renewed = Instant::now(),
                     // Abort well before other processes consider the claim expired.
-                    Err(error) if renewed.elapsed() > self.1.left_after() / 2 => return error,
+                    Err(error) if renewed.elapsed() > self.1.expires_after() / 2 => return error,
                     Err(_) => {}
                 }
             }

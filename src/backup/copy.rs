@@ -342,7 +342,8 @@ fn read_manifest(path: &Path) -> Result<Manifest> {
         read_file(&RealFileSystem, &file, MANIFEST_BYTES_MAX).map_err(|error| {
             match error.kind() {
                 io::ErrorKind::NotFound => {
-                    let message = format!("{} is not a backup: it has no {MANIFEST}", path.display());
+                    let message =
+                        format!("{} is not a backup: it has no {MANIFEST}", path.display());
                     Error::new(Reason::FailedPrecondition, message)
                 }
                 _ => failed("read", &file, error),

@@ -97,7 +97,7 @@ pub(super) async fn create_from(
         }
     }
     // Check that the target is writable before the cluster does any work.
-    let workshop = place.workshop()?;
+    let workshop = place.staging_dir()?;
     let claim = Claim::new(place, ClaimKind::Create).await?;
     let create = async {
         claim.wait_for_prune(place).await?;
@@ -140,7 +140,7 @@ async fn store(
     progress.begin(new_bytes);
     let bring = |(number, wanted): (usize, MissingFile)| {
         let to = workshop.join(number.to_string());
-        async move { bring(source, place, run, wanted, &to, progress).await }
+        async move { transfer_file(source, place, run, wanted, &to, progress).await }
     };
     let brought = futures::stream::iter(wanted.into_iter().enumerate()).map(bring);
     brought.buffer_unordered(FILES_MAX).try_collect::<()>().await?;
@@ -178,7 +178,7 @@ fn missing(
 }
 
 /// Downloads a file from its node, verifies it, and stores it in the target.
-async fn bring(
+async fn transfer_file(
     source: &Source<'_>,
     place: &BackupTarget,
     run: Uuid,
@@ -207,7 +207,8 @@ async fn bring(
         }
     }
     if bytes != file.bytes {
-        let message = format!("{} was received with {bytes} bytes, expected {}", file.name, file.bytes);
+        let message =
+            format!("{} was received with {bytes} bytes, expected {}", file.name, file.bytes);
         return Err(Error::new(Reason::Corruption, message).into());
     }
     // Verify now, so that corruption is not first found during a restore. This runs on blocking

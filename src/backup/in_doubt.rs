@@ -32,7 +32,7 @@ impl Decisions {
     }
 
     /// Returns a shard's committed write intents by key. They override the shard's stored rows.
-    pub(super) fn fates(
+    pub(super) fn resolved_intents(
         &self,
         shard: u32,
         rows: &Checkpoint,

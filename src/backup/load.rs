@@ -34,7 +34,7 @@ use crate::state_machine::request_rows;
 use crate::types::{Key, Value, Version};
 
 /// Timeout of one step, which may include a leader election.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The progress of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Agent {
         let shards = self.serving()?;
         // Offsets 0, 1 and `u32::MAX` are reserved for closing, reopening and aborting.
         let fingerprint = u64::from(fingerprint.clamp(2, u32::MAX - 1));
-        let looked = self.look_at(&shards).await?;
+        let looked = self.restore_states(&shards).await?;
         let newest = looked.iter().map(|looked| looked.attempt).max().unwrap_or(0);
         let waits = looked.iter().any(|looked| looked.parts.is_some());
         let same = newest & u64::from(u32::MAX) == fingerprint
@@ -103,7 +103,7 @@ impl Agent {
             return Err(holds_keys());
         }
         self.step_all(&open, &Split::Close { attempt: first }).await?;
-        if self.look_at(&open).await?.iter().any(|looked| !looked.is_empty) {
+        if self.restore_states(&open).await?.iter().any(|looked| !looked.is_empty) {
             self.step_all(&open, &Split::Begin { attempt: first + 1 }).await?;
             return Err(holds_keys());
         }
@@ -156,7 +156,9 @@ impl Agent {
             let message = format!("this cluster has {} slices of keys, from 0", shards.len());
             Error::new(Reason::FailedPrecondition, message)
         })?;
-        self.route(*shard)?.take_step(Split::Rows { attempt: run, number, rows }, PATIENCE).await
+        self.route(*shard)?
+            .take_step(Split::Rows { attempt: run, number, rows }, STEP_TIMEOUT)
+            .await
     }
 
     /// Opens the cluster with the loaded rows. `last_version` is the backup's latest version. With
@@ -169,7 +171,7 @@ impl Agent {
         let shards = self.serving()?;
         let mut attempt = run;
         if give_up {
-            if self.look_at(&shards).await?.iter().any(|looked| looked.parts.is_none()) {
+            if self.restore_states(&shards).await?.iter().any(|looked| looked.parts.is_none()) {
                 let message = "the restore has ended, or is ending, and cannot be aborted; run it again to complete it";
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
@@ -188,13 +190,14 @@ impl Agent {
         Ok(())
     }
 
-    async fn look_at(&self, shards: &[u32]) -> Result<Vec<RestoreState>> {
+    async fn restore_states(&self, shards: &[u32]) -> Result<Vec<RestoreState>> {
         let look = |shard: &u32| self.at_replica(*shard, BackupRequest::Look { shard: *shard });
         try_join_all(shards.iter().map(look)).await
     }
 
     async fn step_all(&self, shards: &[u32], step: &Split) -> Result<()> {
-        let take = async |shard: &u32| self.route(*shard)?.take_step(step.clone(), PATIENCE).await;
+        let take =
+            async |shard: &u32| self.route(*shard)?.take_step(step.clone(), STEP_TIMEOUT).await;
         try_join_all(shards.iter().map(take)).await.map(drop)
     }
 }

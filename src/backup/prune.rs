@@ -80,7 +80,8 @@ pub async fn prune(
     dry_run: bool,
 ) -> Result<PruneSummary> {
     if keep == RetentionPolicy::default() {
-        let message = "the retention policy must keep at least one backup, for example with keep-last 1";
+        let message =
+            "the retention policy must keep at least one backup, for example with keep-last 1";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     if dry_run {

@@ -97,7 +97,7 @@ pub(super) fn read(
 ) -> Result<(), Error> {
     let decisions = Decisions::read(prepared)?;
     for (shard, rows) in prepared.contents.shards.iter().zip(&prepared.shards) {
-        let mut fates = decisions.fates(shard.shard, rows)?;
+        let mut fates = decisions.resolved_intents(shard.shard, rows)?;
         fates.retain(|key, _| range.contains(&document_key(key.as_bytes())));
         let mut tell = |key: &str, value, version: Version, expires_at: Option<Timestamp>| {
             let expires_ms = expires_at.map(Timestamp::as_millis);
@@ -342,9 +342,9 @@ pub async fn restore_part(
         read(&prepared, KeyRange::new(&start, end.as_deref()), |row| {
             let rest = row.key.strip_prefix(&prefix).unwrap_or(row.key);
             let put = put(format!("{to}{rest}"), row.value, row.lives_ms, existing)?;
-            sender.blocking_send(put).map_err(|_| {
-                Error::new(Reason::Internal, "the writer of the restore has stopped")
-            })
+            sender
+                .blocking_send(put)
+                .map_err(|_| Error::new(Reason::Internal, "the writer of the restore has stopped"))
         })
     });
     let reading = async {
@@ -359,7 +359,9 @@ pub async fn restore_part(
             Ok(_) => keys.fetch_add(1, Ordering::Relaxed),
             Err(failure) if failure.reason == "VERSION_MISMATCH" => {
                 if existing == ConflictPolicy::Refuse {
-                    let message = format!("another client wrote {key:?} during the restore; its value was kept");
+                    let message = format!(
+                        "another client wrote {key:?} during the restore; its value was kept"
+                    );
                     return Err(Error::new(Reason::FailedPrecondition, message).into());
                 }
                 kept.fetch_add(1, Ordering::Relaxed)

@@ -58,7 +58,7 @@ impl BackupRequest {
 }
 
 /// True if the bytes are a backup request.
-pub(super) fn is_question(question: &[u8]) -> bool {
+pub(super) fn is_backup_request(question: &[u8]) -> bool {
     question.first() == Some(&KIND)
 }
 
@@ -134,7 +134,7 @@ mod tests {
             BackupRequest::Look { shard: 16 },
         ] {
             let bytes = question.encode();
-            assert!(is_question(&bytes));
+            assert!(is_backup_request(&bytes));
             assert_eq!(BackupRequest::decode(&bytes), Some(question));
             assert_eq!(BackupRequest::decode(&bytes[..bytes.len() - 1]), None);
         }

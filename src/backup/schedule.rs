@@ -27,7 +27,7 @@ use crate::error::{Error, Reason, Result};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Interval between checks of the schedule.
-const LOOK_AFTER: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause after a failure.
 const RETRY_AFTER: Duration = Duration::from_mins(5);
@@ -49,13 +49,13 @@ impl Scheduler {
     pub async fn run(self, stopping: CancellationToken) {
         let scheduler = Arc::new(self);
         let mut failed: Option<Instant> = None;
-        while stopping.run_until_cancelled(sleep(LOOK_AFTER)).await.is_some() {
+        while stopping.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
             let Some(due) = scheduler.due() else { continue };
             if failed.is_some_and(|failed| failed.elapsed() < RETRY_AFTER) {
                 continue;
             }
             let begun = SystemClock.now();
-            let made = Arc::clone(&scheduler).make_apart(due.keep, stopping.clone()).await;
+            let made = Arc::clone(&scheduler).run_on_thread(due.keep, stopping.clone()).await;
             let Some((added_bytes, trouble)) = made else { return };
             let took = SystemClock.now().saturating_since(begun);
             let made = added_bytes.map(|added_bytes| CompletedBackup {
@@ -83,7 +83,7 @@ impl Scheduler {
 
     /// Runs a backup on a dedicated thread, because it blocks on disks and encryption. Returns the
     /// bytes added, if a backup was created, and any error. Returns `None` if the node is stopping.
-    async fn make_apart(
+    async fn run_on_thread(
         self: Arc<Self>,
         keep: RetentionPolicy,
         stopping: CancellationToken,
@@ -102,7 +102,9 @@ impl Scheduler {
             let _ = done.send(made);
         };
         match std::thread::Builder::new().name("backup".to_owned()).spawn(work) {
-            Ok(_) => made.await.unwrap_or_else(|_| Some((None, Some("the backup thread panicked".to_owned())))),
+            Ok(_) => made
+                .await
+                .unwrap_or_else(|_| Some((None, Some("the backup thread panicked".to_owned())))),
             Err(error) => Some((None, Some(format!("cannot start the backup thread: {error}")))),
         }
     }

@@ -37,7 +37,8 @@ impl<'a> Source<'a> {
         match self {
             Self::Client(client) => {
                 let begun = client.begin_backup(BeginBackupRequest {}).await?;
-                let run = Uuid::try_parse(&begun.run).map_err(|_| odd("without a run"))?;
+                let run =
+                    Uuid::try_parse(&begun.run).map_err(|_| invalid_response("without a run"))?;
                 Ok(StartedBackup { run, contents: listed(&begun, made_ms)? })
             }
             Self::Node(agent, engine) => {
@@ -137,16 +138,18 @@ where
     asked.await.unwrap_or_else(|_| Err(Error::new(Reason::NotServing, "the node is stopping")))
 }
 
-fn odd(what: &str) -> Error {
+fn invalid_response(what: &str) -> Error {
     Error::new(Reason::Internal, format!("the node answered {what}"))
 }
 
 /// Builds the backup's manifest from the cluster's response.
 fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
-    let cluster = Uuid::try_parse(&begun.cluster).map_err(|_| odd("without its cluster"))?;
+    let cluster =
+        Uuid::try_parse(&begun.cluster).map_err(|_| invalid_response("without its cluster"))?;
     let users = Some(&begun.access).filter(|access| !access.is_empty());
     let users = users.map(|access| Document::from_json(access.as_bytes())).transpose();
-    let users = users.map_err(|error| odd(&format!("with users that cannot be read: {error}")))?;
+    let users = users
+        .map_err(|error| invalid_response(&format!("with users that cannot be read: {error}")))?;
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a count")]
     let shard = |shard: &BackupShard| ManifestShard {
         shard: shard.shard,

@@ -89,9 +89,7 @@ impl BackupTarget {
             Some(folder) if is_encrypted && !there.contains(folder) => {
                 "are encrypted by another key; pass that key's file, or use another target"
             }
-            Some(_) if is_plain => {
-                "are not encrypted; omit the key file, or use another target"
-            }
+            Some(_) if is_plain => "are not encrypted; omit the key file, or use another target",
             _ => {
                 let folder = folder.map_or_else(String::new, |folder| format!("{folder}/"));
                 return Ok(Self { kind, key, folder });
@@ -185,9 +183,9 @@ impl BackupTarget {
     }
 
     /// Creates a staging directory for unfinished files. It is deleted when dropped.
-    pub(super) fn workshop(&self) -> Result<TempDir> {
+    pub(super) fn staging_dir(&self) -> Result<TempDir> {
         match &self.kind {
-            Kind::Directory(directory) => directory.workshop(),
+            Kind::Directory(directory) => directory.staging_dir(),
             Kind::Bucket(_) => scratch(),
         }
     }
@@ -250,7 +248,7 @@ impl BackupTarget {
             for path in removed.iter().filter(|path| path.starts_with("backups/")) {
                 directory.remove_empty_parents(&self.path(path));
             }
-            directory.remove_abandoned_workshops();
+            directory.remove_abandoned_staging_dirs();
         });
     }
 

@@ -325,7 +325,7 @@ fn has_later_write() -> bool {
 #[test]
 fn write_barrier_keeps_later_writes_out_of_a_backup() {
     assert!(!has_later_write());
-    assert!(injected_bugs::with(Bug::NoHold, has_later_write));
+    assert!(injected_bugs::with(Bug::NoWriteBarrier, has_later_write));
 }
 
 /// The old leader has a write barrier, which the new leader does not know about.

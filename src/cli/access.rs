@@ -15,7 +15,7 @@ use super::admin::{InspectArgs, pair, row};
 use super::args::ttl;
 use super::cert::share_a_certificate;
 use super::error::{Error, Result};
-use super::output::{Output, say};
+use super::output::{Output, print_message};
 use crate::access::{ADMIN, OBSERVER, READER, TOKEN, TokenHash, make_token};
 use crate::net::tls::CA;
 use crate::proto::admin::{
@@ -119,7 +119,7 @@ impl UserCommand {
             Self::Delete { name, force, look } => {
                 let request = DeleteUserRequest { name: name.clone(), force };
                 let answer = look.connection.client().delete_user(request).await?;
-                warn_of(&answer.pending);
+                warn_pending_nodes(&answer.pending);
                 done(&look, output, "user", &name, answer.deleted)
             }
         }
@@ -133,14 +133,17 @@ async fn set_user(
     output: &mut Output,
 ) -> Result<()> {
     let name = request.name.clone();
-    warn_of(&look.connection.client().set_user(request).await?.pending);
+    warn_pending_nodes(&look.connection.client().set_user(request).await?.pending);
     look.form.done(output, &format!("user {name} {done}"), &json!({ "user": name }))
 }
 
 /// Warns about nodes that have not yet applied a permission change.
-fn warn_of(pending: &[String]) {
+fn warn_pending_nodes(pending: &[String]) {
     if !pending.is_empty() {
-        say(&format!("the change is committed, but not yet applied on {}", pending.join(", ")));
+        print_message(&format!(
+            "the change is committed, but not yet applied on {}",
+            pending.join(", ")
+        ));
     }
 }
 
@@ -223,20 +226,20 @@ impl RoleCommand {
             Self::Set { name, read, write, observe, look } => {
                 for prefix in read.iter().chain(&write) {
                     if prefix.ends_with(|last: char| last.is_alphanumeric()) {
-                        say(&format!(
+                        print_message(&format!(
                             "{prefix:?} also covers {:?}; you may want to end the prefix with a separator",
                             format!("{prefix}2")
                         ));
                     }
                 }
                 let request = SetRoleRequest { name: name.clone(), read, write, observe };
-                warn_of(&look.connection.client().set_role(request).await?.pending);
+                warn_pending_nodes(&look.connection.client().set_role(request).await?.pending);
                 look.form.done(output, &format!("role {name} is set"), &json!({ "role": name }))
             }
             Self::Delete { name, look } => {
                 let request = DeleteRoleRequest { name: name.clone() };
                 let answer = look.connection.client().delete_role(request).await?;
-                warn_of(&answer.pending);
+                warn_pending_nodes(&answer.pending);
                 done(&look, output, "role", &name, answer.deleted)
             }
         }
@@ -315,20 +318,25 @@ impl TokenCommand {
                     ttl_seconds: ttl.unwrap_or_default().into(),
                 };
                 let answer = look.connection.client().add_token(request).await?;
-                warn_of(&answer.pending);
+                warn_pending_nodes(&answer.pending);
                 let id = answer.id;
                 match out {
                     None => look.form.done(output, &token, &json!({ "id": id, "token": token })),
                     Some(directory) => {
-                        keep(&directory, "token", &token)?;
-                        keep(&directory, "header", &format!("authorization: Bearer {token}"))?;
+                        write_secret(&directory, "token", &token)?;
+                        write_secret(
+                            &directory,
+                            "header",
+                            &format!("authorization: Bearer {token}"),
+                        )?;
                         if let Some(authorities) = look.connection.authorities() {
                             let path = directory.join(CA);
                             fs::write(&path, authorities).map_err(|error| {
                                 Error::Failed(format!("cannot write {}: {error}", path.display()))
                             })?;
                         }
-                        let said = format!("{} now contains token {id} for {user}", directory.display());
+                        let said =
+                            format!("{} now contains token {id} for {user}", directory.display());
                         look.form.done(output, &said, &json!({ "id": id }))
                     }
                 }
@@ -336,7 +344,7 @@ impl TokenCommand {
             Self::Revoke { id, look } => {
                 let request = DeleteTokenRequest { id: id.clone() };
                 let answer = look.connection.client().delete_token(request).await?;
-                warn_of(&answer.pending);
+                warn_pending_nodes(&answer.pending);
                 done(&look, output, "token", &id, answer.deleted)
             }
         }
@@ -368,7 +376,7 @@ fn check_replaceable(directory: &Path, authorities: Option<&[u8]>) -> Result<()>
 }
 
 /// Writes a secret to a file that only its owner can read.
-fn keep(directory: &Path, name: &str, secret: &str) -> Result<()> {
+fn write_secret(directory: &Path, name: &str, secret: &str) -> Result<()> {
     let path = directory.join(name);
     let written = DirBuilder::new().recursive(true).mode(0o700).create(directory).and_then(|()| {
         // Remove any existing file, because it would keep its permissions.

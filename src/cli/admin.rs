@@ -6,7 +6,7 @@ use tonic::Code;
 use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
 use super::findings::Finding;
-use super::output::{Output, age, count, say, size, time, visible, whole};
+use super::output::{Output, age, count, print_message, size, time, to_count, visible};
 use crate::net::{Client, Failure};
 use crate::proto::admin::{
     CompactRequest, FlushRequest, ListSlowRequest, ListSlowResponse, SlowCall, StatusRequest,
@@ -40,11 +40,11 @@ impl InspectArgs {
                 Err(failure) => {
                     all = false;
                     output.finish()?;
-                    say(&Error::Call(failure).to_string());
+                    print_message(&Error::Call(failure).to_string());
                 }
             }
         }
-        if all { Ok(()) } else { Err(Error::Told) }
+        if all { Ok(()) } else { Err(Error::AlreadyReported) }
     }
 
     pub(super) async fn stats(self, output: &mut Output) -> Result<()> {
@@ -111,26 +111,26 @@ impl Status {
 
 fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<()> {
     let mut operations: Vec<(String, u64)> =
-        stats.operations.into_iter().map(|(name, count)| (name, whole(count))).collect();
+        stats.operations.into_iter().map(|(name, count)| (name, to_count(count))).collect();
     operations.sort();
     if json {
         let shard = |shard: &crate::proto::v1::ShardStats| {
             json!({
                 "shard": shard.shard,
-                "keys": whole(shard.keys),
-                "bytes": whole(shard.bytes),
-                "version": whole(shard.version),
-                "writes": whole(shard.writes),
-                "reads": whole(shard.reads),
+                "keys": to_count(shard.keys),
+                "bytes": to_count(shard.bytes),
+                "version": to_count(shard.version),
+                "writes": to_count(shard.writes),
+                "reads": to_count(shard.reads),
             })
         };
         return output.json(&json!({
             "node": stats.node,
             "uptimeSeconds": stats.uptime_seconds,
-            "keys": whole(stats.keys),
-            "bytes": whole(stats.bytes),
-            "diskBytes": whole(stats.disk_bytes),
-            "memoryBytes": whole(stats.memory_bytes),
+            "keys": to_count(stats.keys),
+            "bytes": to_count(stats.bytes),
+            "diskBytes": to_count(stats.disk_bytes),
+            "memoryBytes": to_count(stats.memory_bytes),
             "operations": operations.into_iter().map(|(n, c)| (n, c.into())).collect::<Map<_, _>>(),
             "shards": stats.shards.iter().map(shard).collect::<Vec<_>>(),
         }));
@@ -138,10 +138,10 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
     let mut rows = vec![
         pair("node", stats.node),
         pair("up for", age(stats.uptime_seconds)),
-        pair("keys", whole(stats.keys).to_string()),
-        pair("data", size(whole(stats.bytes))),
-        pair("on disk", size(whole(stats.disk_bytes))),
-        pair("in memory", size(whole(stats.memory_bytes))),
+        pair("keys", to_count(stats.keys).to_string()),
+        pair("data", size(to_count(stats.bytes))),
+        pair("on disk", size(to_count(stats.disk_bytes))),
+        pair("in memory", size(to_count(stats.memory_bytes))),
     ];
     rows.extend(operations.into_iter().map(|(name, count)| pair(&name, count.to_string())));
     output.table(&rows)?;
@@ -150,11 +150,11 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
     shards.extend(stats.shards.iter().map(|shard| {
         vec![
             shard.shard.to_string(),
-            whole(shard.keys).to_string(),
-            size(whole(shard.bytes)),
-            whole(shard.version).to_string(),
-            whole(shard.writes).to_string(),
-            whole(shard.reads).to_string(),
+            to_count(shard.keys).to_string(),
+            size(to_count(shard.bytes)),
+            to_count(shard.version).to_string(),
+            to_count(shard.writes).to_string(),
+            to_count(shard.reads).to_string(),
         ]
     }));
     output.table(&shards)
@@ -234,8 +234,8 @@ fn show_status(
             "writable": status.writable,
             "shards": status.shards,
             "uptimeSeconds": status.uptime_seconds,
-            "diskBytes": whole(status.disk_bytes),
-            "memoryBytes": whole(status.memory_bytes),
+            "diskBytes": to_count(status.disk_bytes),
+            "memoryBytes": to_count(status.memory_bytes),
             "engineFigures": figures,
             "damage": status.damage,
             "backupSeconds": status.backup_seconds,
@@ -255,8 +255,8 @@ fn show_status(
         pair("takes writes", if status.writable { "yes" } else { "no" }),
         pair("shards", status.shards.to_string()),
         pair("engine", status.engine),
-        pair("on disk", size(whole(status.disk_bytes))),
-        pair("in memory", size(whole(status.memory_bytes))),
+        pair("on disk", size(to_count(status.disk_bytes))),
+        pair("in memory", size(to_count(status.memory_bytes))),
     ];
     rows.extend(status.damage.into_iter().map(|damage| pair("damage", damage)));
     if status.backup_seconds > 0.0 {

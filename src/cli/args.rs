@@ -99,7 +99,7 @@ pub(super) struct Connection {
 
 /// Connect timeout if the user gave no `--timeout`. Long enough for a node that was just started to
 /// begin listening.
-const LISTEN_PATIENCE: Duration = Duration::from_secs(1);
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Connection {
     /// Returns a client that fails over between all endpoints.
@@ -121,7 +121,9 @@ impl Connection {
     pub(super) fn client_of(&self, endpoints: impl IntoIterator<Item = Endpoint>) -> Client {
         let client = match self.timeout {
             Some(timeout) => Client::new(endpoints, timeout),
-            None => Client::new(endpoints, Client::TIMEOUT).connects_within(LISTEN_PATIENCE),
+            None => {
+                Client::new(endpoints, Client::TIMEOUT).connects_within(DEFAULT_CONNECT_TIMEOUT)
+            }
         };
         match &self.security {
             Some(security) => client.secured(security),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::args::{ConfigArgs, Connection, OutputArgs, seconds};
 use super::error::{Error, Result};
-use super::output::{Output, age, count, say, size, whole};
+use super::output::{Output, age, count, print_message, size, to_count};
 use crate::backup::{
     self, BackupListing, BackupManifest, BackupTarget, ConflictPolicy, Key, Manifest,
     PrefixRestore, PruneSummary, VerifiedBackup, VerifyReport,
@@ -143,7 +143,8 @@ pub(super) struct Schedule {
     connection: Connection,
 }
 
-const SCHEDULE_HELP: &str = "Without --every, shows the current schedule. One node backs up the whole cluster to its
+const SCHEDULE_HELP: &str =
+    "Without --every, shows the current schedule. One node backs up the whole cluster to its
 kvstore.backup.url. Without a --keep option, all backups are kept.";
 
 const PRUNE_HELP: &str = "A backup is kept if any rule selects it. The rules apply separately to each cluster in the location.
@@ -291,7 +292,7 @@ impl backup::Progress for Bar {
     }
 
     fn warn(&self, message: &str) {
-        self.0.suspend(|| say(message));
+        self.0.suspend(|| print_message(message));
     }
 }
 
@@ -321,7 +322,9 @@ async fn create(
     form.done(output, &said, &object)?;
     if !contents.consistent {
         output.finish()?;
-        say("the backup is not a point-in-time snapshot, because shard leaders changed while it was created");
+        print_message(
+            "the backup is not a point-in-time snapshot, because shard leaders changed while it was created",
+        );
     }
     Ok(())
 }
@@ -334,7 +337,7 @@ async fn create_copy(
     output: &mut Output,
 ) -> Result<()> {
     let made = connection.client().create_backup(CreateBackupRequest { name }).await?;
-    let (bytes, keys) = (whole(made.bytes), whole(made.keys));
+    let (bytes, keys) = (to_count(made.bytes), to_count(made.keys));
     let said = format!("{}: {keys} keys, {} files, {}", made.path, made.files, size(bytes));
     let object = json!({ "path": made.path, "keys": keys, "files": made.files, "bytes": bytes });
     form.done(output, &said, &object)
@@ -363,14 +366,18 @@ async fn list(place: &BackupTarget, form: &OutputArgs, output: &mut Output) -> R
             }
             Err(error) => {
                 output.finish()?;
-                say(&error.to_string());
+                print_message(&error.to_string());
             }
         }
     }
     if !form.is_json() {
         output.table(&rows)?;
     }
-    if found.iter().all(|found| found.contents.is_ok()) { Ok(()) } else { Err(Error::Told) }
+    if found.iter().all(|found| found.contents.is_ok()) {
+        Ok(())
+    } else {
+        Err(Error::AlreadyReported)
+    }
 }
 
 fn listed(name: &str, contents: &BackupManifest) -> Value {
@@ -407,7 +414,9 @@ async fn verify(
     drop(bar);
     let VerifyReport { backups, files, bytes, damage } = &checked;
     if form.is_json() {
-        output.json(&serde_json::to_value(&checked).expect("strings and numbers serialize to JSON"))?;
+        output.json(
+            &serde_json::to_value(&checked).expect("strings and numbers serialize to JSON"),
+        )?;
     } else {
         let checked = format!(
             "{}, {}, {}",
@@ -421,15 +430,19 @@ async fn verify(
         output.finish()?;
         for damage in damage {
             let backups: Vec<_> = damage.backups.iter().map(String::as_str).collect();
-            say(&format!("CORRUPTION: {}; it belongs to {}", damage.what, backups.join(", ")));
+            print_message(&format!(
+                "CORRUPTION: {}; it belongs to {}",
+                damage.what,
+                backups.join(", ")
+            ));
         }
         if !damage.is_empty() {
-            say(
+            print_message(
                 "remove the damaged files and create a new backup; otherwise new backups will reuse them",
             );
         }
     }
-    if damage.is_empty() { Ok(()) } else { Err(Error::Told) }
+    if damage.is_empty() { Ok(()) } else { Err(Error::AlreadyReported) }
 }
 
 impl Restore {
@@ -451,7 +464,8 @@ impl Restore {
         let name = prepared.name.clone();
         if give_up {
             backup::give_up(&client, &prepared).await?;
-            let said = format!("aborted the restore of {name}; the cluster is empty and serves requests");
+            let said =
+                format!("aborted the restore of {name}; the cluster is empty and serves requests");
             return form.done(output, &said, &json!({ "name": name, "gaveUp": true }));
         }
         let bar = Bar::of_keys();
@@ -486,8 +500,9 @@ impl Prune {
         let pruned = backup::prune(&place, keep, self.dry_run).await?;
         let PruneSummary { kept, removed, files, bytes, postponed } = &pruned;
         if self.form.is_json() {
-            return output
-                .json(&serde_json::to_value(&pruned).expect("strings and numbers serialize to JSON"));
+            return output.json(
+                &serde_json::to_value(&pruned).expect("strings and numbers serialize to JSON"),
+            );
         }
         let remove = if self.dry_run { "would remove" } else { "removed" };
         for name in removed {
@@ -499,7 +514,7 @@ impl Prune {
         output.line(&format!("{remove} {backups} and {files}, {}; kept {kept}", size(*bytes)))?;
         if *postponed {
             output.finish()?;
-            say(
+            print_message(
                 "unreferenced files are kept until the next prune, because a backup is running or was interrupted in the last 30 minutes",
             );
         }

@@ -115,7 +115,8 @@ impl FromStr for NodeHosts {
 fn name(text: &str) -> Result<String, String> {
     if !is_name(text) || text.starts_with('.') {
         return Err(
-            "a name has 1 to 64 characters of A-Z a-z 0-9 . _ - and must not begin with a dot".into()
+            "a name has 1 to 64 characters of A-Z a-z 0-9 . _ - and must not begin with a dot"
+                .into(),
         );
     }
     if [CA, CA_KEY, SECRET].contains(&text) || rotate::FILES.contains(&text) {
@@ -164,7 +165,7 @@ impl Create {
             Some(secret) => secret,
             None if existing.iter().any(|it| matches!(it, Subject::Node(..))) => {
                 let why = "is missing, but nodes already exist; copy it from a node's directory";
-                return Err(unfit(&out.join(SECRET), why));
+                return Err(file_error(&out.join(SECRET), why));
             }
             None => new_secret(),
         };
@@ -254,7 +255,7 @@ impl Create {
             {
                 let path = self.out.join(name).join(CERTIFICATE);
                 let why = format!("is not for {host}; use --renew to issue a new certificate");
-                return Err(unfit(&path, &why));
+                return Err(file_error(&path, &why));
             }
         }
         Ok(())
@@ -266,14 +267,18 @@ impl Create {
         match (read(&certificate)?, read(&key)?) {
             (Some(certificate), Some(text)) => {
                 let authority = Authority::read(&certificate, &text);
-                Ok((authority.map_err(|why| unfit(&key, &why))?, false))
+                Ok((authority.map_err(|why| file_error(&key, &why))?, false))
             }
             (None, None) if !has_subjects => {
                 let failed = |why| Error::Failed(format!("cannot create a CA: {why}"));
                 Ok((Authority::new(now).map_err(failed)?, true))
             }
-            (Some(_), None) => Err(unfit(&key, "is missing; restore it to issue certificates")),
-            (None, _) => Err(unfit(&certificate, "is missing; every node and user has a copy")),
+            (Some(_), None) => {
+                Err(file_error(&key, "is missing; restore it to issue certificates"))
+            }
+            (None, _) => {
+                Err(file_error(&certificate, "is missing; every node and user has a copy"))
+            }
         }
     }
 }
@@ -283,10 +288,10 @@ fn check_unclaimed(directory: &Path, authorities: &str) -> Result<()> {
     let why = "belongs to another program or cluster; choose another name or another --out";
     let (certificate, ca) = (directory.join(CERTIFICATE), directory.join(CA));
     if certificate.exists() {
-        return Err(unfit(&certificate, why));
+        return Err(file_error(&certificate, why));
     }
     match read(&ca)? {
-        Some(found) if !share_a_certificate(&found, authorities) => Err(unfit(&ca, why)),
+        Some(found) if !share_a_certificate(&found, authorities) => Err(file_error(&ca, why)),
         _ => Ok(()),
     }
 }
@@ -345,7 +350,7 @@ fn subjects(out: &Path) -> Result<Vec<Subject>> {
 fn directories(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(|error| unfit(directory, &error.to_string()))?,
+        entries => entries.map_err(|error| file_error(directory, &error.to_string()))?,
     };
     let mut found: Vec<PathBuf> =
         entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
@@ -358,7 +363,7 @@ fn read(path: &Path) -> Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(unfit(path, &error.to_string())),
+        Err(error) => Err(file_error(path, &error.to_string())),
     }
 }
 
@@ -376,10 +381,10 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
         file.sync_all()?;
         fs::rename(&new, path)
     })();
-    written.map_err(|error| unfit(path, &format!("cannot be written: {error}")))
+    written.map_err(|error| file_error(path, &format!("cannot be written: {error}")))
 }
 
-fn unfit(path: &Path, why: &str) -> Error {
+fn file_error(path: &Path, why: &str) -> Error {
     Error::Failed(format!("{}: {why}", path.display()))
 }
 
@@ -397,7 +402,10 @@ fn show(directory: &Path, form: &OutputArgs, output: &mut Output) -> Result<()> 
         found.extend(files.inspect().map_err(failed)?);
     }
     if found.is_empty() {
-        return Err(unfit(directory, "has no certificates; run `kvstore cert create` to create them"));
+        return Err(file_error(
+            directory,
+            "has no certificates; run `kvstore cert create` to create them",
+        ));
     }
     let ends = |facts: &CertificateInfo| date(facts.ends);
     if form.is_json() {

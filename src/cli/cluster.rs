@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::admin::{InspectArgs, pair, row};
 use super::args::seconds;
 use super::error::Result;
-use super::output::{Output, age, size, whole};
+use super::output::{Output, age, size, to_count};
 use super::{check, recover};
 use crate::api::SPLITTING;
 use crate::proto::admin::{
@@ -102,8 +102,7 @@ impl NodeCommand {
                 look.form.done(output, &said, &object)
             }
             Self::Renew { id, look } => {
-                let said =
-                    format!("{id} can now rejoin with an empty data directory");
+                let said = format!("{id} can now rejoin with an empty data directory");
                 look.connection.client().renew_node(RenewNodeRequest { id: id.clone() }).await?;
                 look.form.done(output, &said, &json!({ "node": id }))
             }
@@ -206,9 +205,9 @@ async fn list_shards(look: &InspectArgs, output: &mut Output) -> Result<()> {
             &shard.id.to_string(),
             leader,
             &shard.replicas.join(","),
-            &whole(shard.keys).to_string(),
-            &size(whole(shard.bytes)),
-            &shard.change.as_ref().map_or_else(|| "-".to_owned(), change_in_words),
+            &to_count(shard.keys).to_string(),
+            &size(to_count(shard.bytes)),
+            &shard.change.as_ref().map_or_else(|| "-".to_owned(), format_change),
         ])
     }));
     output.table(&rows)
@@ -233,13 +232,13 @@ fn shard_object(shard: &Shard) -> Value {
         "learners": shard.learners,
         "target": shard.target,
         "change": change,
-        "keys": whole(shard.keys),
-        "bytes": whole(shard.bytes),
+        "keys": to_count(shard.keys),
+        "bytes": to_count(shard.bytes),
     })
 }
 
 /// Describes a change: `n1 to n4: copying, 43 %, 120 entries behind, about 2m 5s left`.
-fn change_in_words(change: &ShardChange) -> String {
+fn format_change(change: &ShardChange) -> String {
     if change.step == SPLITTING {
         return "it is being split".to_owned();
     }
@@ -248,8 +247,10 @@ fn change_in_words(change: &ShardChange) -> String {
         (from, "") => format!("off {from}"),
         (from, to) => format!("{from} to {to}"),
     };
-    let mut words =
-        vec![format!("{route}: {}", change.step), format!("{} %", whole(100.0 * change.progress))];
+    let mut words = vec![
+        format!("{route}: {}", change.step),
+        format!("{} %", to_count(100.0 * change.progress)),
+    ];
     if change.entries_behind > 0 {
         words.push(format!("{} entries behind", change.entries_behind));
     }
@@ -357,10 +358,10 @@ async fn upgrade(look: &InspectArgs, now: bool, output: &mut Output) -> Result<(
         row([&node.id, release, &node.newest_version.to_string()])
     }));
     output.table(&rows)?;
-    output.line(&upgrade_in_words(found.version, &found.nodes))
+    output.line(&format_upgrade_status(found.version, &found.nodes))
 }
 
-fn upgrade_in_words(version: u32, nodes: &[Node]) -> String {
+fn format_upgrade_status(version: u32, nodes: &[Node]) -> String {
     let newest = || nodes.iter().map(|node| node.newest_version);
     let (least, most) = (newest().min().unwrap_or(version), newest().max().unwrap_or(version));
     if least > version {
@@ -419,7 +420,7 @@ mod tests {
             ([node(2), node(1)], "version 1, until every node supports 2"),
             ([node(2), node(2)], "to upgrade now, run: kvstore cluster upgrade --now"),
         ] {
-            let text = upgrade_in_words(1, &nodes);
+            let text = format_upgrade_status(1, &nodes);
             assert!(text.ends_with(words), "{text}");
         }
     }
@@ -435,13 +436,13 @@ mod tests {
             seconds_left: Some(120.0),
         };
         let words = "n1 to n4: copying, 43 %, 120 entries behind, about 2m 0s left";
-        assert_eq!(change_in_words(&change), words);
+        assert_eq!(format_change(&change), words);
         let split = ShardChange { step: SPLITTING.to_owned(), ..ShardChange::default() };
-        assert_eq!(change_in_words(&split), "it is being split");
+        assert_eq!(format_change(&split), "it is being split");
         let grows = ShardChange { from: String::new(), step: "joining".to_owned(), ..change };
         let grows = ShardChange { entries_behind: 0, seconds_left: None, ..grows };
-        assert_eq!(change_in_words(&grows), "to n4: joining, 43 %");
+        assert_eq!(format_change(&grows), "to n4: joining, 43 %");
         let shrinks = ShardChange { from: "n1".to_owned(), to: String::new(), ..grows };
-        assert_eq!(change_in_words(&shrinks), "off n1: joining, 43 %");
+        assert_eq!(format_change(&shrinks), "off n1: joining, 43 %");
     }
 }

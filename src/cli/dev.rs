@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::admin::row;
 use super::error::{Error, Result};
-use super::output::{Output, say};
+use super::output::{Output, print_message};
 use crate::net::{Client, Endpoint};
 use crate::proto::admin::StatusRequest;
 
@@ -160,7 +160,9 @@ impl DevArgs {
             sleep(POLL_INTERVAL).await;
             nodes.retain_mut(|node| {
                 let exited = node.exit_status();
-                exited.inspect(|status| say(&format!("{} exited ({status})", node.name))).is_none()
+                exited
+                    .inspect(|status| print_message(&format!("{} exited ({status})", node.name)))
+                    .is_none()
             });
         }
         Err(Error::Failed("all nodes have exited".to_owned()))

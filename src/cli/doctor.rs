@@ -27,7 +27,7 @@ machine, also checks the data directory that `kvstore serve` would use with the 
 Exit codes: 0 no problems, 1 problems found.";
 
 /// Maximum tolerated clock skew in seconds. Token and certificate expiry depend on the clocks.
-const CLOCKS_MAX: f64 = 1.0;
+const CLOCK_SKEW_MAX: f64 = 1.0;
 
 /// `kvstore doctor`.
 #[derive(clap::Args)]
@@ -51,8 +51,8 @@ struct Offset {
 impl Doctor {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let Self { look, config } = self;
-        let (mut findings, answered) = ask(&look.connection).await?;
-        findings.extend(local::look(config));
+        let (mut findings, answered) = check_cluster(&look.connection).await?;
+        findings.extend(local::check_machine(config));
         if look.form.is_json() {
             let findings: Vec<Value> = findings.iter().map(Finding::to_json).collect();
             output.json(&json!({ "nodes": answered, "findings": findings }))?;
@@ -64,13 +64,13 @@ impl Doctor {
                 output.line(&line)?;
             }
         }
-        if findings.is_empty() { Ok(()) } else { Err(Error::Told) }
+        if findings.is_empty() { Ok(()) } else { Err(Error::AlreadyReported) }
     }
 }
 
 /// Returns the nodes' alarms and the problems detected from this machine, along with the number of
 /// nodes that responded.
-async fn ask(connection: &Connection) -> Result<(Vec<Finding>, usize)> {
+async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)> {
     let client = connection.client();
     let observed = match client.observe(ObserveRequest {}).await {
         Ok(observed) => observed,
@@ -92,7 +92,7 @@ async fn ask(connection: &Connection) -> Result<(Vec<Finding>, usize)> {
     let mut findings = of_nodes(observed);
     let visits = nodes.iter().filter(|node| !silent.contains(&node.id));
     let mut clocks = vec![Offset { node: "this machine".to_owned(), ahead: 0.0, error: 0.0 }];
-    for visited in join_all(visits.map(|node| visit(connection, node))).await {
+    for visited in join_all(visits.map(|node| probe_node(connection, node))).await {
         match visited {
             Ok(clock) => clocks.extend(clock),
             Err(finding) => findings.push(finding),
@@ -113,21 +113,22 @@ fn of_nodes(observed: ObserveResponse) -> Vec<Finding> {
 }
 
 /// Contacts a node at its advertised address. Returns its clock offset, if it reports its time.
-async fn visit(connection: &Connection, node: &Node) -> Result<Option<Offset>, Finding> {
+async fn probe_node(connection: &Connection, node: &Node) -> Result<Option<Offset>, Finding> {
     let Node { id, address, .. } = node;
     let trouble = |text: String| {
-        let remedy =
-            "clients that connect directly to shard leaders must reach every node; see kvstore.node.host";
+        let remedy = "clients that connect directly to shard leaders must reach every node; see kvstore.node.host";
         Finding::warn("unreachable", &[id], text, remedy)
     };
     let endpoint = address.parse::<Endpoint>();
-    let endpoint = endpoint.map_err(|why| trouble(format!("has an invalid client address: {why}")))?;
+    let endpoint =
+        endpoint.map_err(|why| trouble(format!("has an invalid client address: {why}")))?;
     let is_secure = connection.endpoints.iter().any(Endpoint::is_secure);
     let endpoint = if is_secure { endpoint.secured() } else { endpoint };
     let client = connection.client_of([endpoint]);
     let (before, begun) = (SystemClock.now(), SystemClock.steady());
     let status = client.status(StatusRequest {}).await;
-    let status = status.map_err(|why| trouble(format!("is unreachable from this machine: {why}")))?;
+    let status =
+        status.map_err(|why| trouble(format!("is unreachable from this machine: {why}")))?;
     if status.node != *id {
         let text = format!("{address} leads to {} from here", status.node);
         let remedy = "make the name resolve to the same machine here and on the nodes";
@@ -147,7 +148,7 @@ fn seconds(millis: u64) -> f64 {
     millis as f64 / 1e3
 }
 
-/// Returns a finding if the fastest and slowest clocks differ by more than `CLOCKS_MAX`, after
+/// Returns a finding if the fastest and slowest clocks differ by more than `CLOCK_SKEW_MAX`, after
 /// allowing for measurement uncertainty.
 fn compare(clocks: &[Offset]) -> Option<Finding> {
     let least = |clock: &Offset| clock.ahead - clock.error;
@@ -155,7 +156,7 @@ fn compare(clocks: &[Offset]) -> Option<Finding> {
     let first = clocks.iter().max_by(|one, two| least(one).total_cmp(&least(two)))?;
     let last = clocks.iter().min_by(|one, two| most(one).total_cmp(&most(two)))?;
     let apart = least(first) - most(last);
-    (apart > CLOCKS_MAX).then(|| {
+    (apart > CLOCK_SKEW_MAX).then(|| {
         let text = format!("the clock is {apart:.1} s ahead of that of {}", last.node);
         let remedy = "synchronize all machines with a time server, for example with chrony";
         Finding::warn("clocks_apart", &[&first.node], text, remedy)

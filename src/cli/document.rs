@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 /// Returns true if `text` can be embedded in a single-line object and extracted again byte for
 /// byte.
-pub(super) fn stands_in_a_line(text: &str) -> bool {
+pub(super) fn fits_on_one_line(text: &str) -> bool {
     let bytes = text.as_bytes();
     let begins_or_ends = [bytes.first(), bytes.last()].into_iter().flatten();
     !begins_or_ends.copied().any(is_space) && !text.contains(['\n', '\r'])

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::args::OutputArgs;
 use super::error::{Error, Result};
-use super::output::{Content, Item, Output, count, say, size};
+use super::output::{Content, Item, Output, count, print_message, size};
 use crate::error::Reason;
 use crate::node::{held, is_engine_of};
 use crate::raft::log::ClosedLog;
@@ -129,11 +129,11 @@ impl Files {
 
     /// Like [`Self::engines`], but skips and reports corrupt engines or a corrupt log. The flag is
     /// true if anything was skipped.
-    fn engines_left(&self) -> Result<(Vec<ClosedEngine>, CatchUpReport, bool)> {
+    fn intact_engines(&self) -> Result<(Vec<ClosedEngine>, CatchUpReport, bool)> {
         let mut is_damaged = false;
         let mut tell = |what: &str, damage: &dyn fmt::Display| {
             is_damaged = true;
-            say(&format!("CORRUPTION: left out {what}: {damage}"));
+            print_message(&format!("CORRUPTION: left out {what}: {damage}"));
         };
         let log = match self.log() {
             Err(damage @ storage::Error::Corruption { .. }) => {
@@ -197,15 +197,15 @@ fn verify(files: &Files, form: &OutputArgs, output: &mut Output) -> Result<()> {
         output.line(&format!("{checked}: {verdict}"))?;
         output.finish()?;
         for error in damage {
-            say(&format!("CORRUPTION: {error}"));
+            print_message(&format!("CORRUPTION: {error}"));
         }
     }
-    if is_sound { Ok(()) } else { Err(Error::Told) }
+    if is_sound { Ok(()) } else { Err(Error::AlreadyReported) }
 }
 
 fn stats(files: &Files, form: &OutputArgs, output: &mut Output) -> Result<()> {
     let (engines, found) = files.engines(files.log()?.as_ref())?;
-    tell_uncertain(&found, |_| true);
+    report_uncommitted(&found, |_| true);
     let engines: Vec<_> = engines.iter().map(ClosedEngine::figures).collect();
     if form.is_json() {
         let engines: Vec<_> = engines.iter().map(engine_object).collect();
@@ -262,7 +262,7 @@ fn engine_object(engine: &EngineStats) -> Value {
 }
 
 fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Result<()> {
-    let (engines, found, mut is_damaged) = files.engines_left()?;
+    let (engines, found, mut is_damaged) = files.intact_engines()?;
     if let Some(name) = only.filter(|name| !engines.iter().any(|engine| engine.name() == *name)) {
         let names: Vec<_> = engines.iter().map(ClosedEngine::name).collect();
         let message = format!("there is no engine {name}; there are {}", names.join(", "));
@@ -270,7 +270,7 @@ fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Re
     }
     let is_wanted =
         |name: &str| only.map_or_else(|| raw || !found.others.contains(name), |only| only == name);
-    tell_uncertain(&found, is_wanted);
+    report_uncommitted(&found, is_wanted);
     for engine in engines.iter().filter(|engine| is_wanted(engine.name())) {
         let (name, clock) = (engine.name(), engine.clock());
         let dumped = if raw {
@@ -283,13 +283,13 @@ fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Re
             Err(End::Unread(damage @ storage::Error::Corruption { .. })) => {
                 is_damaged = true;
                 output.finish()?;
-                say(&format!("CORRUPTION: left out the rest of {name}: {damage}"));
+                print_message(&format!("CORRUPTION: left out the rest of {name}: {damage}"));
             }
             Err(End::Unread(error)) => return Err(error.into()),
             Err(End::Unwritten(error)) => return Err(error),
         }
     }
-    if is_damaged { Err(Error::Told) } else { Ok(()) }
+    if is_damaged { Err(Error::AlreadyReported) } else { Ok(()) }
 }
 
 /// The reason why a dump of an engine ends early.
@@ -313,10 +313,10 @@ impl From<Error> for End {
 }
 
 /// Reports how many log entries were skipped because they may be uncommitted.
-fn tell_uncertain(found: &CatchUpReport, is_wanted: impl Fn(&str) -> bool) {
+fn report_uncommitted(found: &CatchUpReport, is_wanted: impl Fn(&str) -> bool) {
     for (name, &entries) in found.uncertain.iter().filter(|(name, _)| is_wanted(name)) {
         let entries = count(entries, "entry", "entries");
-        say(&format!(
+        print_message(&format!(
             "{name}: left out {entries} at the end of the log, not known to be committed"
         ));
     }
@@ -340,7 +340,8 @@ fn document(name: &str, clock: Timestamp, entry: EntryRef<'_>, output: &mut Outp
     let (value, version) = document;
     let content = match value {
         types::Value::Json(text) => {
-            let no_text = |_| Error::Failed(format!("{name}: the value of {key:?} is not valid UTF-8"));
+            let no_text =
+                |_| Error::Failed(format!("{name}: the value of {key:?} is not valid UTF-8"));
             Content::Json(String::from_utf8(text.to_vec()).map_err(no_text)?)
         }
         types::Value::Raw(bytes) => Content::Raw(bytes.to_vec()),

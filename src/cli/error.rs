@@ -25,7 +25,7 @@ pub(super) enum Error {
     /// Any other failure. The message has no final period.
     Failed(String),
     /// The failure has already been printed, so only the exit code remains to be set.
-    Told,
+    AlreadyReported,
     /// A node failed to start or had a fatal error. The exit code indicates whether a restart can
     /// help.
     Node(u8, Box<Self>),
@@ -38,7 +38,8 @@ impl Error {
     /// already been logged and is not printed again.
     pub(super) fn of_node(error: server::Error) -> Self {
         let code = error.exit_code();
-        let why = if let server::Error::Broken(_) = error { Self::Told } else { error.into() };
+        let why =
+            if let server::Error::Broken(_) = error { Self::AlreadyReported } else { error.into() };
         Self::Node(code, Box::new(why))
     }
 
@@ -51,14 +52,14 @@ impl Error {
     pub(super) fn is_quiet(&self) -> bool {
         match self {
             Self::Node(_, why) => why.is_quiet(),
-            _ => matches!(self, Self::Told | Self::ClosedPipe),
+            _ => matches!(self, Self::AlreadyReported | Self::ClosedPipe),
         }
     }
 
     pub(super) fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Self::ClosedPipe => 0,
-            Self::Call(_) | Self::Config(_) | Self::Failed(_) | Self::Told => 1,
+            Self::Call(_) | Self::Config(_) | Self::Failed(_) | Self::AlreadyReported => 1,
             Self::Usage(_) => 2,
             Self::KeyNotFound(_) => 3,
             Self::Node(code, _) => *code,
@@ -80,7 +81,10 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Call(failure) if failure.is_refused_tls() => {
-                write!(f, "{failure}; set KVSTORE_SECURITY_DIR to a security directory for this cluster")
+                write!(
+                    f,
+                    "{failure}; set KVSTORE_SECURITY_DIR to a security directory for this cluster"
+                )
             }
             Self::Call(failure) if failure.is_unconnected() => {
                 write!(f, "{failure}; {}", Endpoint::NOBODY_THERE)
@@ -93,7 +97,7 @@ impl fmt::Display for Error {
             }
             Self::Failed(message) | Self::Usage(message) => f.write_str(message),
             Self::Node(_, why) => why.fmt(f),
-            Self::Told | Self::ClosedPipe => Ok(()),
+            Self::AlreadyReported | Self::ClosedPipe => Ok(()),
         }
     }
 }

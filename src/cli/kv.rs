@@ -108,7 +108,9 @@ fn bounded(reader: impl Read, name: &str) -> Result<Vec<u8>> {
     let read = reader.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes);
     read.map_err(|error| Error::Failed(format!("cannot read {name}: {error}")))?;
     if bytes.len() as u64 > VALUE_BYTES_MAX {
-        let message = format!("{name} holds more than {VALUE_BYTES_MAX} bytes; no node accepts a larger value");
+        let message = format!(
+            "{name} holds more than {VALUE_BYTES_MAX} bytes; no node accepts a larger value"
+        );
         return Err(Error::Failed(message));
     }
     Ok(bytes)

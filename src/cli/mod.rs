@@ -46,7 +46,7 @@ use futures::future::LocalBoxFuture;
 
 use self::args::ConfigArgs;
 use self::error::{Error, Result};
-use self::output::{Output, say};
+use self::output::{Output, print_message};
 use crate::bench;
 
 const VERSION: &str = concat!(
@@ -192,7 +192,7 @@ pub fn run() -> ExitCode {
     let mut output = Output::stdout();
     let done = usage.and_then(|()| match line.command {
         Some(command) => execute(command, &mut output),
-        None => serve::alone(line.serve),
+        None => serve::serve_by_default(line.serve),
     });
     match done.and_then(|()| output.finish()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -200,7 +200,7 @@ pub fn run() -> ExitCode {
             // Print the results from before the failure.
             let _ = output.finish();
             if !error.is_quiet() {
-                say(&error.to_string());
+                print_message(&error.to_string());
             }
             error.exit_code()
         }

@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::builder::Styles;
 use serde_json::Value;
 
-use super::document::{compact, is_widely_readable, stands_in_a_line};
+use super::document::{compact, fits_on_one_line, is_widely_readable};
 use super::error::{Error, Result};
 
 /// Size of the output buffer.
@@ -72,7 +72,7 @@ impl Output {
 
 /// Prints a message to standard error, prefixing each line with the program name. The prefix is
 /// coloured like clap's errors: only on a terminal, and not if `NO_COLOR` is set.
-pub(super) fn say(message: &str) {
+pub(super) fn print_message(message: &str) {
     let styles = Styles::default();
     let style = styles.get_error();
     for line in message.lines() {
@@ -150,7 +150,7 @@ impl Item {
         let mut line = format!("{{\"key\":{}", quoted(&self.key));
         match &self.content {
             Some(Content::Json(text)) => {
-                let (readable, verbatim) = (is_widely_readable(text), stands_in_a_line(text));
+                let (readable, verbatim) = (is_widely_readable(text), fits_on_one_line(text));
                 if readable {
                     line.push_str(",\"value\":");
                     line.push_str(&if verbatim { text.into() } else { compact(text) });
@@ -223,7 +223,7 @@ pub(super) fn count(number: u64, one: &str, many: &str) -> String {
     clippy::cast_sign_loss,
     reason = "`as` saturates, and counts are not negative"
 )]
-pub(super) fn whole(figure: f64) -> u64 {
+pub(super) fn to_count(figure: f64) -> u64 {
     figure as u64
 }
 
@@ -239,7 +239,7 @@ pub(super) fn size(bytes: u64) -> String {
 
 /// Formats an elapsed time: `3d 4h`, `5m 12s`.
 pub(super) fn age(seconds: f64) -> String {
-    let seconds = whole(seconds);
+    let seconds = to_count(seconds);
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds}s"),

@@ -2,7 +2,7 @@
 
 use super::args::{Connection, ConsistencyArgs, OutputArgs, OutputFormat};
 use super::error::Result;
-use super::output::{Item, Output, say};
+use super::output::{Item, Output, print_message};
 use crate::proto::v1::{RangeRequest, ScanRequest};
 
 /// Options that select which keys to list, and whether to include values.
@@ -78,7 +78,7 @@ impl Range {
         output.finish()?;
         if !page.next_page_token.is_empty() {
             let token = page.next_page_token;
-            say(&format!("more follow: --page-token {token}"));
+            print_message(&format!("more follow: --page-token {token}"));
         }
         Ok(())
     }

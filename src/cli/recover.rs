@@ -47,7 +47,7 @@ impl Recover {
                 "uncertainEntries": left.uncertain,
             }))?;
         } else {
-            for line in tell(&left) {
+            for line in describe_recovery(&left) {
                 output.line(&line)?;
             }
         }
@@ -67,7 +67,7 @@ impl Recover {
 }
 
 /// Returns the lines that describe the surviving data and what a recovery would lose.
-fn tell(left: &SurvivingCluster) -> Vec<String> {
+fn describe_recovery(left: &SurvivingCluster) -> Vec<String> {
     let gone: Vec<&NodeName> =
         left.members.iter().filter(|member| !left.nodes.contains(member)).collect();
     let of = |shards: usize| count(shards as u64, "shard", "shards");
@@ -122,14 +122,17 @@ mod tests {
             damaged: Vec::new(),
             uncertain: 2,
         };
-        let lines = tell(&left);
+        let lines = describe_recovery(&left);
         assert_eq!(lines[0], "n1 is left; n2 and n3 are lost");
         assert_eq!(lines[1], "1 of 1 shard can be recovered");
         assert!(lines[3].starts_with("2 entries at the end of the logs"), "{lines:?}");
         let left = SurvivingCluster { shards: 16, lost: vec![3, 7], uncertain: 0, ..left };
         let expected = "14 of 16 shards can be recovered; lost with all their keys: 3, 7";
-        assert_eq!((tell(&left)[1].as_str(), tell(&left).len()), (expected, 3));
+        assert_eq!(
+            (describe_recovery(&left)[1].as_str(), describe_recovery(&left).len()),
+            (expected, 3)
+        );
         let all = SurvivingCluster { nodes: left.members.clone(), ..left };
-        assert!(tell(&all)[0].contains("start them with their directories instead"));
+        assert!(describe_recovery(&all)[0].contains("start them with their directories instead"));
     }
 }

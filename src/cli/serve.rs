@@ -14,7 +14,7 @@ pub(super) fn serve(args: ConfigArgs) -> Result<()> {
 }
 
 /// Handles `kvstore` without a command: runs a node, after printing a greeting if on a terminal.
-pub(super) fn alone(args: ConfigArgs) -> Result<()> {
+pub(super) fn serve_by_default(args: ConfigArgs) -> Result<()> {
     let loaded = args.load().map_err(Error::of_settings)?;
     if std::io::stdout().is_terminal() {
         // Ignore a closed terminal.

@@ -109,10 +109,12 @@ impl Txn {
             for position in response.failed_conditions {
                 let condition = asked.conditions.get(position as usize);
                 let key = condition.map(|condition| condition.key.as_str()).unwrap_or_default();
-                super::output::say(&format!("the condition on key {key:?} does not hold"));
+                super::output::print_message(&format!(
+                    "the condition on key {key:?} does not hold"
+                ));
             }
         }
-        if succeeded { Ok(()) } else { Err(Error::Told) }
+        if succeeded { Ok(()) } else { Err(Error::AlreadyReported) }
     }
 }
 

@@ -15,13 +15,13 @@ use crate::raft::message::{Envelope, QuiescedFollower, Reply, Request};
 use crate::raft::types::{GroupId, NodeName, next_heartbeat};
 
 /// Coalesced heartbeats per election timeout. If one is lost, the next still arrives in time.
-const PULSES_PER_TIMEOUT: u32 = 3;
+const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 
 impl Node {
     /// Keeps the idle groups that this node leads quiesced, and wakes followers whose coalesced
     /// heartbeat is overdue.
-    pub(super) async fn send_pulses(self: Arc<Self>) {
-        let interval = self.settings.election_timeout / PULSES_PER_TIMEOUT;
+    pub(super) async fn send_coalesced_heartbeats(self: Arc<Self>) {
+        let interval = self.settings.election_timeout / HEARTBEATS_PER_TIMEOUT;
         loop {
             next_heartbeat(interval).await;
             let (now, replicas) = (Instant::now(), self.replicas.load_full());
@@ -35,22 +35,23 @@ impl Node {
                     pulses.entry(node).or_default().push(sleeper);
                 }
             }
-            let sent =
-                pulses.into_iter().map(|(node, pulse)| self.send_pulse(node, pulse, interval));
+            let sent = pulses
+                .into_iter()
+                .map(|(node, pulse)| self.send_coalesced_heartbeat(node, pulse, interval));
             for group in join_all(sent).await.concat() {
                 if let Some(leader) = replicas.get(&group) {
                     leader.wake();
                 }
             }
             for (leader, _) in idle {
-                leader.sleep_as_leader(now);
+                leader.quiesce_as_leader(now);
             }
         }
     }
 
     /// Sends one coalesced heartbeat. Returns the groups whose replica on `node` did not agree to
     /// quiesce.
-    async fn send_pulse(
+    async fn send_coalesced_heartbeat(
         &self,
         node: &NodeName,
         pulse: Vec<QuiescedFollower>,
@@ -67,11 +68,15 @@ impl Node {
     }
 
     /// Handles a coalesced heartbeat from another node. Responds with the groups that stay awake.
-    pub(super) fn take_pulse(&self, from: &NodeName, pulse: &[QuiescedFollower]) -> Reply {
+    pub(super) fn handle_coalesced_heartbeat(
+        &self,
+        from: &NodeName,
+        pulse: &[QuiescedFollower],
+    ) -> Reply {
         let (now, replicas) = (Instant::now(), self.replicas.load());
         let stays_awake = |sleeper: &&QuiescedFollower| {
             let replica = replicas.get(&sleeper.group).filter(|it| it.id() == sleeper.replica);
-            !replica.is_some_and(|replica| replica.sleep_as_follower(from, sleeper.last, now))
+            !replica.is_some_and(|replica| replica.quiesce_as_follower(from, sleeper.last, now))
         };
         Reply::Awake(pulse.iter().filter(stays_awake).map(|sleeper| sleeper.group).collect())
     }

@@ -145,11 +145,17 @@ fn set_aside(fs: &dyn FileSystem, data: &Path) -> Vec<PathBuf> {
 
 impl Node {
     /// Records that a replica cannot be opened, so that the node continues without it.
-    pub(super) fn do_without(&self, id: GroupId, replica: ReplicaId, error: &Error) {
+    pub(super) fn record_open_failure(&self, id: GroupId, replica: ReplicaId, error: &Error) {
         let what = error.message().to_owned();
-        tracing::error!("{}: the local replica is corrupt and was not started: {what}", ShardId(id.0));
+        tracing::error!(
+            "{}: the local replica is corrupt and was not started: {what}",
+            ShardId(id.0)
+        );
         if self.is_alone.load(Ordering::Acquire) {
-            tracing::error!("{} is unavailable, but all other shards are served: {RESTORE}", ShardId(id.0));
+            tracing::error!(
+                "{} is unavailable, but all other shards are served: {RESTORE}",
+                ShardId(id.0)
+            );
         }
         if let Some(route) = self.route(id) {
             // Clients see only the path relative to the data directory.
@@ -161,20 +167,20 @@ impl Node {
             );
             let error = Error::new(Reason::Corruption, message)
                 .with("shard", ShardId(id.0).public_number());
-            route.set_damage(Some(error));
+            route.set_corruption(Some(error));
         }
-        self.damages.lock().insert(id, CorruptReplica::new(replica, what, false));
+        self.corrupt_replicas.lock().insert(id, CorruptReplica::new(replica, what, false));
     }
 
     /// Describes the corruption that prevents `replica` from running, if any.
     pub(super) fn open_failure(&self, id: GroupId, replica: ReplicaId) -> Option<String> {
-        let damages = self.damages.lock();
+        let damages = self.corrupt_replicas.lock();
         let damage = damages.get(&id).filter(|damage| damage.replica == replica && !damage.runs);
         damage.map(|damage| damage.what.clone())
     }
 
     /// Marks a replica for replacement because a consistency check has found it faulty. The next
-    /// round of [`Self::heal`] starts the replacement. Fails if the replica is not on this node.
+    /// round of [`Self::replace_corrupt_replicas`] starts the replacement. Fails if the replica is not on this node.
     pub(super) fn condemn(
         &self,
         id: GroupId,
@@ -183,7 +189,7 @@ impl Node {
     ) -> Result<(), String> {
         // Checked under the lock, because a mark that outlived its replica would hide later
         // corruption.
-        let mut damages = self.damages.lock();
+        let mut damages = self.corrupt_replicas.lock();
         if damages.get(&id).is_none_or(|damage| damage.replica != replica) {
             self.replica_with_id(id, replica)?;
             tracing::error!("{id}: replacing the replica on this node: {reason}");
@@ -197,11 +203,11 @@ impl Node {
     /// group, so it exits, and its next start asks the other nodes for a new replica.
     fn give_up_condemned_meta(&self) -> Result<()> {
         let id = GroupId::META;
-        if self.damages.lock().get(&id).is_none_or(|damage| damage.restart_at.is_some()) {
+        if self.corrupt_replicas.lock().get(&id).is_none_or(|damage| damage.restart_at.is_some()) {
             return Ok(());
         }
         blocking(|| self.table.lock().lose([id])).map_err(super::replicas::disk)?;
-        if let Some(damage) = self.damages.lock().get_mut(&id) {
+        if let Some(damage) = self.corrupt_replicas.lock().get_mut(&id) {
             damage.restart_at = Some(Instant::now() + RESTART_DELAY);
         }
         Ok(())
@@ -209,7 +215,7 @@ impl Node {
 
     /// Returns why the node must restart to replace its replica of the meta group, if it must.
     pub(super) fn meta_restart_reason(&self) -> Option<String> {
-        let damages = self.damages.lock();
+        let damages = self.corrupt_replicas.lock();
         let damage = damages.get(&GroupId::META)?;
         (damage.restart_at? <= Instant::now()).then(|| {
             format!("a restart must replace this node's replica of the meta group: {}", damage.what)
@@ -218,15 +224,15 @@ impl Node {
 
     /// Returns true if this node's replica of the group is corrupt and not running.
     pub fn does_without(&self, id: GroupId) -> bool {
-        self.damages.lock().get(&id).is_some_and(|damage| !damage.runs)
+        self.corrupt_replicas.lock().get(&id).is_some_and(|damage| !damage.runs)
     }
 
     /// Clears the corruption record of an erased replica. Returns true if there was a record.
-    pub(super) fn forget_damage(&self, id: GroupId) -> bool {
+    pub(super) fn clear_corruption(&self, id: GroupId) -> bool {
         if let Some(route) = self.route(id) {
-            route.set_damage(None);
+            route.set_corruption(None);
         }
-        self.damages.lock().remove(&id).is_some()
+        self.corrupt_replicas.lock().remove(&id).is_some()
     }
 
     /// Describes this node's corrupt replicas and quarantined files. Blocks.
@@ -237,7 +243,7 @@ impl Node {
             let next = damage.refused.as_deref().unwrap_or(next);
             format!("{id}: {}; {next}", damage.what)
         };
-        let damages = self.damages.lock().clone();
+        let damages = self.corrupt_replicas.lock().clone();
         let mut all: Vec<_> = damages.iter().map(describe).collect();
         let next = if is_alone { RESTORE } else { AWAITS_MAJORITY };
         let scrubbed = self.scrub_findings().into_iter().filter(|it| !damages.contains_key(&it.0));
@@ -250,17 +256,17 @@ impl Node {
     }
 
     /// Asks the cluster to replace this node's corrupt replicas.
-    pub(super) async fn heal(&self, state: &ClusterState) -> Result<()> {
-        self.note_damage();
+    pub(super) async fn replace_corrupt_replicas(&self, state: &ClusterState) -> Result<()> {
+        self.record_runtime_corruption();
         self.give_up_condemned_meta()?;
         if state.members.len() == 1 {
             return Ok(());
         }
-        let damages = self.damages.lock().clone();
+        let damages = self.corrupt_replicas.lock().clone();
         for (id, damage) in damages {
             let shard = ShardId(id.0);
             if state.replica_on(shard, self.name()) != Some(damage.replica)
-                || damage.runs && !self.others_suffice(state, shard)
+                || damage.runs && !self.peers_form_quorum(state, shard)
             {
                 continue;
             }
@@ -269,13 +275,15 @@ impl Node {
                 replica.step_down().await;
             }
             match self.meta.change(|state| state.renew_replica(shard, damage.replica)).await {
-                Ok(()) => tracing::info!("{shard}: the cluster will create a new replica on this node"),
+                Ok(()) => {
+                    tracing::info!("{shard}: the cluster will create a new replica on this node")
+                }
                 Err(error) if error.reason() == Reason::FailedPrecondition => {
                     let refused = format!("{}: {RESTORE}", error.message());
                     if damage.refused.as_ref() != Some(&refused) {
                         tracing::error!("{shard} cannot be replaced: {refused}");
                     }
-                    if let Some(damage) = self.damages.lock().get_mut(&id) {
+                    if let Some(damage) = self.corrupt_replicas.lock().get_mut(&id) {
                         damage.refused = Some(refused);
                     }
                 }
@@ -286,12 +294,12 @@ impl Node {
     }
 
     /// Records the corruption that the engines of running replicas have detected.
-    fn note_damage(&self) {
+    fn record_runtime_corruption(&self) {
         for replica in self.replicas() {
             let Some(error) = replica.state().engine().damage() else { continue };
             let damage = CorruptReplica::new(replica.id(), error.to_string(), true);
             let id = replica.group();
-            self.damages.lock().entry(id).or_insert_with(|| {
+            self.corrupt_replicas.lock().entry(id).or_insert_with(|| {
                 tracing::error!("{}: the local replica is corrupt: {}", ShardId(id.0), damage.what);
                 damage
             });
@@ -299,7 +307,7 @@ impl Node {
     }
 
     /// Returns true if the shard's voters on other reachable nodes form a quorum.
-    fn others_suffice(&self, state: &ClusterState, shard: ShardId) -> bool {
+    fn peers_form_quorum(&self, state: &ClusterState, shard: ShardId) -> bool {
         let Some(shard) = state.shard(shard) else { return false };
         let others = shard.voters.values().filter(|node| *node != self.name());
         let up = others.filter(|node| self.settings.transport.reaches(node)).count();

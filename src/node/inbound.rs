@@ -69,7 +69,9 @@ impl Node {
 }
 
 fn malformed() -> Reply {
-    Reply::Refused(Rejection::NotHere("malformed message, or a message version that this release does not support".to_owned()))
+    Reply::Refused(Rejection::NotHere(
+        "malformed message, or a message version that this release does not support".to_owned(),
+    ))
 }
 
 /// Gives a group's state machine the log operations that it needs.
@@ -94,7 +96,7 @@ pub struct Inbound(pub Arc<Node>);
 
 impl Inbound {
     /// Handles a batch of ReadIndex and leadership confirmation requests for a multi-group read.
-    async fn answer_together(&self, from: &NodeName, questions: Vec<Bytes>) -> Reply {
+    async fn handle_batched_reads(&self, from: &NodeName, questions: Vec<Bytes>) -> Reply {
         let mut reads = Vec::with_capacity(questions.len());
         for question in &questions {
             reads.push(match Request::decode(question) {
@@ -124,7 +126,7 @@ impl Receiver for Inbound {
             return reply(malformed());
         };
         if let Request::Ask(question) = &request
-            && users::is_question(question)
+            && users::is_request(question)
             && envelope.cluster == self.0.settings.cluster
         {
             let (meta, question) = (Arc::clone(&self.0.meta), question.clone());
@@ -139,13 +141,16 @@ impl Receiver for Inbound {
             return reply(Reply::Told(self.0.respond_to_check(request)));
         }
         if let Request::Ask(question) = request {
-            return match self.0.answers.get() {
+            return match self.0.request_handler.get() {
                 Some(answers) if envelope.cluster == self.0.settings.cluster => {
                     let answer = answers.answer(from, question);
                     Box::pin(async move { Reply::Told(answer.await).encode() })
                 }
                 _ => {
-                    let why = format!("{} is not ready for this request, or belongs to another cluster", self.0.settings.node);
+                    let why = format!(
+                        "{} is not ready for this request, or belongs to another cluster",
+                        self.0.settings.node
+                    );
                     reply(Reply::Refused(Rejection::NotHere(why)))
                 }
             };
@@ -153,13 +158,13 @@ impl Receiver for Inbound {
         if let Request::Pulse(pulse) = &request
             && envelope.cluster == self.0.settings.cluster
         {
-            return reply(self.0.take_pulse(from, pulse));
+            return reply(self.0.handle_coalesced_heartbeat(from, pulse));
         }
         if let Request::Together(requests) = request {
             let (inbound, from) = (Self(Arc::clone(&self.0)), from.clone());
-            return Box::pin(
-                async move { inbound.answer_together(&from, requests).await.encode() },
-            );
+            return Box::pin(async move {
+                inbound.handle_batched_reads(&from, requests).await.encode()
+            });
         }
         match self.0.addressed(from, &envelope, &request) {
             Err(refusal) => reply(Reply::Refused(refusal)),

@@ -12,7 +12,7 @@ use crate::raft::types::GroupId;
 use crate::types::ShardId;
 
 /// Pause between two rounds.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a non-preferred node leads before it transfers leadership. The delay lets a restarted
 /// node catch up first.
@@ -27,8 +27,8 @@ impl Node {
     /// A group takes a snapshot once it has written enough since its last snapshot. If the shared
     /// log is too large, the group with the oldest entries also takes a snapshot, and retains none
     /// of the entries that the snapshot covers.
-    pub(super) async fn cut_logs(self: Arc<Self>) {
-        let mut ticks = interval(LOOK_INTERVAL);
+    pub(super) async fn compact_logs(self: Arc<Self>) {
+        let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
@@ -56,8 +56,8 @@ impl Node {
 
     /// Keeps a connection open to every other member. Raft followers do not connect to each other,
     /// so they could not otherwise detect which nodes are down.
-    pub(super) async fn keep_in_touch(self: Arc<Self>) {
-        let mut ticks = interval(LOOK_INTERVAL);
+    pub(super) async fn maintain_connections(self: Arc<Self>) {
+        let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
@@ -71,9 +71,9 @@ impl Node {
 
     /// Transfers leadership of the groups that this node leads to their preferred nodes, one group
     /// at a time.
-    pub(super) async fn spread_leaders(self: Arc<Self>) {
+    pub(super) async fn balance_leaders(self: Arc<Self>) {
         let mut since: BTreeMap<GroupId, Instant> = BTreeMap::new();
-        let mut ticks = interval(LOOK_INTERVAL);
+        let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;

@@ -41,7 +41,7 @@ use crate::storage::Reader;
 use crate::types::{Key, RequestId, Value, Version};
 
 /// Timeout for a metadata change, in election timeouts.
-pub(super) const PATIENCE_TIMEOUTS: u32 = 8;
+pub(super) const CHANGE_TIMEOUTS: u32 = 8;
 
 /// A document stored in the meta group.
 trait MetaDocument: Clone + PartialEq {
@@ -55,7 +55,7 @@ trait MetaDocument: Clone + PartialEq {
     fn write(&self) -> Vec<u8>;
 
     /// Reloads the document from the local replica, and notifies subscribers.
-    fn look(meta: &Meta) -> Result<Option<VersionedDocument<Self>>>;
+    fn reload(meta: &Meta) -> Result<Option<VersionedDocument<Self>>>;
 }
 
 impl MetaDocument for ClusterState {
@@ -69,8 +69,8 @@ impl MetaDocument for ClusterState {
         self.to_json()
     }
 
-    fn look(meta: &Meta) -> Result<Option<VersionedDocument<Self>>> {
-        meta.look()
+    fn reload(meta: &Meta) -> Result<Option<VersionedDocument<Self>>> {
+        meta.reload()
     }
 }
 
@@ -85,8 +85,8 @@ impl MetaDocument for Document {
         self.to_json().into_bytes()
     }
 
-    fn look(meta: &Meta) -> Result<Option<VersionedDocument<Self>>> {
-        meta.look_at_users(true)
+    fn reload(meta: &Meta) -> Result<Option<VersionedDocument<Self>>> {
+        meta.reload_users(true)
     }
 }
 
@@ -107,7 +107,7 @@ pub struct Meta {
     users: Mutex<Option<VersionedDocument<Document>>>,
     /// Authorizes this node's requests, and is kept in sync with `users`.
     access: Arc<Access>,
-    patience: Duration,
+    change_timeout: Duration,
 }
 
 impl Meta {
@@ -120,7 +120,7 @@ impl Meta {
         patience: Duration,
     ) -> Self {
         let (known, users) = (watch::Sender::new(None), Mutex::default());
-        Self { route, shards, known, users, access, patience }
+        Self { route, shards, known, users, access, change_timeout: patience }
     }
 
     /// The route to the group.
@@ -174,7 +174,7 @@ impl Meta {
     async fn confirm<D: MetaDocument>(&self) -> Result<VersionedDocument<D>> {
         let replica = self.replica()?;
         replica.confirm().await?;
-        D::look(self)?.ok_or_else(|| {
+        D::reload(self)?.ok_or_else(|| {
             let message = "the cluster is still bootstrapping; retry in a moment";
             Error::new(Reason::NotServing, message)
         })
@@ -219,7 +219,7 @@ impl Meta {
         });
         let value = changed.await?;
         // The change is committed even if this node fails to read it back.
-        let _ = tokio::time::timeout(self.patience, self.confirm::<Document>()).await;
+        let _ = tokio::time::timeout(self.change_timeout, self.confirm::<Document>()).await;
         Ok(value)
     }
 
@@ -227,7 +227,7 @@ impl Meta {
         &self,
         mut transition: impl FnMut(&mut D) -> std::result::Result<T, TransitionError>,
     ) -> Result<T> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.change_timeout;
         loop {
             let before: VersionedDocument<D> =
                 timeout_at(deadline, self.confirm()).await.map_err(|_| late())??;
@@ -249,7 +249,7 @@ impl Meta {
     ///
     /// As [`Self::change`].
     pub(super) async fn begin(&self, state: &ClusterState, users: Option<&Document>) -> Result<()> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.change_timeout;
         if let Some(users) = users {
             self.store(users, Version::ABSENT, deadline).await?;
         }
@@ -261,7 +261,7 @@ impl Meta {
     /// # Errors
     ///
     /// NOT_SERVING; CORRUPTION if the document is not a valid cluster state.
-    fn look(&self) -> Result<Option<VersionedDocument<ClusterState>>> {
+    fn reload(&self) -> Result<Option<VersionedDocument<ClusterState>>> {
         if let Some(newer) = self.read::<ClusterState>(self.version())? {
             self.note_split(&newer.document);
             self.known.send_if_modified(|known| {
@@ -280,9 +280,9 @@ impl Meta {
     ///
     /// # Errors
     ///
-    /// As [`Self::look`]. Clients that need a credential are then rejected until the document can
+    /// As [`Self::reload`]. Clients that need a credential are then rejected until the document can
     /// be read.
-    fn look_at_users(&self, is_current: bool) -> Result<Option<VersionedDocument<Document>>> {
+    fn reload_users(&self, is_current: bool) -> Result<Option<VersionedDocument<Document>>> {
         let mut users = self.users.lock();
         let version = users.as_ref().map_or(Version::ABSENT, |known| known.version);
         let newer = match self.read::<Document>(version.0) {
@@ -320,7 +320,7 @@ impl Meta {
         if state.whole.is_none()
             && let Some((heirs, [whole, ..])) = self.shards.split_at_checked(state.shards.len())
         {
-            whole.leave_to(heirs);
+            whole.redirect_to_children(heirs);
         }
     }
 
@@ -353,10 +353,10 @@ impl Meta {
                     let applied = replica.state().applied();
                     if applied != seen {
                         seen = applied;
-                        if let Err(error) = self.look() {
+                        if let Err(error) = self.reload() {
                             tracing::error!(%error, "the cluster state cannot be read");
                         }
-                        if let Err(error) = self.look_at_users(false) {
+                        if let Err(error) = self.reload_users(false) {
                             tracing::error!(%error, "the cluster's users cannot be read");
                         }
                         // A lagging replica may not have the users yet, so use a linearizable read.
@@ -398,8 +398,8 @@ fn decode<D: MetaDocument>(row: &[u8], known: u64) -> Result<Option<VersionedDoc
     let corrupt = |what: String| {
         Error::new(Reason::Corruption, format!("document {} of the meta group: {what}", D::KEY))
     };
-    let stored =
-        record::StoredDocument::decode(row).ok_or_else(|| corrupt("invalid row encoding".to_owned()))?;
+    let stored = record::StoredDocument::decode(row)
+        .ok_or_else(|| corrupt("invalid row encoding".to_owned()))?;
     if stored.version.0 <= known {
         return Ok(None);
     }

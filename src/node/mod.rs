@@ -156,7 +156,7 @@ type ReplicaMap = BTreeMap<GroupId, Arc<Replica>>;
 pub struct Node {
     settings: Settings,
     routes: Vec<Arc<ShardRoute>>,
-    answers: OnceLock<Arc<dyn RequestHandler>>,
+    request_handler: OnceLock<Arc<dyn RequestHandler>>,
     meta: Arc<Meta>,
     log: Arc<LogStore>,
     environment: Arc<dyn Environment>,
@@ -169,13 +169,13 @@ pub struct Node {
     /// changes the map.
     replicas: ArcSwap<ReplicaMap>,
     table: Mutex<ReplicaTable>,
-    damages: Mutex<CorruptReplicas>,
+    corrupt_replicas: Mutex<CorruptReplicas>,
     checks: Checks,
     /// The data directory.
     directory: PathBuf,
     /// True if the node was standalone in the last reconciliation round.
     is_alone: AtomicBool,
-    founding: Option<Bootstrap>,
+    bootstrap: Option<Bootstrap>,
 }
 
 impl Node {
@@ -190,7 +190,7 @@ impl Node {
         let directory = options.directory;
         let table = blocking(|| ReplicaTable::open(fs, directory.clone()));
         let table = table.map_err(damaged)?;
-        let patience = settings.election_timeout * meta::PATIENCE_TIMEOUTS;
+        let patience = settings.election_timeout * meta::CHANGE_TIMEOUTS;
         let (meta_replica, founding) = match origin {
             Origin::Founder { meta, voters, state, users } => {
                 (Some(meta), Some(Bootstrap { voters, state, users }))
@@ -207,7 +207,7 @@ impl Node {
             )),
             settings,
             routes,
-            answers: OnceLock::new(),
+            request_handler: OnceLock::new(),
             log,
             environment,
             limits,
@@ -216,11 +216,11 @@ impl Node {
             runtime: Handle::current(),
             replicas: ArcSwap::default(),
             table: Mutex::new(table),
-            damages: Mutex::default(),
+            corrupt_replicas: Mutex::default(),
             checks: Checks::default(),
             directory,
             is_alone: AtomicBool::new(options.is_alone),
-            founding,
+            bootstrap: founding,
         });
         for route in node.all_routes() {
             route.activate(&node.settings);
@@ -247,13 +247,13 @@ impl Node {
         };
         vec![
             run(Box::pin(Arc::clone(&self.meta).follow(self.settings.election_timeout))),
-            run(Box::pin(Arc::clone(self).keep_replicas())),
-            run(Box::pin(Arc::clone(self).cut_logs())),
-            run(Box::pin(Arc::clone(self).spread_leaders())),
-            run(Box::pin(Arc::clone(self).keep_in_touch())),
-            run(Box::pin(Arc::clone(self).send_pulses())),
+            run(Box::pin(Arc::clone(self).reconcile_replicas())),
+            run(Box::pin(Arc::clone(self).compact_logs())),
+            run(Box::pin(Arc::clone(self).balance_leaders())),
+            run(Box::pin(Arc::clone(self).maintain_connections())),
+            run(Box::pin(Arc::clone(self).send_coalesced_heartbeats())),
             run(Box::pin(controller::move_replicas(Arc::clone(self)))),
-            run(Box::pin(controller::govern(Arc::clone(self)))),
+            run(Box::pin(controller::reconcile_cluster(Arc::clone(self)))),
             run(Box::pin(controller::split(Arc::clone(self)))),
             run(Box::pin(Arc::clone(self).run_check_jobs())),
         ]
@@ -305,7 +305,7 @@ impl Node {
 
     /// Installs the handler for `Request::Ask` messages from other nodes. Must be called only once.
     pub fn answer_with(&self, answers: Arc<dyn RequestHandler>) {
-        let first = self.answers.set(answers).is_ok();
+        let first = self.request_handler.set(answers).is_ok();
         assert!(first, "the request handler is already set");
     }
 

@@ -78,7 +78,7 @@ fn damaged(path: &Path, detail: &dyn std::fmt::Display) -> io::Error {
 }
 
 /// Adds the file's path to a read error that indicates corruption.
-fn unread(path: &Path, error: io::Error) -> io::Error {
+fn read_error(path: &Path, error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::InvalidData { damaged(path, &error) } else { error }
 }
 
@@ -94,7 +94,8 @@ pub fn held(
     directory: PathBuf,
 ) -> io::Result<Option<BTreeMap<GroupId, ReplicaId>>> {
     let path = directory.join(FILE);
-    let text = inspect_sealed(&*fs, &path, FILE_BYTES_MAX).map_err(|error| unread(&path, error))?;
+    let text =
+        inspect_sealed(&*fs, &path, FILE_BYTES_MAX).map_err(|error| read_error(&path, error))?;
     let Some(text) = text else { return Ok(None) };
     let record = Record::read(&text).map_err(|detail| damaged(&path, &detail))?;
     let held: BTreeMap<_, _> = record.held.into_iter().map(|(id, it)| (GroupId(id), it)).collect();
@@ -117,7 +118,7 @@ impl ReplicaTable {
     pub(super) fn open(fs: Arc<dyn FileSystem>, directory: PathBuf) -> io::Result<Self> {
         let path = directory.join(FILE);
         let read = read_sealed(&*fs, &directory, FILE, FILE_BYTES_MAX);
-        let record = match read.map_err(|error| unread(&path, error))? {
+        let record = match read.map_err(|error| read_error(&path, error))? {
             None => Record { magic: MAGIC.to_owned(), version: VERSION, ..Record::default() },
             Some(text) => Record::read(&text).map_err(|detail| damaged(&path, &detail))?,
         };
@@ -296,7 +297,10 @@ mod tests {
         open(&fs).expect("table opens").hold(GroupId(3), 5).expect("write succeeds");
         let path = std::path::Path::new("/table").join(FILE);
         fs.corrupt(&path, 20, 1).expect("it is there");
-        assert!(held(Arc::new(fs.clone()), "/table".into()).is_err(), "inspection does not repair the file");
+        assert!(
+            held(Arc::new(fs.clone()), "/table".into()).is_err(),
+            "inspection does not repair the file"
+        );
         assert_eq!(open(&fs).expect("the mirror is intact").replica(GroupId(3)), Some(5));
     }
 
@@ -311,7 +315,8 @@ mod tests {
         for position in 0..whole.len() {
             let mut damaged = whole.clone();
             damaged[position] ^= 1;
-            crate::util::fs::replace_file(&fs, "/table".as_ref(), FILE, &damaged).expect("write succeeds");
+            crate::util::fs::replace_file(&fs, "/table".as_ref(), FILE, &damaged)
+                .expect("write succeeds");
             let error = open(&fs).map(|_| ()).expect_err("damaged");
             assert!(error.to_string().contains(FILE), "byte {position}: {error}");
         }

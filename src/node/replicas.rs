@@ -29,7 +29,7 @@ use crate::raft::types::{GroupId, ReplicaId};
 use crate::types::ShardId;
 
 /// Pause between two rounds when the state has not changed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause between two rounds while a group awaits bootstrap, or an erased replica still has readers.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
@@ -80,7 +80,7 @@ impl Node {
         }
         blocking(|| ReplicaState::remove_others(&*self.environment, &held))?;
         for (group, replica) in held {
-            self.open_if_sound(group, replica).await?;
+            self.open_unless_corrupt(group, replica).await?;
         }
         Ok(())
     }
@@ -102,17 +102,16 @@ impl Node {
 
     /// Opens a replica, or continues without it if its files are corrupt. Corruption in the meta
     /// group is an error, because the node cannot run without that group.
-    async fn open_if_sound(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
+    async fn open_unless_corrupt(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
         let opened = if self.table.lock().is_lost(id) {
-            let message =
-                "this node's log was corrupt, so the replica's Raft vote is lost";
+            let message = "this node's log was corrupt, so the replica's Raft vote is lost";
             Err(Error::new(Reason::Corruption, message))
         } else {
             self.open(id, replica).await
         };
         match opened {
             Err(error) if error.reason() == Reason::Corruption && id != GroupId::META => {
-                self.do_without(id, replica, &error);
+                self.record_open_failure(id, replica, &error);
                 Ok(())
             }
             opened => opened,
@@ -136,18 +135,18 @@ impl Node {
     }
 
     /// Creates and erases replicas until the node stops.
-    pub(super) async fn keep_replicas(self: Arc<Self>) {
+    pub(super) async fn reconcile_replicas(self: Arc<Self>) {
         let mut work = ReconcileState::default();
         loop {
             let version = self.meta.version();
-            let outcome = self.arrange(&mut work).await;
+            let outcome = self.reconcile_once(&mut work).await;
             let failed = outcome.err().map(|error| error.to_string()).unwrap_or_default();
             if failed != work.failed && !failed.is_empty() {
                 tracing::warn!("failed to create or erase replicas: {failed}; retrying");
             }
             work.failed = failed;
             let busy = !work.new_since.is_empty() || !work.leftovers.is_empty();
-            let pause = if busy { BUSY_INTERVAL } else { LOOK_INTERVAL };
+            let pause = if busy { BUSY_INTERVAL } else { POLL_INTERVAL };
             let changed = timeout(pause, self.meta.changed(version));
             // Only the wait is cancellable here; the steps above run to completion.
             if self.stopping.run_until_cancelled(changed).await.is_none() {
@@ -156,11 +155,11 @@ impl Node {
         }
     }
 
-    async fn arrange(&self, work: &mut ReconcileState) -> Result<()> {
-        self.found_meta(work).await?;
+    async fn reconcile_once(&self, work: &mut ReconcileState) -> Result<()> {
+        self.bootstrap_meta(work).await?;
         self.remove_leftovers(work);
         let Some(state) = self.meta.state() else { return Ok(()) };
-        self.keep_company(&state).await?;
+        self.reconcile_mode(&state).await?;
         let own = &self.settings.node;
         let mut unwanted = Vec::new();
         for route in &self.routes {
@@ -177,11 +176,11 @@ impl Node {
                     self.make(id, wanted).await?;
                 }
                 (Some(held), Some(_)) if self.replica(id).is_none() && !self.does_without(id) => {
-                    self.open_if_sound(id, held).await?;
+                    self.open_unless_corrupt(id, held).await?;
                 }
                 _ => {}
             }
-            self.found_shard(work, id, &state).await?;
+            self.bootstrap_shard(work, id, &state).await?;
         }
         if !unwanted.is_empty() {
             let blind = injected_bugs::is(Bug::BlindErase);
@@ -192,7 +191,7 @@ impl Node {
                 }
             }
         }
-        self.heal(&state).await
+        self.replace_corrupt_replicas(&state).await
     }
 
     async fn make(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
@@ -202,7 +201,7 @@ impl Node {
         }
         blocking(|| self.table.lock().hold(id, replica)).map_err(disk)?;
         tracing::debug!(group = %id, replica, "creating a local replica");
-        self.open_if_sound(id, replica).await
+        self.open_unless_corrupt(id, replica).await
     }
 
     async fn erase(&self, work: &mut ReconcileState, id: GroupId) -> Result<()> {
@@ -215,7 +214,7 @@ impl Node {
         let replica = replicas.remove(&id);
         self.replicas.store(Arc::new(replicas));
         // After the replica has left the map, so that no check can condemn it again.
-        let was_damaged = self.forget_damage(id);
+        let was_damaged = self.clear_corruption(id);
         work.leftovers.insert(id, was_damaged);
         work.new_since.remove(&id);
         if let Some(replica) = replica {
@@ -247,8 +246,8 @@ impl Node {
     }
 
     /// Bootstraps the meta group and stores the initial cluster state in it.
-    async fn found_meta(&self, work: &mut ReconcileState) -> Result<()> {
-        let (Some(founding), Some(replica)) = (&self.founding, self.replica(GroupId::META)) else {
+    async fn bootstrap_meta(&self, work: &mut ReconcileState) -> Result<()> {
+        let (Some(founding), Some(replica)) = (&self.bootstrap, self.replica(GroupId::META)) else {
             return Ok(());
         };
         if replica.is_new() && founding.voters.contains_key(&replica.id()) {
@@ -267,7 +266,7 @@ impl Node {
 
     /// Bootstraps a shard's group. The preferred node does so immediately, so that it becomes the
     /// leader. The other nodes do so only after a timeout.
-    async fn found_shard(
+    async fn bootstrap_shard(
         &self,
         work: &mut ReconcileState,
         id: GroupId,

@@ -34,7 +34,7 @@ use crate::wal::Level;
 fn needs_restart(replica: &Replica, is_alone: bool) -> bool {
     if is_alone {
         // A switch that failed halfway leaves a stopped replica.
-        replica.could_be_alone() || replica.is_stopped_standalone()
+        replica.could_be_standalone() || replica.is_stopped_standalone()
     } else {
         replica.is_alone()
     }
@@ -47,11 +47,11 @@ impl Node {
             return StartMode::WithOthers;
         }
         let is_founder = match id {
-            GroupId::META => self.founding.as_ref().is_some_and(|founding| {
+            GroupId::META => self.bootstrap.as_ref().is_some_and(|founding| {
                 founding.voters.len() == 1 && founding.voters.contains_key(&replica_id)
             }),
             GroupId(shard) => {
-                let first = self.founding.as_ref().map(|founding| &*founding.state);
+                let first = self.bootstrap.as_ref().map(|founding| &*founding.state);
                 let known = self.meta.state();
                 let shard = known.as_deref().or(first).and_then(|it| it.shard(ShardId(shard)));
                 shard.is_some_and(|shard| {
@@ -64,13 +64,17 @@ impl Node {
     }
 
     /// Restarts every replica whose mode does not match the cluster's size.
-    pub(super) async fn keep_company(&self, state: &ClusterState) -> Result<()> {
+    pub(super) async fn reconcile_mode(&self, state: &ClusterState) -> Result<()> {
         // A split requires replicas that run under openraft.
         let is_alone = state.members.len() == 1 && !state.is_splitting();
         if self.is_alone.swap(is_alone, Ordering::AcqRel) != is_alone {
             tracing::info!(
                 "{}",
-                if is_alone { "switching to standalone mode" } else { "switching to replicated mode" }
+                if is_alone {
+                    "switching to standalone mode"
+                } else {
+                    "switching to replicated mode"
+                }
             );
             if !is_alone && self.settings.safety < Level::Sync {
                 tracing::warn!(
@@ -80,14 +84,14 @@ impl Node {
         }
         for replica in self.replicas.load_full().values() {
             if needs_restart(replica, is_alone) {
-                self.exchange(replica, is_alone).await?;
+                self.restart_in_other_mode(replica, is_alone).await?;
             }
         }
         Ok(())
     }
 
     /// Restarts a replica in the other mode.
-    async fn exchange(&self, old: &Arc<Replica>, is_alone: bool) -> Result<()> {
+    async fn restart_in_other_mode(&self, old: &Arc<Replica>, is_alone: bool) -> Result<()> {
         let id = old.group();
         let Some(route) = self.route(id) else { return Ok(()) };
         route.divert(None);

@@ -28,7 +28,7 @@ const FOLLOWED_WITHIN: Duration = Duration::from_secs(3);
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Interval for polling the version of the local users document.
-const LOOK_PAUSE: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A peer's response to the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,13 +55,13 @@ pub(super) async fn answer(meta: &Meta, question: &Bytes) -> Option<Bytes> {
         if Instant::now() >= deadline {
             return Some(Bytes::new());
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     Some(question.clone())
 }
 
 /// Returns true if `question` is a request of this module.
-pub(super) fn is_question(question: &Bytes) -> bool {
+pub(super) fn is_request(question: &Bytes) -> bool {
     question.first() == Some(&QUESTION)
 }
 

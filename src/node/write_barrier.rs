@@ -20,7 +20,7 @@ use crate::types::ShardId;
 pub struct WriteBarrier {
     route: Arc<ShardRoute>,
     replica: Arc<Replica>,
-    reign: LeaderId,
+    leader_term: LeaderId,
     since: Instant,
     _stopped: BarrierGuard,
 }
@@ -52,7 +52,8 @@ impl WriteBarrier {
     /// barrier does not cover the restarted replica, so this returns false.
     pub fn still_leads(&self) -> bool {
         let is_same = |now: Arc<Replica>| Arc::ptr_eq(&now, &self.replica);
-        self.route.local_replica().is_some_and(is_same) && self.replica.reign() == Some(self.reign)
+        self.route.local_replica().is_some_and(is_same)
+            && self.replica.leader_term() == Some(self.leader_term)
     }
 }
 
@@ -84,10 +85,16 @@ pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<WriteBarrier>> {
         Ok((Arc::clone(route), replica.ok_or_else(|| not_led(route.id()))?))
     };
     let led = routes.iter().map(led).collect::<Result<Vec<_>>>()?;
-    if injected_bugs::is(Bug::NoHold) {
+    if injected_bugs::is(Bug::NoWriteBarrier) {
         let held = led.into_iter().map(|(route, replica)| {
-            let reign = replica.reign().ok_or_else(|| not_led(route.id()))?;
-            Ok(WriteBarrier { route, replica, reign, since, _stopped: BarrierGuard::Nothing })
+            let reign = replica.leader_term().ok_or_else(|| not_led(route.id()))?;
+            Ok(WriteBarrier {
+                route,
+                replica,
+                leader_term: reign,
+                since,
+                _stopped: BarrierGuard::Nothing,
+            })
         });
         return held.collect();
     }
@@ -103,8 +110,8 @@ pub async fn hold(routes: &[Arc<ShardRoute>]) -> Result<Vec<WriteBarrier>> {
             _ => BarrierGuard::Route(route.pause().await.ok_or_else(|| not_led(route.id()))?),
         };
         // Read the leader term only after the last write was applied.
-        let reign = replica.reign().ok_or_else(|| not_led(route.id()))?;
-        Ok(WriteBarrier { route, replica, reign, since, _stopped: stopped })
+        let reign = replica.leader_term().ok_or_else(|| not_led(route.id()))?;
+        Ok(WriteBarrier { route, replica, leader_term: reign, since, _stopped: stopped })
     });
     try_join_all(held).await
 }

@@ -6,7 +6,7 @@
 //!
 //! * The group's clock is the largest applied timestamp. Each replica extrapolates it with its
 //!   monotonic clock, and the leader stamps entries with the result.
-//! * If the leader's wall clock is ahead, the leader slews the group's clock by 1/[`PULL`] until it
+//! * If the leader's wall clock is ahead, the leader slews the group's clock by 1/[`SLEW_DIVISOR`] until it
 //!   catches up, which bounds the relative error of a key's lifetime. Time during which no replica
 //!   was running does not count, as with etcd's leases.
 //! * A leader's adjustments are discarded at the end of its term unless they were applied, so a
@@ -26,17 +26,17 @@ use crate::util::time::Timestamp;
 
 /// How often a shard's clock is persisted while it has keys with a TTL. A restart loses at most
 /// this much time.
-const STORED_EVERY: Duration = Duration::from_mins(1);
+const PERSIST_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Slew rate: if the wall clock is ahead, the group's clock runs faster by 1/`PULL`. That is enough
+/// Slew rate: if the wall clock is ahead, the group's clock runs faster by 1/`SLEW_DIVISOR`. That is enough
 /// to compensate for drift between monotonic clocks.
-const PULL: u32 = 1_000;
+const SLEW_DIVISOR: u32 = 1_000;
 
 /// Returns true if the clock of `engine` should be advanced to `now`, either because a key may have
 /// expired, or because a key has a TTL and the stored clock is stale.
 pub fn clock_is_due(engine: &dyn StorageEngine, now: Timestamp) -> bool {
     let age = now.saturating_since(engine.clock());
-    engine.next_expiry().is_some_and(|at| at <= now || age >= STORED_EVERY)
+    engine.next_expiry().is_some_and(|at| at <= now || age >= PERSIST_INTERVAL)
 }
 
 /// A replica's estimate of its group's time: the last applied timestamp, extrapolated with the
@@ -106,7 +106,7 @@ impl GroupClock {
         // Fractions of a millisecond carry over to the next call.
         let passed = whole_millis(at.saturating_sub(seen.at));
         let time = seen.time.saturating_add(passed);
-        let pull = (pull + passed / PULL).min(wall.saturating_since(time));
+        let pull = (pull + passed / SLEW_DIVISOR).min(wall.saturating_since(time));
         let pulled = whole_millis(pull);
         let time = time.saturating_add(pulled).max(applied);
         let seen = ObservedStamp { time, at: seen.at + passed };

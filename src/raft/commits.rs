@@ -4,12 +4,12 @@
 //! openraft notifies a follower of a new commit index immediately, with an empty request if it has
 //! no entries to send. Under load, entries follow soon afterwards, and half of all requests would
 //! carry only the commit index. Only follower reads depend on these requests, so they can be
-//! delayed by up to [`HOLD_MAX`].
+//! delayed by up to [`COMMIT_DELAY_MAX`].
 //!
 //! # Guarantees
 //!
 //! Requests with entries, and the first request of a stream, are sent immediately and in order. A
-//! commit-only request is sent after at most [`HOLD_MAX`], or as soon as a read needs it, and is
+//! commit-only request is sent after at most [`COMMIT_DELAY_MAX`], or as soon as a read needs it, and is
 //! dropped if a later request supersedes it. Dropping is safe because openraft tracks
 //! acknowledgements by log id and not by request.
 
@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use super::types::{AppendRequest, LogId};
 
 /// Maximum delay of a commit-only request.
-pub(super) const HOLD_MAX: Duration = Duration::from_millis(5);
+pub(super) const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 
 struct DelayedCommits<S> {
     /// Fused, because the stream is polled again after it ends while a request is being delayed.
@@ -35,7 +35,7 @@ struct DelayedCommits<S> {
 
 /// Wraps the stream of `requests` to one follower, delaying and coalescing commit-only requests.
 /// `wanted` is notified when a read is waiting for the commit index.
-pub(super) fn hold_back<S>(
+pub(super) fn delay_commit_only<S>(
     requests: S,
     wanted: Arc<Notify>,
 ) -> impl Stream<Item = AppendRequest> + Send + 'static
@@ -45,8 +45,8 @@ where
     let held = DelayedCommits { requests: requests.fuse(), sent: None, wanted };
     stream::unfold(held, |mut held| async move {
         let mut request = held.requests.next().await?;
-        let deadline = Instant::now() + HOLD_MAX;
-        while held.says_only_commit(&request) {
+        let deadline = Instant::now() + COMMIT_DELAY_MAX;
+        while held.is_commit_only(&request) {
             let later = tokio::select! {
                 biased;
                 later = held.requests.next() => later,
@@ -63,7 +63,7 @@ where
 
 impl<S: Stream> DelayedCommits<S> {
     /// Returns true if the only new information in `request` is the commit index.
-    fn says_only_commit(&self, request: &AppendRequest) -> bool {
+    fn is_commit_only(&self, request: &AppendRequest) -> bool {
         request.entries.is_empty() && self.sent.is_some() && request.prev_log_id == self.sent
     }
 }
@@ -81,7 +81,7 @@ mod tests {
         let (sender, mut receiver) = mpsc::channel(16);
         let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
         let wanted = Arc::<Notify>::default();
-        (sender, Arc::clone(&wanted), hold_back(requests, wanted).boxed())
+        (sender, Arc::clone(&wanted), delay_commit_only(requests, wanted).boxed())
     }
 
     /// Builds a request that carries entry `index` if `with` is true, and a commit-only request
@@ -121,7 +121,7 @@ mod tests {
         let begun = Instant::now();
         sender.send(request(5, false, 5)).await.expect("the channel is open");
         assert_eq!(commit(&sent.next().await.expect("the commit index is sent")), 5);
-        assert_eq!(begun.elapsed(), HOLD_MAX);
+        assert_eq!(begun.elapsed(), COMMIT_DELAY_MAX);
         // A read is waiting for the commit index, so the request is sent immediately.
         sender.send(request(5, false, 6)).await.expect("the channel is open");
         let asks = async {
@@ -129,7 +129,10 @@ mod tests {
             wanted.notify_waiters();
         };
         let (told, ()) = tokio::join!(sent.next(), asks);
-        assert_eq!((commit(&told.expect("the commit index is sent")), begun.elapsed()), (6, HOLD_MAX));
+        assert_eq!(
+            (commit(&told.expect("the commit index is sent")), begun.elapsed()),
+            (6, COMMIT_DELAY_MAX)
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -149,7 +152,7 @@ mod tests {
             begun.elapsed()
         };
         tokio::select! {
-            elapsed = told => assert_eq!(elapsed, HOLD_MAX),
+            elapsed = told => assert_eq!(elapsed, COMMIT_DELAY_MAX),
             () = commits => panic!("the commit index was never sent"),
         }
     }
@@ -161,7 +164,7 @@ mod tests {
         let requests = stream::unfold(requests.into_iter(), |mut rest| async move {
             rest.next().map(|request| (request, rest))
         });
-        let sent: Vec<_> = hold_back(requests.boxed(), Arc::default()).collect().await;
+        let sent: Vec<_> = delay_commit_only(requests.boxed(), Arc::default()).collect().await;
         assert_eq!(sent.iter().map(commit).collect::<Vec<_>>(), [3, 4]);
     }
 

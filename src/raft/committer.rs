@@ -47,7 +47,7 @@ const COMMITTERS_MAX: usize = 4;
 const ROUND_BYTES_MAX: usize = 4 << 20;
 
 /// Retry interval while an engine is out of disk space.
-const ROOM_POLL: Duration = Duration::from_millis(500);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A node's committers. They are started lazily, when the first group needs one.
 pub struct Committers {
@@ -100,7 +100,7 @@ impl Committers {
                         let _open = gate.blocking_read();
                         let mut round = Round::begin(round);
                         while !round.apply() {
-                            thread::sleep(ROOM_POLL);
+                            thread::sleep(DISK_FULL_RETRY_INTERVAL);
                         }
                     }
                 };
@@ -109,11 +109,11 @@ impl Committers {
             }
             CommitterRuntime::Tasks => {
                 tokio::spawn(async move {
-                    while let Some(round) = taking.taken().await {
+                    while let Some(round) = taking.take_async().await {
                         let _open = gate.read().await;
                         let mut round = Round::begin(round);
                         while !round.apply() {
-                            tokio::time::sleep(ROOM_POLL).await;
+                            tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
                         }
                     }
                 });
@@ -152,7 +152,7 @@ pub(super) enum Item {
     /// Commands of a group.
     Commands(Arc<StandaloneWriter>, QueuedCommands),
     /// Retries the group's commands that are waiting for a lock.
-    Held(Arc<StandaloneWriter>),
+    RetryBlocked(Arc<StandaloneWriter>),
     /// Stops a replica at the end of the round, and then notifies the sender.
     Stop(Arc<StandaloneState>, oneshot::Sender<()>),
 }
@@ -163,7 +163,7 @@ pub(super) enum Item {
 pub(super) struct Queue {
     waiting: Mutex<QueueState>,
     arrived: Condvar,
-    told: Notify,
+    arrived_async: Notify,
 }
 
 #[derive(Default)]
@@ -180,14 +180,14 @@ impl Queue {
         drop(waiting);
         if is_first {
             self.arrived.notify_one();
-            self.told.notify_one();
+            self.arrived_async.notify_one();
         }
     }
 
     fn close(&self) {
         self.waiting.lock().closed = true;
         self.arrived.notify_one();
-        self.told.notify_one();
+        self.arrived_async.notify_one();
     }
 
     /// Blocks until there are items, and returns one round of them. Returns `None` once the queue
@@ -204,9 +204,9 @@ impl Queue {
     }
 
     /// Async version of [`Self::take`].
-    async fn taken(&self) -> Option<Vec<Item>> {
+    async fn take_async(&self) -> Option<Vec<Item>> {
         loop {
-            let told = self.told.notified();
+            let told = self.arrived_async.notified();
             {
                 let mut waiting = self.waiting.lock();
                 if !waiting.items.is_empty() {
@@ -261,13 +261,13 @@ impl Round {
                 Item::Commands(replica, queued) if replica.is_stopped() => {
                     StandaloneState::reject_stopped(queued);
                 }
-                Item::Held(replica) if replica.is_stopped() => {}
+                Item::RetryBlocked(replica) if replica.is_stopped() => {}
                 // Commands whose client has cancelled are dropped before they are logged.
                 Item::Commands(replica, queued) if queued.take() => {
                     commands.push((replica, Some(queued)));
                 }
                 Item::Commands(..) => {}
-                Item::Held(replica) => commands.push((replica, None)),
+                Item::RetryBlocked(replica) => commands.push((replica, None)),
                 Item::Stop(replica, done) => stops.push((replica, done)),
             }
         }
@@ -294,7 +294,7 @@ impl Round {
         let Some(last) = self.parts.back() else { return };
         if let Err(error) = last.replica.sync(&last.entry) {
             for GroupEntry { replica, entry } in self.parts.drain(..) {
-                replica.lose(entry, &error);
+                replica.fail_entry(entry, &error);
             }
         }
         self.durable = Instant::now();

@@ -13,17 +13,17 @@ use crate::telemetry::Episode;
 use crate::util::fs::FileSystem;
 
 /// How long the disk must have had enough free space before the recovery is logged.
-const CALM: Duration = Duration::from_secs(10);
+const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 
 /// How long the free space reported by the file system is cached.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// Tracks the free space on the disk that holds a node's data.
 pub struct DiskSpace {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
     free_min: u64,
-    looked: Mutex<Option<(Instant, u64)>>,
+    last_sample: Mutex<Option<(Instant, u64)>>,
     full: Episode,
 }
 
@@ -31,7 +31,13 @@ impl DiskSpace {
     /// Creates a check that reserves `free_min` bytes in `directory` for the log, compaction and
     /// deletes.
     pub fn new(fs: Arc<dyn FileSystem>, directory: PathBuf, free_min: u64) -> Self {
-        Self { fs, directory, free_min, looked: Mutex::new(None), full: Episode::new(CALM) }
+        Self {
+            fs,
+            directory,
+            free_min,
+            last_sample: Mutex::new(None),
+            full: Episode::new(RECOVERY_LOG_DELAY),
+        }
     }
 
     /// Checks whether commands that add data may be proposed.
@@ -41,9 +47,9 @@ impl DiskSpace {
     /// DISK_FULL if free space is below the minimum. If the free space cannot be determined, the
     /// check passes and the write itself reports any error.
     pub(super) fn check(&self) -> Result<()> {
-        let mut looked = self.looked.lock();
+        let mut looked = self.last_sample.lock();
         let free = match *looked {
-            Some((at, free)) if at.elapsed() < LOOK_AGAIN => free,
+            Some((at, free)) if at.elapsed() < CACHE_TTL => free,
             _ => {
                 let Ok(space) = self.fs.space(&self.directory) else { return Ok(()) };
                 *looked = Some((Instant::now(), space.available));

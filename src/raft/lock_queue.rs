@@ -84,12 +84,12 @@ impl LockWaitQueue {
         let verdicts = state.with_engine(|engine| {
             let (wait_max, written, ages) = (self.wait_max, HashSet::new(), HashMap::new());
             let mut claims = AwaitedKeys { wait_max, written, ages };
-            all.iter().map(|(_, queued)| claims.judge(engine, queued)).collect::<Vec<_>>()
+            all.iter().map(|(_, queued)| claims.verdict_for(engine, queued)).collect::<Vec<_>>()
         });
         let mut passed = Vec::new();
         for ((has_waited, queued), verdict) in all.into_iter().zip(verdicts) {
             match verdict {
-                LockVerdict::Wait if queued.has_left() => {}
+                LockVerdict::Wait if queued.is_cancelled() => {}
                 LockVerdict::Wait => {
                     if !has_waited {
                         queued.put_back();
@@ -107,7 +107,7 @@ impl LockWaitQueue {
     }
 
     /// Removes and returns all waiting commands. Their clients can still cancel them.
-    pub(crate) fn give_up(&self) -> Vec<QueuedCommands> {
+    pub(crate) fn take_all(&self) -> Vec<QueuedCommands> {
         let mut waiting = self.waiting.lock();
         self.count.store(0, Ordering::Release);
         std::mem::take(&mut *waiting)
@@ -115,7 +115,7 @@ impl LockWaitQueue {
 }
 
 impl<'a> AwaitedKeys<'a> {
-    fn judge(&mut self, engine: &dyn Reader, queued: &'a QueuedCommands) -> LockVerdict {
+    fn verdict_for(&mut self, engine: &dyn Reader, queued: &'a QueuedCommands) -> LockVerdict {
         let keys: Vec<&Key> =
             queued.commands().iter().flat_map(|command| command.change.keys()).collect();
         // Errors are ignored here, because the state machine will hit the same corruption and

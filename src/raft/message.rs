@@ -221,7 +221,7 @@ pub enum Rejection {
 }
 
 /// Converts an error that means "not applied" into the rejection to send to another node.
-pub(crate) fn refusal(error: &Error) -> Rejection {
+pub(crate) fn rejection_for(error: &Error) -> Rejection {
     let why = error.message().to_owned();
     match error.reason() {
         Reason::NoLeader => Rejection::NotLeader(None),

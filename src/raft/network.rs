@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::blocking::blocking;
-use super::commits::hold_back;
+use super::commits::delay_commit_only;
 use super::encoding::entry_bytes;
 use super::files::remove_files;
 use super::guards::{Acknowledgements, drop_later_commit};
@@ -51,7 +51,7 @@ use crate::util::fs::FileSystem;
 const WINDOW: usize = 16;
 
 /// A stream's first request is preceded by a probe if it is at least this large.
-const ASK_FIRST_BYTES: usize = 64 << 10;
+const PROBE_FIRST_BYTES: usize = 64 << 10;
 
 type CallError = RPCError<TypeConfig>;
 type AppendResult = Result<StreamAppendResult<TypeConfig>, CallError>;
@@ -188,7 +188,7 @@ impl Peer {
         let answers = async move {
             let Some(first) = requests.next().await else { return stream::empty().boxed() };
             let bytes: usize = first.entries.iter().map(entry_bytes).sum();
-            if bytes >= ASK_FIRST_BYTES {
+            if bytes >= PROBE_FIRST_BYTES {
                 // The probe has no commit index, because the follower may have conflicting entries
                 // after `prev_log_id`.
                 let (vote, prev_log_id) = (first.vote, first.prev_log_id);
@@ -242,7 +242,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             Lane::Control | Lane::Callers => option.hard_ttl(),
         };
         let requests: BoxStream<'static, _> = match self.lane {
-            Lane::Entries => hold_back(input, Arc::clone(&self.commit_wanted)).boxed(),
+            Lane::Entries => delay_commit_only(input, Arc::clone(&self.commit_wanted)).boxed(),
             Lane::Control | Lane::Callers => input.boxed(),
         };
         let replies = self
@@ -409,7 +409,7 @@ fn reply(reply: Result<Bytes, Failure>) -> Result<Reply, CallError> {
 }
 
 fn append_reply(result: Result<Bytes, Failure>) -> Result<AppendReply, CallError> {
-    if injected_bugs::is(Bug::CommitAlone) && result.is_err() {
+    if injected_bugs::is(Bug::CommitWithoutQuorum) && result.is_err() {
         return Ok(AppendReply::Success);
     }
     match reply(result)? {
@@ -527,7 +527,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_request_waits_until_the_replica_has_earlier_entries() {
-        let large = || vec![request(5, ASK_FIRST_BYTES), request(6, ASK_FIRST_BYTES)];
+        let large = || vec![request(5, PROBE_FIRST_BYTES), request(6, PROBE_FIRST_BYTES)];
         let (asked, answers) = sent(AppendReply::Conflict, large()).await;
         assert_eq!((asked, answers), (vec![(4, 0)], 1));
         let (asked, answers) = sent(AppendReply::Success, large()).await;
@@ -544,7 +544,7 @@ mod tests {
 
     #[tokio::test]
     async fn small_request_is_sent_at_once() {
-        let requests = vec![request(5, 100), request(6, ASK_FIRST_BYTES)];
+        let requests = vec![request(5, 100), request(6, PROBE_FIRST_BYTES)];
         let (asked, answers) = sent(AppendReply::Success, requests).await;
         assert_eq!((asked, answers), (vec![(4, 1), (5, 1)], 2));
     }

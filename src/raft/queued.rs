@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
-use super::message::{Rejection, Reply, refusal};
+use super::message::{Rejection, Reply, rejection_for};
 use crate::command::{Change, Command, Commit, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::write_too_large;
@@ -77,7 +77,7 @@ pub(crate) struct QueuedCommands {
     pub(crate) traced: Option<Arc<TraceContext>>,
     /// True if the command has already hit a lock at the leader. Such a command is forwarded
     /// separately, so that it does not delay others.
-    pub(crate) has_met_lock: bool,
+    pub(crate) has_hit_lock: bool,
     _bytes: OwnedSemaphorePermit,
 }
 
@@ -101,7 +101,7 @@ impl QueuedCommands {
             origin,
             since: Instant::now(),
             traced: current::traced(),
-            has_met_lock: false,
+            has_hit_lock: false,
             _bytes: bytes,
         }
     }
@@ -159,7 +159,7 @@ impl QueuedCommands {
     }
 
     /// Returns true if the client or forwarding node has stopped waiting for the response.
-    pub(crate) fn has_left(&self) -> bool {
+    pub(crate) fn is_cancelled(&self) -> bool {
         match &self.origin {
             Origin::Caller { caller, .. } => caller.has_left(),
             Origin::Node { reply, .. } => reply.is_closed(),
@@ -224,13 +224,13 @@ impl QueuedCommands {
                 caller.answer(Err(if maybe_applied { unknown(error.message()) } else { error }));
             }
             Origin::Node { reply, .. } => {
-                let _ = reply.send(Reply::Refused(refusal(&error)));
+                let _ = reply.send(Reply::Refused(rejection_for(&error)));
             }
         }
     }
 
     /// Responds that the outcome is unknown.
-    pub(crate) fn lose(self, why: &str) {
+    pub(crate) fn respond_unknown(self, why: &str) {
         match self.origin {
             Origin::Caller { caller, .. } => caller.answer(Err(unknown(why))),
             Origin::Node { reply, .. } => {
@@ -252,7 +252,10 @@ pub(crate) fn count_stages(
 
 /// Returns the commands that may be proposed, and rejects the others if the disk is full. Deletes
 /// are always accepted, because they free space.
-pub(crate) fn with_room(room: &DiskSpace, commands: Vec<QueuedCommands>) -> Vec<QueuedCommands> {
+pub(crate) fn reject_if_disk_full(
+    room: &DiskSpace,
+    commands: Vec<QueuedCommands>,
+) -> Vec<QueuedCommands> {
     let Err(full) = room.check() else { return commands };
     let (deletes, rest): (Vec<_>, Vec<_>) =
         commands.into_iter().partition(QueuedCommands::is_delete);

@@ -126,7 +126,7 @@ pub type TransferRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 /// * **Randomness can be seeded** with [`seeded`]. With a paused clock on a single thread, a whole
 ///   cluster then runs deterministically. Tests also use a different watch channel, because tokio's
 ///   wakes its receivers in random order.
-/// * **Timers are coalesced.** A `sleep_until` may be delayed by up to [`JOIN_MAX`] so that it
+/// * **Timers are coalesced.** A `sleep_until` may be delayed by up to [`COALESCE_MAX`] so that it
 ///   fires together with others. openraft's only long sleep is each group's tick, 67 ms by default,
 ///   which has a random phase. Without coalescing, waking for each group's tick would be most of an
 ///   idle node's work.
@@ -135,13 +135,17 @@ pub struct Runtime(TokioRuntime);
 
 /// Maximum delay added by timer coalescing, which also delays elections by this much. A longer
 /// delay would cause missed heartbeats, and a shorter one would coalesce few timers.
-const JOIN_MAX: Duration = Duration::from_millis(16);
+const COALESCE_MAX: Duration = Duration::from_millis(16);
 
-/// Rounds `deadline` up to an instant that other timers share: a multiple of [`JOIN_MAX`] after
+/// Rounds `deadline` up to an instant that other timers share: a multiple of [`COALESCE_MAX`] after
 /// `origin`. Short sleeps use a half, a quarter and so on of that step, so that no sleep doubles in
 /// length.
-fn joined(deadline: TokioInstant, now: TokioInstant, origin: TokioInstant) -> TokioInstant {
-    let ahead = JOIN_MAX.min(deadline - now).as_millis();
+fn coalesced_deadline(
+    deadline: TokioInstant,
+    now: TokioInstant,
+    origin: TokioInstant,
+) -> TokioInstant {
+    let ahead = COALESCE_MAX.min(deadline - now).as_millis();
     let Some(step) = ahead.checked_ilog2().map(|log| 1_000_000_u128 << log) else {
         return deadline;
     };
@@ -284,7 +288,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(joined(deadline, TokioInstant::now(), origin()))
+        TokioRuntime::sleep_until(coalesced_deadline(deadline, TokioInstant::now(), origin()))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -347,15 +351,23 @@ mod tests {
             for ahead in 0..200 {
                 let now = origin + MILLISECOND * begun;
                 let deadline = now + MILLISECOND * ahead;
-                let late = joined(deadline, now, origin) - deadline;
-                assert_eq!(deadline + late, joined(deadline, now, origin), "it is not earlier");
-                assert!(late < JOIN_MAX && late <= MILLISECOND * ahead, "{ahead} ms: {late:?}");
+                let late = coalesced_deadline(deadline, now, origin) - deadline;
+                assert_eq!(
+                    deadline + late,
+                    coalesced_deadline(deadline, now, origin),
+                    "it is not earlier"
+                );
+                assert!(late < COALESCE_MAX && late <= MILLISECOND * ahead, "{ahead} ms: {late:?}");
             }
         }
         let short = origin + Duration::from_micros(999);
-        assert_eq!(joined(short, origin, origin), short, "what is short stays exact");
+        assert_eq!(coalesced_deadline(short, origin, origin), short, "what is short stays exact");
         let later = origin + Duration::from_hours(1);
-        assert_eq!(joined(short, origin, later), short, "before the origin nothing is joined");
+        assert_eq!(
+            coalesced_deadline(short, origin, later),
+            short,
+            "before the origin nothing is joined"
+        );
     }
 
     #[test]
@@ -365,7 +377,7 @@ mod tests {
         for begun in (0..64).map(|group| Duration::from_micros(group * 1_047)) {
             let mut now = origin + begun;
             for tick in 1..=15 {
-                now = joined(origin + begun + period * tick, now, origin);
+                now = coalesced_deadline(origin + begun + period * tick, now, origin);
                 moments.insert(now);
             }
         }

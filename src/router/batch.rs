@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::shard_map::ShardMap;
-use super::{Router, refusal, wait};
+use super::{Router, rejection_error, wait};
 use crate::command::{Change, Command, Outcome, TtlSeconds};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -201,7 +201,7 @@ impl Keys {
     }
 
     /// Returns the first few keys as a JSON list.
-    fn named(&self) -> String {
+    fn to_json_list(&self) -> String {
         let mut bytes = 0;
         let few = self.first.iter().take(KEYS_NAMED_MAX).map(Key::as_str).take_while(|key| {
             bytes += key.len();
@@ -226,7 +226,7 @@ fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Res
                 stored += count;
                 continue;
             }
-            Ok(other) => refusal(other, id),
+            Ok(other) => rejection_error(other, id),
             Err(error) => error,
         };
         if error.kind() == Kind::Unknown {
@@ -242,12 +242,12 @@ fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Res
     match failure {
         None => Ok(stored),
         Some(error) if stored == 0 && unknown.count == 0 => Err(error),
-        Some(error) => Err(torn(stored, &unknown, &not_applied, &error)),
+        Some(error) => Err(partial_write_error(stored, &unknown, &not_applied, &error)),
     }
 }
 
 /// Builds the error for a batch that was, or may have been, only partially stored.
-fn torn(stored: u32, unknown: &Keys, not_applied: &Keys, error: &Error) -> Error {
+fn partial_write_error(stored: u32, unknown: &Keys, not_applied: &Keys, error: &Error) -> Error {
     let message = format!(
         "some shards stored their part of the batch, not all: {stored} keys are stored, {} may be, {} are not: {}",
         unknown.count,
@@ -260,12 +260,12 @@ fn torn(stored: u32, unknown: &Keys, not_applied: &Keys, error: &Error) -> Error
     };
     let mut torn = Error::new(reason, message);
     if unknown.count > 0 {
-        torn = torn.with("unknown", unknown.count).with("unknown_keys", unknown.named());
+        torn = torn.with("unknown", unknown.count).with("unknown_keys", unknown.to_json_list());
     }
     if not_applied.count > 0 {
         torn = torn
             .with("not_applied", not_applied.count)
-            .with("not_applied_keys", not_applied.named());
+            .with("not_applied_keys", not_applied.to_json_list());
     }
     torn
 }

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::shard_map::ShardMap;
-use super::{Freshness, Page, PageLimits, Query, Router, refusal, wait};
+use super::{Freshness, Page, PageLimits, Query, Router, rejection_error, wait};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::raft::types::random_id;
@@ -86,7 +86,7 @@ impl Router {
             let now = self.slices();
             if now == slices {
                 return Err(if deleted > 0 || is_uncertain {
-                    in_part(deleted, error)
+                    partial_delete_error(deleted, error)
                 } else {
                     error
                 });
@@ -184,7 +184,7 @@ impl Part {
     /// Records the outcome of a command. Returns the number of keys that it has processed.
     fn count(&mut self, outcome: Outcome) -> Result<usize> {
         let Outcome::DeleteMany { done, deleted, upto } = outcome else {
-            return Err(refusal(outcome, None));
+            return Err(rejection_error(outcome, None));
         };
         self.deleted += u64::from(deleted);
         self.upto = Some(upto);
@@ -193,7 +193,7 @@ impl Part {
 }
 
 /// Builds the error for a call that failed after deleting at least `deleted` keys.
-fn in_part(deleted: u64, error: Error) -> Error {
+fn partial_delete_error(deleted: u64, error: Error) -> Error {
     let message = format!(
         "{deleted} keys are deleted, but some may remain; retry to delete the rest: {}",
         error.message()

@@ -11,11 +11,11 @@
 //!
 //! If the shard is split during the read, the read fails with NOT_SERVING and the caller retries.
 //!
-//! Once every replica has been tried, the rounds restart after [`ASK_AGAIN`] with the shard's
+//! Once every replica has been tried, the rounds restart after [`RETRY_PAUSE`] with the shard's
 //! current replicas. A remote node reads only its local shards and never forwards, so a read takes
 //! at most one hop.
 //!
-//! Memory use: a response is limited to [`ANSWER_BYTES_MAX`], and each node's page to the size of
+//! Memory use: a response is limited to [`RESPONSE_BYTES_MAX`], and each node's page to the size of
 //! the client's page. A read keeps all responses in memory until it completes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,12 +30,12 @@ use super::Router;
 use super::query::PageLimits;
 use super::remote::{
     EncounteredLock, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step, UnservedShard,
-    decode_answer,
+    decode_response,
 };
 use super::shard_map::ShardMap;
-use super::snapshot::view_has_gone;
+use super::snapshot::snapshot_gone_error;
 use super::typed_read::Read;
-use super::validate_response::check_answer;
+use super::validate_response::validate_response;
 use crate::cluster::NodeName;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
@@ -43,13 +43,13 @@ use crate::shard::Freshness;
 use crate::types::ShardId;
 
 /// Pause before retrying the nodes that failed to serve a shard.
-const ASK_AGAIN: Duration = Duration::from_millis(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Maximum response size: the peer message limit, minus an allowance for framing.
-pub(super) const ANSWER_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX - (64 << 10);
+pub(super) const RESPONSE_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX - (64 << 10);
 
 /// Maximum key and value bytes requested from a node per page. A single value may exceed it.
-pub(super) const PAGE_BYTES_MAX: usize = ANSWER_BYTES_MAX / 2;
+pub(super) const PAGE_BYTES_MAX: usize = RESPONSE_BYTES_MAX / 2;
 
 /// The outcome of a read over several nodes.
 pub(super) struct GatherResult<T> {
@@ -69,7 +69,7 @@ impl<T> GatherResult<T> {
     /// # Errors
     ///
     /// The last error for an unserved shard, or NO_LEADER if there was none.
-    pub(super) fn whole(mut self) -> Result<Vec<T>> {
+    pub(super) fn into_complete(mut self) -> Result<Vec<T>> {
         let Some(shard) = self.left.first() else { return Ok(self.result) };
         Err(self.why.remove(shard).unwrap_or_else(|| {
             let message =
@@ -81,7 +81,7 @@ impl<T> GatherResult<T> {
 
 /// True if a node cannot read its data because of corruption, a disk failure or a bug. Another
 /// replica may be intact.
-pub(super) const fn is_damage(error: &Error) -> bool {
+pub(super) const fn is_unreadable(error: &Error) -> bool {
     matches!(error.kind(), Kind::Corruption | Kind::Internal)
 }
 
@@ -148,10 +148,10 @@ impl ScatterGather<'_> {
             }
             let round = self.plan()?;
             if round.is_empty() {
-                if self.is_lost() {
+                if self.is_unrecoverable() {
                     break;
                 }
-                let pause = (Instant::now() + ASK_AGAIN).min(self.deadline);
+                let pause = (Instant::now() + RETRY_PAUSE).min(self.deadline);
                 sleep_until(pause).await;
                 self.tried.clear();
             } else {
@@ -159,7 +159,7 @@ impl ScatterGather<'_> {
                 let asked = round.iter().map(|(whom, shards)| self.ask(whom.as_ref(), shards));
                 let answers = join_all(asked).await;
                 for ((whom, shards), answer) in round.into_iter().zip(answers) {
-                    self.take(&whom, &shards, answer)?;
+                    self.record_response(&whom, &shards, answer)?;
                 }
             }
             if Instant::now() >= self.deadline {
@@ -171,7 +171,7 @@ impl ScatterGather<'_> {
 
     /// True if, for every remaining shard, all nodes tried cannot read their data or lack the
     /// requested view. Retrying cannot help in that case.
-    fn is_lost(&self) -> bool {
+    fn is_unrecoverable(&self) -> bool {
         self.found.left.iter().all(|shard| {
             let of_shard = self.tried.range((*shard, None)..);
             let mut of_shard = of_shard.take_while(|((tried, _), _)| tried == shard).peekable();
@@ -201,7 +201,7 @@ impl ScatterGather<'_> {
         let Some(node) = whom else {
             return self
                 .router
-                .read_here(&self.request, shards, self.freshness, self.deadline)
+                .read_local(&self.request, shards, self.freshness, self.deadline)
                 .await;
         };
         let silent = |why: &str| {
@@ -212,15 +212,16 @@ impl ScatterGather<'_> {
         // The timeout grows with each round, in case the read is slow on every node.
         let left = self.deadline.saturating_duration_since(Instant::now());
         let limit = left.min(route.ask_timeout()? * self.round);
-        let question = self.question(shards, limit);
+        let question = self.encode_request(shards, limit);
         let answer = route.ask(node, question, limit)?.await;
         let answer = answer.map_err(|failure| silent(&failure.to_string()))?;
-        let answer = decode_answer(&answer).ok_or_else(|| silent("its response is malformed"))??;
-        check_answer(answer, &self.request, shards, self.slices)
+        let answer =
+            decode_response(&answer).ok_or_else(|| silent("its response is malformed"))??;
+        validate_response(answer, &self.request, shards, self.slices)
             .map_err(|why| silent(&format!("its response contains {why}")))
     }
 
-    fn question(&self, shards: &[ShardId], left: Duration) -> Bytes {
+    fn encode_request(&self, shards: &[ShardId], left: Duration) -> Bytes {
         let (shards, freshness) = (shards.to_vec(), self.freshness);
         match &*self.request {
             ReadRequest::Page { query, limits } => {
@@ -234,7 +235,7 @@ impl ScatterGather<'_> {
     }
 
     /// Records a node's response or error.
-    fn take(
+    fn record_response(
         &mut self,
         whom: &ReadTarget,
         shards: &[ShardId],
@@ -250,10 +251,10 @@ impl ScatterGather<'_> {
                 }
                 self.found.result.push(result);
                 for UnservedShard { shard, leader } in missing {
-                    if self.is_of_view() {
+                    if self.targets_views() {
                         // A view exists only on the node that created it.
                         self.tried.insert((shard, whom.clone()), true);
-                        self.found.why.entry(shard).or_insert_with(view_has_gone);
+                        self.found.why.entry(shard).or_insert_with(snapshot_gone_error);
                     } else {
                         self.not_served(shard, whom, leader, false);
                     }
@@ -261,10 +262,10 @@ impl ScatterGather<'_> {
             }
             // Another node may know the leader, be the leader, or have a readable disk.
             Err(error)
-                if is_damage(&error) || whom.is_some() && error.kind() == Kind::Unavailable =>
+                if is_unreadable(&error) || whom.is_some() && error.kind() == Kind::Unavailable =>
             {
                 for shard in shards {
-                    self.not_served(*shard, whom, None, is_damage(&error));
+                    self.not_served(*shard, whom, None, is_unreadable(&error));
                     self.found.why.insert(*shard, error.clone());
                 }
             }
@@ -274,7 +275,7 @@ impl ScatterGather<'_> {
     }
 
     /// True if the request refers to existing snapshot views.
-    fn is_of_view(&self) -> bool {
+    fn targets_views(&self) -> bool {
         use Step::{Decide, Decisions, Page};
         let ReadRequest::Snapshot { step, .. } = &*self.request else { return false };
         matches!(step, Decisions(_) | Decide(_) | Page { .. })

@@ -22,7 +22,7 @@ const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
 
 /// Maintains the change log of each shard that this node leads, once all nodes support watches.
 /// Also releases idle snapshots.
-pub(crate) async fn keep_histories(
+pub(crate) async fn maintain_change_logs(
     router: Router,
     allows: impl Fn(Feature) -> bool,
     limits: ChangeLogLimits,
@@ -52,7 +52,7 @@ pub(crate) async fn keep_histories(
 }
 
 /// Periodically resolves orphaned cross-shard transactions.
-pub(crate) async fn end_transactions(router: Router, stopping: CancellationToken) {
+pub(crate) async fn resolve_orphaned_transactions(router: Router, stopping: CancellationToken) {
     let mut ticks = interval(TRANSACTIONS_TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
@@ -61,7 +61,7 @@ pub(crate) async fn end_transactions(router: Router, stopping: CancellationToken
 }
 
 /// Advances the clock of each shard in which a key is due to expire.
-pub(crate) async fn move_clocks(router: Router, stopping: CancellationToken) {
+pub(crate) async fn advance_clocks(router: Router, stopping: CancellationToken) {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {

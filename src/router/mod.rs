@@ -115,7 +115,10 @@ impl Router {
     /// As [`Self::new`].
     pub fn with_slices(shards: Vec<Shard>, slices: u32) -> Self {
         assert!(slices > 0, "a node has at least one shard");
-        assert!((0..=1).contains(&(shards.len() - slices as usize)), "at most one shard is unsplit");
+        assert!(
+            (0..=1).contains(&(shards.len() - slices as usize)),
+            "at most one shard is unsplit"
+        );
         for (position, shard) in shards.iter().enumerate() {
             assert_eq!(shard.id().0 as usize, position, "shards are given in order of id");
         }
@@ -162,7 +165,7 @@ impl Router {
         Ok(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Put { version } => Ok(version),
-                other => Err(refusal(other, id.as_ref())),
+                other => Err(rejection_error(other, id.as_ref())),
             }
         })
     }
@@ -187,7 +190,7 @@ impl Router {
         Ok(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Delete { deleted } => Ok(deleted),
-                other => Err(refusal(other, id.as_ref())),
+                other => Err(rejection_error(other, id.as_ref())),
             }
         })
     }
@@ -206,7 +209,8 @@ impl Router {
         }
         match only {
             Some(id) if compacted == 0 => {
-                let message = format!("{id} is not on this node; send the request to a node that hosts it");
+                let message =
+                    format!("{id} is not on this node; send the request to a node that hosts it");
                 Err(Error::new(Reason::FailedPrecondition, message))
             }
             _ => Ok(compacted),
@@ -228,7 +232,7 @@ impl Router {
     fn claim_id(&self, id: Option<&RequestId>, write: impl FnOnce() -> Fingerprint) -> Result<()> {
         match id {
             Some(id) if !self.request_ids.claim(id, write()) => {
-                Err(refusal(Outcome::RequestIdReused, Some(id)))
+                Err(rejection_error(Outcome::RequestIdReused, Some(id)))
             }
             _ => Ok(()),
         }
@@ -270,7 +274,7 @@ async fn wait(mut ticket: Ticket, deadline: Instant) -> Result<Outcome> {
 }
 
 /// Converts the outcome of a rejected command with request id `id` into an error.
-fn refusal(outcome: Outcome, id: Option<&RequestId>) -> Error {
+fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
     match outcome {
         Outcome::Mismatch { expected, actual } => {
             let message = match (expected, actual) {
@@ -293,6 +297,8 @@ fn refusal(outcome: Outcome, id: Option<&RequestId>) -> Error {
             );
             Error::new(Reason::InvalidRequestId, message)
         }
-        other => Error::new(Reason::Internal, format!("unexpected outcome from the shard: {other:?}")),
+        other => {
+            Error::new(Reason::Internal, format!("unexpected outcome from the shard: {other:?}"))
+        }
     }
 }

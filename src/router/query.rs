@@ -158,8 +158,7 @@ impl Query {
         if token.len() > TOKEN_TEXT_MAX {
             return Err(invalid("is too long"));
         }
-        let bytes =
-            URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid("is malformed"))?;
+        let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid("is malformed"))?;
         let TokenFields { fingerprint, snapshot, last } =
             decode(&bytes).ok_or_else(|| invalid("is malformed"))?;
         if fingerprint != self.fingerprint {
@@ -240,7 +239,8 @@ mod tests {
 
     #[test]
     fn range_with_end_below_start_is_rejected() {
-        let error = Query::new("b", "a", "", Direction::Forward, false).expect_err("end is below start");
+        let error =
+            Query::new("b", "a", "", Direction::Forward, false).expect_err("end is below start");
         assert_eq!(error.reason(), Reason::InvalidRange);
     }
 

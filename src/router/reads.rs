@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::Router;
-use super::gather::is_damage;
+use super::gather::is_unreadable;
 use super::merge::{self, Item, Page};
 use super::query::{PageLimits, Query};
 use super::remote::{
@@ -17,7 +17,7 @@ use super::remote::{
     UnservedShard,
 };
 use super::shard_map::ShardMap;
-use super::txn::{decisions_of, met_locks};
+use super::txn::{decisions_of, encountered_locks};
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
 use crate::shard::{Document, Freshness, ReadHandle, Shard, key_text};
@@ -27,7 +27,7 @@ use crate::types::{Key, ShardId};
 pub(super) const SHORT_MAX: usize = 16;
 
 /// Timeout for collecting shard statistics from other nodes.
-const FIGURES_WITHIN: Duration = Duration::from_secs(2);
+const STATISTICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
     /// Returns the document under `key`, or `None` if there is none.
@@ -46,7 +46,7 @@ impl Router {
         loop {
             let slices = self.slices();
             let found = self.get_by(slices, key, freshness, deadline).await;
-            if !self.is_overtaken(slices, &found) {
+            if !self.raced_with_split(slices, &found) {
                 return found;
             }
         }
@@ -72,25 +72,28 @@ impl Router {
                 Ok(Some(found)) => return Ok(found),
                 // The key is locked, so a cross-shard transaction may have changed it.
                 Ok(None) => {}
-                Err(error) if is_elsewhere(shard, &handle, &error) => {}
+                Err(error) if should_try_elsewhere(shard, &handle, &error) => {}
                 Err(error) => return Err(error),
             }
         }
         let Some(key) = key_text(key) else {
-            return Err(Error::new(Reason::Internal, "an invalid key reached the router without validation"));
+            return Err(Error::new(
+                Reason::Internal,
+                "an invalid key reached the router without validation",
+            ));
         };
         let positions = vec![(shard.id(), vec![0])];
         let wanted = KeyBatch { keys: vec![key], positions, bytes_max: usize::MAX };
         let request = Read::documents(wanted);
         let shards = (slices, BTreeSet::from([shard.id()]));
         // Boxed, so that the fast path above does not pay for this large future.
-        let found = Box::pin(self.gather_settled(&request, &shards, freshness, deadline)).await?;
+        let found = Box::pin(self.gather_resolved(&request, &shards, freshness, deadline)).await?;
         Ok(found.into_iter().flatten().next().map(|(_, document)| document))
     }
 
     /// True if a read failed and its shard map `slices` is outdated, so it should be retried. The
     /// map changes only once in a cluster's life, at the split.
-    pub(super) fn is_overtaken<T>(&self, slices: ShardMap, outcome: &Result<T>) -> bool {
+    pub(super) fn raced_with_split<T>(&self, slices: ShardMap, outcome: &Result<T>) -> bool {
         outcome.is_err() && slices != self.slices()
     }
 
@@ -113,7 +116,7 @@ impl Router {
             return Ok(None);
         }
         match shard.get(&handle, key) {
-            Err(error) if is_elsewhere(shard, &handle, &error) => Ok(None),
+            Err(error) if should_try_elsewhere(shard, &handle, &error) => Ok(None),
             found => found.map(Some),
         }
     }
@@ -135,7 +138,7 @@ impl Router {
         loop {
             let slices = self.slices();
             let found = self.batch_get_by(slices, &mut keys, bytes_max, freshness, deadline).await;
-            if !self.is_overtaken(slices, &found) {
+            if !self.raced_with_split(slices, &found) {
                 return found;
             }
         }
@@ -158,7 +161,7 @@ impl Router {
         let shards = (slices, positions.keys().copied().collect());
         let (keys, positions) = (std::mem::take(unread), positions.into_iter().collect());
         let request = Read::documents(KeyBatch { keys, positions, bytes_max });
-        let result = self.gather_settled(&request, &shards, freshness, deadline).await;
+        let result = self.gather_resolved(&request, &shards, freshness, deadline).await;
         *unread = request.into_keys();
         let (result, keys) = (result?, unread);
         let mut found: Vec<Option<Document>> = vec![None; keys.len()];
@@ -195,7 +198,7 @@ impl Router {
             let slices = self.slices();
             let shards = (slices, slices.shards().collect());
             let page = self.page_of(shards, query.clone(), limits, freshness, deadline).await;
-            if !self.is_overtaken(slices, &page) {
+            if !self.raced_with_split(slices, &page) {
                 return page;
             }
         }
@@ -212,7 +215,7 @@ impl Router {
     ) -> Result<Page> {
         let direction = query.direction();
         let request = Read::page(query, limits);
-        let pages = self.gather_settled(&request, &shards, freshness, deadline).await?;
+        let pages = self.gather_resolved(&request, &shards, freshness, deadline).await?;
         Ok(merge::join(pages, direction, limits))
     }
 
@@ -224,7 +227,7 @@ impl Router {
     ///
     /// NOT_SERVING before this node has joined its cluster.
     pub async fn figures(&self) -> Result<Vec<ShardStatistics>> {
-        let deadline = Instant::now() + FIGURES_WITHIN;
+        let deadline = Instant::now() + STATISTICS_TIMEOUT;
         let slices = self.slices();
         let shards = (slices, slices.shards().collect());
         let gathered = self.gather(&Read::statistics(), shards, Freshness::Stale, deadline).await?;
@@ -245,7 +248,7 @@ impl Router {
     /// # Errors
     ///
     /// As [`Self::get`].
-    pub(super) async fn read_here(
+    pub(super) async fn read_local(
         &self,
         request: &Arc<ReadRequest>,
         shards: &[ShardId],
@@ -301,10 +304,10 @@ impl Router {
             }
         }
         let read = async {
-            let mut locks = met_locks(request, &handles, freshness)?;
+            let mut locks = encountered_locks(request, &handles, freshness)?;
             let result = self.read_handles(request, &handles).await?;
             // Check again, because more locks may have appeared during a long read.
-            locks.extend(met_locks(request, &handles, freshness)?);
+            locks.extend(encountered_locks(request, &handles, freshness)?);
             Ok::<_, Error>((result, locks))
         };
         let read = read.await;
@@ -314,12 +317,12 @@ impl Router {
                 || read.is_err() && handles.iter().any(|(id, it)| !self.holds(*id, it)) =>
             {
                 missing.extend(handles.iter().map(|(id, _)| self.missing(*id)));
-                (request.nothing(), Vec::new())
+                (request.empty_result(), Vec::new())
             }
             Err(error) => {
                 // Log it here, because the caller may succeed on another replica and drop the
                 // error.
-                if is_damage(&error) {
+                if is_unreadable(&error) {
                     tracing::error!(%error, "cannot read the local replica's data");
                 }
                 return Err(error);
@@ -345,7 +348,7 @@ impl Router {
         handles: &[(ShardId, ReadHandle)],
     ) -> Result<ReadResult> {
         if handles.is_empty() {
-            return Ok(request.nothing());
+            return Ok(request.empty_result());
         }
         if request.is_short() {
             return self.read_now(request, handles);
@@ -371,7 +374,7 @@ impl Router {
                 merge::page(&readers, query, *limits).map(ReadResult::Page)
             }
             ReadRequest::Figures => {
-                let figures = handles.iter().map(|(id, _)| figures_of(self.shard_of_id(*id)?));
+                let figures = handles.iter().map(|(id, _)| statistics_of(self.shard_of_id(*id)?));
                 figures.collect::<Result<_>>().map(ReadResult::Figures)
             }
             ReadRequest::Changes { from, bytes_max } => {
@@ -445,7 +448,7 @@ impl ReadRequest {
     }
 
     /// Returns the empty result for this kind of request.
-    fn nothing(&self) -> ReadResult {
+    fn empty_result(&self) -> ReadResult {
         match self {
             Self::Documents(_) => ReadResult::Documents(Vec::new()),
             Self::Page { .. } => ReadResult::Page(Page { items: Vec::new(), more: false }),
@@ -459,11 +462,11 @@ impl ReadRequest {
 
 /// True if a failed local read should be retried on another node, because the local replica was
 /// removed, no longer serves reads, or cannot read its data.
-fn is_elsewhere(shard: &Shard, handle: &ReadHandle, error: &Error) -> bool {
-    error.reason() == Reason::NotServing || is_damage(error) || !shard.holds(handle)
+fn should_try_elsewhere(shard: &Shard, handle: &ReadHandle, error: &Error) -> bool {
+    error.reason() == Reason::NotServing || is_unreadable(error) || !shard.holds(handle)
 }
 
-fn figures_of(shard: &Shard) -> Result<ShardStatistics> {
+fn statistics_of(shard: &Shard) -> Result<ShardStatistics> {
     let status = shard.status()?;
     Ok(ShardStatistics {
         shard: status.id,

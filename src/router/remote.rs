@@ -64,7 +64,7 @@ const VERSION: u8 = 1;
 const ERROR: u8 = 0;
 const DOCUMENTS: u8 = 1;
 const PAGE: u8 = 2;
-const FIGURES: u8 = 3;
+const STATISTICS: u8 = 3;
 const CHANGES: u8 = 4;
 const DECISIONS: u8 = 5;
 const SNAPSHOT: u8 = 6;
@@ -81,7 +81,7 @@ const JSON: u8 = 1;
 const RAW: u8 = 2;
 
 /// The error metadata keys that are forwarded. Other keys are dropped.
-const FACTS: [&str; 4] = ["limit", "max", "got", "unit"];
+const METADATA_KEYS: [&str; 4] = ["limit", "max", "got", "unit"];
 
 /// A read of some shards, in the form that is sent to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -158,7 +158,7 @@ pub(super) struct ReadResponse {
 
 impl ReadResponse {
     /// Returns an empty response.
-    pub(super) const fn nothing() -> Self {
+    pub(super) const fn empty() -> Self {
         Self { result: ReadResult::Taken(Vec::new()), missing: Vec::new(), locks: Vec::new() }
     }
 }
@@ -226,7 +226,7 @@ impl RemoteRead<&ReadRequest> {
         let kind = match self.request {
             ReadRequest::Documents(_) => DOCUMENTS,
             ReadRequest::Page { .. } => PAGE,
-            ReadRequest::Figures => FIGURES,
+            ReadRequest::Figures => STATISTICS,
             ReadRequest::Changes { .. } => CHANGES,
             ReadRequest::Decisions(_) => DECISIONS,
             ReadRequest::Snapshot { .. } => SNAPSHOT,
@@ -304,7 +304,7 @@ impl RemoteRead<ReadRequest> {
                     PageLimits { items: read_count(&mut cursor)?, bytes: read_count(&mut cursor)? };
                 (ReadRequest::Page { query, limits }, shards)
             }
-            FIGURES => (ReadRequest::Figures, read_shards(&mut cursor)?),
+            STATISTICS => (ReadRequest::Figures, read_shards(&mut cursor)?),
             CHANGES => {
                 let shards = read_shards(&mut cursor)?;
                 let from = Some(cursor.varint()?).filter(|from| *from > 0);
@@ -327,7 +327,7 @@ impl RemoteRead<ReadRequest> {
 }
 
 /// Encodes a response.
-pub(super) fn encode_answer(answer: &Result<ReadResponse>) -> Bytes {
+pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
     let mut buffer = vec![VERSION];
     match answer {
         Err(error) => {
@@ -338,7 +338,7 @@ pub(super) fn encode_answer(answer: &Result<ReadResponse>) -> Bytes {
             let kind = match result {
                 ReadResult::Documents(_) => DOCUMENTS,
                 ReadResult::Page(_) => PAGE,
-                ReadResult::Figures(_) => FIGURES,
+                ReadResult::Figures(_) => STATISTICS,
                 ReadResult::Changes(_) => CHANGES,
                 ReadResult::Decisions(_) => DECISIONS,
                 ReadResult::Taken(_) => SNAPSHOT,
@@ -360,7 +360,7 @@ pub(super) fn encode_answer(answer: &Result<ReadResponse>) -> Bytes {
 
 /// Decodes a response without copying values. Returns `None` if it is malformed or has another
 /// format version.
-pub(super) fn decode_answer(bytes: &Bytes) -> Option<Result<ReadResponse>> {
+pub(super) fn decode_response(bytes: &Bytes) -> Option<Result<ReadResponse>> {
     let mut cursor = Cursor::new(bytes);
     if cursor.u8()? != VERSION {
         return None;
@@ -459,7 +459,7 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             }
             ReadResult::Page(Page { items, more })
         }
-        FIGURES => ReadResult::Figures(read_many(cursor, |cursor| {
+        STATISTICS => ReadResult::Figures(read_many(cursor, |cursor| {
             Some(ShardStatistics {
                 shard: read_shard(cursor)?,
                 last_version: Version(cursor.varint()?),
@@ -511,7 +511,7 @@ fn read_error(cursor: &mut Cursor<'_>) -> Option<Error> {
     };
     for _ in 0..cursor.varint()? {
         let (name, value) = (read_text(cursor)?, read_text(cursor)?);
-        if let Some(name) = FACTS.iter().find(|known| **known == name) {
+        if let Some(name) = METADATA_KEYS.iter().find(|known| **known == name) {
             error = error.with(name, value);
         }
     }

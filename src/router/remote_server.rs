@@ -1,7 +1,7 @@
 //! Serves reads forwarded by other nodes from this node's replicas. It never forwards a read again,
 //! so a read takes at most one hop.
 //!
-//! Responses in progress share a memory budget of [`ANSWERS_BYTES_MAX`]. Each request reserves its
+//! Responses in progress share a memory budget of [`MEMORY_BUDGET_BYTES`]. Each request reserves its
 //! estimated response size (`size_bytes`), and waits until its deadline if the budget is exhausted.
 //!
 //! Called by `node` for each incoming read request.
@@ -15,20 +15,20 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use super::Router;
-use super::gather::ANSWER_BYTES_MAX;
-use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_answer};
+use super::gather::RESPONSE_BYTES_MAX;
+use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_response};
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::peers::RequestHandler;
 
 /// Memory budget for all responses in progress.
-const ANSWERS_BYTES_MAX: usize = 256 << 20;
+const MEMORY_BUDGET_BYTES: usize = 256 << 20;
 
 /// Estimated bytes of a document.
 const DOCUMENT_BYTES: usize = 64 << 10;
 
 /// Estimated bytes of a shard's statistics.
-const FIGURES_BYTES: usize = 4 << 10;
+const STATISTICS_BYTES: usize = 4 << 10;
 
 /// Estimated bytes of the decision about a transaction.
 const DECISION_BYTES: usize = 64;
@@ -40,7 +40,7 @@ const VIEW_BYTES: usize = 64;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Upper bound on the timeout that a peer may request.
-const ANSWER_WITHIN_MAX: Duration = Duration::from_mins(1);
+const TIMEOUT_MAX: Duration = Duration::from_mins(1);
 
 /// Handles read requests from other nodes, within a memory budget.
 pub struct RemoteReadServer(Arc<Inner>);
@@ -53,7 +53,7 @@ struct Inner {
 impl RemoteReadServer {
     /// Creates a server that reads from the local replicas of `router`.
     pub fn new(router: Router) -> Self {
-        Self(Arc::new(Inner { router, kibibytes: Semaphore::new(ANSWERS_BYTES_MAX / 1024) }))
+        Self(Arc::new(Inner { router, kibibytes: Semaphore::new(MEMORY_BUDGET_BYTES / 1024) }))
     }
 }
 
@@ -61,13 +61,19 @@ impl RequestHandler for RemoteReadServer {
     fn answer(&self, _: &NodeName, question: Bytes) -> BoxFuture<'static, Bytes> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
-            let answer = encode_answer(&inner.answer(&question).await);
-            if answer.len() <= ANSWER_BYTES_MAX {
+            let answer = encode_response(&inner.answer(&question).await);
+            if answer.len() <= RESPONSE_BYTES_MAX {
                 return answer;
             }
             let what = "an answer from another node";
             let limit = "what nodes send each other";
-            encode_answer(&Err(Error::limit(limit, what, ANSWER_BYTES_MAX, answer.len(), "bytes")))
+            encode_response(&Err(Error::limit(
+                limit,
+                what,
+                RESPONSE_BYTES_MAX,
+                answer.len(),
+                "bytes",
+            )))
         })
     }
 }
@@ -75,24 +81,25 @@ impl RequestHandler for RemoteReadServer {
 impl Inner {
     async fn answer(&self, question: &[u8]) -> Result<ReadResponse> {
         let Some(question) = RemoteRead::decode(question) else {
-            let message = "the read request is malformed or has a version that this node does not support";
+            let message =
+                "the read request is malformed or has a version that this node does not support";
             return Err(Error::new(Reason::NotServing, message));
         };
         let RemoteRead { request, shards, freshness, left } = question;
-        let deadline = Instant::now() + left.min(ANSWER_WITHIN_MAX);
-        let kibibytes = size_bytes(&request, shards.len()).min(ANSWERS_BYTES_MAX).div_ceil(1024);
+        let deadline = Instant::now() + left.min(TIMEOUT_MAX);
+        let kibibytes = size_bytes(&request, shards.len()).min(MEMORY_BUDGET_BYTES).div_ceil(1024);
         let room = self.kibibytes.acquire_many(u32::try_from(kibibytes).unwrap_or(u32::MAX));
         let _room = timeout_at(deadline, room).await.map_err(|_| {
             let message = format!(
-                "{ANSWERS_BYTES_MAX} bytes of responses to other nodes are already in flight"
+                "{MEMORY_BUDGET_BYTES} bytes of responses to other nodes are already in flight"
             );
             Error::overloaded(message, RETRY_AFTER)
         })?;
-        self.router.read_here(&Arc::new(request), &shards, freshness, deadline).await
+        self.router.read_local(&Arc::new(request), &shards, freshness, deadline).await
     }
 }
 
-/// Estimates the response size, capped at [`ANSWER_BYTES_MAX`].
+/// Estimates the response size, capped at [`RESPONSE_BYTES_MAX`].
 fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
     match request {
         ReadRequest::Documents(wanted) => {
@@ -100,11 +107,11 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         }
         ReadRequest::Page { limits, .. }
         | ReadRequest::Snapshot { step: Step::Page { limits, .. }, .. } => limits.bytes,
-        ReadRequest::Figures => shards.saturating_mul(FIGURES_BYTES),
+        ReadRequest::Figures => shards.saturating_mul(STATISTICS_BYTES),
         ReadRequest::Decisions(ids) => ids.len().saturating_mul(DECISION_BYTES),
         // Long polls for changes must not tie up the budget of other requests.
         ReadRequest::Changes { .. } => 0,
         ReadRequest::Snapshot { .. } => shards.saturating_mul(VIEW_BYTES),
     }
-    .min(ANSWER_BYTES_MAX)
+    .min(RESPONSE_BYTES_MAX)
 }

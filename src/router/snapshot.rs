@@ -47,7 +47,7 @@ use crate::types::{Key, ShardId};
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
 /// After a write barrier, the next one waits for this multiple of its duration.
-const REST: u32 = 9;
+const COOLDOWN_FACTOR: u32 = 9;
 
 /// Initial retry backoff. It doubles with each attempt.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
@@ -98,7 +98,7 @@ struct BarrierTurn<'a> {
 
 impl Drop for BarrierTurn<'_> {
     fn drop(&mut self) {
-        *self.next = Some(Instant::now() + self.began.elapsed() * REST);
+        *self.next = Some(Instant::now() + self.began.elapsed() * COOLDOWN_FACTOR);
     }
 }
 
@@ -124,7 +124,10 @@ impl Router {
                     unclaimed.id.take();
                     return Ok(Snapshot { id, slices, next_changes });
                 }
-                Ok(_) => Error::new(Reason::NotServing, "the shard was split while the snapshot was being taken"),
+                Ok(_) => Error::new(
+                    Reason::NotServing,
+                    "the shard was split while the snapshot was being taken",
+                ),
                 Err(error) => error,
             };
             drop(unclaimed);
@@ -149,7 +152,7 @@ impl Router {
         let read = Read::snapshot_page(id, query, limits);
         let pages = self.read_views(&read, slices, None, deadline).await;
         if slices != self.slices() {
-            return Err(view_has_gone());
+            return Err(snapshot_gone_error());
         }
         Ok(merge::join(pages?, direction, limits))
     }
@@ -170,7 +173,7 @@ impl Router {
         let mut slices = self.slices();
         while slices.is_one_shard(&keys) {
             let found = self.batch_get_by(slices, &mut keys, bytes_max, fresh, deadline).await;
-            if !self.is_overtaken(slices, &found) {
+            if !self.raced_with_split(slices, &found) {
                 return found;
             }
             if injected_bugs::is(Bug::TornSnapshotAtSplit) {
@@ -230,7 +233,8 @@ impl Router {
         deadline: Instant,
     ) -> Result<BTreeMap<ShardId, ViewInfo>> {
         let (read, all) = (Read::take_views(id, held), (slices, slices.shards().collect()));
-        let views = self.gather(&read, all, Freshness::Linearizable, deadline).await?.whole()?;
+        let views =
+            self.gather(&read, all, Freshness::Linearizable, deadline).await?.into_complete()?;
         Ok(views.into_iter().flatten().collect())
     }
 
@@ -244,7 +248,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<Vec<T>> {
         let shards = only.map_or_else(|| slices.shards().collect(), |only| [only].into());
-        self.gather(read, (slices, shards), Freshness::Stale, deadline).await?.whole()
+        self.gather(read, (slices, shards), Freshness::Stale, deadline).await?.into_complete()
     }
 
     /// Takes a view of every shard under a write barrier on all shards.
@@ -254,8 +258,9 @@ impl Router {
         slices: ShardMap,
         deadline: Instant,
     ) -> Result<BTreeMap<ShardId, ViewInfo>> {
-        let busy =
-            || Error::new(Reason::NoQuorum, "the deadline passed while waiting for other snapshots");
+        let busy = || {
+            Error::new(Reason::NoQuorum, "the deadline passed while waiting for other snapshots")
+        };
         let turn = timeout_at(deadline, self.snapshots.turn.lock()).await;
         let next = turn.map_err(|_| busy())?;
         if let Some(from) = *next {
@@ -267,7 +272,9 @@ impl Router {
         let turn = BarrierTurn { next, began: Instant::now() };
         let until = deadline.min(turn.began + HOLD_MAX);
         let all = (slices, slices.shards().collect());
-        self.gather(&Read::pause_writes(id), all, Freshness::Linearizable, until).await?.whole()?;
+        self.gather(&Read::pause_writes(id), all, Freshness::Linearizable, until)
+            .await?
+            .into_complete()?;
         // Every shard must be paused before the first view is taken.
         let taken = self.take_views(id, true, slices, until).await?;
         drop(turn);
@@ -317,16 +324,16 @@ impl Router {
         deadline: Instant,
     ) -> Result<ReadResponse> {
         if *step == Step::Hold {
-            return self.hold_here(id, shards, deadline).await;
+            return self.pause_local_writes(id, shards, deadline).await;
         }
         if let Step::End { after_ms } = step {
             self.snapshots.held.lock().remove(&id);
             for shard in shards {
                 self.shard_of_id(*shard)?.end_view(id, Duration::from_millis(*after_ms));
             }
-            return Ok(ReadResponse::nothing());
+            return Ok(ReadResponse::empty());
         }
-        let (mut views, mut answer) = (Vec::new(), ReadResponse::nothing());
+        let (mut views, mut answer) = (Vec::new(), ReadResponse::empty());
         for shard in shards {
             match self.shard_of_id(*shard)?.view(id) {
                 Some(view) => views.push((*shard, view)),
@@ -374,13 +381,13 @@ impl Router {
     }
 
     /// Raises a write barrier on those of `shards` that this node leads.
-    async fn hold_here(
+    async fn pause_local_writes(
         &self,
         id: Uuid,
         shards: &[ShardId],
         deadline: Instant,
     ) -> Result<ReadResponse> {
-        let mut answer = ReadResponse::nothing();
+        let mut answer = ReadResponse::empty();
         let (mut led, mut routes) = (Vec::new(), Vec::new());
         for shard in shards {
             let route = self.shard_of_id(*shard)?.route();
@@ -446,7 +453,7 @@ impl Snapshot {
 }
 
 /// The error for a snapshot that has expired or was lost.
-pub(super) fn view_has_gone() -> Error {
+pub(super) fn snapshot_gone_error() -> Error {
     let message = "the snapshot has expired: it was idle for a minute, or a node that held part of it restarted or lost the shard; start again without page_token";
     Error::new(Reason::SnapshotGone, message)
 }

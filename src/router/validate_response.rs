@@ -27,7 +27,7 @@ use crate::types::{Key, ShardId};
 
 /// Validates the response to `request` for `shards`, and maps document positions back to the
 /// caller's key list. On failure, returns a description of the invalid content.
-pub(super) fn check_answer(
+pub(super) fn validate_response(
     mut answer: ReadResponse,
     request: &ReadRequest,
     shards: &[ShardId],
@@ -48,9 +48,7 @@ pub(super) fn check_answer(
             let positions = wanted.positions_in(shards);
             let mut seen = BTreeSet::new();
             for (position, _) in documents {
-                *position = *positions
-                    .get(*position)
-                    .ok_or("a document for an unrequested key")?;
+                *position = *positions.get(*position).ok_or("a document for an unrequested key")?;
                 if !seen.insert(*position) {
                     return Err("a document twice");
                 }

@@ -31,7 +31,7 @@ use crate::util::fs::FileSystem;
 pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPeer>, Error> {
     let standing = match &identity.place {
         ClusterRole::Member(standing) => standing.clone(),
-        ClusterRole::Alone(_) => MembershipState::Formed(identity.by_itself()),
+        ClusterRole::Alone(_) => MembershipState::Formed(identity.single_node_cluster()),
     };
     let mut addresses = Addresses::new();
     for member in &config.cluster.members {
@@ -139,7 +139,9 @@ fn why_closed(config: &Config) -> Option<String> {
     let cluster = &config.cluster;
     let node = &config.node.id;
     if !config.raft.enabled {
-        return Some(format!("node {node} is standalone, because its kvstore.raft.enabled is false"));
+        return Some(format!(
+            "node {node} is standalone, because its kvstore.raft.enabled is false"
+        ));
     }
     if config.storage.engine == Engine::Memory {
         return Some(format!(

@@ -97,7 +97,7 @@ pub(super) fn watch(
     config: &Config,
 ) {
     let is_open = !config.server.address.is_loopback() && !config.security.keeps_out();
-    watch_standing(metrics, health, storage, is_open);
+    watch_node_state(metrics, health, storage, is_open);
     let environment = Arc::clone(&storage.environment);
     let (requests, bytes) = (metrics.inflight_requests.clone(), metrics.inflight_bytes.clone());
     let (cache, memtable) = (metrics.memory_usage("cache"), metrics.memory_usage("memtable"));
@@ -135,7 +135,7 @@ pub(super) fn watch(
     let figures = EngineCollector::new(Box::new(move || {
         let mut figures = environment.status().figures;
         if !figures.is_empty() {
-            figures.extend(log_figures(&cluster.log()));
+            figures.extend(log_stats(&cluster.log()));
         }
         figures
     }));
@@ -152,7 +152,7 @@ pub(super) fn watch_users(metrics: &Metrics, access: Arc<Access>) {
 
 /// Returns statistics of the write-ahead log that all Raft groups and engines share.
 #[expect(clippy::cast_precision_loss, reason = "metrics need not be exact")]
-fn log_figures(log: &wal::Status) -> [(&'static str, f64); 5] {
+fn log_stats(log: &wal::Status) -> [(&'static str, f64); 5] {
     [
         ("log_segments", log.segments as f64),
         ("log_bytes", log.disk_bytes as f64),
@@ -179,7 +179,12 @@ fn disk_usage_by_kind(data: &Path) -> BTreeMap<&'static str, u64> {
 }
 
 /// Registers the gauges for unauthenticated access, readiness, shard states and backups.
-fn watch_standing(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Storage, is_open: bool) {
+fn watch_node_state(
+    metrics: &Arc<Metrics>,
+    health: &Arc<Health>,
+    storage: &Storage,
+    is_open: bool,
+) {
     let named = "metric names are valid and unique";
     let help = "1 if this node is ready to serve requests, otherwise 0";
     let ready = IntGauge::new("kvstore_ready", help).expect(named);
@@ -187,8 +192,7 @@ fn watch_standing(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Storag
     let open = IntGauge::new("kvstore_open", help).expect(named);
     open.set(is_open.into());
     metrics.register(Box::new(open)).expect(named);
-    let help =
-        "Shards on this node by state; at_risk, moving and asleep (quiesced) overlap with the other states";
+    let help = "Shards on this node by state; at_risk, moving and asleep (quiesced) overlap with the other states";
     let shards = IntGaugeVec::new(Opts::new("kvstore_shards", help), &["state"]).expect(named);
     metrics.register(Box::new(ready.clone())).expect(named);
     metrics.register(Box::new(shards.clone())).expect(named);

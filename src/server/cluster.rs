@@ -75,8 +75,8 @@ const READY_POLL: Duration = Duration::from_millis(2);
 const RESTORING: &str = "a backup is being restored into this cluster";
 
 /// Reasons why a node is not serving yet.
-const NOT_MET: &str = "this node has not reached all members of its cluster yet";
-const NOT_HEARD: &str = "this node has not received the cluster metadata yet";
+const NOT_JOINED: &str = "this node has not reached all members of its cluster yet";
+const NO_METADATA: &str = "this node has not received the cluster metadata yet";
 
 /// A member of a cluster.
 pub(super) struct Cluster {
@@ -132,7 +132,7 @@ impl Cluster {
             let path = snapshots(data, name);
             staging::reset(&*fs, &path).map_err(|source| Error::file("clear", &path, source))?;
         }
-        let directory = take_over(config, &fs, directory, &*environment)?;
+        let directory = convert_to_cluster(config, &fs, directory, &*environment)?;
         let local = bootstrap::local(&directory.identity, config)?;
         if let (Some(why), cluster::MembershipState::Formed(formed)) =
             (local.closed(), local.standing())
@@ -277,10 +277,10 @@ impl Cluster {
         if has_others(&self.local.standing()) {
             self.check_meta().await?;
         }
-        let begins_whole = begins_whole(config, &*self.environment)?;
+        let begins_whole = starts_unsplit(config, &*self.environment)?;
         let membership = Membership::new(config, &self.fs, grpc_port, &self.local, begins_whole)?;
         let directory = self.directory.lock().take().expect("a node joins once");
-        let (directory, formed, origin) = membership.found_or_join(directory).await?;
+        let (directory, formed, origin) = membership.bootstrap_or_join(directory).await?;
         let data = &config.storage.data_dir;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let settings = Settings {
@@ -385,7 +385,7 @@ impl Cluster {
     }
 
     /// True if the data directory lists this node as the only member of its cluster.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(super) fn is_standalone(&self) -> bool {
         matches!(self.local.standing(), cluster::MembershipState::Formed(formed) if formed.members.len() == 1)
     }
 
@@ -410,8 +410,8 @@ impl Cluster {
         if self.is_removed() {
             return Some(self.removed().to_owned());
         }
-        let Some(node) = self.node.get() else { return Some(self.not_met()) };
-        let Some(state) = node.meta().state() else { return Some(NOT_HEARD.to_owned()) };
+        let Some(node) = self.node.get() else { return Some(self.why_not_joined()) };
+        let Some(state) = node.meta().state() else { return Some(NO_METADATA.to_owned()) };
         if state.has_gone(node.name()) {
             return Some(LEFT.to_owned());
         }
@@ -421,12 +421,12 @@ impl Cluster {
         if state.serving().any(waits) {
             return Some(RESTORING.to_owned());
         }
-        readiness::standing(node, &state).why_not_ready(&self.serves)
+        readiness::leader_counts(node, &state).why_not_ready(&self.serves)
     }
 
     /// Returns why the node has not joined its cluster yet.
-    fn not_met(&self) -> String {
-        self.local.waits().unwrap_or_else(|| NOT_MET.to_owned())
+    fn why_not_joined(&self) -> String {
+        self.local.waits().unwrap_or_else(|| NOT_JOINED.to_owned())
     }
 
     /// Returns the message for a node that was removed or replaced.
@@ -467,10 +467,10 @@ impl Cluster {
             return waits(self.removed());
         }
         let Some(node) = self.node.get() else {
-            return waits(&self.not_met());
+            return waits(&self.why_not_joined());
         };
         let Some(state) = node.meta().state() else {
-            return waits(NOT_HEARD);
+            return waits(NO_METADATA);
         };
         if state.has_gone(node.name()) {
             return waits(LEFT);
@@ -500,7 +500,7 @@ impl Cluster {
 
     /// Calls `tell` with whether the cluster has other members, immediately and after every change
     /// of the cluster state.
-    pub(super) async fn tell_company(&self, tell: impl Fn(bool)) {
+    pub(super) async fn watch_has_peers(&self, tell: impl Fn(bool)) {
         let Some(node) = self.node.get() else { return };
         loop {
             let version = node.meta().version();
@@ -544,7 +544,7 @@ fn has_others(standing: &cluster::MembershipState) -> bool {
 
 /// True if a cluster bootstrapped by this node starts with one unsplit shard for all keys. Data
 /// that is already sharded stays sharded.
-fn begins_whole(config: &Config, environment: &dyn Environment) -> Result<bool, Error> {
+fn starts_unsplit(config: &Config, environment: &dyn Environment) -> Result<bool, Error> {
     let slices = config.hash_ring.shards;
     let engines = environment.list().map_err(|error| Error::Storage(error.to_string()))?;
     let has_engine =
@@ -555,7 +555,7 @@ fn begins_whole(config: &Config, environment: &dyn Environment) -> Result<bool, 
 
 /// Converts restored data, or the data of a standalone node that predates Raft groups, into a
 /// single-node cluster. Crash-safe, because the next start repeats an interrupted conversion.
-fn take_over(
+fn convert_to_cluster(
     config: &Config,
     fs: &Arc<dyn FileSystem>,
     mut directory: DataDirectory,
@@ -564,9 +564,9 @@ fn take_over(
     if !matches!(directory.identity.place, identity::ClusterRole::Alone(_)) {
         return Ok(directory);
     }
-    let formed = directory.identity.by_itself();
+    let formed = directory.identity.single_node_cluster();
     let address = config.node.address(config.grpc.port);
-    let state = first_state(config, &formed, &address, begins_whole(config, environment)?);
+    let state = first_state(config, &formed, &address, starts_unsplit(config, environment)?);
     let node = NodeName(config.node.id.clone());
     let data = config.storage.data_dir.clone();
     node::take_over(fs, data, environment, &state, &node)

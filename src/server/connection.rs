@@ -1,13 +1,13 @@
 //! Connection lifecycle: timeouts, maximum age and graceful shutdown. hyper does the I/O.
 //!
-//! * The first bytes, and the rest of each request's headers, must arrive within [`SILENCE_MAX`]
+//! * The first bytes, and the rest of each request's headers, must arrive within [`FIRST_BYTES_TIMEOUT`]
 //!   and [`HEAD_MAX`].
 //! * An HTTP/1.1 connection may be idle for `kvstore.http1.idle-timeout`, which every response
 //!   advertises. HTTP/2 connections are probed with pings.
 //! * At `kvstore.http2.connection-age` the client is asked to reconnect. Running calls continue,
 //!   and sessions end gracefully.
 //! * At shutdown, running calls may finish. A connection without calls is closed after
-//!   [`LEAVING_MAX`].
+//!   [`DRAIN_TIMEOUT`].
 
 mod resets;
 #[cfg(test)]
@@ -40,16 +40,16 @@ use crate::api::{self, ConnectionDraining};
 use crate::config::Http2;
 
 /// Timeout for the first bytes of a connection. For HTTP/2, this covers the whole preface.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
+pub(super) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time from the first byte of an HTTP/1.1 request to the end of its headers.
 const HEAD_MAX: Duration = Duration::from_secs(10);
 
 /// Shutdown grace period for connections without running calls.
-pub(super) const LEAVING_MAX: Duration = Duration::from_secs(3);
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often a draining connection is rechecked during shutdown.
-const LEAVING_LOOK: Duration = Duration::from_secs(1);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Length of the HTTP/2 client preface.
 const PREFACE_BYTES: u64 = 24;
@@ -154,7 +154,7 @@ where
     let io = TokioIo::new(CountingStream { stream, state: Arc::clone(&state), resets });
     let mut connection = pin!(builder.serve_connection(io, service));
     let mut stopped = pin!(stopping.cancelled());
-    let mut look = pin!(sleep(SILENCE_MAX));
+    let mut look = pin!(sleep(FIRST_BYTES_TIMEOUT));
     let mut stage = Stage::Silent;
     loop {
         tokio::select! {
@@ -166,20 +166,20 @@ where
                 return if stage != Stage::Leaving || in_time { End::Closed } else { End::GivenUp };
             }
             () = &mut stopped, if stage != Stage::Leaving => {
-                if !state.has_spoken() {
+                if !state.has_received_preface() {
                     return End::Closed;
                 }
                 stage = Stage::Leaving;
                 state.leaving.store(true, Ordering::Relaxed);
                 connection.as_mut().graceful_shutdown();
-                look.as_mut().reset(Instant::now() + LEAVING_MAX);
+                look.as_mut().reset(Instant::now() + DRAIN_TIMEOUT);
             }
             () = &mut look, if stage != Stage::Young || protocol.http2.connection_age.is_some() => {
                 let next = match stage {
-                    Stage::Silent if !state.has_spoken() => return End::Closed,
+                    Stage::Silent if !state.has_received_preface() => return End::Closed,
                     Stage::Silent => {
                         stage = Stage::Young;
-                        protocol.http2.connection_age.unwrap_or_default().saturating_sub(SILENCE_MAX)
+                        protocol.http2.connection_age.unwrap_or_default().saturating_sub(FIRST_BYTES_TIMEOUT)
                     }
                     Stage::Young => {
                         stage = Stage::Old;
@@ -194,7 +194,7 @@ where
                     }
                     Stage::Old => return End::Closed,
                     // HTTP/1.1 connections time out on their own: see `Head`.
-                    Stage::Leaving if state.is_http1() || state.calls() > 0 => LEAVING_LOOK,
+                    Stage::Leaving if state.is_http1() || state.calls() > 0 => DRAIN_POLL_INTERVAL,
                     Stage::Leaving => return End::GivenUp,
                 };
                 look.as_mut().reset(Instant::now() + next);
@@ -246,7 +246,7 @@ impl State {
         self.calls.load(Ordering::Relaxed)
     }
 
-    fn has_spoken(&self) -> bool {
+    fn has_received_preface(&self) -> bool {
         self.is_http1() || self.bytes() >= PREFACE_BYTES
     }
 }
@@ -331,7 +331,7 @@ impl Future for Head {
         }
         if !*this.leaving && this.state.leaving.load(Ordering::Relaxed) {
             *this.leaving = true;
-            let soon = this.sleep.deadline().min(Instant::now() + LEAVING_MAX);
+            let soon = this.sleep.deadline().min(Instant::now() + DRAIN_TIMEOUT);
             this.sleep.as_mut().reset(soon);
         }
         this.sleep.poll(context)

@@ -214,9 +214,9 @@ impl DataDirectory {
         let identity = match Identity::read(fs, path)? {
             Some(found) => {
                 found.check(path, config)?;
-                if found.stands_against(config) {
+                if found.is_standalone_with_peers_configured(config) {
                     if !unused::is_unused(config)? {
-                        return Err(found.refuse_company(path, config));
+                        return Err(found.standalone_data_error(path, config));
                     }
                     unused::clear(path)?;
                     Identity::create(fs, path, config)?
@@ -313,16 +313,18 @@ impl Identity {
     }
 
     /// Returns the identity of the single-node cluster that consists of this node.
-    pub(super) fn by_itself(&self) -> ClusterIdentity {
+    pub(super) fn single_node_cluster(&self) -> ClusterIdentity {
         let own = [(NodeName(self.node.clone()), self.incarnation)];
         ClusterIdentity::new(own.into(), self.shards)
     }
 
     /// True if the node has always been standalone, but `config` lists other nodes.
-    fn stands_against(&self, config: &Config) -> bool {
+    fn is_standalone_with_peers_configured(&self, config: &Config) -> bool {
         let is_by_itself = match &self.place {
             ClusterRole::Alone(_) => true,
-            ClusterRole::Member(MembershipState::Formed(formed)) => *formed == self.by_itself(),
+            ClusterRole::Member(MembershipState::Formed(formed)) => {
+                *formed == self.single_node_cluster()
+            }
             ClusterRole::Member(MembershipState::Forming(_) | MembershipState::Joining) => false,
         };
         let own = NodeName(self.node.clone());
@@ -330,7 +332,7 @@ impl Identity {
         is_by_itself && (names_others || !config.cluster.join.is_empty())
     }
 
-    fn refuse_company(&self, directory: &Path, config: &Config) -> Error {
+    fn standalone_data_error(&self, directory: &Path, config: &Config) -> Error {
         let key = if config.cluster.join.is_empty() { "members" } else { "join" };
         Error::Foreign(format!(
             "{} holds data that node {} stored while standalone; with kvstore.cluster.{key} it would be left behind. To keep it, start this node without kvstore.cluster.{key}, and the others with kvstore.cluster.join: {}. To begin without it, set another kvstore.storage.data-dir",
@@ -370,11 +372,15 @@ impl Identity {
                 self.cluster_version, program.oldest, program.newest
             )));
         }
-        self.check_place(&directory, config)
+        self.check_cluster_role(&directory, config)
     }
 
     /// Rejects a configuration that conflicts with an unfinished bootstrap or join.
-    fn check_place(&self, directory: &dyn fmt::Display, config: &Config) -> Result<(), Error> {
+    fn check_cluster_role(
+        &self,
+        directory: &dyn fmt::Display,
+        config: &Config,
+    ) -> Result<(), Error> {
         let cluster = &config.cluster;
         let refuse =
             |is: &str, todo: &str| Err(Error::Foreign(format!("{directory} {is}; {todo}")));

@@ -20,7 +20,7 @@ use tower::Service;
 
 use super::Error;
 use super::connection::{self, End, Protocol};
-use super::peer_streams::{PeerStreamAcceptor, is_lane};
+use super::peer_streams::{PeerStreamAcceptor, is_peer_stream};
 use super::tls::{AcceptedStream, Stream, Tls};
 use super::workers::Workers;
 use crate::api::InFlight;
@@ -38,7 +38,7 @@ const PEER_CONNECTIONS: usize = 256;
 const ACCEPTED_MAX: usize = 64;
 
 /// How long no connection must be rejected before the recovery is logged.
-const CALM: Duration = Duration::from_secs(10);
+const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 
 /// Shared by both ports.
 #[derive(Clone)]
@@ -111,7 +111,7 @@ impl Listener {
             }
             let unfinished = shared.in_flight.take_unfinished();
             if unfinished > 0 {
-                let after = connection::LEAVING_MAX;
+                let after = connection::DRAIN_TIMEOUT;
                 tracing::info!(
                     "{unfinished} requests or connections did not end within {after:?} of the stop and were closed"
                 );
@@ -152,7 +152,10 @@ async fn work<M, S>(
             let _counted = shared.held.connection(matches!(stream, Stream::Right(_)));
             // Peers only connect to the gRPC port.
             if !protocol.http1 {
-                let looked = timeout(connection::SILENCE_MAX, is_lane(&mut stream, &arrived.kind));
+                let looked = timeout(
+                    connection::FIRST_BYTES_TIMEOUT,
+                    is_peer_stream(&mut stream, &arrived.kind),
+                );
                 match shared.stopping.run_until_cancelled(looked).await {
                     Some(Ok(Ok(false))) => {}
                     Some(Ok(Ok(true))) => return shared.lanes.serve(stream, arrived.kind).await,
@@ -203,7 +206,7 @@ async fn accept(
     spare: &Arc<Semaphore>,
     queues: &[mpsc::Sender<AcceptedConnection>],
 ) {
-    let (failing, full) = (Episode::new(CALM), Episode::new(CALM));
+    let (failing, full) = (Episode::new(RECOVERY_LOG_DELAY), Episode::new(RECOVERY_LOG_DELAY));
     loop {
         if let Some(EpisodeSummary { times, .. }) = failing.unmet() {
             tracing::info!(failures = times, "connections are accepted again");
@@ -216,7 +219,7 @@ async fn accept(
         }
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
-            () = sleep(CALM), if failing.is_open() || full.is_open() => continue,
+            () = sleep(RECOVERY_LOG_DELAY), if failing.is_open() || full.is_open() => continue,
         };
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,

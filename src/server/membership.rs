@@ -57,7 +57,7 @@ pub(super) struct Membership {
     seeds: Vec<Endpoint>,
     local: Arc<LocalPeer>,
     /// True if a cluster bootstrapped by this node starts with one unsplit shard.
-    begins_whole: bool,
+    starts_unsplit: bool,
 }
 
 impl Membership {
@@ -85,7 +85,7 @@ impl Membership {
         }
         let (config, local, seeds) = (config.clone(), Arc::clone(local), seeds(config)?);
         let fs = Arc::clone(fs);
-        Ok(Self { config, fs, about, elsewhere, seeds, local, begins_whole })
+        Ok(Self { config, fs, about, elsewhere, seeds, local, starts_unsplit: begins_whole })
     }
 
     /// Bootstraps the cluster with the other initial members, or requests admission. This happens
@@ -95,7 +95,7 @@ impl Membership {
     /// # Errors
     ///
     /// When the configuration prevents this node from being a member, or the disk fails.
-    pub(super) async fn found_or_join(
+    pub(super) async fn bootstrap_or_join(
         &self,
         directory: DataDirectory,
     ) -> Result<(DataDirectory, ClusterIdentity, Origin), Error> {
@@ -141,7 +141,7 @@ impl Membership {
                 &self.config,
                 formed,
                 &self.about.address,
-                self.begins_whole,
+                self.starts_unsplit,
             )),
             users,
         }))
@@ -229,7 +229,7 @@ impl Membership {
     /// Returns the details that this node advertises, after checking its address. It uses the
     /// address in `kvstore.cluster.members`, unless nothing or a different node listens there. In
     /// that case the node has moved, and uses a fallback address at which it can reach itself.
-    async fn about_now(&self) -> JoinInfo {
+    async fn resolve_join_info(&self) -> JoinInfo {
         let mut about = self.about.clone();
         let leads_here = async |address: &String| match address.parse() {
             Ok(endpoint) => leads_here(&self.local, &endpoint).await,
@@ -262,7 +262,7 @@ impl Membership {
     /// change the state.
     async fn announce(&self, node: &Node) {
         let meta = node.meta();
-        let about = self.about_now().await;
+        let about = self.resolve_join_info().await;
         let own = self.newcomer(&about);
         // Time out, because a quorum may be impossible until the peers learn this node's address.
         let _ = timeout(PAUSE, meta.changed(0)).await;

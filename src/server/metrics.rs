@@ -18,9 +18,15 @@ const SHARDS_MAX: u32 = 256;
 /// The metrics of each shard.
 const OF_SHARD: [(&str, &str); 4] = [
     ("kvstore_raft_term", "Current Raft term of a shard"),
-    ("kvstore_raft_applied_index", "Index of the last log entry of a shard that this node has applied"),
+    (
+        "kvstore_raft_applied_index",
+        "Index of the last log entry of a shard that this node has applied",
+    ),
     ("kvstore_raft_is_leader", "1 if this node leads a shard, otherwise 0"),
-    ("kvstore_raft_lag_entries", "Log entries by which the slowest replica lags; reported by the leader"),
+    (
+        "kvstore_raft_lag_entries",
+        "Log entries by which the slowest replica lags; reported by the leader",
+    ),
 ];
 
 const NAMED: &str = "metric names are valid and unique";
@@ -38,7 +44,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     let shards = ExternalGauges::new(OF_SHARD, "shard", move || {
         let few = router.shard_count() <= SHARDS_MAX;
         let shards = if few { cluster.shards() } else { Vec::new() };
-        shards.iter().map(figures_of).collect()
+        shards.iter().map(shard_metrics).collect()
     });
     register(metrics, shards);
 
@@ -67,7 +73,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
         ExternalCounters::new(cache, "result", move || {
             let figures = environment.status().figures;
             let result = |(figure, result): (&str, &str)| {
-                Some((Arc::from(result), whole(*figures.get(figure)?)))
+                Some((Arc::from(result), to_count(*figures.get(figure)?)))
             };
             [("cache_hits", "hit"), ("cache_misses", "miss")]
                 .into_iter()
@@ -154,13 +160,13 @@ fn register(metrics: &Metrics, collector: impl Collector + 'static) {
     clippy::cast_sign_loss,
     reason = "counts are whole numbers, and not negative"
 )]
-fn whole(figure: f64) -> u64 {
+fn to_count(figure: f64) -> u64 {
     figure as u64
 }
 
 /// Returns a shard's label and metric values, in the order of [`OF_SHARD`].
 #[expect(clippy::cast_precision_loss, reason = "Prometheus counts in f64")]
-fn figures_of(status: &raft::Status) -> (String, [Option<f64>; OF_SHARD.len()]) {
+fn shard_metrics(status: &raft::Status) -> (String, [Option<f64>; OF_SHARD.len()]) {
     let leads = status.leads && status.leader.is_some();
     // Assume that a replica that has not responded to the leader yet lacks the whole log.
     let lag = status.lag.values().map(|lag| lag.unwrap_or(status.last_index)).max();
@@ -193,8 +199,8 @@ mod tests {
             applied_index: 80,
             ..raft::Status::default()
         };
-        let figures = |leads, lag: &[Option<u64>]| figures_of(&status(leads, lag)).1;
-        assert_eq!(figures_of(&status(true, &[])).0, "7");
+        let figures = |leads, lag: &[Option<u64>]| shard_metrics(&status(leads, lag)).1;
+        assert_eq!(shard_metrics(&status(true, &[])).0, "7");
         assert_eq!(figures(true, &[]), [Some(3.0), Some(80.0), Some(1.0), Some(0.0)]);
         assert_eq!(figures(true, &[Some(2), Some(5)])[3], Some(5.0));
         assert_eq!(figures(true, &[Some(2), None])[3], Some(90.0), "no response yet");

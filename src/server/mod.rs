@@ -107,7 +107,9 @@ pub enum Error {
     #[error("{0}")]
     InUse(String),
     /// The disk or a component failed while the node was running.
-    #[error("{0}; this node transfers leadership and exits; restart it to recover from the data on disk")]
+    #[error(
+        "{0}; this node transfers leadership and exits; restart it to recover from the data on disk"
+    )]
     Broken(String),
     /// The storage engine cannot be opened, flushed or closed.
     #[error("storage: {0}")]
@@ -240,7 +242,7 @@ impl Server {
         tasks.push(tokio::spawn(monitor.run(stopping.clone())));
         tasks.extend(tls.map(|tls| tokio::spawn(tls.watch(stopping.clone()))));
         let joining = tokio::spawn(Arc::clone(&storage.cluster).join(grpc_port));
-        let is_alone = storage.cluster.is_alone();
+        let is_alone = storage.cluster.is_standalone();
         let mut server = Self {
             http_address,
             grpc_address,
@@ -280,10 +282,10 @@ impl Server {
         self.tasks.push(tokio::spawn(async move {
             let threads = Threads::new();
             let share = |has_peers: bool| {
-                let clustered = threads.serving_in_company();
+                let clustered = threads.serving_in_cluster();
                 workers.share(if has_peers { clustered } else { threads.serving });
             };
-            let _ = stopping.run_until_cancelled(cluster.tell_company(share)).await;
+            let _ = stopping.run_until_cancelled(cluster.watch_has_peers(share)).await;
         }));
         let cluster = Arc::clone(&self.storage.cluster);
         let (api, stopping) = (self.api.clone(), self.stopping.clone());
@@ -343,10 +345,10 @@ impl Server {
 /// Starts the threads that serve connections.
 fn start_workers(storage: &Storage) -> Result<Arc<Workers>, Error> {
     let workers = Workers::start(Threads::new().serving).map_err(Error::Thread)?;
-    if !storage.cluster.is_alone() {
+    if !storage.cluster.is_standalone() {
         // Limit the threads now, because clients may open long-lived connections before the node
         // has joined.
-        workers.share(Threads::new().serving_in_company());
+        workers.share(Threads::new().serving_in_cluster());
     }
     Ok(Arc::new(workers))
 }

@@ -1,4 +1,4 @@
-//! Samples this node every [`LOOK_INTERVAL`] to evaluate its alarms and measure its load. The
+//! Samples this node every [`SAMPLE_INTERVAL`] to evaluate its alarms and measure its load. The
 //! observer (`api/observe`), the health check and the metrics report the latest sample.
 //!
 //! Sampling runs on a blocking thread, because it queries the file system.
@@ -30,10 +30,10 @@ use crate::util::fs::{FileSystem as _, RealFileSystem, Space};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// The sampling interval.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of samples over which rates are computed: ten seconds' worth, plus the latest.
-const PACE_LOOKS: usize = 6;
+const RATE_SAMPLES: usize = 6;
 
 /// The background task that samples the node and raises its alarms.
 pub(super) struct Monitor {
@@ -61,7 +61,7 @@ impl Monitor {
         metrics: &Arc<Metrics>,
     ) -> Self {
         let observer = storage.cluster.observer();
-        tell(&observer, health, metrics);
+        expose_alarms(&observer, health, metrics);
         Self {
             observer,
             cluster: Arc::clone(&storage.cluster),
@@ -82,7 +82,7 @@ impl Monitor {
     /// Samples periodically until `stopping` is cancelled.
     pub(super) async fn run(self, stopping: CancellationToken) {
         let mut monitor = self;
-        let mut ticks = interval(LOOK_INTERVAL);
+        let mut ticks = interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut running = true;
         while running {
@@ -93,7 +93,7 @@ impl Monitor {
                 return;
             }
             let look = move || {
-                monitor.look(Instant::now());
+                monitor.sample(Instant::now());
                 monitor
             };
             monitor = match tokio::task::spawn_blocking(look).await {
@@ -108,12 +108,12 @@ impl Monitor {
         self.environment.failure().is_some() || self.cluster.log().poison.is_some()
     }
 
-    fn look(&mut self, now: Instant) {
+    fn sample(&mut self, now: Instant) {
         let syncs = self.cluster.log().counts.sync_micros.buckets;
         let pace = self.pace(Counts::new(&self.metrics, &syncs), now);
         let space = |data: &PathBuf| RealFileSystem.space(data).ok();
         let disk = self.data.as_ref().and_then(space);
-        let (figures, leads) = self.figures(pace, disk, now);
+        let (figures, leads) = self.alarm_inputs(pace, disk, now);
         let alarms = self.alarms.look(&figures, now);
         self.observer.note(Observation { alarms, pace, disk, leads });
     }
@@ -123,14 +123,14 @@ impl Monitor {
         let first = self.counts.front();
         let pace = first.map(|(then, before)| counts.pace_since(before, now.duration_since(*then)));
         self.counts.push_back((now, counts));
-        if self.counts.len() >= PACE_LOOKS {
+        if self.counts.len() >= RATE_SAMPLES {
             self.counts.pop_front();
         }
         pace.unwrap_or_default()
     }
 
     /// Returns the inputs for alarm evaluation, and the number of shards that the node leads.
-    fn figures(
+    fn alarm_inputs(
         &mut self,
         pace: RecentRates,
         disk: Option<Space>,
@@ -172,7 +172,7 @@ impl Monitor {
 /// Exposes the alarms in the health check and the metrics. Alarms do not affect the health status,
 /// because a load balancer would then remove every node for a cluster-wide alarm. The health check
 /// needs no authentication, so it shows only alarm names and severities.
-fn tell(observer: &Observer, health: &Health, metrics: &Metrics) {
+fn expose_alarms(observer: &Observer, health: &Health, metrics: &Metrics) {
     let shown = observer.clone();
     health.register(
         "alarms",

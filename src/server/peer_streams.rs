@@ -23,7 +23,7 @@ pub(super) struct PeerStreamAcceptor {
 }
 
 /// Peeks at the first byte of `stream`. Returns true if it begins a direct peer stream.
-pub(super) async fn is_lane(stream: &mut Stream, kind: &Kind) -> io::Result<bool> {
+pub(super) async fn is_peer_stream(stream: &mut Stream, kind: &Kind) -> io::Result<bool> {
     let first = match (stream, kind) {
         (_, Kind::Caller) => None,
         (Stream::Left(plain), _) => {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the marker directory [`SCRATCH`] is created | the next attempt clears the leftovers, and a node refuses to start |
 //! | shards and users are written | the same |
-//! | the identity is written | a node can start, and [`room`] reports that the directory is filled |
+//! | the identity is written | a node can start, and [`classify`] reports that the directory is filled |
 //! | the marker is removed | the directory is a normal data directory |
 //!
 //! The marker's name alone proves nothing, because users have directories called `recovery` too. A
@@ -36,7 +36,7 @@ pub(super) enum DirectoryState {
 }
 
 /// Classifies the data directory `data`.
-pub(super) fn room(data: &Path) -> Result<DirectoryState, Error> {
+pub(super) fn classify(data: &Path) -> Result<DirectoryState, Error> {
     let names = match RealFileSystem.list(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirectoryState::Free),
         names => names.map_err(|error| Error::file("list", data, error))?,
@@ -144,7 +144,7 @@ mod tests {
                 std::fs::write(data.path().join(entry), "content").expect("writes");
             }
         }
-        room(data.path()).expect("lists")
+        classify(data.path()).expect("lists")
     }
 
     #[test]

@@ -110,7 +110,7 @@ async fn serve(
     let mut server = Server::start(loaded, metrics).await?;
     // Notify systemd before joining, because an initial member may wait a long time for the others,
     // and systemd would kill it.
-    tell_systemd(&[NotifyState::Ready]);
+    notify_systemd(&[NotifyState::Ready]);
     let announce = |server: &Server, message: &str| {
         let config = &loaded.config;
         tracing::info!(
@@ -131,7 +131,7 @@ async fn serve(
     }
     tokio::select! {
         biased;
-        () = asked(&mut stop) => {}
+        () = wait_for_shutdown(&mut stop) => {}
         error = &mut broken => return give_up(server, error).await,
         joined = server.joined() => {
             if let Err(error) = joined {
@@ -141,7 +141,7 @@ async fn serve(
             }
             announce(&server, "ready");
             tokio::select! {
-                () = asked(&mut stop) => {}
+                () = wait_for_shutdown(&mut stop) => {}
                 error = &mut broken => return give_up(server, error).await,
             }
         }
@@ -152,14 +152,14 @@ async fn serve(
 }
 
 /// Waits for a shutdown signal.
-async fn asked(stop: &mut watch::Receiver<bool>) {
+async fn wait_for_shutdown(stop: &mut watch::Receiver<bool>) {
     // This cannot fail, because the signal task never exits.
     let _ = stop.wait_for(|stop| *stop).await;
-    tell_systemd(&[NotifyState::Stopping]);
+    notify_systemd(&[NotifyState::Stopping]);
 }
 
 /// Reports the node's state to systemd, if the unit has `Type=notify`.
-fn tell_systemd(states: &[NotifyState<'_>]) {
+fn notify_systemd(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify systemd");
     }

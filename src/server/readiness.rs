@@ -72,7 +72,7 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
 /// Summarizes the shards for which `node` is a voter. A node without any uses the meta group, which
 /// every node has. A node that lost its replicas is not ready until their replacements are voters,
 /// so that a rolling restart waits for it.
-pub(super) fn standing(node: &Node, state: &ClusterState) -> LeaderCounts {
+pub(super) fn leader_counts(node: &Node, state: &ClusterState) -> LeaderCounts {
     let mut standing = LeaderCounts::default();
     let votes =
         |(_, shard): &(_, &ShardPlaces)| shard.voters.values().any(|voter| voter == node.name());
@@ -184,7 +184,9 @@ impl LeaderCounts {
         let why = if *led == 0 && *leaderless > 0 {
             Some(no_majority(missing))
         } else if *copying > 0 && (*led == 0 || !serves.load(Ordering::Acquire)) {
-            Some(format!("{copying} of {all} local shards are receiving their data from other nodes"))
+            Some(format!(
+                "{copying} of {all} local shards are receiving their data from other nodes"
+            ))
         } else if *damaged > 0 && led + waiting == 0 {
             Some(DAMAGED.to_owned())
         } else if *led == 0 || !serves.load(Ordering::Acquire) && waiting > 0 {

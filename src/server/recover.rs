@@ -79,7 +79,7 @@ pub fn recover(
         uncertain: recovery.uncertain(),
     };
     let data = &config.storage.data_dir;
-    let room = populate::room(data)?;
+    let room = populate::classify(data)?;
     if room == DirectoryState::Taken {
         return Err(Error::Foreign(format!(
             "{} is not empty; a cluster is recovered into an empty data directory: set another kvstore.storage.data-dir",

@@ -60,7 +60,7 @@ pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
             manifest.shards, manifest.shards
         )));
     }
-    if populate::room(directory)? != DirectoryState::Free {
+    if populate::classify(directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(
             "{} is not empty; a backup must be restored into an empty data directory",
             directory.display()

@@ -14,7 +14,9 @@ use crate::backup::Scheduler;
 use crate::config::{Config, Engine, SyncMode};
 use crate::error::Reason;
 use crate::router::Router;
-use crate::router::maintenance::{end_transactions, keep_histories, move_clocks};
+use crate::router::maintenance::{
+    advance_clocks, maintain_change_logs, resolve_orphaned_transactions,
+};
 use crate::shard::ChangeLogLimits;
 use crate::storage::Environment;
 use crate::storage::lsm::{LsmEnvironment, LsmOptions};
@@ -59,7 +61,7 @@ impl Storage {
             ChangeLogLimits { time: config.watch.history_time, bytes: config.watch.history_size };
         let (cluster, router) = (Arc::clone(&self.cluster), self.router.clone());
         let allows = move |feature| cluster.allows(feature);
-        let history = keep_histories(router, allows, limits, stopping.clone());
+        let history = maintain_change_logs(router, allows, limits, stopping.clone());
         let scheduler = Scheduler {
             agent: self.cluster.agent(),
             engine: config.storage.engine.as_str().to_owned(),
@@ -67,9 +69,9 @@ impl Storage {
             key_file: config.backup.key_file.clone(),
         };
         let mut tasks = vec![
-            tokio::spawn(move_clocks(self.router.clone(), stopping.clone())),
+            tokio::spawn(advance_clocks(self.router.clone(), stopping.clone())),
             tokio::spawn(history),
-            tokio::spawn(end_transactions(self.router.clone(), stopping.clone())),
+            tokio::spawn(resolve_orphaned_transactions(self.router.clone(), stopping.clone())),
             tokio::spawn(scheduler.run(stopping.clone())),
         ];
         if config.storage.sync == SyncMode::Interval {

@@ -52,10 +52,10 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
 /// How often the directory is polled. File notifications are not used, because mounted files are
 /// replaced by swapping symlinks, which produces no event for the files.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Delay before invalid files are read again, because they may have been partway through a copy.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RELOAD_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -202,8 +202,8 @@ impl Tls {
             watched: Mutex::new(watched),
             gauges: Gauges::new(metrics),
         };
-        tls.tell_modes();
-        tls.tell_state(SystemClock.now());
+        tls.warn_world_readable();
+        tls.report_expiry(SystemClock.now());
         Ok(Some(Arc::new(tls)))
     }
 
@@ -273,7 +273,8 @@ impl Tls {
         let shown = session.peer_certificates().and_then(<[_]>::first);
         let shown = shown.map(facts).transpose().map_err(io::Error::other)?;
         let kind = if session.alpn_protocol() == Some(PEER_PROTOCOL) {
-            let key = channel.ok_or_else(|| io::Error::other("peer connections require TLS 1.3"))?;
+            let key =
+                channel.ok_or_else(|| io::Error::other("peer connections require TLS 1.3"))?;
             let names = shown.as_ref().map(|facts| facts.names.clone()).unwrap_or_default();
             Kind::Peer(TlsInfo { key, names })
         } else {
@@ -298,7 +299,7 @@ impl Tls {
                 return;
             }
         };
-        let mut wait = LOOK_INTERVAL;
+        let mut wait = RELOAD_INTERVAL;
         loop {
             tokio::select! {
                 () = stopping.cancelled() => return,
@@ -306,13 +307,13 @@ impl Tls {
                 _ = hangup.recv() => {}
             }
             let this = Arc::clone(&self);
-            let looked = tokio::task::spawn_blocking(move || this.look(SystemClock.now())).await;
-            wait = if looked.unwrap_or(true) { LOOK_INTERVAL } else { LOOK_AGAIN };
+            let looked = tokio::task::spawn_blocking(move || this.reload(SystemClock.now())).await;
+            wait = if looked.unwrap_or(true) { RELOAD_INTERVAL } else { RELOAD_RETRY_DELAY };
         }
     }
 
     /// Reloads the directory once. Returns false if the reload should be retried soon. Blocks.
-    fn look(&self, now: Timestamp) -> bool {
+    fn reload(&self, now: Timestamp) -> bool {
         let read = Files::read(&self.directory);
         let mut watched = self.watched.lock();
         let is_settled =
@@ -324,7 +325,10 @@ impl Tls {
                             self.directory.display()
                         );
                     } else if watched.is_reported {
-                        tracing::info!("the files in {} match the files in use again", self.directory.display());
+                        tracing::info!(
+                            "the files in {} match the files in use again",
+                            self.directory.display()
+                        );
                     }
                     (watched.used, watched.unfit, watched.is_reported) = (files, None, false);
                     self.gauges.reload_failed.set(0);
@@ -344,7 +348,7 @@ impl Tls {
                 }
             };
         drop(watched);
-        self.tell_state(now);
+        self.report_expiry(now);
         is_settled
     }
 
@@ -381,7 +385,7 @@ impl Tls {
     }
 
     /// Updates the expiry gauges, and warns once a day about certificates that expire soon.
-    fn tell_state(&self, now: Timestamp) {
+    fn report_expiry(&self, now: Timestamp) {
         let files = self.security.current();
         let mut watched = self.watched.lock();
         for (file, end) in files.ends() {
@@ -394,7 +398,9 @@ impl Tls {
             let path = self.directory.join(file);
             let path = path.display();
             if *end <= now {
-                tracing::error!("{path} has expired, so clients reject this node; see `kvstore cert`");
+                tracing::error!(
+                    "{path} has expired, so clients reject this node; see `kvstore cert`"
+                );
             } else if left < ERROR_DAYS {
                 tracing::error!("{path} expires in {left} days; see `kvstore cert`");
             } else {
@@ -409,7 +415,7 @@ impl Tls {
     }
 
     /// Warns about world-readable secret files.
-    fn tell_modes(&self) {
+    fn warn_world_readable(&self) {
         for name in [KEY, SECRET] {
             let path = self.directory.join(name);
             if is_open(&path) {

@@ -162,7 +162,9 @@ impl Collector {
         self.dropped.inc_by(count);
         if self.away.met() {
             let endpoint = &self.endpoint;
-            tracing::warn!("the collector at {endpoint} does not accept traces, so they are dropped: {why}");
+            tracing::warn!(
+                "the collector at {endpoint} does not accept traces, so they are dropped: {why}"
+            );
         }
     }
 

@@ -46,7 +46,7 @@ impl Threads {
 
     /// Returns the number of serving threads in a multi-node cluster, where the main runtime is
     /// busy.
-    pub(super) fn serving_in_company(self) -> usize {
+    pub(super) fn serving_in_cluster(self) -> usize {
         (self.serving - self.main).max(1)
     }
 }
@@ -119,7 +119,7 @@ mod tests {
     fn a_cluster_shares_the_cores() {
         let threads = |cores| {
             let threads = Threads::on(cores);
-            (threads.main, threads.serving_in_company(), threads.serving)
+            (threads.main, threads.serving_in_cluster(), threads.serving)
         };
         assert_eq!(threads(1), (1, 1, 1));
         assert_eq!(threads(2), (1, 1, 2));

@@ -46,9 +46,9 @@ impl Shard {
             None if limits.time.is_zero() => Ok(()),
             None => {
                 self.change_history(ChangeLogUpdate::default()).await?;
-                self.name_expiring_keys(&replica).await
+                self.backfill_expiry_index(&replica).await
             }
-            Some(marks) if !marks.is_whole => self.name_expiring_keys(&replica).await,
+            Some(marks) if !marks.is_whole => self.backfill_expiry_index(&replica).await,
             Some(marks) => {
                 let oldest = replica.now();
                 let cut = replica.state().with_engine(|engine| cut(engine, &marks, oldest, limits));
@@ -70,7 +70,7 @@ impl Shard {
     }
 
     /// Adds all existing keys with a TTL to the expiry index, so that their expiry produces events.
-    async fn name_expiring_keys(&self, replica: &Replica) -> Result<()> {
+    async fn backfill_expiry_index(&self, replica: &Replica) -> Result<()> {
         // A deposed leader may not have applied the entry that began the change log yet, and its
         // scan would miss keys written before that entry. The new leader does the scan instead.
         if replica.state().history().is_none() {

@@ -8,7 +8,7 @@ use crate::command::TxnId;
 use crate::error::Result;
 use crate::raft::Replica;
 use crate::state_machine::locks::{
-    Decision, Lock, PreparedTxn, decided_before, decision_of, held_before, lock_of, locks_in,
+    Decision, Lock, PreparedTxn, decided_before, decision_of, lock_of, locks_in, prepared_before,
 };
 use crate::storage::{KeyRange, Reader};
 use crate::util::time::Timestamp;
@@ -16,9 +16,9 @@ use crate::util::time::Timestamp;
 /// Maximum number of transactions examined per scan.
 const LEFT_MAX: usize = 1_000;
 
-/// Lower and upper bound of the time for which a transaction may hold locks; see [`patience`].
-const PATIENCE_MIN: Duration = Duration::from_millis(500);
-const PATIENCE_MAX: Duration = Duration::from_secs(5);
+/// Lower and upper bound of the time for which a transaction may hold locks; see [`lock_timeout`].
+const LOCK_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+const LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// No coordinator retries for longer, so a transaction that appears older indicates clock skew.
 const TRIED_MAX: Duration = Duration::from_mins(1);
@@ -80,7 +80,7 @@ impl Shard {
         let unfinished = self
             .route
             .local_replica()
-            .filter(|replica| !replica.follows_asleep())
+            .filter(|replica| !replica.is_quiesced_follower())
             .map(|replica| replica.state().unfinished());
         unfinished.is_some_and(|it| it.held + it.decided > 0)
     }
@@ -123,12 +123,12 @@ impl Shard {
 fn overdue(replica: &Replica, wall: Timestamp) -> Result<Vec<(TxnId, PreparedTxn)>> {
     let (engine, now) = (replica.state().engine(), replica.now());
     let mut overdue = Vec::new();
-    for (id, held) in held_before(&*engine, before(replica, PATIENCE_MIN), LEFT_MAX)? {
+    for (id, held) in prepared_before(&*engine, before(replica, LOCK_TIMEOUT_MIN), LEFT_MAX)? {
         let lock = held.keys.first().map(|key| lock_of(&*engine, key.as_bytes())).transpose()?;
         let first_try = lock.flatten().map_or(wall, |lock| lock.first_try());
         let held_for = now.saturating_since(held.since);
         let tried_for = wall.saturating_since(first_try).saturating_sub(held_for);
-        if held_for >= patience(held.keys.len(), tried_for) {
+        if held_for >= lock_timeout(held.keys.len(), tried_for) {
             overdue.push((id, held));
         }
     }
@@ -140,9 +140,11 @@ fn overdue(replica: &Replica, wall: Timestamp) -> Result<Vec<(TxnId, PreparedTxn
 ///
 /// The timeout grows with the number of keys and the duration of earlier attempts. With a fixed
 /// timeout, a large transaction or one on a slow network would be aborted on every attempt.
-fn patience(keys: usize, tried_for: Duration) -> Duration {
+fn lock_timeout(keys: usize, tried_for: Duration) -> Duration {
     let tried_for = if tried_for > TRIED_MAX { Duration::ZERO } else { tried_for };
-    PATIENCE_MIN.max(Duration::from_millis(2 * keys as u64) + 2 * tried_for).min(PATIENCE_MAX)
+    LOCK_TIMEOUT_MIN
+        .max(Duration::from_millis(2 * keys as u64) + 2 * tried_for)
+        .min(LOCK_TIMEOUT_MAX)
 }
 
 fn before(replica: &Replica, age: Duration) -> Timestamp {

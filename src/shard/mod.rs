@@ -382,7 +382,7 @@ impl ShardReader {
             Source::Engine(engine) => engine.scan(rows, direction)?,
             Source::View(view) => view.reader().scan(rows, direction)?,
         };
-        let fates = self.fates().filter(|fates| !fates.is_empty());
+        let fates = self.resolved_intents().filter(|fates| !fates.is_empty());
         Ok(DocumentScan { rows, now: self.now, fates })
     }
 }

@@ -11,7 +11,7 @@ use crate::command::{PrepareNumber, TxnId};
 use crate::error::{Error, Reason, Result};
 use crate::raft::state::views::View;
 use crate::state_machine::ChangeLogBounds;
-use crate::state_machine::locks::{ResolvedIntent, held_before, locked_rows};
+use crate::state_machine::locks::{ResolvedIntent, locked_rows, prepared_before};
 use crate::storage::{Direction, EntryRef, KeyRange};
 use crate::types::{Key, ShardId};
 use crate::util::time::Timestamp;
@@ -35,7 +35,7 @@ impl ReadHandle {
         let state = self.0.state();
         let view = View::new(state.engine().view()?, self.0.now());
         let marks = ChangeLogBounds::read(view.reader())?.filter(|marks| marks.is_whole);
-        let held = held_before(view.reader(), Timestamp::NEVER, usize::MAX)?;
+        let held = prepared_before(view.reader(), Timestamp::NEVER, usize::MAX)?;
         let held = held.into_iter().map(|(id, held)| (id, held.home, held.vote)).collect();
         state.views().keep(id, view);
         Ok(ViewInfo { next_change: marks.map_or(0, |marks| marks.next), held })
@@ -58,7 +58,7 @@ impl Shard {
     /// Releases expired views.
     pub(crate) fn end_old_views(&self) {
         if let Some(replica) = self.route.local_replica() {
-            replica.state().views().end_old();
+            replica.state().views().remove_expired();
         }
     }
 
@@ -106,7 +106,7 @@ impl ShardReader {
         direction: Direction,
     ) -> Result<Vec<(Key, Document)>> {
         let mut found = Vec::new();
-        for (key, fate) in self.fates().into_iter().flatten() {
+        for (key, fate) in self.resolved_intents().into_iter().flatten() {
             let ResolvedIntent::Stored { value, version, expires_at } = fate else { continue };
             // Include values whose TTL has elapsed, because they too appear when the shard applies
             // the decision.
@@ -123,10 +123,10 @@ impl ShardReader {
         Ok(found)
     }
 
-    pub(super) fn fates(&self) -> Option<&BTreeMap<String, ResolvedIntent>> {
+    pub(super) fn resolved_intents(&self) -> Option<&BTreeMap<String, ResolvedIntent>> {
         match &self.source {
             Source::Engine(_) => None,
-            Source::View(view) => view.fates(),
+            Source::View(view) => view.resolved_intents(),
         }
     }
 }

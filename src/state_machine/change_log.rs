@@ -64,7 +64,8 @@ impl ChangeLogBounds {
     /// Reads the bounds from `engine`. Returns `None` if the shard has no change log.
     pub(crate) fn read(engine: &dyn Reader) -> Result<Option<Self>> {
         let Some(row) = engine.get(&HISTORY)? else { return Ok(None) };
-        let malformed = || Error::new(Reason::Corruption, "the change log's bounds row is malformed");
+        let malformed =
+            || Error::new(Reason::Corruption, "the change log's bounds row is malformed");
         let mut marks = Self::decode(&row.value).ok_or_else(malformed)?;
         let mut expiries =
             engine.scan(KeyRange::new(&EXPIRY, Some(&EXPIRIES_END)), Direction::Forward)?;
@@ -195,7 +196,7 @@ impl CommandBatch<'_> {
     }
 
     /// Writes a row without events, which makes watchers reread the shard's state.
-    pub(super) fn break_history(&mut self) {
+    pub(super) fn write_resync_marker(&mut self) {
         self.writing.events.clear();
         self.write_change();
     }
@@ -242,7 +243,7 @@ impl CommandBatch<'_> {
 
     /// Trims the change log and backfills the expiry index, as `step` specifies. Starts the change
     /// log if there is none.
-    pub(super) fn keep(&mut self, step: &ChangeLogUpdate) -> Result<()> {
+    pub(super) fn update_change_log(&mut self, step: &ChangeLogUpdate) -> Result<()> {
         let marks = self.head.history.get_or_insert_with(ChangeLogBounds::new);
         marks.is_whole |= step.is_whole;
         let from = step.from.clamp(marks.first, marks.next);
@@ -251,7 +252,7 @@ impl CommandBatch<'_> {
             marks.first = from;
         }
         for key in &step.expiring {
-            if let Some((version, Some(expires_at))) = self.life_of(key)? {
+            if let Some((version, Some(expires_at))) = self.version_and_expiry(key)? {
                 self.note_expiry(key.as_bytes(), version, expires_at);
             }
         }
@@ -276,7 +277,8 @@ impl CommandBatch<'_> {
             let key = std::str::from_utf8(name).ok().and_then(|name| Key::new(name.into()).ok());
             // The index row may be stale: a later write, with its own index row, may have replaced
             // the value, or a transaction's lock may have suspended its expiry.
-            if self.life_of(&key.ok_or_else(malformed)?)? == Some((version, Some(time))) {
+            if self.version_and_expiry(&key.ok_or_else(malformed)?)? == Some((version, Some(time)))
+            {
                 put_gone(&mut self.writing.events, name, version, true);
             }
             reached = Some(time);
@@ -367,7 +369,7 @@ pub(crate) fn read_changes(
 }
 
 /// Adds the change log's bounds to a batch.
-pub(super) fn put_marks(batch: &mut crate::storage::WriteBatch, marks: &ChangeLogBounds) {
+pub(super) fn put_bounds(batch: &mut crate::storage::WriteBatch, marks: &ChangeLogBounds) {
     batch.put(&[&HISTORY], &[&marks.encode()], None);
 }
 

@@ -342,7 +342,7 @@ pub(crate) fn locks_in(engine: &dyn Reader, range: KeyRange<'_>) -> Result<Vec<L
 /// # Errors
 ///
 /// As [`lock_of`].
-pub(crate) fn held_before(
+pub(crate) fn prepared_before(
     engine: &dyn Reader,
     upto: Timestamp,
     count: usize,
@@ -406,7 +406,7 @@ pub(super) fn lock_key(key: &[u8]) -> RowKey {
     row
 }
 
-pub(super) fn held_key(id: TxnId) -> RowKey {
+pub(super) fn prepared_key(id: TxnId) -> RowKey {
     of_id(HELD, id)
 }
 
@@ -492,7 +492,7 @@ mod tests {
         check(decision.clone(), &decision.encode(), Decision::decode);
         assert_eq!(Decision::read(&Decision::ABORTED).ok(), Some(None));
         assert!(Decision::read(&[]).is_err());
-        assert_eq!(id_of(&held_key(id)), Some(id));
+        assert_eq!(id_of(&prepared_key(id)), Some(id));
     }
 
     #[test]
@@ -516,7 +516,7 @@ mod tests {
             (lock_key(b"checked"), lock(Some(TIME))),
             (lock_key(b"gone"), lock(Some(TIME))),
             (lock_key(b"stored"), lock(None)),
-            (held_key(id), held.encode()),
+            (prepared_key(id), held.encode()),
         ];
         let fates = |decided: Option<bool>| {
             let mut fates = BTreeMap::new();

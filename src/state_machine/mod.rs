@@ -126,7 +126,7 @@ impl<'a> CommandBatch<'a> {
         match &command.change {
             Change::Split(step) => return Ok(Outcome::Split { done: self.split(step) }),
             Change::Tick | Change::Check { .. } => return Ok(Outcome::Tick),
-            Change::History(step) => return self.keep(step).map(|()| Outcome::Tick),
+            Change::History(step) => return self.update_change_log(step).map(|()| Outcome::Tick),
             _ if !self.head.is_open() => return Ok(Outcome::Closed),
             _ => {}
         }
@@ -142,7 +142,7 @@ impl<'a> CommandBatch<'a> {
     /// retry.
     fn answer(&mut self, command: &Command) -> Result<Outcome> {
         let Some(id) = &command.request_id else { return self.change(&command.change) };
-        if let Some(earlier) = self.earlier_answer(id)? {
+        if let Some(earlier) = self.recorded_outcome(id)? {
             if !earlier.is_of(&command.change) {
                 return Ok(Outcome::RequestIdReused);
             }
@@ -156,12 +156,12 @@ impl<'a> CommandBatch<'a> {
             });
         }
         let outcome = self.change(&command.change)?;
-        self.note_answer(id, RecordedOutcome::new(outcome.clone(), &command.change));
+        self.record_outcome(id, RecordedOutcome::new(outcome.clone(), &command.change));
         Ok(outcome)
     }
 
     /// Records an outcome under its request id, for idempotent retries.
-    fn note_answer(&mut self, id: &RequestId, answered: RecordedOutcome) {
+    fn record_outcome(&mut self, id: &RequestId, answered: RecordedOutcome) {
         if let Some(row) = answered.encode() {
             let key = record::request_key(id);
             let expires_at = Some(self.clock.saturating_add(REQUEST_ID_KEPT));
@@ -183,7 +183,7 @@ impl<'a> CommandBatch<'a> {
             self.batch.put(&[&record::SPLIT], &[&mark.encode()], None);
         }
         if let Some(marks) = history.filter(|_| history != before.history) {
-            change_log::put_marks(&mut self.batch, &marks);
+            change_log::put_bounds(&mut self.batch, &marks);
         }
         (self.batch, self.head)
     }
@@ -209,7 +209,7 @@ impl<'a> CommandBatch<'a> {
                 self.head.unfinished = UnresolvedCounts::default();
                 self.forgets = true;
                 self.forget_expiries();
-                self.break_history();
+                self.write_resync_marker();
             }
             Split::Rows { rows, .. } => {
                 let origin = mark.origin.unwrap_or(self.clock);
@@ -219,7 +219,7 @@ impl<'a> CommandBatch<'a> {
             }
             Split::Serve { last_version, .. } => {
                 self.head.last_version = self.head.last_version.max(*last_version);
-                self.break_history();
+                self.write_resync_marker();
             }
             Split::Begin { .. } | Split::Close { .. } | Split::AlignClock { .. } => {}
         }
@@ -360,11 +360,11 @@ impl<'a> CommandBatch<'a> {
 
     /// The version of a live key. Absent and expired keys have [`Version::ABSENT`].
     fn version_of(&self, key: &Key) -> Result<Version> {
-        Ok(self.life_of(key)?.map_or(Version::ABSENT, |(version, _)| version))
+        Ok(self.version_and_expiry(key)?.map_or(Version::ABSENT, |(version, _)| version))
     }
 
     /// The version of a live key, and when it expires; `None` if it is absent.
-    fn life_of(&self, key: &Key) -> Result<Option<(Version, Option<Timestamp>)>> {
+    fn version_and_expiry(&self, key: &Key) -> Result<Option<(Version, Option<Timestamp>)>> {
         let row_key = record::document_key(key.as_bytes());
         if let Some(pending) = self.pending.get(&row_key) {
             return Ok(self.live(pending).map(|row| (row.version, row.expires_at)));
@@ -392,7 +392,7 @@ impl<'a> CommandBatch<'a> {
         found
     }
 
-    fn earlier_answer(&self, id: &RequestId) -> Result<Option<RecordedOutcome>> {
+    fn recorded_outcome(&self, id: &RequestId) -> Result<Option<RecordedOutcome>> {
         let row_key = record::request_key(id);
         if let Some(pending) = self.pending.get(&row_key) {
             return Ok(self.live(pending).and_then(|row| row.answered.clone()));

@@ -39,7 +39,7 @@ impl CommandBatch<'_> {
         let mut ready = Vec::with_capacity(operations.len());
         let mut room = txn.found_bytes_max;
         for (position, operation) in (0..).zip(operations) {
-            match self.ready(operation, &mut room)? {
+            match self.validate(operation, &mut room)? {
                 Ok(operation) => ready.push(operation),
                 Err(why) => {
                     return Ok(TxnOutcome::Refused { succeeded, operation: position, why });
@@ -48,7 +48,7 @@ impl CommandBatch<'_> {
         }
         let mut results = Vec::with_capacity(ready.len());
         for operation in ready {
-            results.push(self.carry_out(operation)?);
+            results.push(self.execute(operation)?);
         }
         Ok(TxnOutcome::Done { succeeded, failed, results })
     }
@@ -74,7 +74,7 @@ impl CommandBatch<'_> {
                 if let (Some(get @ Operation::Get { .. }), OperationResult::Get(found)) =
                     (operation, result)
                 {
-                    let Ok(ValidatedOperation::Get(now)) = self.ready(get, &mut room)? else {
+                    let Ok(ValidatedOperation::Get(now)) = self.validate(get, &mut room)? else {
                         return Ok(None);
                     };
                     *found = now;
@@ -108,7 +108,7 @@ impl CommandBatch<'_> {
     }
 
     /// Validates `operation` and performs its reads. `room` is the remaining byte budget for gets.
-    pub(super) fn ready<'t>(
+    pub(super) fn validate<'t>(
         &self,
         operation: &'t Operation,
         room: &mut u64,
@@ -142,10 +142,7 @@ impl CommandBatch<'_> {
     }
 
     /// Executes a validated operation.
-    pub(super) fn carry_out(
-        &mut self,
-        operation: ValidatedOperation<'_>,
-    ) -> Result<OperationResult> {
+    pub(super) fn execute(&mut self, operation: ValidatedOperation<'_>) -> Result<OperationResult> {
         Ok(match operation {
             ValidatedOperation::Get(found) => OperationResult::Get(found),
             ValidatedOperation::Add { key, sum, expires_at } => {

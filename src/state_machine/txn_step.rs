@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::locks::{
-    Decision, Lock, PreparedTxn, Write, decision_key, held_key, lock_key, malformed,
+    Decision, Lock, PreparedTxn, Write, decision_key, lock_key, malformed, prepared_key,
 };
 use super::record::{RecordedOutcome, RowKey};
 use super::txn::{LiveDocument, ValidatedOperation};
@@ -69,7 +69,7 @@ impl CommandBatch<'_> {
 
     fn prepare_txn(&mut self, prepare: &Prepare) -> Result<Outcome> {
         let Prepare { id, age, home, not_after, part } = prepare;
-        if self.row(&held_key(*id))?.is_some() {
+        if self.row(&prepared_key(*id))?.is_some() {
             return Ok(Outcome::Locked);
         }
         let failed = self.failed(part)?;
@@ -79,7 +79,7 @@ impl CommandBatch<'_> {
         for (list, operations) in [&part.operations, &part.otherwise].into_iter().enumerate() {
             let mut room = part.found_bytes_max;
             for operation in operations {
-                lists[list].push(match self.ready(operation, &mut room)? {
+                lists[list].push(match self.validate(operation, &mut room)? {
                     Ok(ready) => {
                         let (result, write) = self.plan(ready)?;
                         writes[list].extend(write);
@@ -104,7 +104,7 @@ impl CommandBatch<'_> {
         let (since, not_after, home) = (self.now, *not_after, *home);
         let keys = keys.into_iter().cloned().collect();
         let held = PreparedTxn { vote, since, not_after, home, keys, writes };
-        self.put_row(held_key(*id), held.encode(), None);
+        self.put_row(prepared_key(*id), held.encode(), None);
         self.head.unfinished.held += 1;
         Ok(answered(TxnStepResult::Prepared { vote, failed, lists }))
     }
@@ -144,7 +144,7 @@ impl CommandBatch<'_> {
     }
 
     fn finish_txn(&mut self, id: TxnId, decided: Option<CommitDecision>) -> Result<TxnStepResult> {
-        let Some(row) = self.row(&held_key(id))? else { return Ok(TxnStepResult::Done) };
+        let Some(row) = self.row(&prepared_key(id))? else { return Ok(TxnStepResult::Done) };
         let held = PreparedTxn::decode(&row).ok_or_else(malformed)?;
         let mut written = BTreeSet::new();
         let is_named =
@@ -175,7 +175,7 @@ impl CommandBatch<'_> {
             }
             self.delete_row(lock);
         }
-        self.delete_row(held_key(id));
+        self.delete_row(prepared_key(id));
         self.head.unfinished.held = self.head.unfinished.held.saturating_sub(1);
         Ok(TxnStepResult::Done)
     }
@@ -189,7 +189,7 @@ impl CommandBatch<'_> {
             });
         }
         if let Some(id) = &command.request_id
-            && let Some(earlier) = self.earlier_answer(id)?
+            && let Some(earlier) = self.recorded_outcome(id)?
         {
             // Return the batch's outcome, because only the coordinator can determine whether this
             // transaction is a retry of that batch.
@@ -222,7 +222,7 @@ impl CommandBatch<'_> {
         }
         if let Some(id) = &command.request_id {
             let outcome = Outcome::Txn(Box::new(outcome.clone()));
-            self.note_answer(id, RecordedOutcome::new(outcome, &command.change));
+            self.record_outcome(id, RecordedOutcome::new(outcome, &command.change));
         }
         Ok(answered(TxnStepResult::Answered { committed, outcome }))
     }
@@ -245,7 +245,7 @@ impl CommandBatch<'_> {
             let foreseen = match operation {
                 Some(foreseen) => foreseen.clone().map(Err),
                 None => match own.next() {
-                    Some(operation) => self.ready(operation, &mut room)?.map(Ok),
+                    Some(operation) => self.validate(operation, &mut room)?.map(Ok),
                     None => continue,
                 },
             };
@@ -259,7 +259,7 @@ impl CommandBatch<'_> {
         let mut results = Vec::with_capacity(ready.len());
         for operation in ready {
             results.push(match operation {
-                Ok(own) => self.carry_out(own)?,
+                Ok(own) => self.execute(own)?,
                 Err(result) => result,
             });
         }
@@ -325,7 +325,9 @@ impl CommandBatch<'_> {
 
     /// Suspends the expiry of the document under `key`. Returns its original expiry time.
     fn suspend_expiry(&mut self, key: &Key) -> Result<Option<Timestamp>> {
-        let Some((version, Some(expires_at))) = self.life_of(key)? else { return Ok(None) };
+        let Some((version, Some(expires_at))) = self.version_and_expiry(key)? else {
+            return Ok(None);
+        };
         if let Some(LiveDocument { value, .. }) = self.current(key)?
             && !injected_bugs::is(Bug::CheckedKeyExpires)
         {

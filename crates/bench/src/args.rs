@@ -206,7 +206,7 @@ pub(super) struct ServerAddresses {
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "switches of a command line")]
 pub(super) struct Plan {
-    pub(super) place: ServerAddresses,
+    pub(super) addresses: ServerAddresses,
     /// Settings for the server to start; `None` to use a running server.
     pub(super) own_server: Option<Vec<String>>,
     pub(super) transport: Transport,
@@ -281,7 +281,7 @@ impl Args {
             )));
         }
         Ok(Plan {
-            place: ServerAddresses {
+            addresses: ServerAddresses {
                 grpc: self.endpoint.clone(),
                 http: self.http_endpoint.clone(),
             },

@@ -110,7 +110,8 @@ pub fn run(args: &Args, out: &mut impl Write) -> Result<(), Error> {
         .transpose()?;
     if let Some(own) = &own {
         interrupt.owned.store(own.pid(), Ordering::Relaxed);
-        plan.place = ServerAddresses { grpc: vec![own.grpc.clone()], http: vec![own.http.clone()] };
+        plan.addresses =
+            ServerAddresses { grpc: vec![own.grpc.clone()], http: vec![own.http.clone()] };
         plan.security.clone_from(&own.security);
     }
     let pid = own.as_ref().map(OwnServer::pid).or(args.server_pid);

@@ -22,7 +22,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const BATCHES_IN_FLIGHT: usize = 4;
 
 /// The interval between progress updates.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Stores keys 0 to `plan.keys`.
 pub(super) fn run(plan: &Plan, messages: &Messages, stop: &AtomicBool) -> Result<(), Error> {
@@ -36,7 +36,7 @@ pub(super) fn run(plan: &Plan, messages: &Messages, stop: &AtomicBool) -> Result
 async fn store(plan: &Plan, messages: &Messages, stop: &AtomicBool) -> Result<(), Error> {
     // The HTTP port accepts gRPC too.
     let places =
-        if plan.transport == Transport::Rest { &plan.place.http } else { &plan.place.grpc };
+        if plan.transport == Transport::Rest { &plan.addresses.http } else { &plan.addresses.grpc };
     let connection = Connection::open(&places[0], plan.security.as_ref()).await?;
     let method = connection.method("/kvstore.v1.KvService/BatchPut");
     let entry_bytes = messages.key_bytes() + messages.value_bytes();
@@ -58,7 +58,7 @@ async fn store(plan: &Plan, messages: &Messages, stop: &AtomicBool) -> Result<()
         stored += done.map_err(|failure| {
             Error::Server(format!("the preload failed after {stored} keys: {failure:?}"))
         })?;
-        if told.elapsed() > TELL_EVERY && std::io::stderr().is_terminal() {
+        if told.elapsed() > PROGRESS_INTERVAL && std::io::stderr().is_terminal() {
             told = Instant::now();
             eprint!("\rpreload: {stored} of {} keys", plan.keys);
         }

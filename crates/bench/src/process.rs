@@ -20,7 +20,7 @@ use crate::net::Endpoint;
 use crate::net::tls::CallerSecurity;
 
 /// The timeout for the server to start or stop.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The server's certificate directory, and its node name in that directory.
 const SECURED: &str = "security";
@@ -54,7 +54,9 @@ impl ServerCpu {
         let path = format!("/proc/{}/stat", self.pid);
         let stat = fs::read_to_string(&path)
             .map_err(|error| Error::Server(format!("cannot read {path}: {error}")))?;
-        cpu_of(&stat).ok_or_else(|| Error::Server(format!("{path} does not have the format described in proc(5)")))
+        cpu_of(&stat).ok_or_else(|| {
+            Error::Server(format!("{path} does not have the format described in proc(5)"))
+        })
     }
 }
 
@@ -130,7 +132,7 @@ impl OwnServer {
         let (ready, is_ready) = sync_channel(1);
         let named = thread::Builder::new().name("server log".to_owned());
         named.spawn(move || watch(log, &ready)).map_err(system("a thread"))?;
-        match is_ready.recv_timeout(PATIENCE) {
+        match is_ready.recv_timeout(SERVER_TIMEOUT) {
             Ok((grpc, http)) => {
                 (server.grpc, server.http) = (grpc, http);
                 if secure {
@@ -198,7 +200,7 @@ impl Drop for OwnServer {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             signal(self.child.id(), Signal::TERM);
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + SERVER_TIMEOUT;
             while matches!(self.child.try_wait(), Ok(None)) {
                 if Instant::now() > deadline {
                     let _ = self.child.kill();

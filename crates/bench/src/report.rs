@@ -176,9 +176,21 @@ impl Report {
         let sides: Vec<(&str, &Side)> =
             std::iter::once(("product", &self.product)).chain(self.other()).collect();
         write_row(&mut out, "", sides.iter().map(|(name, _)| (*name).to_owned()));
-        write_row(&mut out, "operations/s", sides.iter().map(|(_, side)| whole(side.rate.median)));
-        write_row(&mut out, "  lowest round", sides.iter().map(|(_, side)| whole(side.rate.min)));
-        write_row(&mut out, "  highest round", sides.iter().map(|(_, side)| whole(side.rate.max)));
+        write_row(
+            &mut out,
+            "operations/s",
+            sides.iter().map(|(_, side)| format_integer(side.rate.median)),
+        );
+        write_row(
+            &mut out,
+            "  lowest round",
+            sides.iter().map(|(_, side)| format_integer(side.rate.min)),
+        );
+        write_row(
+            &mut out,
+            "  highest round",
+            sides.iter().map(|(_, side)| format_integer(side.rate.max)),
+        );
         let cpu = |spread: Option<Spread>| {
             spread.map_or_else(|| "-".to_owned(), |spread| format!("{:.2}", spread.median))
         };
@@ -276,7 +288,7 @@ fn write_failures(out: &mut String, name: &str, side: &Side) {
 }
 
 /// Formats a number as an integer with thousands separators.
-fn whole(number: f64) -> String {
+fn format_integer(number: f64) -> String {
     let digits = format!("{number:.0}");
     let mut out = String::new();
     for (place, digit) in digits.chars().enumerate() {
@@ -398,8 +410,8 @@ mod tests {
             #[command(flatten)]
             args: super::super::Args,
         }
-        let program =
-            <Program as clap::Parser>::try_parse_from(["bench", "--seed", "7"]).expect("valid arguments");
+        let program = <Program as clap::Parser>::try_parse_from(["bench", "--seed", "7"])
+            .expect("valid arguments");
         program.args.plan().expect("valid arguments")
     }
 
@@ -494,7 +506,7 @@ mod tests {
         for (number, text) in
             [(0.0, "0"), (999.4, "999"), (1_000.0, "1,000"), (1_234_567.0, "1,234,567")]
         {
-            assert_eq!(whole(number), text);
+            assert_eq!(format_integer(number), text);
         }
     }
 }

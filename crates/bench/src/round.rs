@@ -177,7 +177,7 @@ impl<'a> Bench<'a> {
         let opened = runtime.block_on(async {
             let mut opened = Vec::new();
             if self.plan.transport == Transport::Rest {
-                let places = &self.plan.place.http;
+                let places = &self.plan.addresses.http;
                 let endpoints: Vec<_> =
                     mine.map(|number| places[number % places.len()].clone()).collect();
                 let carrier = WorkerTransport::Rest(Rest::new(&endpoints, &self.messages).await?);
@@ -194,7 +194,7 @@ impl<'a> Bench<'a> {
 
     async fn open_lane(&self, number: usize, rival: Contestant) -> Result<Worker<'_>, Error> {
         let (plan, messages) = (self.plan, &self.messages);
-        let places = &plan.place.grpc;
+        let places = &plan.addresses.grpc;
         let mut endpoint = places[number % places.len()].clone();
         // The plain side uses neither TLS nor credentials, so the ratio shows the cost of both.
         let security = plan.security.as_ref().filter(|_| rival != Contestant::Plain);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The longest that a worker sleeps, so that it notices an interrupt even if nothing is due.
-const LOOK_UP: Duration = Duration::from_millis(50);
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The approximate maximum number of groups in which unsent operations are recorded.
 const OVERDUE_GROUPS_MAX: u64 = 10_000;
@@ -80,7 +80,7 @@ impl<'a> Schedule<'a> {
         let Some(pace) = self.pace else { return NextStep::Since(now) };
         let due = self.began + pace.offset(self.issued);
         if due > now {
-            return NextStep::At(due.min(self.ends).min(now + LOOK_UP));
+            return NextStep::At(due.min(self.ends).min(now + INTERRUPT_POLL_INTERVAL));
         }
         self.issued += 1;
         NextStep::Since(due)

@@ -13,7 +13,7 @@ use super::Error;
 use super::http2::{self, Connection};
 use super::schedule::Timer;
 use super::tally::{Failure, Tally};
-use super::wire::{Frames, InvalidResponse, Messages, SessionOutcome, Target, read_answer};
+use super::wire::{Frames, InvalidResponse, Messages, SessionOutcome, Target, read_response};
 use super::worker::{GRACE, record_unsent};
 use super::workload::{Job, Next, Source};
 
@@ -93,7 +93,9 @@ impl<'a> Session<'a> {
             };
             let Some(chunk) = chunk else {
                 http2::finish(self.answers.trailers().await?.as_ref())?;
-                return Err(Failure::Transport("the stream ended before all responses arrived".to_owned()));
+                return Err(Failure::Transport(
+                    "the stream ended before all responses arrived".to_owned(),
+                ));
             };
             let chunk = chunk?;
             self.answers.flow_control().release_capacity(chunk.len())?;
@@ -173,7 +175,7 @@ impl<'a> Slots<'a> {
         out: &mut BytesMut,
         tally: &mut Tally,
     ) -> Result<(), InvalidResponse> {
-        let answer = read_answer(target, message)?;
+        let answer = read_response(target, message)?;
         let slot = usize::try_from(answer.id).unwrap_or(usize::MAX);
         let Some(place @ Some(_)) = self.jobs.get_mut(slot) else {
             return Err(InvalidResponse("the response matches no in-flight operation"));

@@ -76,7 +76,7 @@ struct FileSelection<'a> {
 impl Layers {
     /// Reads all files.
     pub(super) fn files(&mut self, said: &SpringProperties<'_>) {
-        let groups = self.places(said);
+        let groups = self.location_groups(said);
         let names = said.get("spring.config.name").map(|(_, text)| value::list(&text));
         let names = names.unwrap_or_else(|| vec!["application".to_owned()]);
         let mut choice = FileSelection { said, names, profiles: Vec::new() };
@@ -91,13 +91,13 @@ impl Layers {
         let conditions = plain.iter().flatten().filter_map(Document::condition);
         let mut known: Vec<String> = conditions.flat_map(|(_, expressions)| expressions).collect();
         for (group, documents) in groups.iter().zip(plain) {
-            self.take(&choice, documents, 0);
+            self.add_documents(&choice, documents, 0);
             for profile in choice.profiles.clone() {
                 let documents = self.documents(&choice, group, Some(&profile));
                 if !documents.is_empty() {
                     known.push(profile);
                 }
-                self.take(&choice, documents, 0);
+                self.add_documents(&choice, documents, 0);
             }
         }
         for profile in choice.profiles.iter().filter(|profile| *profile != "default") {
@@ -109,7 +109,7 @@ impl Layers {
     }
 
     /// Returns the location groups to search, lowest precedence first.
-    fn places(&mut self, said: &SpringProperties<'_>) -> Vec<Vec<Location>> {
+    fn location_groups(&mut self, said: &SpringProperties<'_>) -> Vec<Vec<Location>> {
         let working_dir = &said.sources.working_dir;
         let location = said.get("spring.config.location");
         let mut groups = if let Some(file) = &said.sources.file {
@@ -126,20 +126,20 @@ impl Layers {
         } else {
             match location {
                 Some((origin, text)) => {
-                    self.located(working_dir, &origin, "spring.config.location", &text)
+                    self.parse_locations(working_dir, &origin, "spring.config.location", &text)
                 }
-                None => self.located(working_dir, &Origin::Default, "", locations::DEFAULT),
+                None => self.parse_locations(working_dir, &Origin::Default, "", locations::DEFAULT),
             }
         };
         let more = "spring.config.additional-location";
         if let Some((origin, text)) = said.get(more) {
-            groups.extend(self.located(working_dir, &origin, more, &text));
+            groups.extend(self.parse_locations(working_dir, &origin, more, &text));
         }
         groups
     }
 
     /// Reads a list of locations, relative to `directory`.
-    fn located(
+    fn parse_locations(
         &mut self,
         directory: &Path,
         origin: &Origin,
@@ -264,7 +264,7 @@ impl Layers {
                 documents.into_iter().map(document).collect()
             }
             Err(YamlError { line, why }) => {
-                self.problem(Some(line_of(path)(line)), "", shown_long(&why));
+                self.problem(Some(line_of(path)(line)), "", truncate_parser_message(&why));
                 Vec::new()
             }
         }
@@ -284,10 +284,15 @@ impl Layers {
     }
 
     /// Adds the entries of the active documents and follows their imports.
-    fn take(&mut self, choice: &FileSelection<'_>, documents: Vec<Document>, depth: usize) {
+    fn add_documents(
+        &mut self,
+        choice: &FileSelection<'_>,
+        documents: Vec<Document>,
+        depth: usize,
+    ) {
         for mut document in documents {
             let origin = line_of(&document.file);
-            if !self.counts(choice, &document, &origin) {
+            if !self.is_active(choice, &document, &origin) {
                 continue;
             }
             let import = document.property("spring.config.import");
@@ -311,7 +316,7 @@ impl Layers {
     }
 
     /// True if the document's conditions on profiles and platform hold.
-    fn counts(
+    fn is_active(
         &mut self,
         choice: &FileSelection<'_>,
         document: &Document,
@@ -357,7 +362,7 @@ impl Layers {
             Err(why) => return self.problem(Some(origin.clone()), "spring.config.import", why),
         };
         let directory = file.parent().unwrap_or(Path::new(""));
-        for group in self.located(
+        for group in self.parse_locations(
             &sources.working_dir.join(directory),
             origin,
             "spring.config.import",
@@ -375,7 +380,7 @@ impl Layers {
                 std::iter::once(None).chain(choice.profiles.iter().map(|name| Some(name.as_str())))
             {
                 let documents = self.documents(choice, &group, profile);
-                self.take(choice, documents, depth + 1);
+                self.add_documents(choice, documents, depth + 1);
             }
         }
     }
@@ -414,7 +419,7 @@ fn elements(entries: Vec<Entry>) -> Vec<Entry> {
 }
 
 /// Truncates a parser error message, which may quote an entire line.
-fn shown_long(text: &str) -> String {
+fn truncate_parser_message(text: &str) -> String {
     text.lines().map(str::trim).collect::<Vec<_>>().join(" ").chars().take(400).collect()
 }
 

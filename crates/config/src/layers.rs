@@ -20,7 +20,7 @@ use super::yaml::{Entry, RawValue};
 const SECTIONS: [&str; 3] = ["kvstore", "server", "logging"];
 
 /// The reason given for ignoring a key that belongs to another application.
-pub(super) const OWN: &str = "not a kvstore key";
+pub(super) const UNRELATED_KEY_REASON: &str = "not a kvstore key";
 
 /// The variable that holds settings as a JSON object.
 const JSON: &str = "SPRING_APPLICATION_JSON";
@@ -111,7 +111,7 @@ pub(super) fn row(path: &str) -> Option<usize> {
     KEYS.iter().position(|key| key.path == path)
 }
 
-fn meaning(path: &str) -> PathKind {
+fn classify_path(path: &str) -> PathKind {
     let name = canonical(path);
     let below = |head: &str| {
         name.strip_prefix(&canonical(head))
@@ -139,11 +139,11 @@ fn meaning(path: &str) -> PathKind {
     if KEYS.iter().any(|key| canonical(key.path).starts_with(&head)) {
         return PathKind::Section;
     }
-    own_or_unknown(path, &name)
+    unrelated_or_unknown(path, &name)
 }
 
 /// Distinguishes another application's key from a misspelled kvstore key.
-fn own_or_unknown(path: &str, name: &str) -> PathKind {
+fn unrelated_or_unknown(path: &str, name: &str) -> PathKind {
     let root = name.split('.').next().unwrap_or_default();
     let near = nearest(root, SECTIONS.into_iter());
     let meant = nearest(&path.to_ascii_lowercase(), KEYS.iter().map(|key| key.path));
@@ -217,7 +217,7 @@ impl Layers {
         let mut own = BTreeSet::new();
         for Entry { path, line, value } in entries {
             let origin = origin(line);
-            let (target, ignored) = match meaning(&path) {
+            let (target, ignored) = match classify_path(&path) {
                 PathKind::Section if value == RawValue::Nothing => continue,
                 PathKind::Own(meant) => {
                     if let Some(meant) = meant {
@@ -226,9 +226,9 @@ impl Layers {
                             .push(format!("{origin}: {path} is ignored; did you mean {meant}?"));
                     }
                     own.insert(path.split('.').next().unwrap_or_default().to_owned());
-                    (Target::Foreign(canonical(&path)), Some(OWN))
+                    (Target::Foreign(canonical(&path)), Some(UNRELATED_KEY_REASON))
                 }
-                meaning => match self.known(meaning, &path, &origin) {
+                meaning => match self.resolve_target(meaning, &path, &origin) {
                     Some(known) => known,
                     None => continue,
                 },
@@ -267,7 +267,7 @@ impl Layers {
     }
 
     /// Returns the target of `path`. Reports a problem when there is none.
-    fn known(
+    fn resolve_target(
         &mut self,
         meaning: PathKind,
         path: &str,
@@ -298,7 +298,7 @@ impl Layers {
             // `spring.config.*` was already used to select the files.
             return;
         }
-        if let Some((target, ignored)) = self.known(meaning(path), path, &origin) {
+        if let Some((target, ignored)) = self.resolve_target(classify_path(path), path, &origin) {
             let (key, text) = (path.to_owned(), value.to_owned());
             self.items.push(Item { target, origin, key, text, ignored });
         }

@@ -167,10 +167,10 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
             other => other,
         };
         let resolved = resolved.and_then(|text| {
-            if effective { meant(item, text, sources, &mut warnings) } else { Ok(text) }
+            if effective { normalize_value(item, text, sources, &mut warnings) } else { Ok(text) }
         });
         match resolved.and_then(|text| apply(&mut config, item, &text).map(|()| text)) {
-            Ok(_) if item.ignored == Some(layers::OWN) => {}
+            Ok(_) if item.ignored == Some(layers::UNRELATED_KEY_REASON) => {}
             Ok(text) => {
                 values.insert(item.target.clone(), setting(item, &text));
             }
@@ -183,7 +183,9 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
     }
 
     let is_set = |key: &str| row(key).is_some_and(|index| last.contains_key(&Target::Key(index)));
-    for DerivedSetting { key, text, origin } in memory::fit(&config, sources.memory, is_set) {
+    for DerivedSetting { key, text, origin } in
+        memory::derive_budgets(&config, sources.memory, is_set)
+    {
         let index = row(key).expect("the table has the key");
         KEYS[index].apply(&mut config, &text).expect("budgets are within the bounds of their keys");
         let setting = Setting { key: key.to_owned(), value: text, origin, ignored: None };
@@ -239,7 +241,7 @@ fn java_property(name: &str, sources: &Sources) -> Option<String> {
 }
 
 /// Normalizes a value: strips surrounding quotes, and expands the home directory in a path.
-fn meant(
+fn normalize_value(
     item: &Item,
     text: String,
     sources: &Sources,
@@ -272,7 +274,8 @@ fn meant(
     if path.as_deref() != Ok(literal) && sources.working_dir.join(literal).exists() {
         // Use the literal path, because an earlier release created that directory and stored data
         // in it.
-        let (origin, path) = (&item.origin, path.unwrap_or_else(|_| "the intended path".to_owned()));
+        let (origin, path) =
+            (&item.origin, path.unwrap_or_else(|_| "the intended path".to_owned()));
         warnings.push(format!(
             "{origin}: {} uses {literal} literally, because that path exists; move it to {path}",
             key.path

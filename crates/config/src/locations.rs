@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Configuration file extensions, lowest precedence first.
-const ENDINGS: [&str; 3] = ["yaml", "yml", "properties"];
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "properties"];
 
 /// The locations that Spring Boot uses by default.
 pub(super) const DEFAULT: &str = "optional:./;optional:./config/;optional:./config/*/";
@@ -32,7 +32,7 @@ impl Location {
         let within = |directory: &Path, names: &[String]| {
             let tail = profile.map(|profile| format!("-{profile}")).unwrap_or_default();
             let file = |name| {
-                ENDINGS.map(|ending| (directory.join(format!("{name}{tail}.{ending}")), false))
+                EXTENSIONS.map(|ending| (directory.join(format!("{name}{tail}.{ending}")), false))
             };
             names.iter().flat_map(file).collect()
         };
@@ -65,14 +65,14 @@ pub(super) fn groups(
     for group in text.split(',') {
         let mut places = Vec::new();
         for location in group.split(';').map(str::trim).filter(|location| !location.is_empty()) {
-            places.extend(places_of(location, working_dir, skipped)?);
+            places.extend(parse_location(location, working_dir, skipped)?);
         }
         groups.push(places);
     }
     Ok(groups)
 }
 
-fn places_of(
+fn parse_location(
     location: &str,
     working_dir: &Path,
     skipped: &mut dyn FnMut(String),
@@ -104,7 +104,7 @@ fn places_of(
     }
     let short = name.strip_prefix("./").unwrap_or(name);
     if let Some((head, tail)) = short.split_once("*/") {
-        return Ok(below(Path::new(head), working_dir)
+        return Ok(subdirectories(Path::new(head), working_dir)
             .into_iter()
             .map(|directory| {
                 if tail.is_empty() {
@@ -130,7 +130,7 @@ fn places_of(
 
 /// Returns the subdirectories of `path`, sorted by name. Skips names that start with `..`, because
 /// Kubernetes keeps old versions of a volume there.
-fn below(path: &Path, working_dir: &Path) -> Vec<PathBuf> {
+fn subdirectories(path: &Path, working_dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(working_dir.join(path)).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = entries
         .filter(|entry| {

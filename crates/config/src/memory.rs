@@ -69,7 +69,7 @@ pub(super) struct DerivedSetting {
 
 /// Derives values for the memory-related keys that are not set explicitly. Returns only those that
 /// differ from the defaults in `config`.
-pub(super) fn fit(
+pub(super) fn derive_budgets(
     config: &Config,
     found: Option<DetectedMemory>,
     is_set: impl Fn(&'static str) -> bool,

@@ -38,11 +38,13 @@ fn expand(
         }
         done.push_str(before);
         let Some(end) = closing(from) else { return Err("a ${ has no closing }".to_owned()) };
-        let (name, default) = halves(&from[2..end]);
+        let (name, default) = split_name_and_default(&from[2..end]);
         rest = &from[end + 1..];
         *lookups += 1;
         if depth >= DEPTH_MAX || *lookups > LOOKUPS_MAX {
-            return Err(format!("${{{name}}} refers to itself or expands to too many placeholders"));
+            return Err(format!(
+                "${{{name}}} refers to itself or expands to too many placeholders"
+            ));
         }
         let name = expand(name, lookup, depth + 1, lookups)?;
         let value = match (lookup(name.trim()), default) {
@@ -75,7 +77,7 @@ fn closing(text: &str) -> Option<usize> {
 }
 
 /// Splits a placeholder into name and default at the first colon outside nested placeholders.
-fn halves(inside: &str) -> (&str, Option<&str>) {
+fn split_name_and_default(inside: &str) -> (&str, Option<&str>) {
     let mut open = 0_usize;
     for (at, byte) in inside.bytes().enumerate() {
         match byte {

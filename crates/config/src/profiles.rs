@@ -12,8 +12,10 @@ pub(super) fn holds(expression: &str, active: &[String]) -> Result<bool, String>
     let mut reader = Reader { rest: expression.trim(), active };
     match reader.chain(0) {
         Some(value) if reader.rest.is_empty() => Ok(value),
-        _ => Err("is not a profile expression: use names with !, & or |, and parentheses to mix & and |"
-            .to_owned()),
+        _ => Err(
+            "is not a profile expression: use names with !, & or |, and parentheses to mix & and |"
+                .to_owned(),
+        ),
     }
 }
 

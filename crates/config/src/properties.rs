@@ -27,7 +27,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, YamlError> {
             }
             continue;
         }
-        while ends_open(&line) {
+        while has_continuation(&line) {
             line.pop();
             let Some(next) = lines.get(at) else { break };
             line.push_str(next.trim_start_matches(SPACES));
@@ -56,7 +56,7 @@ fn is_separator(lines: &[&str], at: usize) -> bool {
 }
 
 /// True if the line ends in a backslash that is not escaped itself.
-fn ends_open(line: &str) -> bool {
+fn has_continuation(line: &str) -> bool {
     (line.len() - line.trim_end_matches('\\').len()) % 2 == 1
 }
 

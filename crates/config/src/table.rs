@@ -103,7 +103,7 @@ pub static KEYS: &[Key] = &[
         Kind::Text(
             "1 to 64 characters of A-Z a-z 0-9 . _ -, or nothing",
             |v| v.is_empty() || is_name(v),
-            |c, v| c.node.zone = some(v).then(|| v.into()),
+            |c, v| c.node.zone = is_non_empty(v).then(|| v.into()),
         ),
     ),
     key(
@@ -514,7 +514,7 @@ pub static KEYS: &[Key] = &[
         Kind::Text(
             "http://HOST:PORT or https://HOST:PORT, or nothing",
             |v| v.is_empty() || value::address_of_url(v),
-            |c, v| c.traces.endpoint = some(v).then(|| v.into()),
+            |c, v| c.traces.endpoint = is_non_empty(v).then(|| v.into()),
         ),
     )
     .aliases(&["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"]),
@@ -532,8 +532,8 @@ pub static KEYS: &[Key] = &[
         "fraction of requests to trace; requests that the client marks as sampled are traced regardless, up to 100 per second",
         Kind::Text(
             "a number from 0 to 1",
-            |v| value::part(v).is_some(),
-            |c, v| c.traces.sampled = value::part(v).unwrap_or_default(),
+            |v| value::fraction(v).is_some(),
+            |c, v| c.traces.sampled = value::fraction(v).unwrap_or_default(),
         ),
     )
     .aliases(&["OTEL_TRACES_SAMPLER_ARG"]),
@@ -541,7 +541,7 @@ pub static KEYS: &[Key] = &[
         "kvstore.traces.service",
         "kvstore",
         "service name reported in traces",
-        Kind::Text("a name", some, |c, v| c.traces.service = v.into()),
+        Kind::Text("a name", is_non_empty, |c, v| c.traces.service = v.into()),
     )
     .aliases(&["OTEL_SERVICE_NAME"]),
     key(
@@ -557,7 +557,7 @@ pub static KEYS: &[Key] = &[
         Kind::Text(
             "s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH, a directory, or nothing",
             |v| v.split_once("://").is_none_or(|(kind, _)| ["s3", "gs", "az"].contains(&kind)),
-            |c, v| c.backup.url = some(v).then(|| v.into()),
+            |c, v| c.backup.url = is_non_empty(v).then(|| v.into()),
         ),
     ),
     key(
@@ -696,7 +696,7 @@ fn above_zero(duration: Duration) -> Option<Duration> {
     (!duration.is_zero()).then_some(duration)
 }
 
-fn some(text: &str) -> bool {
+fn is_non_empty(text: &str) -> bool {
     !text.is_empty()
 }
 

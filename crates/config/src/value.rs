@@ -122,7 +122,7 @@ pub(super) fn address_of_url(text: &str) -> bool {
     clippy::cast_sign_loss,
     reason = "the fraction is between 0 and 1, and needs little precision"
 )]
-pub(super) fn part(text: &str) -> Option<u64> {
+pub(super) fn fraction(text: &str) -> Option<u64> {
     let part: f64 = text.parse().ok()?;
     (0.0..=1.0).contains(&part).then_some((part * u64::MAX as f64) as u64)
 }

@@ -41,13 +41,14 @@ pub async fn form(local: &LocalPeer) -> Result<ClusterIdentity, PeerRejection> {
         MembershipState::Forming(members) => members,
         MembershipState::Formed(formed) => return Ok(formed),
         MembershipState::Joining => {
-            let message = format!("node {} is joining a cluster, so it cannot bootstrap one", local.who.node);
+            let message =
+                format!("node {} is joining a cluster, so it cannot bootstrap one", local.who.node);
             return Err(PeerRejection::new(Reason::NotReady, message));
         }
     };
     let mut told = String::new();
     loop {
-        let round = meet(local, &members).await;
+        let round = handshake_round(local, &members).await;
         if let Some(formed) = conclude(local, &members, &round)? {
             return Ok(formed);
         }
@@ -63,10 +64,10 @@ pub async fn form(local: &LocalPeer) -> Result<ClusterIdentity, PeerRejection> {
 /// The handshake results of one round, by member.
 type Round = BTreeMap<NodeName, Result<Peer, DialError>>;
 
-async fn meet(local: &LocalPeer, members: &BTreeSet<NodeName>) -> Round {
+async fn handshake_round(local: &LocalPeer, members: &BTreeSet<NodeName>) -> Round {
     let others = members.iter().filter(|member| **member != local.who.node);
     join_all(others.map(async |node| {
-        let answer = match local.places(node).into_iter().next() {
+        let answer = match local.endpoints_of(node).into_iter().next() {
             Some(endpoint) => dial(local, Some(node), &endpoint).await.map(|dialled| dialled.peer),
             None => Err(DialError::Unreachable("its address is not known".to_owned())),
         };

@@ -96,7 +96,7 @@ pub(super) async fn dial(
     node: Option<&NodeName>,
     endpoint: &Endpoint,
 ) -> Result<PeerConnection, DialError> {
-    within(async {
+    with_dial_timeout(async {
         let (io, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
         let channel = open_over(endpoint, KEEP_ALIVE, io).await.map_err(DialError::Unreachable)?;
         let client = |bytes_max| {
@@ -118,15 +118,15 @@ pub(super) async fn dial_direct(
     node: &NodeName,
     endpoint: &Endpoint,
 ) -> Result<Option<DirectStream>, DialError> {
-    let greeted = within(async {
+    let greeted = with_dial_timeout(async {
         let (io, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
         Ok((greet(io, SILENCE_MAX).await, secured))
     });
     let (Some(mut halves), secured) = greeted.await? else { return Ok(None) };
-    within(async move {
+    with_dial_timeout(async move {
         let peer = handshake(local, Some(node), secured.as_ref(), &mut halves).await?;
         let (mut reader, writer) = halves;
-        reader.trust();
+        reader.mark_authenticated();
         let opened = reader.messages::<ExchangeResponse>().next().await;
         opened.ok_or_else(|| PeerRejection::malformed("the first reply"))??;
         Ok(Some(DirectStream { reader, writer, peer }))
@@ -158,7 +158,7 @@ async fn open(
 }
 
 /// Runs one `step` of connecting with the dial timeout.
-pub(super) async fn within<T>(
+pub(super) async fn with_dial_timeout<T>(
     step: impl Future<Output = Result<T, DialError>>,
 ) -> Result<T, DialError> {
     timeout(DIAL_TIMEOUT, step).await.unwrap_or(Err(DialError::Late))
@@ -239,7 +239,7 @@ async fn handshake(
 fn refused(local: &LocalPeer, status: Status) -> DialError {
     let error = DialError::from(status);
     if let DialError::Refused(refusal) = &error {
-        local.heed(refusal);
+        local.handle_rejection(refusal);
     }
     error
 }

@@ -80,12 +80,14 @@ pub async fn join(
     loop {
         let mut waits = Vec::new();
         for endpoint in endpoints(local, seeds) {
-            match ask(local, &endpoint, about, returns).await {
+            match request_join(local, &endpoint, about, returns).await {
                 Ok(joined) => {
                     local.note_waiting(None);
                     return Ok(joined);
                 }
-                Err(DialError::Refused(refusal)) if ends(local, &refusal) => return Err(refusal),
+                Err(DialError::Refused(refusal)) if is_permanent(local, &refusal) => {
+                    return Err(refusal);
+                }
                 Err(DialError::Refused(refusal)) if is_wiped(&refusal) => {
                     returns = true;
                     if local.note_waiting(Some(refusal.message.clone())) {
@@ -116,7 +118,7 @@ fn endpoints(local: &LocalPeer, seeds: &[Endpoint]) -> Vec<Endpoint> {
     let addresses = local.addresses();
     let others = addresses.keys().filter(|node| **node != local.who.node);
     let mut endpoints = Vec::new();
-    for endpoint in others.flat_map(|node| local.places(node)).chain(seeds.iter().cloned()) {
+    for endpoint in others.flat_map(|node| local.endpoints_of(node)).chain(seeds.iter().cloned()) {
         if !endpoints.contains(&endpoint) {
             endpoints.push(endpoint);
         }
@@ -125,7 +127,7 @@ fn endpoints(local: &LocalPeer, seeds: &[Endpoint]) -> Vec<Endpoint> {
 }
 
 /// True if the rejection is permanent, so retrying is pointless.
-fn ends(local: &LocalPeer, refusal: &PeerRejection) -> bool {
+fn is_permanent(local: &LocalPeer, refusal: &PeerRejection) -> bool {
     let is_member = matches!(local.standing(), MembershipState::Formed(_));
     match refusal.reason {
         // If this node is already a member, the address is what is wrong, so try the others.
@@ -152,7 +154,7 @@ pub async fn leads_here(local: &LocalPeer, endpoint: &Endpoint) -> Option<bool> 
 
 /// Sends a join request to `endpoint`. If `returns` is true, the node may only rejoin under its
 /// existing membership, and is not added as a new member.
-async fn ask(
+async fn request_join(
     local: &LocalPeer,
     endpoint: &Endpoint,
     about: &JoinInfo,

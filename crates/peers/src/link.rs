@@ -36,7 +36,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES};
-use super::dial::{DialError, DirectStream, dial, dial_direct, within};
+use super::dial::{DialError, DirectStream, dial, dial_direct, with_dial_timeout};
 use super::grpc::SentBytes;
 use super::local::LocalPeer;
 use super::rejection::describe;
@@ -55,10 +55,10 @@ const STALL: Duration = Duration::from_secs(2);
 const WAITING_BYTES_MAX: usize = 2 * IN_FLIGHT_BYTES_MAX;
 
 /// The initial reconnect backoff, which doubles after each failure.
-const WAIT_FIRST: Duration = Duration::from_millis(50);
+const BACKOFF_INITIAL: Duration = Duration::from_millis(50);
 
 /// The maximum reconnect backoff.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// A lane to one node. Dropping it closes the lane, and in-flight calls fail as lost.
 pub(super) struct Link {
@@ -210,8 +210,10 @@ impl Link {
         Box::pin(async move {
             match timeout_at(deadline, reply).await {
                 Ok(Ok(result)) => result,
-                Ok(Err(_)) => Err(Failure::Lost(waiter.shared.sentence("the lane was closed"))),
-                Err(_) => Err(waiter.late(timeout)),
+                Ok(Err(_)) => {
+                    Err(Failure::Lost(waiter.shared.error_message("the lane was closed")))
+                }
+                Err(_) => Err(waiter.timeout_failure(timeout)),
             }
         })
     }
@@ -220,7 +222,7 @@ impl Link {
 impl Drop for Link {
     fn drop(&mut self) {
         self.task.abort();
-        self.shared.end(Phase::Closed, &self.shared.sentence("the local node is stopping"));
+        self.shared.end(Phase::Closed, &self.shared.error_message("the local node is stopping"));
     }
 }
 
@@ -232,27 +234,27 @@ struct Waiter {
 
 impl Waiter {
     /// Returns the failure for a call that timed out, and signals a stalled stream.
-    fn late(&self, timeout: Duration) -> Failure {
+    fn timeout_failure(&self, timeout: Duration) -> Failure {
         let mut state = self.shared.state.lock();
-        if state.take_back(self.id) {
+        if state.remove_queued(self.id) {
             let why = format!("the message could not be sent within {timeout:?}");
-            return Failure::Unreachable(self.shared.sentence(&why));
+            return Failure::Unreachable(self.shared.error_message(&why));
         }
         if !state.in_flight.is_empty() && state.silent_since.elapsed() >= STALL {
             self.shared.stalled.notify_one();
         }
-        Failure::Lost(self.shared.sentence(&format!("no reply within {timeout:?}")))
+        Failure::Lost(self.shared.error_message(&format!("no reply within {timeout:?}")))
     }
 }
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        self.shared.state.lock().take_back(self.id);
+        self.shared.state.lock().remove_queued(self.id);
     }
 }
 
 impl Shared {
-    fn sentence(&self, why: &str) -> String {
+    fn error_message(&self, why: &str) -> String {
         format!("node {}: {why}", self.node)
     }
 
@@ -266,19 +268,19 @@ impl Shared {
                 "a message has {} bytes, at most {IN_FLIGHT_BYTES_MAX} are allowed",
                 message.len()
             );
-            return Err(Failure::Unreachable(self.sentence(&why)));
+            return Err(Failure::Unreachable(self.error_message(&why)));
         }
         let mut state = self.state.lock();
         match &state.phase {
             Phase::Down(why) => return Err(Failure::Unreachable(why.clone())),
             Phase::Closed => {
-                return Err(Failure::Unreachable(self.sentence("the lane is closed")));
+                return Err(Failure::Unreachable(self.error_message("the lane is closed")));
             }
             Phase::Idle | Phase::Connecting | Phase::Open | Phase::Draining => {}
         }
         if state.waiting_bytes >= WAITING_BYTES_MAX {
             let why = format!("{} bytes are already queued", state.waiting_bytes);
-            return Err(Failure::Unreachable(self.sentence(&why)));
+            return Err(Failure::Unreachable(self.error_message(&why)));
         }
         let id = state.next_id;
         state.next_id += 1;
@@ -376,7 +378,7 @@ impl Shared {
 
 impl State {
     /// Removes a call from the queue. Returns false if it was already written.
-    fn take_back(&mut self, id: u64) -> bool {
+    fn remove_queued(&mut self, id: u64) -> bool {
         let found = self.waiting.binary_search_by_key(&id, |call| call.id);
         let Some(call) = found.ok().and_then(|position| self.waiting.remove(position)) else {
             return false;
@@ -467,7 +469,7 @@ enum StreamEnd {
 
 /// Opens and serves successive streams for the lifetime of the lane.
 async fn run(shared: Arc<Shared>) {
-    let mut wait = WAIT_FIRST;
+    let mut wait = BACKOFF_INITIAL;
     let mut last = None;
     // The number of consecutive failed attempts, used to rotate through the node's addresses.
     let mut misses = 0;
@@ -477,11 +479,11 @@ async fn run(shared: Arc<Shared>) {
         while !shared.begin(std::mem::take(&mut broke)) {
             shared.wanted.notified().await;
         }
-        let places = shared.local.places(&shared.node);
+        let places = shared.local.endpoints_of(&shared.node);
         let Some(endpoint) = places.get(misses % places.len().max(1)).cloned() else {
-            let why = shared.sentence("its address is not known");
+            let why = shared.error_message("its address is not known");
             shared.end(Phase::Down(why.clone()), &why);
-            sleep(WAIT_MAX).await;
+            sleep(BACKOFF_MAX).await;
             continue;
         };
         let why = match connect(&shared, &endpoint).await {
@@ -495,9 +497,9 @@ async fn run(shared: Arc<Shared>) {
                     StreamEnd::Drained => continue,
                     StreamEnd::Broken(why, replied) => {
                         if replied {
-                            wait = WAIT_FIRST;
+                            wait = BACKOFF_INITIAL;
                             broke = true;
-                            shared.end(Phase::Idle, &shared.sentence(&why));
+                            shared.end(Phase::Idle, &shared.error_message(&why));
                             continue;
                         }
                         why
@@ -516,9 +518,9 @@ async fn run(shared: Arc<Shared>) {
         shared.end(Phase::Down(why.clone()), &why);
         tokio::select! {
             () = sleep(wait.mul_f64(rand::random_range(0.5..=1.0))) => {}
-            () = shared.local.moved(&shared.node, &places) => misses = 0,
+            () = shared.local.wait_for_address_change(&shared.node, &places) => misses = 0,
         }
-        wait = WAIT_MAX.min(wait * 2);
+        wait = BACKOFF_MAX.min(wait * 2);
     }
 }
 
@@ -535,7 +537,7 @@ async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, D
     if let Some(direct) = dial_direct(&shared.local, &shared.node, endpoint).await? {
         let DirectStream { mut reader, mut writer, peer } = direct;
         let (calls, noting) = (outgoing(peer.stream_age).map(Ok), Arc::clone(shared));
-        reader.tell_clock(move |theirs| noting.note_clock(theirs));
+        reader.set_clock_callback(move |theirs| noting.note_clock(theirs));
         // Polling the reply stream also drives the writes, so one task does both.
         let sending = stream::once(async move { writer.send_all(calls).await });
         let sending = sending.filter_map(|sent| std::future::ready(sent.err().map(Err)));
@@ -545,13 +547,13 @@ async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, D
     let dialled = dial(&shared.local, Some(&shared.node), endpoint).await?;
     let request = dialled.request(outgoing(dialled.peer.stream_age));
     let mut client = dialled.client;
-    within(async { Ok(client.exchange(request).await?.into_inner().boxed()) }).await
+    with_dial_timeout(async { Ok(client.exchange(request).await?.into_inner().boxed()) }).await
 }
 
 /// Delivers replies until the stream ends.
 async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) -> StreamEnd {
     shared.open();
-    let mut moved = pin!(shared.local.left(&shared.node, endpoint));
+    let mut moved = pin!(shared.local.wait_for_address_removal(&shared.node, endpoint));
     let mut replied = false;
     let why = loop {
         tokio::select! {

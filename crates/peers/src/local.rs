@@ -224,7 +224,7 @@ impl LocalPeer {
 
     /// Records the incarnation of a `node` that connected without claiming membership. If a member
     /// with that name has a different incarnation, it is marked as wiped.
-    pub(super) fn note_directory(&self, node: &NodeName, incarnation: Incarnation) {
+    pub(super) fn note_incarnation(&self, node: &NodeName, incarnation: Incarnation) {
         // Only members are recorded, which bounds the set.
         if let MembershipState::Formed(formed) = &*self.standing.borrow()
             && formed.members.get(node).is_some_and(|known| *known != incarnation)
@@ -236,7 +236,7 @@ impl LocalPeer {
     /// Handles a rejection from a peer, marking this node as expelled if the peer does not
     /// recognize it as a member. A peer with an older member list would have accepted this node, so
     /// the rejection proves that a newer list excludes it.
-    pub(super) fn heed(&self, refusal: &PeerRejection) {
+    pub(super) fn handle_rejection(&self, refusal: &PeerRejection) {
         let removed = matches!(refusal.reason, Reason::NotAMember | Reason::AnotherIncarnation);
         if removed && matches!(&*self.standing.borrow(), MembershipState::Formed(_)) {
             self.expelled.send_if_modified(|expelled| {
@@ -249,7 +249,7 @@ impl LocalPeer {
 
     /// Returns the addresses of `node` in the order to try them, starting with the last one that
     /// worked.
-    pub(super) fn places(&self, node: &NodeName) -> Vec<Endpoint> {
+    pub(super) fn endpoints_of(&self, node: &NodeName) -> Vec<Endpoint> {
         let mut places = self.places.borrow().of(node);
         let last = self.answered.lock().get(node).cloned();
         if let Some(last) = last.and_then(|last| places.iter().position(|place| *place == last)) {
@@ -265,14 +265,14 @@ impl LocalPeer {
     }
 
     /// Waits until `endpoint` is no longer an address of `node`.
-    pub(super) async fn left(&self, node: &NodeName, endpoint: &Endpoint) {
+    pub(super) async fn wait_for_address_removal(&self, node: &NodeName, endpoint: &Endpoint) {
         let mut places = self.places.subscribe();
         // Cannot fail, because `self` owns the sender.
         let _ = places.wait_for(|now| !now.of(node).contains(endpoint)).await;
     }
 
     /// Waits until the addresses of `node` differ from `known`, ignoring order.
-    pub(super) async fn moved(&self, node: &NodeName, known: &[Endpoint]) {
+    pub(super) async fn wait_for_address_change(&self, node: &NodeName, known: &[Endpoint]) {
         let mut places = self.places.subscribe();
         let differ = |now: &KnownAddresses| {
             let now = now.of(node);
@@ -282,7 +282,7 @@ impl LocalPeer {
         let _ = places.wait_for(differ).await;
     }
 
-    pub(super) fn watch_standing(&self) -> watch::Receiver<MembershipState> {
+    pub(super) fn watch_membership(&self) -> watch::Receiver<MembershipState> {
         self.standing.subscribe()
     }
 }
@@ -308,7 +308,7 @@ mod tests {
             None,
         );
         let places = |local: &LocalPeer| -> Vec<String> {
-            local.places(&node).iter().map(Endpoint::to_string).collect()
+            local.endpoints_of(&node).iter().map(Endpoint::to_string).collect()
         };
         assert_eq!(places(&local), ["configured:1"]);
         local.set_addresses(at("listed:1"));

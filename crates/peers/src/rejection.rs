@@ -137,8 +137,9 @@ impl PeerRejection {
     }
 
     pub(super) fn malformed(what: &str) -> Self {
-        let message =
-            format!("{what} is malformed or from an incompatible version; run the same version on all nodes");
+        let message = format!(
+            "{what} is malformed or from an incompatible version; run the same version on all nodes"
+        );
         Self::new(Reason::Malformed, message)
     }
 

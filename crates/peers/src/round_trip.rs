@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The window length. The estimate is the minimum over the current and the previous window.
-const SPAN: Duration = Duration::from_secs(10);
+const WINDOW: Duration = Duration::from_secs(10);
 
 /// The minimum round-trip time observed on a link in the last two windows.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl RoundTrip {
     /// Records the reply to message `id`.
     pub(super) fn end(&mut self, id: u64) {
         let Some((_, sent)) = self.sent.take_if(|(measured, _)| *measured == id) else { return };
-        self.turn();
+        self.rotate_window();
         let took = sent.elapsed();
         self.shortest = Some(self.shortest.map_or(took, |shortest| shortest.min(took)));
     }
@@ -48,16 +48,16 @@ impl RoundTrip {
 
     /// Returns the estimate, or `None` if there was no recent reply.
     pub(super) fn get(&mut self) -> Option<Duration> {
-        self.turn();
+        self.rotate_window();
         self.shortest.into_iter().chain(self.shortest_before).min()
     }
 
     /// Starts a new window if the current one has ended.
-    fn turn(&mut self) {
+    fn rotate_window(&mut self) {
         let passed = self.span_began.elapsed();
-        if passed >= SPAN {
+        if passed >= WINDOW {
             let last = self.shortest.take();
-            self.shortest_before = last.filter(|_| passed < 2 * SPAN);
+            self.shortest_before = last.filter(|_| passed < 2 * WINDOW);
             self.span_began = Instant::now();
         }
     }
@@ -83,14 +83,14 @@ mod tests {
             trip.end(id);
         }
         assert_eq!(trip.get(), Some(MS * 3));
-        advance(SPAN).await;
+        advance(WINDOW).await;
         trip.begin(4);
         advance(MS * 7).await;
         trip.end(4);
         assert_eq!(trip.get(), Some(MS * 3), "the previous window still counts");
-        advance(SPAN).await;
+        advance(WINDOW).await;
         assert_eq!(trip.get(), Some(MS * 7));
-        advance(SPAN * 2).await;
+        advance(WINDOW * 2).await;
         assert_eq!(trip.get(), None, "both windows have expired");
     }
 

@@ -143,9 +143,12 @@ impl PeerService {
     }
 
     /// Authorizes a stream, and returns the peer's session and the receiver for its messages.
-    fn enter(&self, token: &[u8]) -> Result<(Session, Arc<dyn Receiver>), PeerRejection> {
+    fn authorize_stream(
+        &self,
+        token: &[u8],
+    ) -> Result<(Session, Arc<dyn Receiver>), PeerRejection> {
         let session = self.0.sessions.open(token)?;
-        let receiver = self.0.receiver.get().ok_or_else(|| self.0.starts())?;
+        let receiver = self.0.receiver.get().ok_or_else(|| self.0.starting_rejection())?;
         session.check(&self.0.local.standing())?;
         Ok((session, Arc::clone(receiver)))
     }
@@ -155,10 +158,10 @@ impl PeerService {
     where
         M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin,
     {
-        let (session, receiver) = self.enter(token)?;
+        let (session, receiver) = self.authorize_stream(token)?;
         let node = session.node.clone();
         let tracer = self.0.tracer.get().cloned().unwrap_or_default();
-        Ok(Exchange::new(node, (receiver, tracer), messages, self.0.over(session)))
+        Ok(Exchange::new(node, (receiver, tracer), messages, self.0.session_ended(session)))
     }
 }
 
@@ -210,12 +213,12 @@ where
 impl Inner {
     /// Returns a future that completes when `session` must end, because this node is stopping or
     /// the peer is no longer a member.
-    fn over(self: &Arc<Self>, session: Session) -> BoxFuture<'static, PeerRejection> {
+    fn session_ended(self: &Arc<Self>, session: Session) -> BoxFuture<'static, PeerRejection> {
         let this = Arc::clone(self);
         Box::pin(async move {
-            let mut standing = this.local.watch_standing();
+            let mut standing = this.local.watch_membership();
             tokio::select! {
-                () = this.stopping.cancelled() => this.stops(),
+                () = this.stopping.cancelled() => this.stopping_rejection(),
                 Ok(now) = standing.wait_for(|now| session.check(now).is_err()) => {
                     session.check(&now).expect_err("that was waited for")
                 }
@@ -233,7 +236,7 @@ impl Inner {
             let message = format!("{ADMISSIONS_MAX} nodes are joining at the moment");
             return Err(PeerRejection::new(Reason::Busy, message));
         };
-        let admits = self.admits.get().ok_or_else(|| self.starts())?;
+        let admits = self.admits.get().ok_or_else(|| self.starting_rejection())?;
         let newcomer = newcomer(session, &self.local.standing(), request)?;
         let late = PeerRejection::new(
             Reason::NotReady,
@@ -243,18 +246,18 @@ impl Inner {
             ),
         );
         tokio::select! {
-            () = self.stopping.cancelled() => Err(self.stops()),
+            () = self.stopping.cancelled() => Err(self.stopping_rejection()),
             admitted = timeout(ADMIT_TIMEOUT, admits.admit(newcomer)) => {
                 Ok(admitted.map_err(|_| late)??.into_response())
             }
         }
     }
 
-    fn starts(&self) -> PeerRejection {
+    fn starting_rejection(&self) -> PeerRejection {
         PeerRejection::new(Reason::NotReady, format!("node {} is starting", self.local.who.node))
     }
 
-    fn stops(&self) -> PeerRejection {
+    fn stopping_rejection(&self) -> PeerRejection {
         PeerRejection::new(Reason::NotReady, format!("node {} is stopping", self.local.who.node))
     }
 
@@ -306,11 +309,11 @@ impl RaftService for PeerService {
         &self,
         request: Request<Streaming<SendFilesRequest>>,
     ) -> Result<Response<Self::SendFilesStream>, Status> {
-        let (session, receiver) = self.enter(&token(request.metadata()))?;
+        let (session, receiver) = self.authorize_stream(&token(request.metadata()))?;
         let receiving = Arc::clone(&self.0.receiving);
         let node = session.node.clone();
         let transfer = Transfer::new(receiving, node, receiver, request.into_inner());
-        let state = (transfer, self.0.over(session));
+        let state = (transfer, self.0.session_ended(session));
         let steps = stream::try_unfold(state, |(mut transfer, mut over)| async move {
             let step = tokio::select! {
                 step = transfer.step() => step?,

@@ -43,12 +43,12 @@ use crate::util::time::{Clock as _, SystemClock, Timestamp};
 pub const GREETING: &[u8; 18] = b"kvstore lane 1\r\n\r\n";
 
 const MESSAGE: u8 = 0;
-const LIFE: u8 = 1;
+const KEEPALIVE: u8 = 1;
 const END: u8 = 2;
-const REFUSAL: u8 = 3;
+const REJECTION: u8 = 3;
 
 /// The interval between keepalives.
-const LIFE_EVERY: Duration = Duration::from_millis(700);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(700);
 
 /// How long a write may make no progress before it fails.
 const BLOCKED_MAX: Duration = Duration::from_secs(10);
@@ -98,13 +98,13 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Marks the peer as authenticated, which allows large messages and all packet kinds.
-    pub(super) fn trust(&mut self) {
+    pub(super) fn mark_authenticated(&mut self) {
         self.is_trusted = true;
         self.packets.decoder_mut().set_max_frame_length(MESSAGE_BYTES_MAX);
     }
 
     /// Registers a callback that receives the peer's wall-clock time from each keepalive.
-    pub(super) fn tell_clock(&mut self, on_clock: impl Fn(Timestamp) + Send + 'static) {
+    pub(super) fn set_clock_callback(&mut self, on_clock: impl Fn(Timestamp) + Send + 'static) {
         self.on_clock = Box::new(on_clock);
     }
 
@@ -136,12 +136,14 @@ impl Reader {
                     return Poll::Ready(Some(M::decode(body).map_err(|_| malformed().into())));
                 }
                 END => return Poll::Ready(None),
-                REFUSAL => {
+                REJECTION => {
                     let refusal = PeerRejection::decode(&body).unwrap_or_else(malformed);
                     return Poll::Ready(Some(Err(refusal.into())));
                 }
                 _ if !self.is_trusted => return Poll::Ready(Some(Err(malformed().into()))),
-                LIFE if body.len() >= 8 => (self.on_clock)(Timestamp::from_millis(body.get_u64())),
+                KEEPALIVE if body.len() >= 8 => {
+                    (self.on_clock)(Timestamp::from_millis(body.get_u64()))
+                }
                 _ => {}
             }
         }
@@ -200,12 +202,12 @@ impl Writer {
             tokio::select! {
                 biased;
                 () = &mut life => {
-                    life.as_mut().reset(Instant::now() + LIFE_EVERY);
-                    self.send_packet(LIFE, &SystemClock.now().as_millis().to_be_bytes()).await?;
+                    life.as_mut().reset(Instant::now() + KEEPALIVE_INTERVAL);
+                    self.send_packet(KEEPALIVE, &SystemClock.now().as_millis().to_be_bytes()).await?;
                 }
                 message = messages.next() => match message {
                     Some(Ok(message)) => self.send(&message).await?,
-                    Some(Err(status)) => return self.refuse(status).await,
+                    Some(Err(status)) => return self.send_rejection(status).await,
                     None => return self.send_packet(END, &[]).await,
                 },
             }
@@ -214,9 +216,9 @@ impl Writer {
 
     /// Sends the rejection contained in `status`. Any other status indicates a broken connection,
     /// and is returned as an error.
-    pub(super) async fn refuse(&mut self, status: Status) -> Result<(), Status> {
+    pub(super) async fn send_rejection(&mut self, status: Status) -> Result<(), Status> {
         let refusal = PeerRejection::of_status(&status).ok_or(status)?;
-        self.send_packet(REFUSAL, refusal.encode().as_bytes()).await
+        self.send_packet(REJECTION, refusal.encode().as_bytes()).await
     }
 
     async fn send_packet(&mut self, kind: u8, body: &[u8]) -> Result<(), Status> {

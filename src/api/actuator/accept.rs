@@ -18,7 +18,7 @@ pub(super) fn choose(headers: &HeaderMap, offered: &[&'static str]) -> &'static 
         // The most specific range determines the quality: `text/*;q=0.1, text/plain` gives
         // text/plain a quality of 1.
         let fitting =
-            ranges.filter_map(|(range, quality)| Some((exactness(range, media_type)?, quality)));
+            ranges.filter_map(|(range, quality)| Some((specificity(range, media_type)?, quality)));
         if let Some((exactness, quality)) = fitting.max()
             && (quality, exactness) > (best.0, best.1)
         {
@@ -42,7 +42,7 @@ fn parse(range: &str) -> Option<(&str, Quality)> {
 
 /// Returns how specifically `range` matches `media_type`: 3 for an exact match, 2 for `type/*` and
 /// 1 for `*/*`. Returns `None` if it does not match.
-fn exactness(range: &str, media_type: &str) -> Option<u8> {
+fn specificity(range: &str, media_type: &str) -> Option<u8> {
     let media_type = media_type.split(';').next().unwrap_or(media_type);
     if range == "*/*" {
         return Some(1);

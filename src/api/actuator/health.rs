@@ -36,7 +36,7 @@ impl<'a> Document<'a> {
 }
 
 /// Returns all components.
-pub(super) fn whole(health: &Health) -> Answer {
+pub(super) fn all_components(health: &Health) -> Answer {
     let whole = health.overall();
     Answer::health(whole.status, &Document { groups: &GROUPS, ..Document::new(&whole) })
 }

@@ -64,7 +64,7 @@ const JSON: [&str; 3] = [
 /// Maximum number of requests processed concurrently; further requests wait. It is above one so
 /// that a slow scrape does not delay a probe, and small so that a hung disk does not use up the
 /// store's blocking threads.
-const AT_A_TIME: usize = 4;
+const CONCURRENCY_MAX: usize = 4;
 
 /// Returns the routes under `/actuator`, for the HTTP port.
 pub fn router(metrics: Arc<Metrics>, health: Arc<Health>, info: Info) -> Router {
@@ -78,7 +78,7 @@ fn with_clock(
     clock: Arc<dyn Clock>,
 ) -> Router {
     let info = encode(&info.into_document());
-    let gate = Arc::new(Semaphore::new(AT_A_TIME));
+    let gate = Arc::new(Semaphore::new(CONCURRENCY_MAX));
     let actuator = Arc::new(Actuator { metrics, health, info, clock, gate });
     let refusing = Arc::clone(&actuator);
     let methods = get(move |request: Request| answer(actuator, request))
@@ -178,7 +178,7 @@ async fn answer(actuator: Arc<Actuator>, request: Request) -> Response {
         Some(Endpoint::Health)
             if allow(&call::caller(&extensions), Permission::Observe).is_err() =>
         {
-            actuator.ask(|_, health| health::state(health.overall().status)).await
+            actuator.run_blocking(|_, health| health::state(health.overall().status)).await
         }
         Some(endpoint) => actuator.answer(endpoint, &uri, &headers).await,
         None => Answer::not_found(UNKNOWN_PATH),
@@ -194,26 +194,31 @@ impl Actuator {
             Endpoint::Links => Answer::ok(&links(&base(uri, headers))),
             Endpoint::Liveness => health::state(self.health.liveness()),
             Endpoint::Info => Answer::Json(StatusCode::OK, self.info.clone()),
-            Endpoint::Health => self.ask(|_, health| health::whole(health)).await,
-            Endpoint::Readiness => self.ask(|_, health| health::state(health.readiness())).await,
-            Endpoint::Component(names) => {
-                self.ask(move |_, health| health::component(health, &names)).await
+            Endpoint::Health => self.run_blocking(|_, health| health::all_components(health)).await,
+            Endpoint::Readiness => {
+                self.run_blocking(|_, health| health::state(health.readiness())).await
             }
-            Endpoint::MetricNames => self.ask(|metrics, _| metrics::names(metrics)).await,
+            Endpoint::Component(names) => {
+                self.run_blocking(move |_, health| health::component(health, &names)).await
+            }
+            Endpoint::MetricNames => self.run_blocking(|metrics, _| metrics::names(metrics)).await,
             Endpoint::Metric(name) => {
                 let query = Query::parse(uri);
-                self.ask(move |metrics, _| metrics::one(metrics, &name, &query)).await
+                self.run_blocking(move |metrics, _| metrics::one(metrics, &name, &query)).await
             }
             Endpoint::Prometheus => {
                 let query = Query::parse(uri);
                 let media_type = accept::choose(headers, &metrics::TEXTS);
-                self.ask(move |metrics, _| metrics::prometheus(metrics, &query, media_type)).await
+                self.run_blocking(move |metrics, _| {
+                    metrics::prometheus(metrics, &query, media_type)
+                })
+                .await
             }
         }
     }
 
     /// Runs `question` on a blocking thread, because it may wait for the disk or for locks.
-    async fn ask<F>(&self, question: F) -> Answer
+    async fn run_blocking<F>(&self, question: F) -> Answer
     where
         F: FnOnce(&Metrics, &Health) -> Answer + Send + 'static,
     {

@@ -394,7 +394,7 @@ async fn health_check_that_panics_fails_only_its_own_request() {
     let node = Node::new();
     node.health.register("bad", Box::new(|| panic!("a defect")));
     let message = "a health check or a metric failed; see the node's log for details";
-    for _ in 0..2 * AT_A_TIME {
+    for _ in 0..2 * CONCURRENCY_MAX {
         node.refuses("/actuator/health", 500, "Internal Server Error", message).await;
     }
     node.answers("/actuator/health/readiness", 200, r#"{"status":"UP"}"#).await;
@@ -403,7 +403,7 @@ async fn health_check_that_panics_fails_only_its_own_request() {
 #[tokio::test]
 async fn checks_that_hang_do_not_hold_up_liveness() {
     let node = Arc::new(Node::new());
-    let hanging = Arc::new(Barrier::new(AT_A_TIME + 1));
+    let hanging = Arc::new(Barrier::new(CONCURRENCY_MAX + 1));
     let seen = Arc::clone(&hanging);
     let check = move || {
         // The first wait signals that all checks have started, and the second releases them.
@@ -412,7 +412,7 @@ async fn checks_that_hang_do_not_hold_up_liveness() {
         ComponentHealth::new(Status::Up)
     };
     node.health.register("disk", Box::new(check));
-    let asking: Vec<_> = (0..AT_A_TIME)
+    let asking: Vec<_> = (0..CONCURRENCY_MAX)
         .map(|_| {
             let node = Arc::clone(&node);
             tokio::spawn(async move { node.get("/actuator/health").await.status })

@@ -65,7 +65,10 @@ fn shard(taken: ShardCheckpoint) -> BackupShard {
 
 fn run(text: &str) -> Result<Uuid> {
     Uuid::try_parse(text).map_err(|_| {
-        Error::new(Reason::InvalidRequest, format!("{text:?} is not a backup run id; use the id returned by BeginBackup"))
+        Error::new(
+            Reason::InvalidRequest,
+            format!("{text:?} is not a backup run id; use the id returned by BeginBackup"),
+        )
     })
 }
 
@@ -123,8 +126,8 @@ fn row(row: LoadedRow) -> Result<LoadRow> {
     let value = match value {
         Some(LoadedValue::Json(text)) => {
             let text = std::str::from_utf8(&text).ok();
-            let text =
-                text.ok_or_else(|| Error::new(Reason::InvalidJson, "a document is not valid UTF-8"))?;
+            let text = text
+                .ok_or_else(|| Error::new(Reason::InvalidJson, "a document is not valid UTF-8"))?;
             validate::json_text(text)?;
             Value::Json(bytes::Bytes::copy_from_slice(text.as_bytes()))
         }
@@ -149,7 +152,8 @@ pub(in crate::api) async fn load_request_ids(
 pub(in crate::api) async fn end_restore(agent: &Agent, request: EndRestoreRequest) -> Result<()> {
     let EndRestoreRequest { run, last_version, give_up } = request;
     if last_version > RESTORED_VERSION_MAX {
-        let message = format!("last_version is {last_version}; it must be at most {RESTORED_VERSION_MAX}");
+        let message =
+            format!("last_version is {last_version}; it must be at most {RESTORED_VERSION_MAX}");
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     agent.end_load(run, Version(last_version), give_up).await

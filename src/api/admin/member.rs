@@ -35,7 +35,7 @@ use crate::types::ShardId;
 pub(crate) const SPLITTING: &str = "splitting";
 
 /// How long the ring is cached before the leaders are looked up again.
-const RING_KEPT: Duration = Duration::from_millis(500);
+const RING_CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// A member of a cluster, as clients and operators see it.
 pub struct Member {
@@ -69,11 +69,11 @@ impl Member {
     }
 
     fn node(&self) -> Result<&Arc<Node>> {
-        self.node.get().ok_or_else(not_met)
+        self.node.get().ok_or_else(not_joined)
     }
 
     fn state(&self) -> Result<Arc<ClusterState>> {
-        self.node()?.meta().state().ok_or_else(not_met)
+        self.node()?.meta().state().ok_or_else(not_joined)
     }
 
     fn is_up(&self, node: &NodeName) -> bool {
@@ -82,7 +82,7 @@ impl Member {
     }
 
     /// Proposes `transition` to the cluster.
-    fn ask(&self, transition: Transition) -> ClusterFuture<()> {
+    fn propose(&self, transition: Transition) -> ClusterFuture<()> {
         match self.node() {
             Ok(node) => {
                 let meta = Arc::clone(node.meta());
@@ -100,12 +100,16 @@ impl Member {
 
     /// Returns the current leader of a shard according to the local replica, or the preferred
     /// leader if there is no local replica.
-    fn leads(state: &ClusterState, shard: ShardId, seen: Option<&Status>) -> Option<NodeName> {
+    fn current_leader(
+        state: &ClusterState,
+        shard: ShardId,
+        seen: Option<&Status>,
+    ) -> Option<NodeName> {
         seen.map_or_else(|| state.preferred_leader(shard).cloned(), |status| status.leader.clone())
     }
 
     /// Describes the effect on the cluster while `name` is down.
-    fn without(&self, name: &NodeName, state: &ClusterState) -> String {
+    fn describe_outage(&self, name: &NodeName, state: &ClusterState) -> String {
         if (self.is_wiped)(name) {
             return format!(
                 "its data directory was wiped; to let it rejoin, run: kvstore node renew {name}"
@@ -129,7 +133,7 @@ impl Member {
         up.take(3).map(|(_, member)| member.address.as_str()).collect::<Vec<_>>().join(",")
     }
 
-    fn seen(&self) -> BTreeMap<u32, Status> {
+    fn replica_statuses(&self) -> BTreeMap<u32, Status> {
         let seen = self.node().map(|node| node.status()).unwrap_or_default();
         seen.into_iter().map(|status| (status.group.0, status)).collect()
     }
@@ -138,7 +142,7 @@ impl Member {
         let (Ok(node), Ok(state)) = (self.node(), self.state()) else {
             return GetRingResponse { epoch: 1, ..GetRingResponse::default() };
         };
-        let seen = self.seen();
+        let seen = self.replica_statuses();
         let index = |name: &NodeName| {
             u32::try_from(state.members.keys().position(|member| member == name)?).ok()
         };
@@ -193,7 +197,7 @@ impl Member {
                     }
                 }
             }
-            NodeLifecycle::Member => ("down", self.without(name, state)),
+            NodeLifecycle::Member => ("down", self.describe_outage(name, state)),
             NodeLifecycle::Draining => ("draining", format!("{moving} replicas have yet to leave")),
             NodeLifecycle::Leaving => ("leaving", format!("{moving} replicas have yet to leave")),
             NodeLifecycle::Lost => {
@@ -223,7 +227,7 @@ impl ClusterAdmin for Member {
         let version = self.node().map_or(0, |node| node.meta().version());
         let mut kept = self.kept.lock();
         match &*kept {
-            Some((made, ring)) if made.elapsed() < RING_KEPT && ring.epoch == version => {
+            Some((made, ring)) if made.elapsed() < RING_CACHE_TTL && ring.epoch == version => {
                 Arc::clone(ring)
             }
             _ => {
@@ -240,8 +244,8 @@ impl ClusterAdmin for Member {
 
     fn nodes(&self) -> ListNodesResponse {
         let Ok(state) = self.state() else { return ListNodesResponse::default() };
-        let seen = self.seen();
-        let leader = |(id, _): (ShardId, &Shard)| Self::leads(&state, id, seen.get(&id.0));
+        let seen = self.replica_statuses();
+        let leader = |(id, _): (ShardId, &Shard)| Self::current_leader(&state, id, seen.get(&id.0));
         let leaders: Vec<_> = state.serving().map(leader).collect();
         let meta = self.node.get().and_then(|node| node.replica(GroupId::META));
         let meta_voters = meta.map(|replica| replica.voters()).unwrap_or_default();
@@ -255,7 +259,7 @@ impl ClusterAdmin for Member {
 
     fn shards(&self) -> Vec<admin::Shard> {
         let Ok(state) = self.state() else { return Vec::new() };
-        let seen = self.seen();
+        let seen = self.replica_statuses();
         let names = |replicas: &crate::cluster::Replicas| -> Vec<String> {
             let mut names: Vec<_> = replicas.values().map(|node| node.0.clone()).collect();
             names.sort_unstable();
@@ -271,7 +275,9 @@ impl ClusterAdmin for Member {
             replicas.extend(shard.learners.clone());
             admin::Shard {
                 id: number,
-                leader: Self::leads(&state, id, status).map(|node| node.0).unwrap_or_default(),
+                leader: Self::current_leader(&state, id, status)
+                    .map(|node| node.0)
+                    .unwrap_or_default(),
                 replicas: names(&replicas),
                 voters: names(&voters),
                 learners: names(&shard.learners),
@@ -320,7 +326,7 @@ impl ClusterAdmin for Member {
             Err(error) => return ready(Err(error)).boxed(),
         };
         if state.members.contains_key(&name) {
-            let restored = self.ask(Box::new(move |state| state.restore(&name)));
+            let restored = self.propose(Box::new(move |state| state.restore(&name)));
             return async move { restored.await.map(|()| String::new()) }.boxed();
         }
         let (host, port) = address.rsplit_once(':').unwrap_or((&address, "9090"));
@@ -346,19 +352,19 @@ impl ClusterAdmin for Member {
                 ));
             }
         }
-        self.ask(Box::new(move |state| state.remove(&name)))
+        self.propose(Box::new(move |state| state.remove(&name)))
     }
 
     fn drain(&self, name: NodeName) -> ClusterFuture<()> {
-        self.ask(Box::new(move |state| state.drain(&name)))
+        self.propose(Box::new(move |state| state.drain(&name)))
     }
 
     fn replace(&self, name: NodeName, by: NodeName) -> ClusterFuture<()> {
-        self.ask(Box::new(move |state| state.replace(&name, &by)))
+        self.propose(Box::new(move |state| state.replace(&name, &by)))
     }
 
     fn renew(&self, name: NodeName) -> ClusterFuture<()> {
-        self.ask(Box::new(move |state| state.renew(&name)))
+        self.propose(Box::new(move |state| state.renew(&name)))
     }
 
     fn settings(&self) -> Result<ClusterSettings> {
@@ -454,7 +460,7 @@ impl ClusterAdmin for Member {
     }
 
     fn users(&self) -> Result<Arc<Document>> {
-        self.node()?.meta().users().ok_or_else(not_met)
+        self.node()?.meta().users().ok_or_else(not_joined)
     }
 
     fn change_users(&self, change: UserMutation) -> ClusterFuture<UserChangeResult> {
@@ -527,7 +533,7 @@ fn being_split() -> ShardChange {
     ShardChange { step: SPLITTING.to_owned(), ..ShardChange::default() }
 }
 
-fn not_met() -> Error {
+fn not_joined() -> Error {
     let message = "this node has not joined its cluster yet";
     Error::new(Reason::NotServing, message)
 }

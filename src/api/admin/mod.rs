@@ -192,7 +192,7 @@ fn granted<T>(request: &Request<T>, need: Permission<'_>) -> Result<Grant, Statu
 }
 
 /// Splits a request into its message and its caller.
-fn parted<T>(request: Request<T>) -> (T, Caller) {
+fn split_caller<T>(request: Request<T>) -> (T, Caller) {
     let caller = call::caller(request.extensions());
     (request.into_inner(), caller)
 }
@@ -267,7 +267,7 @@ impl AdminService for AdminApi {
         request: Request<ReplaceNodeRequest>,
     ) -> Result<Response<ReplaceNodeResponse>, Status> {
         let replaced = async {
-            let (node, by) = validate::exchange(request.into_inner())?;
+            let (node, by) = validate::replacement(request.into_inner())?;
             self.cluster().replace(node, by).await?;
             Ok(ReplaceNodeResponse {})
         };
@@ -506,7 +506,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<SetRoleRequest>,
     ) -> Result<Response<SetRoleResponse>, Status> {
-        let (request, caller) = parted(request);
+        let (request, caller) = split_caller(request);
         answer(self.api.set_role(request, &caller).await)
     }
 
@@ -514,7 +514,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<DeleteRoleRequest>,
     ) -> Result<Response<DeleteRoleResponse>, Status> {
-        let (request, caller) = parted(request);
+        let (request, caller) = split_caller(request);
         answer(self.api.delete_role(request, &caller).await)
     }
 
@@ -522,7 +522,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<SetUserRequest>,
     ) -> Result<Response<SetUserResponse>, Status> {
-        let (request, caller) = parted(request);
+        let (request, caller) = split_caller(request);
         answer(self.api.set_user(request, &caller).await)
     }
 
@@ -530,7 +530,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<DeleteUserRequest>,
     ) -> Result<Response<DeleteUserResponse>, Status> {
-        let (request, caller) = parted(request);
+        let (request, caller) = split_caller(request);
         answer(self.api.delete_user(request, &caller).await)
     }
 
@@ -538,7 +538,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<AddTokenRequest>,
     ) -> Result<Response<AddTokenResponse>, Status> {
-        let (request, caller) = parted(request);
+        let (request, caller) = split_caller(request);
         answer(self.api.add_token(request, &caller).await)
     }
 
@@ -546,7 +546,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<DeleteTokenRequest>,
     ) -> Result<Response<DeleteTokenResponse>, Status> {
-        let (request, caller) = parted(request);
+        let (request, caller) = split_caller(request);
         answer(self.api.delete_token(request, &caller).await)
     }
 }

@@ -33,10 +33,10 @@ const KIND: u8 = 4;
 const COLLECT_WITHIN: Duration = Duration::from_millis(900);
 
 /// How long a collected response is cached.
-const KEPT: Duration = Duration::from_millis(900);
+const CACHE_TTL: Duration = Duration::from_millis(900);
 
 /// Maximum response size.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Upper bound on the size of a nested message's tag and length prefix.
 const FRAME_BYTES: usize = 4;
@@ -131,7 +131,7 @@ impl Observer {
     pub(in crate::api) async fn observe(&self) -> ObserveResponse {
         let mut kept = self.kept.lock().await;
         if let Some((at, answer)) = &*kept
-            && at.elapsed() < KEPT
+            && at.elapsed() < CACHE_TTL
         {
             return answer.clone();
         }
@@ -170,13 +170,13 @@ impl LocalObservation {
         };
         ObserveResponse {
             alarms: observed.alarms.iter().map(alarm).collect(),
-            nodes: vec![self.figures(&observed)],
+            nodes: vec![self.node_metrics(&observed)],
             ..ObserveResponse::default()
         }
     }
 
     #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
-    fn figures(&self, observed: &Observation) -> NodeFigures {
+    fn node_metrics(&self, observed: &Observation) -> NodeFigures {
         let Observation { pace, disk, leads, .. } = observed;
         NodeFigures {
             id: self.node.clone(),
@@ -235,7 +235,7 @@ fn merge(answers: impl Iterator<Item = Result<ObserveResponse, SilentNode>>) -> 
 /// Truncates a response to the size limit. Node metrics are dropped first, then unresponsive nodes,
 /// and alarms last.
 fn shorten(mut answer: ObserveResponse) -> ObserveResponse {
-    let (mut room, mut left_out) = (ANSWER_BYTES_MAX - 2 * FRAME_BYTES, answer.left_out);
+    let (mut room, mut left_out) = (RESPONSE_BYTES_MAX - 2 * FRAME_BYTES, answer.left_out);
     let mut fits = |bytes: usize| {
         let rest = room.checked_sub(bytes + FRAME_BYTES);
         match rest {

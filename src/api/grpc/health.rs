@@ -52,7 +52,7 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-fn in_words_of_grpc(readiness: telemetry::Status) -> ServingStatus {
+fn to_serving_status(readiness: telemetry::Status) -> ServingStatus {
     if readiness == telemetry::Status::Up {
         ServingStatus::Serving
     } else {
@@ -72,7 +72,7 @@ impl health_server::Health for HealthService {
             let message = format!("there is no such service; use one of {names}, or an empty name");
             return Err(Status::not_found(message));
         }
-        Ok(Response::new(answer(in_words_of_grpc(self.health.readiness()))))
+        Ok(Response::new(answer(to_serving_status(self.health.readiness()))))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
@@ -95,7 +95,7 @@ impl health_server::Health for HealthService {
                     }
                 }
                 let now = *changes.borrow_and_update();
-                Some((in_words_of_grpc(now), (changes, false, stopping)))
+                Some((to_serving_status(now), (changes, false, stopping)))
             })
             .left_stream()
         } else {

@@ -45,7 +45,7 @@ use crate::util::time::{Clock as _, SystemClock};
 const OPERATION_OVERHEAD_BYTES: usize = 512;
 
 /// Number of consecutive responses after which the task yields to the runtime.
-const ANSWERS_IN_A_ROW: u32 = 256;
+const RESPONSES_PER_YIELD: u32 = 256;
 
 type ResponseFuture = Result<session_response::Result>;
 
@@ -162,7 +162,7 @@ impl Session {
 
     /// Returns true the first time the session sees that the node is stopping, and registers the
     /// waker until then. This takes a lock, so it is called only before the session waits or
-    /// yields, which happens at least once every [`ANSWERS_IN_A_ROW`] responses.
+    /// yields, which happens at least once every [`RESPONSES_PER_YIELD`] responses.
     fn stops_now(&mut self, context: &mut Context<'_>) -> bool {
         if self.end.is_some() || self.stopping.as_mut().poll(context).is_pending() {
             return false;
@@ -344,7 +344,7 @@ impl Stream for Session {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let session = &mut *self;
         session.in_a_row += 1;
-        if session.in_a_row > ANSWERS_IN_A_ROW {
+        if session.in_a_row > RESPONSES_PER_YIELD {
             session.stops_now(context);
             session.in_a_row = 0;
             context.waker().wake_by_ref();

@@ -382,7 +382,8 @@ impl Api {
             let mut begun = if is_first { query } else { query.resume(&page_token)? };
             let wants_snapshot = validate::is_snapshot(consistency);
             if wants_snapshot && !is_first && begun.snapshot().is_none() {
-                let message = "page_token belongs to a range without SNAPSHOT; restart from the first page";
+                let message =
+                    "page_token belongs to a range without SNAPSHOT; restart from the first page";
                 return Err(Error::new(Reason::InvalidPageToken, message));
             }
             let router = self.router(allow(&call.caller, Permission::ReadRange(begun.range()))?);
@@ -520,7 +521,7 @@ pub(super) fn json_text(text: bytes::Bytes) -> Result<String> {
 }
 
 /// Converts stored JSON text to a string, replacing invalid UTF-8 with U+FFFD.
-fn whole_text(text: bytes::Bytes) -> String {
+fn lossy_text(text: bytes::Bytes) -> String {
     let damaged = |error: FromUtf8Error| String::from_utf8_lossy(error.as_bytes()).into_owned();
     String::from_utf8(text.into()).unwrap_or_else(damaged)
 }
@@ -528,7 +529,7 @@ fn whole_text(text: bytes::Bytes) -> String {
 impl From<Item> for v1::Item {
     fn from(item: Item) -> Self {
         let content = item.value.map(|value| match value {
-            Value::Json(text) => item::Content::Value(whole_text(text)),
+            Value::Json(text) => item::Content::Value(lossy_text(text)),
             Value::Raw(bytes) => item::Content::Raw(bytes),
         });
         Self {

@@ -84,7 +84,7 @@ impl Api {
             query: Some(query),
             freshness: validate::freshness(*consistency, &self.0.limits)?,
             wants_snapshot,
-            deadline: call.asked.then_some(call.deadline),
+            deadline: call.has_client_deadline.then_some(call.deadline),
             left: limit.unwrap_or(u64::MAX),
             ready: VecDeque::new(),
         })

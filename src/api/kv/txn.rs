@@ -211,7 +211,7 @@ fn answer(outcome: TxnOutcome, gets: Gets, limits: &RequestLimits) -> Result<Txn
         TxnOutcome::Done { succeeded, failed, results } => (succeeded, failed, results),
         TxnOutcome::Refused { succeeded, operation, why } => {
             let list = if succeeded { OPERATIONS } else { OTHERWISE };
-            return Err(within(list, operation, &obstacle(why, limits)));
+            return Err(within(list, operation, &operation_error(why, limits)));
         }
     };
     let mut keys = if succeeded { of_operations } else { of_otherwise }.into_iter();
@@ -237,7 +237,7 @@ fn answer(outcome: TxnOutcome, gets: Gets, limits: &RequestLimits) -> Result<Txn
     Ok(TxnResponse { succeeded, failed_conditions, results: results.collect() })
 }
 
-fn obstacle(why: OperationError, limits: &RequestLimits) -> Error {
+fn operation_error(why: OperationError, limits: &RequestLimits) -> Error {
     let message = match why {
         OperationError::NoInteger => {
             "cannot add to the value, because it is not a 64-bit JSON integer; nothing was changed"

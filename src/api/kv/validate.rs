@@ -83,11 +83,11 @@ fn value_size(bytes: usize, limits: &RequestLimits) -> Result<()> {
 }
 
 /// A hint appended to invalid JSON errors, for clients that meant to send a plain document.
-const POINTER: &str = "; a value must be JSON text in a string; send plain documents to ";
+const DOCUMENT_HINT: &str = "; a value must be JSON text in a string; send plain documents to ";
 
 /// Rewords an error for the document endpoint, removing the hint that points to that endpoint.
 pub(in crate::api) fn of_document(error: Error) -> Error {
-    let Some((message, _)) = error.message().split_once(POINTER) else { return error };
+    let Some((message, _)) = error.message().split_once(DOCUMENT_HINT) else { return error };
     let message = message.replacen("the value", "the document", 1);
     error
         .metadata()
@@ -101,7 +101,7 @@ pub(in crate::api) fn json_text(text: &str) -> Result<()> {
     // avoids the depth scan for most documents.
     serde_json::from_str::<IgnoredAny>(text).map_err(|error| {
         let (line, column) = (error.line(), error.column());
-        let message = format!("the value is not JSON: {error}{POINTER}{DOCUMENT_PATH}");
+        let message = format!("the value is not JSON: {error}{DOCUMENT_HINT}{DOCUMENT_PATH}");
         Error::new(Reason::InvalidJson, message).with("line", line).with("column", column)
     })?;
     let brackets = text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
@@ -256,9 +256,8 @@ pub(in crate::api) fn node(field: &'static str, name: String) -> Result<NodeName
     if crate::cluster::is_name(&name) {
         return Ok(NodeName(name));
     }
-    let message = format!(
-        "{field} is {name:?}; a node name must be 1 to 64 characters of A-Z a-z 0-9 . _ -"
-    );
+    let message =
+        format!("{field} is {name:?}; a node name must be 1 to 64 characters of A-Z a-z 0-9 . _ -");
     Err(Error::new(Reason::InvalidRequest, message).with("field", field))
 }
 
@@ -274,7 +273,7 @@ pub(in crate::api) fn address(address: String) -> Result<String> {
 }
 
 /// Validates a replacement request. Returns the leaving node and its replacement.
-pub(in crate::api) fn exchange(request: ReplaceNodeRequest) -> Result<(NodeName, NodeName)> {
+pub(in crate::api) fn replacement(request: ReplaceNodeRequest) -> Result<(NodeName, NodeName)> {
     let (leaving, by) = (node("id", request.id)?, node("by", request.by)?);
     if leaving == by {
         let message = format!("{by} cannot replace itself; set `by` to a different node");

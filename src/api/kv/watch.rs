@@ -38,7 +38,7 @@ const BEGIN_WITHIN: Duration = Duration::from_secs(5);
 const POLL_WAIT: Duration = Duration::from_secs(30);
 
 /// Interval between permission checks of an idle watcher.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const PERMISSION_RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Suggested retry delay when the watcher limit is reached.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -97,8 +97,7 @@ impl Api {
             ("", true) => Start::State,
             (token, false) => Start::Token(token),
             (_, true) => {
-                let message =
-                    "state and token are mutually exclusive: a token resumes after the initial state";
+                let message = "state and token are mutually exclusive: a token resumes after the initial state";
                 return Err(Error::new(Reason::InvalidRequest, message));
             }
         };
@@ -106,7 +105,7 @@ impl Api {
         let (place, watcher) = self.watcher(&filter, keys_only, start, &call.caller).await?;
         Ok(State {
             api: self.clone(),
-            until: call.asked.then_some(call.deadline),
+            until: call.has_client_deadline.then_some(call.deadline),
             caller: call.caller,
             filter,
             keys_only,
@@ -126,7 +125,7 @@ impl Api {
             let PollRequest { keys, prefixes, start_key, end_key, token, keys_only, wait } = request;
             let wait = wait.map_or(POLL_WAIT, |seconds| Duration::from_secs(seconds.into()));
             let until = Instant::now() + wait.min(self.0.limits.deadline_max);
-            let until = if call.asked { until.min(call.deadline) } else { until };
+            let until = if call.has_client_deadline { until.min(call.deadline) } else { until };
             let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
             let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
             let mut caller = call.caller;
@@ -198,7 +197,7 @@ impl Api {
                 // wake up.
                 break next.await;
             }
-            let received = timeout(LOOK_AGAIN, next.as_mut()).await;
+            let received = timeout(PERMISSION_RECHECK_INTERVAL, next.as_mut()).await;
             self.renew(caller)?;
             allowed(caller, filter).map(drop)?;
             if let Ok(received) = received {

@@ -214,7 +214,7 @@ pub(in crate::api) fn refused(error: &Error, headers: &HeaderMap) -> Response<Bo
     if content_type.starts_with(b"application/grpc") {
         status::to_tonic(error).into_http()
     } else {
-        rest::error_answer(error).map(Body::new)
+        rest::error_response(error).map(Body::new)
     }
 }
 

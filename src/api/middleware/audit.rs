@@ -20,7 +20,7 @@ use crate::access::{Caller, Connection, KEY_HASH};
 use crate::error::{Error, Kind};
 
 /// How long repeats of a logged denial are suppressed.
-const QUIET: Duration = Duration::from_mins(1);
+const SUPPRESSION_WINDOW: Duration = Duration::from_mins(1);
 
 /// Maximum logged length of client-controlled text, in characters.
 const TEXT_MAX: usize = 128;
@@ -167,7 +167,7 @@ impl Audit {
     fn count(&self, refused: DeniedCaller, now: Instant) -> Option<u64> {
         let mut refusals = self.refusals.lock();
         if let Some(repeats) = refusals.get_mut(&refused) {
-            if now.saturating_duration_since(repeats.since) < QUIET {
+            if now.saturating_duration_since(repeats.since) < SUPPRESSION_WINDOW {
                 repeats.more += 1;
                 return None;
             }
@@ -223,9 +223,9 @@ mod tests {
         let now = Instant::now();
         assert_eq!(audit.count(refused(), now), Some(0));
         assert_eq!(audit.count(refused(), now), None);
-        assert_eq!(audit.count(refused(), now + QUIET / 2), None);
+        assert_eq!(audit.count(refused(), now + SUPPRESSION_WINDOW / 2), None);
         assert_eq!(audit.count(("ada".to_owned(), "BAD_CREDENTIAL"), now), Some(0));
-        assert_eq!(audit.count(refused(), now + QUIET), Some(2));
+        assert_eq!(audit.count(refused(), now + SUPPRESSION_WINDOW), Some(2));
         for number in 0..2 * CALLERS_MAX {
             audit.count((number.to_string(), "NOT_ALLOWED"), now);
         }

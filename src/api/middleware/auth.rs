@@ -37,7 +37,7 @@ use crate::error::{Error, Kind, Reason, Result};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Makes browsers prompt for a user name and password. The password is the token.
-const ASK_PERSON: HeaderValue =
+const BASIC_CHALLENGE: HeaderValue =
     HeaderValue::from_static("Basic realm=\"kvstore: any name, a token as password\"");
 
 /// The access level that a path requires.
@@ -281,7 +281,7 @@ fn refuse(error: &Error, headers: &HeaderMap) -> Response<Body> {
         .and_then(|accept| accept.to_str().ok())
         .is_some_and(|accept| accept.contains("text/html"));
     if error.kind() == Kind::Unauthenticated && is_browser {
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, ASK_PERSON);
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, BASIC_CHALLENGE);
     }
     response
 }
@@ -330,6 +330,10 @@ mod tests {
         for wrong in ["", "kvt_x", "Bearer", "Digest kvt_x", "Basic kvt_x", "Basic bWU="] {
             assert_eq!(read(&[wrong]).as_deref(), Some(""), "{wrong:?}");
         }
-        assert_eq!(read(&["Bearer kvt_x", "Bearer kvt_y"]).as_deref(), Some(""), "two headers are ambiguous");
+        assert_eq!(
+            read(&["Bearer kvt_x", "Bearer kvt_y"]).as_deref(),
+            Some(""),
+            "two headers are ambiguous"
+        );
     }
 }

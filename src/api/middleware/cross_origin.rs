@@ -123,7 +123,7 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         match self.guard.check(&request, self.on_loopback) {
             Ok(()) => Either::Left(self.inner.call(request)),
-            Err(error) => Either::Right(ready(Ok(rest::error_answer(&error).map(Body::new)))),
+            Err(error) => Either::Right(ready(Ok(rest::error_response(&error).map(Body::new)))),
         }
     }
 }

@@ -30,14 +30,14 @@ pub(in crate::api) struct EpochHeader {
 
 impl EpochHeader {
     /// Reads the epoch from a request's headers; `None` without one.
-    pub(in crate::api) fn asked(api: &Api, headers: &HeaderMap) -> Option<Self> {
+    pub(in crate::api) fn from_request(api: &Api, headers: &HeaderMap) -> Option<Self> {
         let known = headers.get(EPOCH_HEADER)?;
         let known = known.to_str().ok().and_then(|text| text.parse().ok()).unwrap_or(NO_EPOCH);
         Some(Self { api: api.clone(), known })
     }
 
     /// Adds the node's epoch to the response if it differs from the client's.
-    pub(in crate::api) fn tell<B>(self, response: &mut Response<B>) {
+    pub(in crate::api) fn add_if_stale<B>(self, response: &mut Response<B>) {
         let epoch = self.api.0.cluster.epoch();
         if epoch != self.known {
             response.headers_mut().insert(EPOCH_HEADER, HeaderValue::from(epoch));
@@ -70,7 +70,7 @@ where
     }
 
     fn call(&mut self, request: Request<Q>) -> Self::Future {
-        let announcement = EpochHeader::asked(&self.api, request.headers());
+        let announcement = EpochHeader::from_request(&self.api, request.headers());
         EpochFuture { inner: self.inner.call(request), announcement }
     }
 }
@@ -90,7 +90,7 @@ where
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Ok(mut response) = ready!(Pin::new(&mut self.inner).poll(context));
         if let Some(announcement) = self.announcement.take() {
-            announcement.tell(&mut response);
+            announcement.add_if_stale(&mut response);
         }
         Poll::Ready(Ok(response))
     }

@@ -151,7 +151,7 @@ where
         let mut running = this.running.take();
         let Ok(mut answer) = answer else { return Poll::Ready(answer) };
         if let Some(running) = &mut running {
-            tell(running, &answer);
+            record_status(running, &answer);
         }
         if let Some(call) = this.stream.take().filter(|_| !answer.body().is_end_stream()) {
             answer = answer.map(|inner| Body::new(TracedBody { inner, call, running }));
@@ -161,12 +161,12 @@ where
 }
 
 /// Records a response's status in its span.
-fn tell(running: &mut ActiveSpan, answer: &Response<Body>) {
+fn record_status(running: &mut ActiveSpan, answer: &Response<Body>) {
     let content_type = answer.headers().get(header::CONTENT_TYPE);
     if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
         // Only immediate errors have their status in the headers. Other responses have it in the
         // trailers.
-        tell_grpc(running, answer.headers());
+        record_grpc_status(running, answer.headers());
         return;
     }
     let status = answer.status();
@@ -177,7 +177,7 @@ fn tell(running: &mut ActiveSpan, answer: &Response<Body>) {
 }
 
 /// Records the status in gRPC headers or trailers.
-fn tell_grpc(running: &mut ActiveSpan, headers: &HeaderMap) {
+fn record_grpc_status(running: &mut ActiveSpan, headers: &HeaderMap) {
     let Some(status) = Status::from_header_map(headers) else { return };
     running.tell("rpc.grpc.status_code", AttributeValue::Number(i32::from(status.code()).into()));
     if matches!(
@@ -214,7 +214,7 @@ impl HttpBody for TracedBody {
             && let Some(Ok(frame)) = &frame
             && let Some(trailers) = frame.trailers_ref()
         {
-            tell_grpc(running, trailers);
+            record_grpc_status(running, trailers);
         }
         Poll::Ready(frame)
     }
@@ -259,7 +259,7 @@ mod tests {
     /// Returns the request id in the error response to a rejected request.
     async fn reported_id(headers: &[(&str, &str)]) -> String {
         let refuse = |_: Request<()>| async {
-            Ok::<_, Infallible>(rest::error_answer(&full()).map(Body::new))
+            Ok::<_, Infallible>(rest::error_response(&full()).map(Body::new))
         };
         let service = TraceLayer(Tracer::default()).layer(service_fn(refuse));
         let Ok(answer) = service.oneshot(request("/api/v1/kv/a", headers)).await;

@@ -48,7 +48,7 @@ impl Incoming {
     ) -> Result<Bytes> {
         let encoded = match self.receive(headers, max).await {
             Err(error) if error.reason() == Reason::LimitExceeded => {
-                self.refuse().await;
+                self.drain().await;
                 return Err(error);
             }
             received => received?,
@@ -69,7 +69,7 @@ impl Incoming {
     /// Drains the rest of a rejected body, up to a size and time limit. Many clients write the
     /// whole request before they read. If the connection closed with unread bytes, they would see a
     /// TCP reset instead of the error.
-    pub(in crate::api) async fn refuse(&mut self) {
+    pub(in crate::api) async fn drain(&mut self) {
         if self.is_awaited {
             return;
         }
@@ -174,7 +174,10 @@ fn incomplete(error: &axum::Error) -> Error {
 }
 
 fn undecodable(error: &std::io::Error) -> Error {
-    Error::new(Reason::InvalidRequest, format!("the body does not match its content encoding: {error}"))
+    Error::new(
+        Reason::InvalidRequest,
+        format!("the body does not match its content encoding: {error}"),
+    )
 }
 
 #[cfg(test)]

@@ -48,12 +48,12 @@ pub(in crate::api) fn before(
         return match path {
             BATCH_PATH => batch(content, limits),
             // Given two conflicting ranges, the router would pick one and delete its keys.
-            paths::DELETE_RANGE => fields::agree(query, content),
+            paths::DELETE_RANGE => fields::check_no_conflict(query, content),
             _ => Ok(()),
         };
     }
     if takes_body && !query.is_empty() {
-        fields::agree(query, content)?;
+        fields::check_no_conflict(query, content)?;
     }
     // Inside a value the quotes are escaped (\"key\"), so false positives are rare.
     let names_key = query.contains("key=")
@@ -85,13 +85,13 @@ pub(in crate::api) fn after(
     }
     let error = in_query(query)
         .or_else(|| in_body(path, content))
-        .unwrap_or_else(|| unnamed(path, content, &refusal.message));
+        .unwrap_or_else(|| fallback_error(path, content, &refusal.message));
     Some(with_position(error, &refusal.message))
 }
 
 /// Falls back to the router's own `message`. A body with unknown fields may be a plain document
 /// sent to an endpoint that expects a request message.
-fn unnamed(path: &str, content: &[u8], message: &str) -> Error {
+fn fallback_error(path: &str, content: &[u8], message: &str) -> Error {
     if !message.contains("unknown field") {
         return Error::new(Reason::InvalidRequest, message);
     }
@@ -282,7 +282,8 @@ fn same_key(path: &str, query: &str, content: &[u8]) -> Result<()> {
     if path.rsplit('/').next().and_then(paths::decode).as_deref() == Some(named.as_str()) {
         return Ok(());
     }
-    let message = "the key in the request differs from the key in the path; give the key only in the path";
+    let message =
+        "the key in the request differs from the key in the path; give the key only in the path";
     Err(Error::new(Reason::InvalidKey, message).with("field", "key"))
 }
 

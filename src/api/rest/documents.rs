@@ -15,7 +15,7 @@ use crate::api::kv::validate;
 use crate::api::rest::conditions::entity_tag;
 use crate::api::rest::fields;
 use crate::api::rest::paths;
-use crate::api::rest::{Body, json_answer};
+use crate::api::rest::{Body, json_response};
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{
     Consistency, DeleteRequest, GetRequest, PutRequest, get_response, put_request,
@@ -71,7 +71,7 @@ impl Api {
                 "the key holds raw bytes, not a JSON document; read it at /api/v1/kv/{key}";
             return Err(Error::new(Reason::InvalidValue, message));
         };
-        let mut response = json_answer(StatusCode::OK, text.into_bytes());
+        let mut response = json_response(StatusCode::OK, text.into_bytes());
         response.headers_mut().insert(header::ETAG, entity_tag(found.version));
         Ok(response)
     }
@@ -95,7 +95,7 @@ impl Api {
 fn answer(message: &impl Serialize) -> Result<Response<Body>> {
     let body = serde_json::to_vec(message)
         .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
-    Ok(json_answer(StatusCode::OK, body))
+    Ok(json_response(StatusCode::OK, body))
 }
 
 /// Query parameters, without duplicates.
@@ -140,7 +140,7 @@ impl Parameters {
         reason: Reason,
     ) -> Result<Option<T>> {
         let Some(text) = self.text(name) else { return Ok(None) };
-        let digits = fields::whole(&text);
+        let digits = fields::normalize_integer(&text);
         digits.as_ref().unwrap_or(&text).parse().map(Some).map_err(|_| {
             let message =
                 format!("{name} is {text:?}; it must be a whole number that is not negative");

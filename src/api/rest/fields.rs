@@ -2,7 +2,7 @@
 //!
 //! Depending on the method, the generated router reads the query, the body or both. It ignores
 //! fields in the other location, and silently picks one of two conflicting values. [`into_query`]
-//! and [`agree`] ensure that no field is lost. [`plain_query`] and [`plain_body`] normalize valid
+//! and [`check_no_conflict`] ensure that no field is lost. [`normalize_query`] and [`normalize_body`] normalize valid
 //! proto3 JSON forms that the generated parsers would reject.
 
 use std::borrow::Cow;
@@ -105,7 +105,7 @@ pub(in crate::api) fn into_query<'a>(query: &'a str, content: &[u8]) -> Result<C
 }
 
 /// Rejects a field that has different values in the query and the body.
-pub(in crate::api) fn agree(query: &str, content: &[u8]) -> Result<()> {
+pub(in crate::api) fn check_no_conflict(query: &str, content: &[u8]) -> Result<()> {
     // A body that is not an object is rejected later, by the body parser.
     let Ok(Members(members)) = serde_json::from_slice(content) else { return Ok(()) };
     for (name, value) in parameters(query) {
@@ -134,10 +134,10 @@ pub(in crate::api) fn find(name: &str, query: &str, content: &[u8]) -> Option<St
 }
 
 /// Normalizes the integers in a query to plain digits. Returns `None` if nothing changes.
-pub(in crate::api) fn plain_query(query: &str) -> Option<String> {
+pub(in crate::api) fn normalize_query(query: &str) -> Option<String> {
     let pairs = query.split('&').map(|pair| match pair.split_once('=') {
         Some((name, value)) if NUMBERS.contains(&name) => {
-            format!("{name}={}", whole(value).as_deref().unwrap_or(value))
+            format!("{name}={}", normalize_integer(value).as_deref().unwrap_or(value))
         }
         _ => pair.to_owned(),
     });
@@ -149,7 +149,7 @@ pub(in crate::api) fn plain_query(query: &str) -> Option<String> {
 ///
 /// proto3 JSON allows null for an absent field, and `60.0` or `6e1` for 60. Do not pass a map of
 /// user keys, because null is an error there.
-pub(in crate::api) fn plain_body(content: &[u8]) -> Option<Vec<u8>> {
+pub(in crate::api) fn normalize_body(content: &[u8]) -> Option<Vec<u8>> {
     let mut plain = JsonWriter { written: Vec::with_capacity(content.len()), is_changed: false };
     plain.write(serde_json::from_slice(content).ok()?, false, 0);
     plain.is_changed.then_some(plain.written)
@@ -197,9 +197,9 @@ impl JsonWriter {
         } else {
             let is_quoted = text.starts_with('"');
             let digits = if is_quoted {
-                is_number.then(|| whole(&unquoted(value))).flatten()
+                is_number.then(|| normalize_integer(&unquoted(value))).flatten()
             } else {
-                whole(text)
+                normalize_integer(text)
             };
             self.is_changed |=
                 digits.as_deref().is_some_and(|digits| digits != text.trim_matches('"'));
@@ -210,7 +210,7 @@ impl JsonWriter {
 
 /// Normalizes a non-negative integer to plain digits: `60` for `60.0`, `6e1` and `600e-1`. Returns
 /// `None` for anything else.
-pub(in crate::api) fn whole(text: &str) -> Option<String> {
+pub(in crate::api) fn normalize_integer(text: &str) -> Option<String> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (before, after) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
@@ -236,7 +236,7 @@ pub(in crate::api) fn whole(text: &str) -> Option<String> {
 
 /// Strips the `.0` from integral numbers in `json`, because counts are declared as protobuf
 /// doubles.
-pub(in crate::api) fn counts(json: &[u8]) -> Vec<u8> {
+pub(in crate::api) fn strip_zero_fractions(json: &[u8]) -> Vec<u8> {
     let mut written = Vec::with_capacity(json.len());
     let (mut in_string, mut is_escaped) = (false, false);
     let mut rest = json;
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     fn plainly(content: &str) -> Option<String> {
-        let body = plain_body(content.as_bytes())?;
+        let body = normalize_body(content.as_bytes())?;
         Some(String::from_utf8(body).expect("it was text before"))
     }
 
@@ -327,8 +327,8 @@ mod tests {
         let expected = r#"{"ttl":60,"if_version":7,"requestId":"7.0"}"#;
         assert_eq!(plainly(sent).as_deref(), Some(expected));
         let query = "ttl=60&startKey=1.0";
-        assert_eq!(plain_query("ttl=60.0&startKey=1.0").as_deref(), Some(query));
-        assert_eq!(plain_query(query), None);
+        assert_eq!(normalize_query("ttl=60.0&startKey=1.0").as_deref(), Some(query));
+        assert_eq!(normalize_query(query), None);
     }
 
     #[test]
@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn two_values_for_one_field_are_refused() {
-        let agrees = |query, body: &str| agree(query, body.as_bytes()).is_ok();
+        let agrees = |query, body: &str| check_no_conflict(query, body.as_bytes()).is_ok();
         assert!(agrees("ttl=5", r#"{"value":"1"}"#));
         assert!(agrees("ttl=5", r#"{"ttl":5}"#));
         assert!(agrees("ttl=5", r#"{"ttl":null}"#));
@@ -369,7 +369,7 @@ mod tests {
     fn counts_have_no_fraction() {
         let sent = br#"{"keys":4.0,"node":"n1.0 \"2.0,","up":1.05,"ops":{"get":10.0},"x":[0.0]}"#;
         let expected = br#"{"keys":4,"node":"n1.0 \"2.0,","up":1.05,"ops":{"get":10},"x":[0]}"#;
-        assert_eq!(counts(sent), expected);
+        assert_eq!(strip_zero_fractions(sent), expected);
     }
 
     proptest! {
@@ -377,25 +377,25 @@ mod tests {
         fn integers_are_recognized_in_every_notation(number: u64, shift in 0_usize..30, zeros in 1_usize..4) {
             let digits = number.to_string();
             let scaled = format!("{digits}{}.{}e-{shift}", "0".repeat(shift), "0".repeat(zeros));
-            prop_assert_eq!(whole(&scaled), Some(digits.clone()));
+            prop_assert_eq!(normalize_integer(&scaled), Some(digits.clone()));
             let padded = format!("{}{digits}", "0".repeat(shift));
             let (before, after) = padded.split_at(padded.len() - shift.min(padded.len() - 1));
             let small = format!("{before}.{after}0e{}", after.len());
-            prop_assert_eq!(whole(&small), Some(digits));
+            prop_assert_eq!(normalize_integer(&small), Some(digits));
         }
 
         #[test]
         fn a_fraction_is_never_rounded(before in 0_u32..1_000_000, after in 1_u32..1_000) {
             let number = format!("{before}.{after:03}");
-            prop_assert_eq!(whole(&number), None);
+            prop_assert_eq!(normalize_integer(&number), None);
         }
 
         #[test]
         fn arbitrary_input_does_not_panic(query: String, content: String) {
-            let _ = (plain_query(&query), plain_body(content.as_bytes()));
+            let _ = (normalize_query(&query), normalize_body(content.as_bytes()));
             let _ = into_query(&query, content.as_bytes());
-            let _ = agree(&query, content.as_bytes());
-            let _ = whole(&content);
+            let _ = check_no_conflict(&query, content.as_bytes());
+            let _ = normalize_integer(&content);
         }
     }
 }

@@ -86,12 +86,12 @@ impl Rest {
     /// Serves every path that no other route matches.
     pub(super) async fn serve(self, request: Request) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let announcement = EpochHeader::asked(&self.api, &head.headers);
+        let announcement = EpochHeader::from_request(&self.api, &head.headers);
         let mut body = Incoming::new(&head, body);
         let answer = self.answer(&head, &mut body).await;
-        let mut response = answer.unwrap_or_else(|error| error_answer(&error));
+        let mut response = answer.unwrap_or_else(|error| error_response(&error));
         if let Some(announcement) = announcement {
-            announcement.tell(&mut response);
+            announcement.add_if_stale(&mut response);
         }
         response
     }
@@ -108,7 +108,7 @@ impl Rest {
         let target = match target {
             Ok(target) => target,
             Err(error) => {
-                body.refuse().await;
+                body.drain().await;
                 return Err(error);
             }
         };
@@ -130,7 +130,7 @@ impl Rest {
             }
         }
         let mut response = self.under_conditions(&asked).await?;
-        if let Some(place) = paths::place_of_key(&asked.method, path) {
+        if let Some(place) = paths::canonical_key_link(&asked.method, path) {
             response.headers_mut().insert(header::LINK, HeaderValue::from_static(place));
         }
         Ok(response)
@@ -174,7 +174,7 @@ impl Rest {
     ) -> Result<Response<Body>> {
         if let Some(own) = asked.field("ifVersion") {
             // A non-numeric version is rejected later, by the field parser.
-            let own = fields::whole(&own).and_then(|digits| digits.parse().ok());
+            let own = fields::normalize_integer(&own).and_then(|digits| digits.parse().ok());
             return Ok(match own.filter(|&version| !conditions.hold(version)) {
                 Some(_) => {
                     let message =
@@ -214,7 +214,7 @@ impl Rest {
     /// 409, because the condition came from headers.
     async fn require(&self, asked: &BufferedRequest<'_>, query: &str) -> Response<Body> {
         let answer = self.run(asked, query).await;
-        let mut response = answer.unwrap_or_else(|error| error_answer(&error));
+        let mut response = answer.unwrap_or_else(|error| error_response(&error));
         if response.status() == StatusCode::CONFLICT {
             *response.status_mut() = StatusCode::PRECONDITION_FAILED;
         }
@@ -271,13 +271,13 @@ fn checked(conditions: &Conditions, response: Response<Body>) -> Response<Body> 
 
 /// Builds a 412 response for a failed precondition.
 fn precondition_failed(error: &Error) -> Response<Body> {
-    let mut response = error_answer(error);
+    let mut response = error_response(error);
     *response.status_mut() = StatusCode::PRECONDITION_FAILED;
     response
 }
 
 /// Builds a JSON response.
-pub(super) fn json_answer(status: StatusCode, body: Vec<u8>) -> Response<Body> {
+pub(super) fn json_response(status: StatusCode, body: Vec<u8>) -> Response<Body> {
     let refused = if status == StatusCode::FORBIDDEN { status::key_hash(&body) } else { None };
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
@@ -291,9 +291,9 @@ pub(super) fn json_answer(status: StatusCode, body: Vec<u8>) -> Response<Body> {
 }
 
 /// Builds an error response.
-pub(super) fn error_answer(error: &Error) -> Response<Body> {
+pub(super) fn error_response(error: &Error) -> Response<Body> {
     let (_, status) = status::codes(error.kind());
-    let mut response = json_answer(status, status::to_json(error).into_bytes());
+    let mut response = json_response(status, status::to_json(error).into_bytes());
     let retry =
         error.retry_after().map(|delay| delay.as_secs() + u64::from(delay.subsec_nanos() > 0));
     if let Some(seconds) = retry.or((error.kind() == Kind::Unavailable).then_some(1)) {
@@ -308,7 +308,7 @@ fn not_allowed(path: &str) -> Response<Body> {
         Reason::MethodNotAllowed,
         format!("this path does not support this method; use {allowed}"),
     );
-    let mut response = error_answer(&error);
+    let mut response = error_response(&error);
     if let Ok(allowed) = HeaderValue::from_str(&allowed) {
         response.headers_mut().insert(header::ALLOW, allowed);
     }

@@ -47,7 +47,7 @@ pub(in crate::api) const STATS: &str = "/api/v1/kv/stats";
 
 /// Reserved paths, which some methods do not treat as a key. Each has a link to the path at which
 /// the key of that name supports all methods.
-const FIXED_WORDS: [(&str, &str); 5] = [
+const RESERVED_PATHS: [(&str, &str); 5] = [
     ("/api/v1/kv/range", "</api/v1/keys/range>; rel=\"canonical\""),
     ("/api/v1/kv/scan", "</api/v1/keys/scan>; rel=\"canonical\""),
     (STATS, "</api/v1/keys/stats>; rel=\"canonical\""),
@@ -156,13 +156,13 @@ pub(in crate::api) fn allowed_methods(path: &str) -> String {
 }
 
 /// Returns the `Link` header for a request whose `method` treats a reserved path as a key.
-pub(in crate::api) fn place_of_key(method: &Method, path: &str) -> Option<&'static str> {
+pub(in crate::api) fn canonical_key_link(method: &Method, path: &str) -> Option<&'static str> {
     let is_key = match *method {
         Method::PUT | Method::DELETE => true,
         Method::GET => takes_post(path),
         _ => false,
     };
-    let (_, link) = FIXED_WORDS.into_iter().find(|(word, _)| is_key && *word == path)?;
+    let (_, link) = RESERVED_PATHS.into_iter().find(|(word, _)| is_key && *word == path)?;
     Some(link)
 }
 

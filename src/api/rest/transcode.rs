@@ -16,7 +16,7 @@ use crate::api::call::Call;
 use crate::api::rest::conditions::entity_tag;
 use crate::api::rest::diagnose;
 use crate::api::rest::fields;
-use crate::api::rest::json_answer;
+use crate::api::rest::json_response;
 use crate::api::rest::paths;
 use crate::api::rest::sse;
 use crate::api::{Api, status};
@@ -102,8 +102,8 @@ impl TranscodingService {
             };
             // The generated parser rejected the request before any work was done. It may have
             // failed on a valid proto3 JSON form, so retry once with normalized input.
-            let plain_query = fields::plain_query(&query);
-            let plain_body = fields::plain_body(&content).filter(|_| !diagnose::is_map(path));
+            let plain_query = fields::normalize_query(&query);
+            let plain_body = fields::normalize_body(&content).filter(|_| !diagnose::is_map(path));
             if is_plain
                 || error.kind() != Kind::Invalid
                 || (&plain_query, &plain_body) == (&None, &None)
@@ -121,8 +121,8 @@ impl TranscodingService {
 fn answered(path: &str, mut unary: HttpResponse) -> Response<Body> {
     let (status, headers) = (unary.status(), std::mem::take(unary.headers_mut()));
     let body = unary.into_body();
-    let body = if path == paths::STATS { fields::counts(&body) } else { body };
-    let mut response = json_answer(status, body);
+    let body = if path == paths::STATS { fields::strip_zero_fractions(&body) } else { body };
+    let mut response = json_response(status, body);
     response.headers_mut().extend(headers);
     response
 }

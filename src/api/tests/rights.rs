@@ -273,7 +273,10 @@ impl Guarded {
     fn channel_with(&self, shows: Credentials) -> CallerChannel {
         let audit = Arc::new(Audit::new("n1".to_owned()));
         let gate = AuthLayer::new(Arc::clone(&self.bench.cluster.access), audit);
-        CallerChannel { service: gate.layer(Routes::from(self.bench.http.clone()).prepare()), shows }
+        CallerChannel {
+            service: gate.layer(Routes::from(self.bench.http.clone()).prepare()),
+            shows,
+        }
     }
 
     fn channel_for(&self, letter: char) -> CallerChannel {
@@ -659,7 +662,8 @@ async fn refusals_are_audited_with_id_and_hash_of_the_key() {
         assert_eq!(answer.status(), StatusCode::FORBIDDEN, "{target}");
     }
     // Use a different caller, whose denials are not rate-limited yet.
-    let named = Credentials { secret: None, connection: connection(Some("URI:kvstore:user:user-P")) };
+    let named =
+        Credentials { secret: None, connection: connection(Some("URI:kvstore:user:user-P")) };
     let mut other = KvServiceClient::new(node.channel_with(named));
     other.batch_get(batch).await.expect_err("one of the keys has another prefix");
     let log = String::from_utf8_lossy(&log.0.lock()).into_owned();
@@ -685,7 +689,10 @@ async fn user_over_its_rate_limit_is_throttled() {
     }
     let refused = refused.expect("the third call is one too many");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");
-    KvServiceClient::new(node.channel_for('W')).put(put("a/1")).await.expect("other users are unaffected");
+    KvServiceClient::new(node.channel_for('W'))
+        .put(put("a/1"))
+        .await
+        .expect("other users are unaffected");
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ use crate::error::{Error, Reason, Result};
 const RETRIES_MAX: usize = 5;
 
 /// Total timeout of a request, including its retries.
-const PATIENCE: Duration = Duration::from_mins(2);
+const RETRY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Timeout of one response, including a complete file download.
 const ANSWER_MAX: Duration = Duration::from_mins(10);
@@ -181,7 +181,11 @@ impl Bucket {
             found => found.map_err(|error| self.failed("read", path, &error))?,
         };
         if found.meta.size > LIST_BYTES_MAX {
-            let message = format!("{} has {} bytes, which is too large for a manifest", self.show(path), found.meta.size);
+            let message = format!(
+                "{} has {} bytes, which is too large for a manifest",
+                self.show(path),
+                found.meta.size
+            );
             return Err(Error::new(Reason::Corruption, message));
         }
         let content = found.bytes().await.map_err(|error| self.failed("read", path, &error))?;
@@ -327,7 +331,7 @@ impl Kind {
             .with_timeout(ANSWER_MAX);
         let retry = RetryConfig {
             max_retries: RETRIES_MAX,
-            retry_timeout: PATIENCE,
+            retry_timeout: RETRY_TIMEOUT,
             backoff: BackoffConfig::default(),
         };
         // Variables that the library does not know are for other programs.

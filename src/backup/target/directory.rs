@@ -99,7 +99,7 @@ impl Directory {
     }
 
     pub(super) fn write(&self, path: &str, content: &[u8]) -> Result<()> {
-        let workshop = self.workshop()?;
+        let workshop = self.staging_dir()?;
         let file = workshop.path().join("list");
         let write = || {
             let mut opened = fs::File::create(&file)?;
@@ -110,7 +110,7 @@ impl Directory {
         self.store(path, &file)
     }
 
-    pub(super) fn workshop(&self) -> Result<TempDir> {
+    pub(super) fn staging_dir(&self) -> Result<TempDir> {
         let mut builder = tempfile::Builder::new();
         builder.prefix(UNFINISHED).rand_bytes(RANDOM_CHARACTERS);
         let made = fs::create_dir_all(&self.0).and_then(|()| builder.tempdir_in(&self.0));
@@ -172,9 +172,9 @@ impl Directory {
     }
 
     /// Removes staging directories older than a day. This is best effort, so errors are ignored.
-    pub(super) fn remove_abandoned_workshops(&self) {
+    pub(super) fn remove_abandoned_staging_dirs(&self) {
         for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
-            if is_abandoned_workshop(&entry).unwrap_or(false) {
+            if is_abandoned_staging_dir(&entry).unwrap_or(false) {
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
@@ -183,7 +183,7 @@ impl Directory {
 
 /// True if `entry` is an old directory that is named like a staging directory and contains only
 /// staging files: `list`, `NUMBER` and `NUMBER.sealed`.
-fn is_abandoned_workshop(entry: &fs::DirEntry) -> io::Result<bool> {
+fn is_abandoned_staging_dir(entry: &fs::DirEntry) -> io::Result<bool> {
     let name = entry.file_name();
     let random = name.to_str().and_then(|name| name.strip_prefix(UNFINISHED)).unwrap_or_default();
     if random.len() != RANDOM_CHARACTERS || !random.bytes().all(|it| it.is_ascii_alphanumeric()) {

@@ -40,7 +40,7 @@ async fn files_round_trip_through_each_kind_of_target() {
         assert_eq!(place.read("backups/a.json").await.expect("reads"), None);
         place.write("backups/a.json", b"list").await.expect("writes");
         assert_eq!(place.read("backups/a.json").await.expect("reads"), Some(b"list".to_vec()));
-        let workshop = place.workshop().expect("a directory");
+        let workshop = place.staging_dir().expect("a directory");
         let content: Vec<u8> = (0..=255).cycle().take(9 << 20).collect();
         let file = workshop.path().join("0");
         std::fs::write(&file, &content).expect("writable");

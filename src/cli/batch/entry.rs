@@ -157,7 +157,7 @@ impl Line<'_> {
         let value = self.value.map(RawValue::get).filter(|value| !unset(value));
         let content = match (value, self.text, self.raw) {
             (Some(value), None, None) if of_rest && value.starts_with('"') => {
-                Content::Json(held_text(value)?)
+                Content::Json(decode_rest_value(value)?)
             }
             (Some(value), None, None) => Content::Json(value.to_owned()),
             (value, Some(text), None) => {
@@ -166,7 +166,10 @@ impl Line<'_> {
                 match value {
                     Some(value) if compact(value) != compact(&text) => {
                         if value == "null" {
-                            return Err("\"value\" is null and \"text\" is not; leave out one of them".to_owned());
+                            return Err(
+                                "\"value\" is null and \"text\" is not; leave out one of them"
+                                    .to_owned(),
+                            );
                         }
                         Content::Json(value.to_owned())
                     }
@@ -180,7 +183,9 @@ impl Line<'_> {
                 )
             }
             (None, None, None) => {
-                return Err("there is no value; expected one of \"value\", \"text\" and \"raw\"".to_owned());
+                return Err(
+                    "there is no value; expected one of \"value\", \"text\" and \"raw\"".to_owned()
+                );
             }
             _ => return Err("\"raw\" cannot be combined with \"value\" or \"text\"".to_owned()),
         };
@@ -189,7 +194,7 @@ impl Line<'_> {
 }
 
 /// Decodes the JSON text contained in a REST `value` string.
-fn held_text(string: &str) -> Result<String, String> {
+fn decode_rest_value(string: &str) -> Result<String, String> {
     let text: String =
         serde_json::from_str(string).map_err(|error| format!("\"value\": {error}"))?;
     serde_json::from_str::<IgnoredAny>(&text).map_err(|error| {
@@ -206,9 +211,10 @@ fn seconds(ttl: &Number) -> Result<u32, String> {
         let text = ttl.to_string();
         text.strip_suffix(".0").and_then(|whole| whole.parse().ok())
     });
-    whole.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0).ok_or_else(
-        || format!("ttl is {ttl}; expected a whole number of seconds, at least 1"),
-    )
+    whole
+        .and_then(|seconds| u32::try_from(seconds).ok())
+        .filter(|seconds| *seconds > 0)
+        .ok_or_else(|| format!("ttl is {ttl}; expected a whole number of seconds, at least 1"))
 }
 
 #[cfg(test)]

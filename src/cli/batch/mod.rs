@@ -28,7 +28,7 @@ use serde_json::json;
 use self::read::{Reader, Sizes};
 use super::args::{Connection, OutputArgs, ttl};
 use super::error::{Error, Result};
-use super::output::{Output, count, say};
+use super::output::{Output, count, print_message};
 
 /// Capacity of the queue of requests waiting to be sent.
 const PACKED_MAX: usize = 4;
@@ -83,7 +83,7 @@ impl Args {
         self.form.done(output, &said, &json!({ "stored": stored }))?;
         if more {
             output.finish()?;
-            say(
+            print_message(
                 "more keys follow the page that was read; `kvstore scan` and /api/v1/kv/scan export all keys",
             );
         }

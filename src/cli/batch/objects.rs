@@ -17,7 +17,7 @@ use crate::util::text;
 const OBJECT_BYTES_MAX: usize = 96 << 20;
 
 /// Maximum number of bytes read from an invalid line to choose a hint.
-const LOOK_BYTES_MAX: usize = 1 << 10;
+const HINT_BYTES_MAX: usize = 1 << 10;
 
 /// An input error and its line number.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl<R: Read> Objects<R> {
     /// Returns the next object, or `None` at the end of the input.
     pub(super) fn next(&mut self) -> Result<Option<Object>, BadLine> {
         loop {
-            let Some(byte) = self.next_sign()? else {
+            let Some(byte) = self.peek_token()? else {
                 if self.place == ParserState::Outside {
                     return Ok(None);
                 }
@@ -107,7 +107,7 @@ impl<R: Read> Objects<R> {
 
     /// Skips white space and peeks at the next byte. Also skips byte-order marks, because
     /// concatenated files have them in the middle.
-    fn next_sign(&mut self) -> Result<Option<u8>, BadLine> {
+    fn peek_token(&mut self) -> Result<Option<u8>, BadLine> {
         loop {
             match self.input.peek()? {
                 Some(byte @ (b' ' | b'\t' | b'\n' | b'\r' | 0xEF | 0xBB | 0xBF)) => {
@@ -142,7 +142,7 @@ impl<R: Read> Objects<R> {
     fn no_object(&mut self, begun: String) -> BadLine {
         let column = self.input.column + 1 - begun.len() as u64;
         let line = self.input.line;
-        let rest = match self.input.look() {
+        let rest = match self.input.read_rest_of_line() {
             Ok(rest) => begun + &rest,
             Err(bad) => return bad,
         };
@@ -207,10 +207,10 @@ impl<R: Read> Input<R> {
         Ok(())
     }
 
-    /// Consumes and returns the rest of the line, up to `LOOK_BYTES_MAX` bytes.
-    fn look(&mut self) -> Result<String, BadLine> {
+    /// Consumes and returns the rest of the line, up to `HINT_BYTES_MAX` bytes.
+    fn read_rest_of_line(&mut self) -> Result<String, BadLine> {
         let mut seen = Vec::new();
-        while seen.len() < LOOK_BYTES_MAX
+        while seen.len() < HINT_BYTES_MAX
             && let Some(byte) = self.peek()?.filter(|byte| !matches!(byte, b'\n' | b'\r'))
         {
             self.advance(byte);

@@ -19,7 +19,7 @@ use crate::proto::v1::{BatchPutRequest, PutRequest, put_request};
 
 /// Maximum requests in flight. Single-entry requests need high concurrency to benefit from the
 /// node's group commit.
-const PARCELS_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;
 
 /// Maximum entries in flight. Even a slow disk stores this many well within the request deadline.
 const ENTRIES_MAX: usize = 8_000;
@@ -91,9 +91,9 @@ impl Tally {
         bar.set_message(format!("{} stored", self.stored));
     }
 
-    fn has_room(&self, entries: usize, bytes: usize) -> bool {
+    fn has_capacity(&self, entries: usize, bytes: usize) -> bool {
         self.under_way == 0
-            || (self.under_way < PARCELS_MAX
+            || (self.under_way < REQUESTS_MAX
                 && self.keys.len() + entries <= ENTRIES_MAX
                 && self.bytes + bytes <= BYTES_MAX)
     }
@@ -131,7 +131,7 @@ pub(super) async fn all(
         let (keys, bytes) = (parcel.keys(), parcel.bytes());
         // If a key is already in flight, wait for the earlier write to complete first.
         let comes_again = keys.iter().any(|key| tally.keys.contains(key));
-        while (comes_again && !under_way.is_empty()) || !tally.has_room(keys.len(), bytes) {
+        while (comes_again && !under_way.is_empty()) || !tally.has_capacity(keys.len(), bytes) {
             match under_way.next().await {
                 Some(sent) => tally.count(sent, bar),
                 None => break,

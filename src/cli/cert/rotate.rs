@@ -14,8 +14,8 @@ use std::io;
 use std::path::Path;
 
 use super::{
-    CA_KEY, OPEN_MODE, Result, SECRET_MODE, directories, failed, issue, kind_and_name, new_secret,
-    read, subjects, unfit, write,
+    CA_KEY, OPEN_MODE, Result, SECRET_MODE, directories, failed, file_error, issue, kind_and_name,
+    new_secret, read, subjects, write,
 };
 use crate::net::tls::{Authority, CA, SECRET, SECRETS_MAX};
 use crate::util::time::Timestamp;
@@ -34,15 +34,17 @@ const PEM_END: &str = "-----END CERTIFICATE-----";
 /// Performs the next step of a secret rotation. Returns the lines to print.
 pub(super) fn secret(out: &Path) -> Result<Vec<String>> {
     let path = out.join(SECRET);
-    let known =
-        read(&path)?.ok_or_else(|| unfit(&path, "is missing; there is no secret to rotate"))?;
+    let known = read(&path)?
+        .ok_or_else(|| file_error(&path, "is missing; there is no secret to rotate"))?;
     let known: Vec<&str> = known.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let next = out.join(NEXT_SECRET);
     let new = match read(&next)? {
         Some(new) => new.trim().to_owned(),
         None if known.len() >= SECRETS_MAX => {
-            let why = format!("has {SECRETS_MAX} secrets, the maximum that nodes accept; remove old ones");
-            return Err(unfit(&path, &why));
+            let why = format!(
+                "has {SECRETS_MAX} secrets, the maximum that nodes accept; remove old ones"
+            );
+            return Err(file_error(&path, &why));
         }
         None => {
             let new = new_secret();
@@ -65,7 +67,7 @@ pub(super) fn secret(out: &Path) -> Result<Vec<String>> {
     if step == 3 {
         remove(&next)?;
     }
-    Ok(tell(step, summary, "cluster-secret to each node", "--new-secret"))
+    Ok(step_report(step, summary, "cluster-secret to each node", "--new-secret"))
 }
 
 /// Performs the next step of a CA rotation. Returns the lines to print.
@@ -73,7 +75,7 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     let [ca, key, next_ca, next_key, last] =
         [CA, CA_KEY, NEXT_CA, NEXT_CA_KEY, LAST_CA].map(|name| out.join(name));
     let there = |path: &Path| {
-        read(path)?.ok_or_else(|| unfit(path, "is missing; restore it to rotate the CA"))
+        read(path)?.ok_or_else(|| file_error(path, "is missing; restore it to rotate the CA"))
     };
     let (known, key_text) = (there(&ca)?, there(&key)?);
     let known = certificates(&known);
@@ -87,10 +89,10 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
             remove(&next_ca)?;
             remove(&last)?;
             let summary = "the old CA is removed";
-            return Ok(tell(3, summary, "ca.crt to all nodes and users", "--new-ca"));
+            return Ok(step_report(3, summary, "ca.crt to all nodes and users", "--new-ca"));
         }
         let own = known.iter().find(|it| is_own(it));
-        let own = own.ok_or_else(|| unfit(&key, "belongs to no certificate in ca.crt"))?;
+        let own = own.ok_or_else(|| file_error(&key, "belongs to no certificate in ca.crt"))?;
         let new = Authority::new(now).map_err(failed)?;
         write(&last, own, OPEN_MODE)?;
         write(&next_ca, new.certificate(), OPEN_MODE)?;
@@ -101,9 +103,9 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     if !known.contains(&new) {
         replace(out, CA, &(known.concat() + &new), OPEN_MODE)?;
         let summary = "nodes and users trust both the old and the new CA";
-        return Ok(tell(1, summary, "ca.crt to all nodes and users", "--new-ca"));
+        return Ok(step_report(1, summary, "ca.crt to all nodes and users", "--new-ca"));
     }
-    let authority = Authority::read(&new, &new_key).map_err(|why| unfit(&next_key, &why))?;
+    let authority = Authority::read(&new, &new_key).map_err(|why| file_error(&next_key, &why))?;
     for subject in subjects(out)? {
         for (path, text, mode) in issue(out, &authority, &subject, now)? {
             write(&path, &text, mode)?;
@@ -112,7 +114,7 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     write(&key, &new_key, SECRET_MODE)?;
     remove(&next_key)?;
     let summary = "all certificates are reissued by the new CA";
-    Ok(tell(2, summary, "each tls.crt and tls.key to its node or user", "--new-ca"))
+    Ok(step_report(2, summary, "each tls.crt and tls.key to its node or user", "--new-ca"))
 }
 
 /// Rewrites a file in the directories of this cluster that have it, and last in `out`.
@@ -142,7 +144,7 @@ pub(in crate::cli) fn share_a_certificate(one: &str, other: &str) -> bool {
 fn remove(path: &Path) -> Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(unfit(path, &error.to_string()))
+            Err(file_error(path, &error.to_string()))
         }
         _ => Ok(()),
     }
@@ -154,7 +156,7 @@ fn certificates(pem: &str) -> Vec<String> {
     each.map(|text| format!("{text}\n")).collect()
 }
 
-fn tell(step: u32, summary: &str, copies: &str, option: &str) -> Vec<String> {
+fn step_report(step: u32, summary: &str, copies: &str, option: &str) -> Vec<String> {
     let then = if step == 3 {
         "that was the last step".to_owned()
     } else {

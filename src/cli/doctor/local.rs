@@ -20,7 +20,7 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs", "fuse.sshfs"];
 
 /// Returns the findings for this machine. Skips the checks if it has no data directory.
-pub(super) fn look(config: ConfigArgs) -> Vec<Finding> {
+pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
     let config = match config.load() {
         Ok(loaded) => loaded.config,
         Err(error) => {
@@ -35,13 +35,13 @@ pub(super) fn look(config: ConfigArgs) -> Vec<Finding> {
     // Mount information is only available on Linux.
     let mounts = std::fs::read_to_string(MOUNTS).unwrap_or_default();
     let full = data.canonicalize().unwrap_or_else(|_| data.clone());
-    let place = file_system(&mounts, &full).and_then(|kind| judge(&full, &kind));
+    let place = file_system(&mounts, &full).and_then(|kind| check_file_system(&full, &kind));
     let limit = getrlimit(Resource::Nofile).maximum;
     place.into_iter().chain(limit.and_then(|limit| few_files(&config, limit))).collect()
 }
 
 /// Returns a finding if a file system of type `kind` is unsuitable for data.
-fn judge(data: &Path, kind: &str) -> Option<Finding> {
+fn check_file_system(data: &Path, kind: &str) -> Option<Finding> {
     let (why, remedy) = if IN_MEMORY.contains(&kind) {
         ("it is lost when the machine restarts", "move it to a disk")
     } else if REMOTE.contains(&kind) {
@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn volatile_and_network_file_systems_are_reported() {
-        let finding_for = |kind: &str| judge(Path::new("/data"), kind).map(|finding| finding.text);
+        let finding_for =
+            |kind: &str| check_file_system(Path::new("/data"), kind).map(|finding| finding.text);
         assert_eq!((finding_for("ext4"), finding_for("xfs")), (None, None));
         let text = "data is in /data on tmpfs: it is lost when the machine restarts";
         assert_eq!(finding_for("tmpfs").as_deref(), Some(text));

@@ -30,6 +30,6 @@ mod reconcile;
 mod replica_moves;
 mod splitting;
 
-pub(super) use self::reconcile::govern;
+pub(super) use self::reconcile::reconcile_cluster;
 pub(super) use self::replica_moves::move_replicas;
 pub(super) use self::splitting::split;

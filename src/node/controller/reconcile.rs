@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::raft::replica::{Replica, TargetMembership};
 
 /// Pause between two rounds when no change is pending, and while one is.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node may receive replicas if it has responded within this many election timeouts.
@@ -36,15 +36,15 @@ const GONE_TIMEOUTS: u32 = 10;
 const UPGRADE_AFTER: Duration = Duration::from_hours(1);
 
 /// Runs the reconciliation loop while this node leads the meta group.
-pub(crate) async fn govern(node: Arc<Node>) {
+pub(crate) async fn reconcile_cluster(node: Arc<Node>) {
     let mut watch = FailureDetector::default();
     loop {
         let version = node.meta().version();
         let replica = node.meta().route().local_replica().filter(|replica| replica.is_leader());
-        let mut pause = LOOK_INTERVAL;
+        let mut pause = POLL_INTERVAL;
         match (replica, node.meta().state()) {
             (Some(replica), Some(state)) => {
-                if let Err(error) = look(&node, &replica, &state, &mut watch).await {
+                if let Err(error) = reconcile_once(&node, &replica, &state, &mut watch).await {
                     tracing::debug!(%error, "cluster reconciliation failed; will retry");
                 }
                 if !state.is_settled() {
@@ -64,7 +64,7 @@ struct FailureDetector {
     /// Drained nodes, and when each was first seen without replicas.
     parting: BTreeMap<NodeName, Instant>,
     /// Nodes that could not be declared lost, with the reason that was last logged.
-    told: BTreeMap<NodeName, String>,
+    logged_reasons: BTreeMap<NodeName, String>,
     /// The newer cluster version that all nodes support, and since when all of them have been up
     /// with it.
     upgrade: Option<(u32, Instant)>,
@@ -121,7 +121,7 @@ impl FailureDetector {
     }
 }
 
-async fn look(
+async fn reconcile_once(
     node: &Node,
     replica: &Replica,
     state: &ClusterState,
@@ -196,7 +196,7 @@ async fn give_up(
                 node.meta().change(|state| state.give_up(&name)).await?;
             }
             Err(refused) => {
-                let before = watch.told.insert(name.clone(), refused.0.clone());
+                let before = watch.logged_reasons.insert(name.clone(), refused.0.clone());
                 if before.as_ref() != Some(&refused.0) {
                     tracing::warn!(
                         "node {name} was unreachable for {patience:?}, but is not replaced: {refused}"

@@ -19,7 +19,7 @@ use crate::types::ShardId;
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Pause between two rounds when no shard changes.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Advances the membership changes of the shards that this node leads, until the task is cancelled.
 pub(crate) async fn move_replicas(node: Arc<Node>) {
@@ -31,7 +31,7 @@ pub(crate) async fn move_replicas(node: Arc<Node>) {
             let due: Vec<_> = led.filter(|replica| is_due(replica, &state)).collect();
             busy = !due.is_empty();
             // The groups advance concurrently, although their cluster state updates are serialized.
-            let steps = due.iter().map(|replica| carry_on(node.meta(), replica));
+            let steps = due.iter().map(|replica| advance_change(node.meta(), replica));
             for (replica, outcome) in due.iter().zip(join_all(steps).await) {
                 if let Err(error) = outcome {
                     tracing::debug!(group = %replica.group(), %error, "membership change failed; will retry");
@@ -41,7 +41,7 @@ pub(crate) async fn move_replicas(node: Arc<Node>) {
         if busy {
             sleep(STEP_INTERVAL).await;
         } else {
-            let _ = timeout(LOOK_INTERVAL, node.meta().changed(version)).await;
+            let _ = timeout(POLL_INTERVAL, node.meta().changed(version)).await;
         }
     }
 }
@@ -63,7 +63,7 @@ fn index_of(membership: &StoredMembership) -> u64 {
 }
 
 /// Performs one step of a shard's membership change, then reports the committed membership.
-async fn carry_on(meta: &Meta, replica: &Replica) -> Result<()> {
+async fn advance_change(meta: &Meta, replica: &Replica) -> Result<()> {
     // Use a linearizable read, because a stale state could restart a completed change.
     let state = meta.confirmed().await?;
     let id = ShardId(replica.group().0);

@@ -51,7 +51,7 @@ use crate::util::time::Timestamp;
 
 /// The polling interval, and the initial backoff after a failed attempt. The backoff doubles each
 /// time.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -70,7 +70,7 @@ const ROUNDS_MAX: usize = 20;
 
 /// Splits the only shard of the cluster when that is due and this node leads it.
 pub(crate) async fn split(node: Arc<Node>) {
-    let mut pause = LOOK_INTERVAL;
+    let mut pause = POLL_INTERVAL;
     loop {
         let version = node.meta().version();
         if let Some(state) = node.meta().state() {
@@ -98,7 +98,7 @@ pub(crate) async fn split(node: Arc<Node>) {
                 tracing::info!("the shard was split");
             }
         }
-        let _ = timeout(LOOK_INTERVAL, node.meta().changed(version)).await;
+        let _ = timeout(POLL_INTERVAL, node.meta().changed(version)).await;
     }
 }
 
@@ -121,7 +121,7 @@ struct Attempt<'a> {
     /// The source's time from which TTLs are measured; `None` below cluster version 3.
     origin: Option<Timestamp>,
     /// Timeout for one step.
-    patience: Duration,
+    step_timeout: Duration,
 }
 
 impl<'a> Attempt<'a> {
@@ -134,9 +134,10 @@ impl<'a> Attempt<'a> {
         let number = node.meta().change(ClusterState::claim_split).await?;
         let patience = node.settings().patience();
         let parts = vec![0; shards.len()];
-        let mut attempt = Self { number, replica, source, shards, parts, origin: None, patience };
+        let mut attempt =
+            Self { number, replica, source, shards, parts, origin: None, step_timeout: patience };
         // Start tracking changes before the first row is read.
-        let notes = replica.state().note_changes();
+        let notes = replica.state().track_changes();
         attempt.step(source, Split::Begin { attempt: number }).await?;
         attempt.step_all(|| Split::Receive { attempt: number }).await?;
         if node.allows(Feature::SplitClock) && !injected_bugs::is(Bug::RelativeExpiryAtSplit) {
@@ -184,7 +185,7 @@ impl<'a> Attempt<'a> {
             self.send(rows).await?;
             if notes.bytes() > NOTES_BYTES_MAX {
                 // Writes outpace the copy, so pause them.
-                let _paused = timeout(self.patience, self.source.pause()).await;
+                let _paused = timeout(self.step_timeout, self.source.pause()).await;
                 self.copy_again(notes.take()?).await?;
             }
             match next {
@@ -304,6 +305,6 @@ impl<'a> Attempt<'a> {
     }
 
     async fn step(&self, shard: &ShardRoute, step: Split) -> Result<()> {
-        shard.take_step(step, self.patience).await
+        shard.take_step(step, self.step_timeout).await
     }
 }

@@ -60,7 +60,7 @@ use crate::ticket::Ticket;
 use crate::util::time::Timestamp;
 
 /// How long forwarded commands and transaction steps may wait for a lock.
-const HELD_MAX: Duration = Duration::from_millis(100);
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The route to one Raft group: queues commands, and tracks the group's replicas and leader.
 pub struct ShardRoute {
@@ -79,12 +79,12 @@ struct ActiveRoute {
     settings: Settings,
     queue: CommandQueue,
     /// Commands that wait for the locks of a cross-shard transaction, while this node leads.
-    holds: LockWaitQueue,
+    lock_waiters: LockWaitQueue,
     /// One permit for each entry that may be in flight.
     slots: Arc<Semaphore>,
     leader_hint: Mutex<LeaderHint>,
     /// The end of the current backoff. No commands are sent before this time.
-    rest_until: Mutex<Option<Instant>>,
+    backoff_until: Mutex<Option<Instant>>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -143,11 +143,11 @@ impl ShardRoute {
     }
 
     /// Redirects all queued and future commands to the child shards in `heirs`.
-    pub(super) fn leave_to(&self, heirs: &[Arc<Self>]) {
+    pub(super) fn redirect_to_children(&self, heirs: &[Arc<Self>]) {
         if !self.was_split.swap(true, Ordering::AcqRel)
             && let Some(active) = self.active.get()
         {
-            active.queue.leave_to(ChildRoutes::new(heirs));
+            active.queue.redirect_to_children(ChildRoutes::new(heirs));
         }
     }
 
@@ -189,11 +189,11 @@ impl ShardRoute {
     pub(super) fn activate(self: &Arc<Self>, settings: &Settings) {
         let active = Arc::new(ActiveRoute {
             queue: CommandQueue::new(settings.budget.clone(), settings.patience()),
-            holds: LockWaitQueue::new(HELD_MAX),
+            lock_waiters: LockWaitQueue::new(LOCK_WAIT_MAX),
             settings: settings.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)),
             leader_hint: Mutex::default(),
-            rest_until: Mutex::default(),
+            backoff_until: Mutex::default(),
             task: Mutex::default(),
         });
         if self.active.set(Arc::clone(&active)).is_ok() {
@@ -212,7 +212,7 @@ impl ShardRoute {
             // The task was aborted, or had ended.
             let _ = task.await;
         }
-        for queued in active.holds.give_up() {
+        for queued in active.lock_waiters.take_all() {
             if queued.take() {
                 queued.refuse(Error::new(Reason::NotServing, "the node is stopping"));
             }
@@ -290,10 +290,13 @@ impl ShardRoute {
     /// forwarded.
     pub(super) async fn handle(&self, envelope: &Envelope, request: Request) -> Reply {
         let Some(replica) = self.local_replica() else {
-            return Reply::Refused(Rejection::NotHere(format!("{} is no longer on this node", self.id)));
+            return Reply::Refused(Rejection::NotHere(format!(
+                "{} is no longer on this node",
+                self.id
+            )));
         };
         match request {
-            Request::Propose(proposal) => self.serve_passed_on(&replica, &proposal).await,
+            Request::Propose(proposal) => self.serve_forwarded(&replica, &proposal).await,
             request => replica.handle(envelope, request).await,
         }
     }
@@ -315,12 +318,12 @@ impl ShardRoute {
     }
 
     /// Sets or clears the error for requests to a corrupt replica.
-    pub(super) fn set_damage(&self, damage: Option<Error>) {
+    pub(super) fn set_corruption(&self, damage: Option<Error>) {
         self.damage.store(damage.map(Arc::new));
     }
 
     fn active(&self) -> Result<&Arc<ActiveRoute>> {
-        self.active.get().ok_or_else(not_met)
+        self.active.get().ok_or_else(not_joined)
     }
 
     /// The leader, or the node that is most likely to lead.
@@ -369,7 +372,7 @@ impl ShardRoute {
     }
 }
 
-fn not_met() -> Error {
+fn not_joined() -> Error {
     let message = "this node has not joined its cluster yet; it was not applied";
     Error::new(Reason::NotServing, message)
 }

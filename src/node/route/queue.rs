@@ -24,7 +24,7 @@
 //!
 //! While the local replica is standalone, commands bypass the queue and go directly to its
 //! committer ([`CommandQueue::divert`]). After a split, they go to the child shards
-//! ([`CommandQueue::leave_to`]).
+//! ([`CommandQueue::redirect_to_children`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub(super) struct CommandQueue {
     arrived: Notify,
     budget: Budget,
     /// How long a command is retried before it fails for lack of a leader.
-    patience: Duration,
+    retry_timeout: Duration,
 }
 
 #[derive(Default)]
@@ -70,15 +70,15 @@ struct QueueState {
     /// The local replica's writer, while the replica is standalone.
     standalone: Option<Arc<StandaloneWriter>>,
     /// The child shards' routes, which receive all commands after a split.
-    heirs: Option<ChildRoutes>,
+    children: Option<ChildRoutes>,
     /// True if commands that wait for a lock should be rechecked.
-    is_roused: bool,
+    is_woken: bool,
 }
 
 impl QueueState {
     /// Drains the queue into the child shards or the standalone writer, if either is set.
     fn pass_on(&mut self) {
-        if let Some(heirs) = &self.heirs {
+        if let Some(heirs) = &self.children {
             self.queue.drain(..).for_each(|queued| heirs.queue(queued));
         } else if let Some(writer) = &self.standalone {
             self.queue.drain(..).for_each(|queued| writer.commit(queued));
@@ -88,7 +88,7 @@ impl QueueState {
 
 impl CommandQueue {
     pub(super) fn new(budget: Budget, patience: Duration) -> Self {
-        Self { waiting: Mutex::default(), arrived: Notify::new(), budget, patience }
+        Self { waiting: Mutex::default(), arrived: Notify::new(), budget, retry_timeout: patience }
     }
 
     /// Queues a command.
@@ -108,7 +108,7 @@ impl CommandQueue {
     /// # Errors
     ///
     /// OVERLOADED or NOT_SERVING. The commands were definitely not applied.
-    pub(super) fn push_passed_on(
+    pub(super) fn push_forwarded(
         &self,
         commands: Vec<Command>,
     ) -> Result<oneshot::Receiver<Reply>> {
@@ -136,7 +136,7 @@ impl CommandQueue {
             return Some(queued);
         }
         // The lock is held, so commands commit in the order of the calls.
-        if let Some(heirs) = &waiting.heirs {
+        if let Some(heirs) = &waiting.children {
             heirs.queue(queued);
             return None;
         }
@@ -159,9 +159,9 @@ impl CommandQueue {
     }
 
     /// Redirects all queued and future commands to the child shards in `heirs`.
-    pub(super) fn leave_to(&self, heirs: ChildRoutes) {
+    pub(super) fn redirect_to_children(&self, heirs: ChildRoutes) {
         let mut waiting = self.waiting.lock();
-        waiting.heirs = Some(heirs);
+        waiting.children = Some(heirs);
         waiting.pass_on();
     }
 
@@ -171,7 +171,7 @@ impl CommandQueue {
             let arrived = self.arrived.notified();
             {
                 let mut waiting = self.waiting.lock();
-                if !waiting.queue.is_empty() || std::mem::take(&mut waiting.is_roused) {
+                if !waiting.queue.is_empty() || std::mem::take(&mut waiting.is_woken) {
                     return true;
                 }
                 if waiting.closed {
@@ -184,8 +184,8 @@ impl CommandQueue {
 
     /// Wakes [`Self::wait`] even if the queue is empty, so that commands that wait for a lock are
     /// rechecked.
-    pub(super) fn rouse(&self) {
-        self.waiting.lock().is_roused = true;
+    pub(super) fn wake(&self) {
+        self.waiting.lock().is_woken = true;
         self.arrived.notify_one();
     }
 
@@ -197,7 +197,7 @@ impl CommandQueue {
         while let Some(next) = waiting.queue.front() {
             bytes += next.size_bytes();
             let is_apart = |last: &QueuedCommands| {
-                let may_hold_up = last.has_met_lock != next.has_met_lock;
+                let may_hold_up = last.has_hit_lock != next.has_hit_lock;
                 bytes > ENTRY_BYTES_MAX
                     || !leads && (may_hold_up || next.is_step() || last.is_step())
             };
@@ -223,7 +223,7 @@ impl CommandQueue {
         let (late, rest): (VecDeque<_>, VecDeque<_>) =
             waiting.queue.drain(..).partition(|queued| {
                 matches!(queued.origin, Origin::Node { .. })
-                    || queued.since.elapsed() >= self.patience
+                    || queued.since.elapsed() >= self.retry_timeout
             });
         waiting.queue = rest;
         for queued in &waiting.queue {
@@ -255,7 +255,7 @@ impl CommandQueue {
         let mut waiting = self.waiting.lock();
         let mut late = Vec::new();
         for queued in commands.into_iter().rev() {
-            let is_late = waiting.closed || queued.since.elapsed() >= self.patience;
+            let is_late = waiting.closed || queued.since.elapsed() >= self.retry_timeout;
             match &queued.origin {
                 Origin::Caller { caller, maybe_applied, .. } if !is_late => {
                     if !maybe_applied {
@@ -285,12 +285,12 @@ impl CommandQueue {
         for mut queued in commands {
             match &mut queued.origin {
                 Origin::Caller { command, maybe_applied, .. }
-                    if command.is_repeatable() || injected_bugs::is(Bug::BlindRepeat) =>
+                    if command.is_repeatable() || injected_bugs::is(Bug::BlindRetry) =>
                 {
                     *maybe_applied = true;
                     repeatable.push(queued);
                 }
-                _ => queued.lose(why),
+                _ => queued.respond_unknown(why),
             }
         }
         if !repeatable.is_empty() {

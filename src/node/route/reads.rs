@@ -29,7 +29,7 @@ impl ShardRoute {
     ) -> Option<T> {
         let replica = self.local_replica.load();
         let replica = replica.as_deref().filter(|replica| !replica.state().is_closed())?;
-        Some(read(replica, replica.engine_alone()?))
+        Some(read(replica, replica.standalone_engine()?))
     }
 
     /// Returns the local replica, if it may serve this read. `stale` means that the read need not

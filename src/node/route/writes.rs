@@ -13,8 +13,8 @@ use super::{ActiveRoute, ShardRoute, Target};
 use crate::command::{Outcome, Proposal};
 use crate::error::{Error, Reason};
 use crate::peers::transport::Failure;
-use crate::raft::message::{ASKS_FOR_STAGES, Rejection, Reply, Request, refusal};
-use crate::raft::queued::{QueuedCommands, count_stages, with_room};
+use crate::raft::message::{ASKS_FOR_STAGES, Rejection, Reply, Request, rejection_for};
+use crate::raft::queued::{QueuedCommands, count_stages, reject_if_disk_full};
 use crate::raft::replica::{AppendFailure, RETRY_PAUSE, Replica};
 use crate::raft::types::{NodeName, Outcomes, spawn};
 use crate::telemetry::EntryTimings;
@@ -32,16 +32,16 @@ const CLOSED_PAUSE: Duration = Duration::from_millis(50);
 
 /// Interval for rechecking commands that wait for a lock. An applied entry triggers an earlier
 /// recheck.
-const HELD_PAUSE: Duration = Duration::from_millis(10);
+const LOCK_RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl ShardRoute {
     /// Commits commands that another node forwarded, batched with those of local clients. Rejects
     /// them unless the local replica leads.
-    pub(super) async fn serve_passed_on(&self, replica: &Replica, proposal: &Proposal) -> Reply {
+    pub(super) async fn serve_forwarded(&self, replica: &Replica, proposal: &Proposal) -> Reply {
         if !replica.is_leader() {
             return match replica.check_majority() {
                 Ok(()) => replica.refuse_not_leader(),
-                Err(error) => Reply::Refused(refusal(&error)),
+                Err(error) => Reply::Refused(rejection_for(&error)),
             };
         }
         let (asks_for_stages, commands) = match proposal.decode() {
@@ -49,7 +49,7 @@ impl ShardRoute {
             Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
         };
         let queued = replica.check_alive().and_then(|()| self.active());
-        match queued.and_then(|active| active.queue.push_passed_on(commands)) {
+        match queued.and_then(|active| active.queue.push_forwarded(commands)) {
             Ok(answer) => match answer.await {
                 Ok(Reply::Applied(outcomes, _)) if !asks_for_stages => {
                     Reply::Applied(outcomes, None)
@@ -59,27 +59,27 @@ impl ShardRoute {
                     Reply::Refused(Rejection::Unknown("the shard stopped on that node".to_owned()))
                 }
             },
-            Err(error) => Reply::Refused(refusal(&error)),
+            Err(error) => Reply::Refused(rejection_for(&error)),
         }
     }
 
     /// Sends queued commands to the leader, one entry at a time, until the route is closed.
     pub(super) async fn serve_queue(self: Arc<Self>, active: Arc<ActiveRoute>) {
         while active.wait().await {
-            let rest = active.rest_until.lock().take();
+            let rest = active.backoff_until.lock().take();
             if let Some(until) = rest {
                 sleep_until(until).await;
             }
             let slot = self.wait_slot(&active.slots).await;
             let leader = self.wait_leader(&active).await;
-            if matches!(leader, Target::There(_)) && !active.holds.is_empty() {
-                active.queue.put_back(active.holds.give_up(), &self.no_leader());
+            if matches!(leader, Target::There(_)) && !active.lock_waiters.is_empty() {
+                active.queue.put_back(active.lock_waiters.take_all(), &self.no_leader());
             }
             let commands = active.queue.take(matches!(leader, Target::Here(_)));
             match leader {
                 Target::Here(replica) => {
-                    let commands = with_room(&active.settings.room, commands);
-                    let commands = active.holds.pass(replica.state(), commands);
+                    let commands = reject_if_disk_full(&active.settings.room, commands);
+                    let commands = active.lock_waiters.pass(replica.state(), commands);
                     if commands.is_empty() {
                         continue;
                     }
@@ -210,7 +210,7 @@ impl ShardRoute {
         why: String,
     ) {
         if !self.not_leading(active, node, hint) {
-            active.rest();
+            active.back_off();
         }
         active.queue.put_back(commands, &Error::new(Reason::NoLeader, why));
     }
@@ -219,10 +219,10 @@ impl ShardRoute {
 impl ActiveRoute {
     /// Waits until there may be a command to propose. Returns false once the route is closed.
     async fn wait(&self) -> bool {
-        if self.holds.is_empty() {
+        if self.lock_waiters.is_empty() {
             return self.queue.wait().await;
         }
-        timeout(HELD_PAUSE, self.queue.wait()).await.unwrap_or(true)
+        timeout(LOCK_RECHECK_INTERVAL, self.queue.wait()).await.unwrap_or(true)
     }
 
     async fn finish(
@@ -235,8 +235,8 @@ impl ActiveRoute {
             Ok((Outcomes(outcomes), passage)) => {
                 count_stages(&self.settings.metrics.stages, &commands, &passage);
                 self.answer(commands, outcomes, Some(&passage));
-                if !self.holds.is_empty() {
-                    self.queue.rouse();
+                if !self.lock_waiters.is_empty() {
+                    self.queue.wake();
                 }
             }
             Err(AppendFailure::NotAppended) => {
@@ -251,18 +251,18 @@ impl ActiveRoute {
     /// Requeues commands that were definitely not applied, and backs off. Their clients can still
     /// cancel them.
     fn put_back(&self, commands: Vec<QueuedCommands>, why: &Error) {
-        self.rest();
+        self.back_off();
         self.queue.put_back(commands, why);
     }
 
     /// Handles commands with an unknown outcome, and backs off. Idempotent commands are requeued.
     fn lose(&self, commands: Vec<QueuedCommands>, why: &str) {
-        self.rest();
+        self.back_off();
         self.queue.lost(commands, why);
     }
 
-    fn rest(&self) {
-        *self.rest_until.lock() = Some(Instant::now() + RETRY_PAUSE);
+    fn back_off(&self) {
+        *self.backoff_until.lock() = Some(Instant::now() + RETRY_PAUSE);
     }
 
     fn answer(
@@ -273,7 +273,8 @@ impl ActiveRoute {
     ) {
         let expected: usize = commands.iter().map(|queued| queued.commands().len()).sum();
         if expected != outcomes.len() {
-            return self.lose(commands, "the number of outcomes does not match the number of commands");
+            return self
+                .lose(commands, "the number of outcomes does not match the number of commands");
         }
         let had_no_effect =
             |outcome| matches!(outcome, &(Outcome::Closed | Outcome::Locked | Outcome::Deferred));
@@ -296,15 +297,14 @@ impl ActiveRoute {
         passage: Option<&EntryTimings>,
     ) {
         let why = if outcomes.contains(&Outcome::Closed) {
-            *self.rest_until.lock() = Some(Instant::now() + CLOSED_PAUSE);
+            *self.backoff_until.lock() = Some(Instant::now() + CLOSED_PAUSE);
             let message = "the shard is being split or restored; the write was not applied";
             Error::new(Reason::NoLeader, message)
         } else if outcomes.contains(&Outcome::Deferred) {
             let message = "the shard is busy with very large writes; the write was not applied";
             Error::overloaded(message, RETRY_AFTER)
         } else {
-            let message =
-                "a cross-shard transaction holds the key; the write was not applied";
+            let message = "a cross-shard transaction holds the key; the write was not applied";
             Error::overloaded(message, RETRY_AFTER)
         };
         let mut outcomes = outcomes.into_iter().peekable();
@@ -315,7 +315,7 @@ impl ActiveRoute {
                 outcome => queued.must_be_proposed_again(outcome),
             };
             if waits {
-                queued.has_met_lock |= outcomes.next() == Some(Outcome::Locked);
+                queued.has_hit_lock |= outcomes.next() == Some(Outcome::Locked);
                 waiting.push(queued);
             } else {
                 queued.answer(&mut outcomes, passage);

@@ -112,7 +112,7 @@ fn mismatches(cluster: &Cluster) -> Vec<(Option<ShardId>, Vec<NodeName>)> {
 
 async fn wait_until_replaced(cluster: &Cluster, old: ReplicaId) {
     wait("the replica is retired", || !replica_ids(cluster, GROUP).contains(&old)).await;
-    wait("its replacement votes", || cluster.arrived().is_ok()).await;
+    wait("its replacement votes", || cluster.check_converged().is_ok()).await;
 }
 
 async fn assert_all_consistent(cluster: &Cluster, coordinator: NodeIndex) {
@@ -358,7 +358,7 @@ fn crashes_moves_and_the_split_cause_no_false_mismatch() {
             cluster.start(victim).await.expect("it restarts");
         }
         sleep(PATIENCE).await;
-        wait("all moves are done", || cluster.arrived().is_ok()).await;
+        wait("all moves are done", || cluster.check_converged().is_ok()).await;
         checks.abort();
         assert!(checks.await.is_err_and(|error| error.is_cancelled()), "a check has failed");
         assert_all_consistent(&cluster, 3).await;

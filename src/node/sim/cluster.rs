@@ -219,7 +219,7 @@ impl Cluster {
             self.start(node).await?;
         }
         let begun = Instant::now();
-        while self.arrived().is_err() {
+        while self.check_converged().is_err() {
             assert!(begun.elapsed() < Duration::from_secs(30), "the cluster did not bootstrap");
             sleep(Duration::from_millis(10)).await;
         }
@@ -305,7 +305,7 @@ impl Cluster {
 
     /// Checks that replica placement has converged to the cluster state. An error describes the
     /// difference.
-    pub(crate) fn arrived(&self) -> std::result::Result<(), String> {
+    pub(crate) fn check_converged(&self) -> std::result::Result<(), String> {
         let state = self.state().ok_or("no node has a cluster state")?;
         if !state.is_settled() {
             return Err(format!("changes are in progress: {state:?}"));

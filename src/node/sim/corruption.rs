@@ -69,7 +69,7 @@ fn corrupt_replica_is_replaced_despite_crashes() {
             let victim = random.random_range(0..3);
             cluster.crash(victim, random.random());
             cluster.start(victim).await.expect("corruption does not prevent the start");
-            wait("placement converges", || cluster.arrived().is_ok()).await;
+            wait("placement converges", || cluster.check_converged().is_ok()).await;
 
             let now = replicas(&cluster, NODE);
             assert_eq!(now.len(), before.len(), "seed {seed}");
@@ -97,9 +97,12 @@ fn corrupt_replica_is_kept_until_a_quorum_is_reachable() {
         cluster.start(NODE).await.expect("the other replicas are intact");
         sleep(Duration::from_secs(20)).await;
         let fs = cluster.fs(NODE);
-        assert!(fs.exists(&file).expect("a disk that works"), "no quorum has approved the replacement");
+        assert!(
+            fs.exists(&file).expect("a disk that works"),
+            "no quorum has approved the replacement"
+        );
         cluster.network.heal();
-        wait("placement converges", || cluster.arrived().is_ok()).await;
+        wait("placement converges", || cluster.check_converged().is_ok()).await;
         assert!(!fs.exists(&file).expect("a disk that works"));
         cluster.end().await;
     });

@@ -66,18 +66,18 @@ impl Invariants {
     }
 
     /// Runs the cheap checks, which do not scan the replicas' data.
-    pub(crate) fn look(&mut self) {
+    pub(crate) fn check_progress(&mut self) {
         for (node, running) in self.cluster.all_running() {
-            self.look_at_seats(node, &running);
+            self.check_replica_ids(node, &running);
             for group in self.cluster.groups() {
-                if let Err(what) = self.look_at(node, &running, group) {
+                if let Err(what) = self.check_replica(node, &running, group) {
                     self.record.violate(format!("node {node}, {group}: {what}"));
                 }
             }
         }
     }
 
-    fn look_at_seats(&mut self, node: NodeIndex, running: &Incarnation) {
+    fn check_replica_ids(&mut self, node: NodeIndex, running: &Incarnation) {
         let here: BTreeSet<_> = self
             .cluster
             .groups()
@@ -101,7 +101,7 @@ impl Invariants {
         self.erased.extend(gone.map(|(replica, _)| *replica));
     }
 
-    fn look_at(
+    fn check_replica(
         &mut self,
         node: NodeIndex,
         running: &Incarnation,
@@ -148,7 +148,7 @@ impl Invariants {
     }
 
     /// Runs the expensive checks, which scan every replica's data.
-    pub(super) fn look_at_states(&mut self) {
+    pub(super) fn check_data(&mut self) {
         self.check_states(Self::check_documents);
     }
 
@@ -211,7 +211,9 @@ impl Invariants {
             let last = last.max().flatten();
             let same = applied.iter().all(|log_id| log_id.map(|log_id| log_id.index) == last);
             if running.len() < self.cluster.present().len() || !same {
-                return Err(format!("{group} has last index {last:?}, but its replicas applied {applied:?}"));
+                return Err(format!(
+                    "{group} has last index {last:?}, but its replicas applied {applied:?}"
+                ));
             }
         }
         Ok(())

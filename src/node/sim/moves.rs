@@ -62,7 +62,7 @@ async fn cut_power(cluster: &Cluster, node: usize) {
 /// if every shard reaches its new placement.
 async fn shrink_right_after_losing(lost: usize) -> bool {
     let cluster = founded(1).await;
-    wait("all replicas are placed", || cluster.arrived().is_ok()).await;
+    wait("all replicas are placed", || cluster.check_converged().is_ok()).await;
     let node = cluster.running((lost + 1) % 3).expect("up").node;
     // Losing the meta leader would cause an election, after which the loss is known.
     if cluster.leader(GroupId::META) != Some(lost) {
@@ -75,7 +75,7 @@ async fn shrink_right_after_losing(lost: usize) -> bool {
     });
     change.await.expect("two nodes are a majority");
     sleep(Duration::from_secs(30)).await;
-    let has_arrived = cluster.arrived().is_ok();
+    let has_arrived = cluster.check_converged().is_ok();
     cluster.end().await;
     has_arrived
 }
@@ -92,7 +92,7 @@ fn joining_node_gets_its_share_and_leaving_node_returns_it() {
     simulate(1, async || {
         let cluster = founded(1).await;
         join(&cluster).await;
-        wait("it has its share", || cluster.arrived().is_ok()).await;
+        wait("it has its share", || cluster.check_converged().is_ok()).await;
         assert_eq!(held(&cluster, NEWCOMER).len(), 3, "of four groups with three replicas each");
         put(&cluster, NEWCOMER, 2).await;
         let leaver = cluster.name(0).clone();
@@ -100,7 +100,7 @@ fn joining_node_gets_its_share_and_leaving_node_returns_it() {
         asked.meta().change(|state| state.remove(&leaver)).await.expect("three are left");
         let left = || cluster.state().is_some_and(|state| !state.members.contains_key(&leaver));
         wait("it has left", left).await;
-        wait("placement converges", || cluster.arrived().is_ok()).await;
+        wait("placement converges", || cluster.check_converged().is_ok()).await;
         put(&cluster, NEWCOMER, 3).await;
         cluster.end().await;
     });
@@ -122,7 +122,7 @@ fn new_replica_gets_a_snapshot_of_a_busy_group_and_entries_of_a_quiet_group() {
             put(&cluster, 0, number).await;
         }
         join(&cluster).await;
-        wait("placement converges", || cluster.arrived().is_ok()).await;
+        wait("placement converges", || cluster.check_converged().is_ok()).await;
         put(&cluster, NEWCOMER, 100).await;
         let begin_later = |group: GroupId| {
             let running = cluster.all_running().into_iter();
@@ -159,7 +159,7 @@ fn leadership_is_not_handed_to_a_learner() {
                 cluster.groups().filter(|group| cluster.leader(*group) == Some(0)).collect();
             asked.meta().change(|state| state.drain(&drained)).await.expect("one is left");
             let mut refused = 0;
-            while cluster.arrived().is_err() {
+            while cluster.check_converged().is_err() {
                 for group in &groups {
                     let Some(leader) = asked.replica(*group).filter(|replica| replica.is_leader())
                     else {
@@ -266,7 +266,7 @@ fn node_without_its_replica_table_refuses_to_start() {
         crate::util::fs::replace_file(&fs, "/node".as_ref(), "replicas.json", &kept)
             .expect("a disk that works");
         cluster.start(1).await.expect("all is there as before");
-        wait("the node rejoins", || cluster.arrived().is_ok()).await;
+        wait("the node rejoins", || cluster.check_converged().is_ok()).await;
         cluster.end().await;
     });
 }

@@ -88,7 +88,7 @@ pub(crate) async fn disturb(
     let mut invariants = Invariants::new(cluster, &record);
     tokio::pin!(work);
     while timeout(LOOK_INTERVAL, &mut work).await.is_err() {
-        invariants.look();
+        invariants.check_progress();
     }
     record.violation()
 }

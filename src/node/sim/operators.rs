@@ -122,7 +122,7 @@ impl Nemesis {
     /// Waits until placement has converged and no node is wiped. Returns false on timeout.
     async fn all_is_well(&self) -> bool {
         let patience = Instant::now() + PATIENCE;
-        while self.cluster.arrived().is_err() || !self.cluster.wiped().is_empty() {
+        while self.cluster.check_converged().is_err() || !self.cluster.wiped().is_empty() {
             if Instant::now() > patience {
                 return false;
             }

@@ -69,7 +69,9 @@ fn reads_leave_a_group_quiesced_and_a_write_wakes_it_at_once() {
         let term = replica(cluster, 0).status().term;
         for node in 0..3 {
             replica(cluster, node).confirm().await.expect("the read is confirmed");
-            replica(cluster, node).check_stale().expect("coalesced heartbeats count as leader contact");
+            replica(cluster, node)
+                .check_stale()
+                .expect("coalesced heartbeats count as leader contact");
         }
         assert!(all_sleep(cluster));
         let begun = Instant::now();

@@ -234,10 +234,10 @@ impl Run {
     }
 
     fn look(&mut self) {
-        self.invariants.look();
+        self.invariants.check_progress();
         self.looks += 1;
         if self.looks.is_multiple_of(LOOKS_PER_STATE) {
-            self.invariants.look_at_states();
+            self.invariants.check_data();
         }
     }
 
@@ -267,11 +267,9 @@ impl Run {
     async fn liveness(&mut self) {
         let (cluster, record) = (Arc::clone(&self.cluster), Arc::clone(&self.record));
         let deadline = Instant::now() + ARRIVED_WITHIN;
-        while let Err(how) = cluster.arrived() {
+        while let Err(how) = cluster.check_converged() {
             if Instant::now() > deadline {
-                return self
-                    .record
-                    .violate(format!("replica placement does not converge: {how}"));
+                return self.record.violate(format!("replica placement does not converge: {how}"));
             }
             self.watch(sleep(LOOK_INTERVAL)).await;
         }
@@ -291,7 +289,7 @@ impl Run {
             }
             self.watch(sleep(LOOK_INTERVAL)).await;
         }
-        self.invariants.look_at_states();
+        self.invariants.check_data();
     }
 
     async fn scan(&mut self) {
@@ -362,7 +360,10 @@ async fn expire_in_all(cluster: &Cluster, record: &Record) {
                 }
                 Ok(None) => break,
                 _ if stored.elapsed() > ttl + GONE_WITHIN => {
-                    let what = format!("{key} still exists after {:?}, with a ttl of {ttl:?}", stored.elapsed());
+                    let what = format!(
+                        "{key} still exists after {:?}, with a ttl of {ttl:?}",
+                        stored.elapsed()
+                    );
                     return record.violate(what);
                 }
                 _ => sleep(LOOK_INTERVAL * 20).await,

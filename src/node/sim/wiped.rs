@@ -54,7 +54,8 @@ fn wiped_nodes_get_their_data_from_the_others() {
             wait("a leader is elected", || cluster.leader(GROUP).is_some()).await;
             for node in 0..3 {
                 put(&cluster, node, node as u64).await;
-                let before = cluster.state().expect("the cluster is bootstrapped").placement.clone();
+                let before =
+                    cluster.state().expect("the cluster is bootstrapped").placement.clone();
                 cluster.wipe(node);
                 let_in(&cluster, node).await;
                 if seed % 2 == 1 {
@@ -63,7 +64,7 @@ fn wiped_nodes_get_their_data_from_the_others() {
                     cluster.crash(node, false);
                     cluster.start(node).await.expect("a disk that works");
                 }
-                wait("placement converges", || cluster.arrived().is_ok()).await;
+                wait("placement converges", || cluster.check_converged().is_ok()).await;
                 assert_eq!(cluster.state().expect("the cluster is bootstrapped").placement, before);
                 assert_eq!(value(&cluster, node).await, Some(node as u64), "seed {seed}");
             }
@@ -95,7 +96,7 @@ fn write_survives_wiping_a_node_that_acknowledged_it() {
             assert!(!leads, "seed {seed}: it has one vote of three");
             cluster.network.heal();
             let_in(&cluster, 2).await;
-            wait("placement converges", || cluster.arrived().is_ok()).await;
+            wait("placement converges", || cluster.check_converged().is_ok()).await;
             cluster.crash(0, false);
             assert_eq!(value(&cluster, 2).await, Some(2), "seed {seed}");
             cluster.end().await;

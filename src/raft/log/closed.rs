@@ -18,7 +18,7 @@ use openraft::EntryPayload;
 use super::index::Index;
 use super::record::{Record, decode_entries};
 use super::replay::Replay;
-use super::{damage, replay};
+use super::{corruption_error, replay};
 use crate::error;
 use crate::raft::types::{Entry, GroupId, LogId, Membership, ReplicaId};
 use crate::storage::{self, Error};
@@ -69,7 +69,8 @@ impl ClosedLog {
         let mut groups = BTreeMap::new();
         for (id, mut replay) in replays {
             let at = replay.last.unwrap_or_default();
-            let index = replay.finish().map_err(|detail| damage(&directory, at, id, &detail))?;
+            let index =
+                replay.finish().map_err(|detail| corruption_error(&directory, at, id, &detail))?;
             let group = ClosedGroup {
                 generation: replay.hard.generation,
                 committed_end: replay.hard.committed.map_or(0, |last| last.index + 1),
@@ -122,7 +123,7 @@ impl ClosedLog {
             let entries = decode_entries(&Bytes::copy_from_slice(record.body));
             let mut entries = entries.map_err(|what| {
                 let detail = format!("malformed {what} record");
-                damage(&self.directory, record.position, *id, &detail)
+                corruption_error(&self.directory, record.position, *id, &detail)
             })?;
             entries.retain(|entry| range.contains(&entry.log_id.index));
             visit(*id, &entries)
@@ -239,7 +240,11 @@ mod tests {
         let three = members(&[&[1, 2, 3]]);
         assert_eq!(group(Some(6), &[]).certain_end(Some(1), 4, &three), 7);
         assert_eq!(group(None, &[]).certain_end(Some(1), 4, &three), 0);
-        assert_eq!(group(Some(60), &[]).certain_end(Some(1), 4, &three), 10, "capped at the log end");
+        assert_eq!(
+            group(Some(60), &[]).certain_end(Some(1), 4, &three),
+            10,
+            "capped at the log end"
+        );
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl Flushes {
     }
 
     /// Returns when entry `index` became durable, or a later time if its append has been evicted.
-    pub(super) fn moment_of(&self, index: u64) -> Option<Instant> {
+    pub(super) fn durable_at(&self, index: u64) -> Option<Instant> {
         self.0.lock().iter().find(|(last, _)| *last >= index).map(|(_, at)| *at)
     }
 }
@@ -41,7 +41,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn entry_is_durable_from_the_first_flush_that_covers_it() {
         let (flushes, start) = (Flushes::default(), Instant::now());
-        let after = |index| flushes.moment_of(index).map(|at| (at - start).as_secs());
+        let after = |index| flushes.durable_at(index).map(|at| (at - start).as_secs());
         assert_eq!(after(0), None);
         for last in [3, 5, 9] {
             tokio::time::advance(Duration::from_secs(1)).await;

@@ -197,7 +197,8 @@ impl GroupLog {
             }
             state.index.position(index).ok_or_else(|| {
                 let (group, end) = (self.group.id, state.index.end());
-                let detail = format!("entry {index} of {group} does not exist: the next index is {end}");
+                let detail =
+                    format!("entry {index} of {group} does not exist: the next index is {end}");
                 io::Error::new(io::ErrorKind::InvalidInput, detail)
             })?
         };
@@ -206,7 +207,7 @@ impl GroupLog {
 
     /// Returns when entry `index` became durable on this node. Accurate only for recent entries.
     pub(crate) fn durable_since(&self, index: u64) -> Option<Instant> {
-        self.group.flushes.moment_of(index)
+        self.group.flushes.durable_at(index)
     }
 
     /// Returns the last purged entry.
@@ -240,8 +241,8 @@ impl GroupLog {
     }
 
     /// Sets the vote without syncing. It becomes durable together with any later record.
-    pub(crate) fn note_vote(&self, vote: Vote) -> io::Result<()> {
-        self.note(|hard| hard.vote = Some(vote)).map(|_| ())
+    pub(crate) fn set_vote_unsynced(&self, vote: Vote) -> io::Result<()> {
+        self.update_unsynced(|hard| hard.vote = Some(vote)).map(|_| ())
     }
 
     /// Returns the last entry, or the last purged one when there is none.
@@ -269,12 +270,15 @@ impl GroupLog {
 
     /// Updates the hard state and waits until the update is durable.
     async fn change(&self, change: impl FnOnce(&mut HardState)) -> io::Result<()> {
-        let position = self.note(change)?;
+        let position = self.update_unsynced(change)?;
         self.shared.synced(position).await
     }
 
     /// Updates the hard state without syncing, so a crash may lose the update.
-    pub(super) fn note(&self, change: impl FnOnce(&mut HardState)) -> io::Result<Position> {
+    pub(super) fn update_unsynced(
+        &self,
+        change: impl FnOnce(&mut HardState),
+    ) -> io::Result<Position> {
         let mut state = self.state();
         let mut hard = state.hard.clone();
         change(&mut hard);
@@ -299,12 +303,12 @@ impl GroupLog {
     /// Implements [`Self::append_entries`]. If `cached` is true, the entries are also added to the
     /// tail cache.
     fn append_all(&self, entries: Vec<Entry>, cached: bool) -> io::Result<Option<Position>> {
-        check_row(&entries)?;
+        check_consecutive(&entries)?;
         let records = encode_entries(&entries);
         let mut state = self.state();
         let mut outcome = entries
             .first()
-            .map_or(Ok(()), |first| self.make_room_at(&mut state, first.log_id.index));
+            .map_or(Ok(()), |first| self.prepare_append_at(&mut state, first.log_id.index));
         let mut taken = 0;
         for (part, body) in &records {
             let appended =
@@ -338,15 +342,14 @@ impl GroupLog {
 
     /// Checks that `first` can be the next entry. Only an empty log that was never purged may start
     /// at an arbitrary index, which is then recorded.
-    fn make_room_at(&self, state: &mut GroupState, first: u64) -> io::Result<()> {
+    fn prepare_append_at(&self, state: &mut GroupState, first: u64) -> io::Result<()> {
         let end = state.index.end();
         if first == end {
             return Ok(());
         }
         if first < end || !state.index.is_empty() || state.hard.purged.is_some() {
             let group = self.group.id;
-            let detail =
-                format!("cannot append entry {first} to {group}: expected index {end}");
+            let detail = format!("cannot append entry {first} to {group}: expected index {end}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, detail));
         }
         let hard = state.hard.clone();
@@ -415,7 +418,7 @@ impl GroupLog {
 }
 
 /// Checks that the entries have consecutive indexes.
-fn check_row(entries: &[Entry]) -> io::Result<()> {
+fn check_consecutive(entries: &[Entry]) -> io::Result<()> {
     let follow = |pair: &[Entry]| pair[0].log_id.index.checked_add(1) == Some(pair[1].log_id.index);
     if entries.windows(2).all(follow) {
         return Ok(());

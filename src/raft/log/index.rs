@@ -10,7 +10,7 @@
 //! * If the log has entries, `leaders` has one element per leader change, and its first element
 //!   starts at or before `first`.
 //! * The spans cover all entries down to `first`, except during an unfinished replay
-//!   ([`Index::lacks`]).
+//!   ([`Index::first_missing`]).
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -87,7 +87,7 @@ impl Index {
     }
 
     /// Returns the first index that no known record covers, if any.
-    pub(super) fn lacks(&self) -> Option<u64> {
+    pub(super) fn first_missing(&self) -> Option<u64> {
         let seen = self.spans.front().map_or(self.end, |span| span.first);
         (self.first < seen).then_some(self.first)
     }
@@ -255,7 +255,7 @@ mod tests {
         index.purge(7);
         assert_eq!((index.range(), index.oldest(), index.bytes()), (7..12, Some(at(20)), 110));
         assert_eq!(index.log_id(7), Some(id(2, 7)));
-        assert_eq!(index.lacks(), None);
+        assert_eq!(index.first_missing(), None);
         index.purge(20);
         assert_eq!((index.range(), index.oldest(), index.bytes()), (20..20, None, 0));
     }

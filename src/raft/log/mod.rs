@@ -216,7 +216,7 @@ impl LogStore {
         let mut groups = BTreeMap::new();
         for (id, mut replay) in replays {
             let at = replay.last.unwrap_or_default();
-            let index = replay.finish().map_err(|detail| damage(&dir, at, id, &detail));
+            let index = replay.finish().map_err(|detail| corruption_error(&dir, at, id, &detail));
             let index = index.map_err(io_error)?;
             let Replay { hard, state_at, last, .. } = replay;
             let state = GroupState { hard, index, state_at, last, ..GroupState::default() };
@@ -301,7 +301,7 @@ impl LogStore {
     pub fn trim(&self) {
         for group in self.shared.groups.read().values() {
             let mut state = group.state.lock();
-            state.tail.look();
+            state.tail.tick();
             self.shared.count_tail(group, &state);
         }
     }
@@ -384,11 +384,11 @@ fn replay(
     let taken = decode(kind, &Bytes::copy_from_slice(body))
         .inspect(|record| inspect(id, record))
         .and_then(|record| groups.entry(id).or_default().take(position, record, body.len() as u64));
-    taken.map_err(|detail| damage(dir, position, id, &detail))
+    taken.map_err(|detail| corruption_error(dir, position, id, &detail))
 }
 
 /// Builds the error for a corrupt record of `group` at `position`.
-fn damage(dir: &Path, position: Position, group: GroupId, detail: &str) -> wal::Error {
+fn corruption_error(dir: &Path, position: Position, group: GroupId, detail: &str) -> wal::Error {
     wal::Error::Corruption {
         file: position.file_in(dir),
         offset: position.offset(),

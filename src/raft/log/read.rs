@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::group::GroupLog;
 use super::record::{ENTRIES, RECORD_ENTRIES_MAX, decode_entries};
-use super::{damage, io_error};
+use super::{corruption_error, io_error};
 use crate::raft::blocking::blocking;
 use crate::raft::encoding::entry_bytes;
 use crate::raft::types::Entry;
@@ -84,7 +84,7 @@ impl GroupLog {
             let read = if plan.records.is_empty() {
                 Ok(plan.cached)
             } else {
-                blocking(|| self.carry_out(plan, limit))
+                blocking(|| self.execute_plan(plan, limit))
             };
             return match read {
                 Err(wal::Error::Invalid(_)) if self.state().index.first() > first => continue,
@@ -121,7 +121,7 @@ impl GroupLog {
         plan
     }
 
-    fn carry_out(&self, plan: Plan, limit: Limit) -> wal::Result<Vec<Entry>> {
+    fn execute_plan(&self, plan: Plan, limit: Limit) -> wal::Result<Vec<Entry>> {
         let mut taken = ReadBatch::within(limit);
         for (position, first, of) in plan.records {
             let (wanted, skipped) = (of.end - of.start, of.start - first);
@@ -149,7 +149,8 @@ impl GroupLog {
         of: &Range<u64>,
     ) -> wal::Result<Vec<Entry>> {
         let record = self.shared.wal.read(position)?;
-        let refuse = |detail: &str| damage(self.shared.wal.dir(), position, self.group.id, detail);
+        let refuse =
+            |detail: &str| corruption_error(self.shared.wal.dir(), position, self.group.id, detail);
         if record.owner != self.group.owner() || record.kind != ENTRIES {
             return Err(refuse("expected an entries record of this group"));
         }

@@ -111,7 +111,7 @@ impl Replay {
             // Without a state record nothing was purged, so the log must start at index 0.
             index.purge(0);
         }
-        match index.lacks() {
+        match index.first_missing() {
             None => Ok(index),
             Some(first) => {
                 Err(format!("the log begins with entry {first}, but its record is missing"))
@@ -180,7 +180,10 @@ mod tests {
             (vec![Record::Truncate(5)], "begins with entry 0"),
             (vec![Record::Truncate(5), entries(5..6), state(4..6)], "begins with entry 4"),
             (vec![entries(0..5), state(3..5), state(1..5)], "1..5, but the log has 3..5"),
-            (vec![entries(0..5), state(3..5), Record::Truncate(2)], "2 is outside the log's range 3.."),
+            (
+                vec![entries(0..5), state(3..5), Record::Truncate(2)],
+                "2 is outside the log's range 3..",
+            ),
             (vec![Record::Forget, entries(1..2)], "expected 0, found 1"),
         ] {
             let detail = refused(records);

@@ -134,13 +134,13 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         if injected_bugs::is(Bug::UnsyncedVote) {
-            return self.note(|hard| hard.vote = Some(*vote)).map(|_| ());
+            return self.update_unsynced(|hard| hard.vote = Some(*vote)).map(|_| ());
         }
         self.set_vote(*vote).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.note(|hard| hard.committed = committed).map(|_| ())
+        self.update_unsynced(|hard| hard.committed = committed).map(|_| ())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {

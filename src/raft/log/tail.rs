@@ -18,12 +18,12 @@ use crate::raft::types::Entry;
 pub(super) struct Tail {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// The end of the log at each recent call of `look`.
-    looks: VecDeque<u64>,
+    /// The end of the log at each recent call of `tick`.
+    end_at_ticks: VecDeque<u64>,
 }
 
-/// Maximum number of calls of `look` that an entry stays cached for.
-pub(super) const LOOKS_MAX: usize = 10;
+/// Maximum number of calls of `tick` that an entry stays cached for.
+pub(super) const TICKS_MAX: usize = 10;
 
 /// Returns the memory size of an entry in bytes.
 fn size(entry: &Entry) -> usize {
@@ -49,13 +49,13 @@ impl Tail {
         self.entries.push_back(entry);
     }
 
-    /// Ages the cache, evicting each entry on the [`LOOKS_MAX`]th call after it was added. A
+    /// Ages the cache, evicting each entry on the [`TICKS_MAX`]th call after it was added. A
     /// follower that still needs the entry by then was down, and can be served from disk.
-    pub(super) fn look(&mut self) {
+    pub(super) fn tick(&mut self) {
         let end = self.entries.back().map_or(0, |last| last.log_id.index + 1);
-        self.looks.push_back(end);
-        if self.looks.len() >= LOOKS_MAX
-            && let Some(end) = self.looks.pop_front()
+        self.end_at_ticks.push_back(end);
+        if self.end_at_ticks.len() >= TICKS_MAX
+            && let Some(end) = self.end_at_ticks.pop_front()
         {
             self.purge(end);
         }
@@ -149,16 +149,16 @@ mod tests {
     #[test]
     fn entries_are_evicted_after_a_fixed_number_of_ticks() {
         let mut tail = tail(5..15);
-        (1..LOOKS_MAX).for_each(|_| tail.look());
+        (1..TICKS_MAX).for_each(|_| tail.tick());
         tail.push(entry(1, 15, 100));
         assert_eq!(indexes(&tail, 0).len(), 11);
-        tail.look();
+        tail.tick();
         assert_eq!(indexes(&tail, 0), [15], "newer entries do not keep older ones");
-        (2..LOOKS_MAX).for_each(|_| tail.look());
+        (2..TICKS_MAX).for_each(|_| tail.tick());
         assert_eq!(indexes(&tail, 0), [15]);
-        tail.look();
+        tail.tick();
         assert_eq!((indexes(&tail, 0), tail.bytes()), (vec![], 0));
-        tail.look();
+        tail.tick();
         tail.push(entry(1, 16, 100));
         assert_eq!(indexes(&tail, 0), [16]);
     }

@@ -24,7 +24,7 @@ use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::types::{GroupId, LogId, NodeName, ReplicaId, Vote};
 
 /// Timeout for a batch. After it, each group falls back to its own request.
-const ANSWER_WITHIN: Duration = Duration::from_millis(50);
+const BATCH_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// One group's in-progress read confirmation.
 struct Confirmation<'a> {
@@ -91,7 +91,7 @@ async fn run(mut all: Vec<Option<Confirmation<'_>>>) -> Vec<Option<LogId>> {
         for (other, node) in std::mem::take(&mut one.asked) {
             let (origins, messages) = requests.entry(node).or_default();
             origins.push((position, other));
-            messages.push(one.question(other));
+            messages.push(one.encode_request(other));
         }
     }
     let asked = requests.into_iter().map(async |(node, (origins, messages))| {
@@ -105,7 +105,7 @@ async fn run(mut all: Vec<Option<Confirmation<'_>>>) -> Vec<Option<LogId>> {
     {
         for ((position, other), reply) in replies {
             if let Some(one) = &mut all[position] {
-                one.hear(other, &reply);
+                one.handle_reply(other, &reply);
             }
         }
     }
@@ -117,8 +117,8 @@ async fn ask(settings: &Settings, node: &NodeName, requests: Vec<Bytes>) -> Opti
     let count = requests.len();
     let envelope = Envelope::of_caller(settings.cluster, GroupId(0));
     let message = Request::Together(requests).encode(&envelope);
-    let reply = settings.transport.call(node, Lane::Control, message, ANSWER_WITHIN);
-    match Reply::decode(&timeout(ANSWER_WITHIN, reply).await.ok()?.ok()?)? {
+    let reply = settings.transport.call(node, Lane::Control, message, BATCH_TIMEOUT);
+    match Reply::decode(&timeout(BATCH_TIMEOUT, reply).await.ok()?.ok()?)? {
         Reply::Together(replies) if replies.len() == count => {
             settings.metrics.read_rounds.inc();
             Some(replies)
@@ -145,14 +145,14 @@ impl<'a> Confirmation<'a> {
         let reader = reader.filter(|(_, last)| *last <= claim.vote).map(|(reader, _)| reader);
         let agree: Vec<_> = reader.into_iter().chain([replica.id]).collect();
         let mut asked = Vec::new();
-        if !claim.holds_with(agree.iter().copied()) {
+        if !claim.is_quorum(agree.iter().copied()) {
             asked = replica.other_voters(claim.members());
             asked.retain(|(voter, _)| !agree.contains(voter));
         }
         Some(Self { replica, proof: Proof::Votes { claim, agree }, asked })
     }
 
-    fn question(&self, other: ReplicaId) -> Bytes {
+    fn encode_request(&self, other: ReplicaId) -> Bytes {
         let request = match &self.proof {
             Proof::Votes { claim, .. } => Request::Confirm(claim.vote),
             Proof::Index(_) => Request::ReadIndex(self.replica.log.vote()),
@@ -160,7 +160,7 @@ impl<'a> Confirmation<'a> {
         request.encode(&self.replica.envelope(other))
     }
 
-    fn hear(&mut self, other: ReplicaId, reply: &Bytes) {
+    fn handle_reply(&mut self, other: ReplicaId, reply: &Bytes) {
         match (Reply::decode(reply), &mut self.proof) {
             (Some(Reply::Confirmed(true)), Proof::Votes { agree, .. }) => agree.push(other),
             (Some(Reply::ReadIndex(read_index)), Proof::Index(index)) => *index = read_index,
@@ -171,9 +171,9 @@ impl<'a> Confirmation<'a> {
     /// Returns the read index, if the replies so far confirm it.
     fn index(&self) -> Option<LogId> {
         match &self.proof {
-            Proof::Votes { claim, agree } => {
-                claim.holds_with(agree.iter().copied()).then(|| self.replica.settle(claim))?
-            }
+            Proof::Votes { claim, agree } => claim
+                .is_quorum(agree.iter().copied())
+                .then(|| self.replica.confirmed_read_index(claim))?,
             Proof::Index(index) => *index,
         }
     }

@@ -35,7 +35,7 @@ impl Replica {
                 self.now();
                 silent.store(false, Ordering::Release);
                 self.awake().await;
-                last_coalesced_heartbeat = Some(self.heard.at());
+                last_coalesced_heartbeat = Some(self.last_contact.at());
             }
             // Keep tracking the group's clock, so that this replica can continue it if it becomes
             // leader.
@@ -44,7 +44,9 @@ impl Replica {
                 let metrics = raft.metrics();
                 let metrics = metrics.borrow_watched();
                 let leads = metrics.state == ServerState::Leader;
-                if leads && last_leader_term.replace(metrics.current_term) != Some(metrics.current_term) {
+                if leads
+                    && last_leader_term.replace(metrics.current_term) != Some(metrics.current_term)
+                {
                     self.settings.metrics.leader_changes.inc();
                 }
                 let alone = metrics.membership_config.voter_ids().count() <= 1;
@@ -62,9 +64,9 @@ impl Replica {
             };
             if let Some(heard) = unanswered.and_then(|ago| Instant::now().checked_sub(ago)) {
                 // For a leader, `heard` is the last acknowledgement by a quorum.
-                self.heard.note(heard);
+                self.last_contact.note(heard);
             }
-            self.heard.look(self.settings.patience());
+            self.last_contact.update_leaderless(self.settings.patience());
             let beyond = unanswered.and_then(|ago| ago.checked_sub(self.settings.election_timeout));
             let is_silent = beyond.is_some_and(|beyond| {
                 let turn = beyond.as_millis() / self.settings.silence().as_millis().max(1);

@@ -9,7 +9,7 @@ use super::Replica;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::guards::{drop_later_commit, drop_stale_transfer};
-use crate::raft::message::refusal;
+use crate::raft::message::rejection_for;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::{AppendReply, Snapshot, Vote, VoteRequest};
 
@@ -27,7 +27,7 @@ impl Replica {
             (Err(_), Request::MoveLeader(node)) => {
                 let moved = self.hand_over_to(node).await;
                 return moved.map_or_else(
-                    |error| Reply::Refused(refusal(&error)),
+                    |error| Reply::Refused(rejection_for(&error)),
                     |()| Reply::Transferred(true),
                 );
             }
@@ -46,7 +46,7 @@ impl Replica {
             Request::Append(request) => {
                 let reply = raft.append_entries(request).await;
                 if !matches!(reply, Ok(AppendReply::HigherVote(_))) {
-                    self.heard.note(Instant::now());
+                    self.last_contact.note(Instant::now());
                     // Wake only after the append, because openraft would otherwise find its
                     // election timer expired.
                     self.wake();
@@ -62,7 +62,7 @@ impl Replica {
                 Reply::Refused(Rejection::NotHere(why))
             }
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
-                if self.sleeps_with_a_leader() =>
+                if self.is_quiesced_with_leader() =>
             {
                 Reply::Refused(Rejection::NotHere(format!("{}: has a leader", self.group)))
             }
@@ -110,15 +110,17 @@ impl Replica {
             }
             Request::MoveLeader(node) => match self.hand_over_to(&node).await {
                 Ok(()) => Reply::Transferred(true),
-                Err(error) => Reply::Refused(refusal(&error)),
+                Err(error) => Reply::Refused(rejection_for(&error)),
             },
             Request::Propose(_)
             | Request::Ask(_)
             | Request::Together(_)
             | Request::Pulse(_)
             | Request::Snapshot(_) => {
-                let why =
-                    format!("{}: unsupported request type from replica {}", self.group, envelope.from);
+                let why = format!(
+                    "{}: unsupported request type from replica {}",
+                    self.group, envelope.from
+                );
                 Reply::Refused(Rejection::NotHere(why))
             }
         }

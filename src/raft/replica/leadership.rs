@@ -70,7 +70,7 @@ impl LastLeaderContact {
 
     /// Marks the replica as leaderless if the last contact was more than `max_silence` ago, and
     /// clears the mark otherwise.
-    pub(super) fn look(&self, max_silence: Duration) {
+    pub(super) fn update_leaderless(&self, max_silence: Duration) {
         self.leaderless.store(self.silence() > max_silence, Ordering::Release);
     }
 }
@@ -78,7 +78,7 @@ impl LastLeaderContact {
 impl Replica {
     /// Returns true if this replica believes that it is the leader.
     pub fn is_leader(&self) -> bool {
-        !self.follows_asleep()
+        !self.is_quiesced_follower()
             && self.with_server(|it| {
                 it.state == ServerState::Leader && it.current_leader == Some(self.id)
             })
@@ -87,7 +87,7 @@ impl Replica {
     /// Returns this replica's leader id (term and replica) if it is the leader. While the result is
     /// unchanged, no entry from a later leader can have arrived, because a replica records a
     /// leader's vote before its entries.
-    pub(crate) fn reign(&self) -> Option<LeaderId> {
+    pub(crate) fn leader_term(&self) -> Option<LeaderId> {
         let vote = self.log.vote().filter(|_| self.is_leader())?;
         (vote.leader_id.node_id == self.id).then_some(vote.leader_id)
     }
@@ -193,10 +193,7 @@ impl Replica {
     }
 
     pub(crate) fn no_quorum(&self) -> Error {
-        Error::new(
-            Reason::NoQuorum,
-            format!("{}: the leader currently has no quorum", self.group),
-        )
+        Error::new(Reason::NoQuorum, format!("{}: the leader currently has no quorum", self.group))
     }
 
     /// Returns true if this replica has had recent contact with a leader. For a leader, being
@@ -204,8 +201,8 @@ impl Replica {
     pub(super) fn is_led(&self) -> bool {
         self.is_alone()
             || self.is_asleep()
-            || self.heard.silence() <= self.settings.patience()
-                && (self.heard.ever.load(Ordering::Acquire) || self.is_leader())
+            || self.last_contact.silence() <= self.settings.patience()
+                && (self.last_contact.ever.load(Ordering::Acquire) || self.is_leader())
     }
 
     /// Returns the group's leadership state as seen by this replica.
@@ -214,7 +211,7 @@ impl Replica {
             return Leadership::Led;
         }
         // From now on, `check_majority` checks for a quorum and may reject requests.
-        self.heard.leaderless.store(true, Ordering::Release);
+        self.last_contact.leaderless.store(true, Ordering::Release);
         let (voters, missing) = self.missing_voters();
         if !missing.is_empty() && 2 * missing.len() >= voters {
             Leadership::Missing(missing)
@@ -245,7 +242,7 @@ impl Replica {
     ///
     /// `NO_QUORUM`, which means that the request was not applied.
     pub fn check_majority(&self) -> Result<()> {
-        if !self.heard.leaderless.load(Ordering::Acquire) {
+        if !self.last_contact.leaderless.load(Ordering::Acquire) {
             return Ok(());
         }
         match self.lead() {
@@ -273,7 +270,7 @@ mod tests {
         let heard = LastLeaderContact::new();
         let patience = Duration::from_secs(4);
         let leaderless = || {
-            heard.look(patience);
+            heard.update_leaderless(patience);
             heard.leaderless.load(Ordering::Acquire)
         };
         tokio::time::advance(patience).await;

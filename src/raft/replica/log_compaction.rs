@@ -55,7 +55,7 @@ impl Replica {
     /// Snapshot files are rate-limited, and are written and synced in large chunks, whereas entries
     /// are replicated as fast as they can be read. Entries that a reachable replica still needs are
     /// kept. If compaction fails, the new replica receives entries.
-    pub(super) async fn cut_for_newcomers(&self) {
+    pub(super) async fn compact_for_new_replica(&self) {
         let long = |bytes| bytes > self.settings.log_sent_bytes;
         if !self.log.bytes_from_the_beginning().is_some_and(long) {
             return;

@@ -9,7 +9,7 @@
 //!
 //! 1. Leave any joint configuration.
 //! 2. Add each new voter as a learner first. It receives a snapshot if the log is large
-//!    ([`Replica::cut_for_newcomers`]).
+//!    ([`Replica::compact_for_new_replica`]).
 //! 3. Remove unwanted learners.
 //! 4. Wait until new voters have nearly caught up. For a removal without a new voter, wait until a
 //!    majority of the remaining voters responds.
@@ -139,7 +139,7 @@ impl Replica {
         let voters: BTreeSet<ReplicaId> = now.voter_ids().collect();
         let missing = goal.nodes.iter().find(|(replica, _)| now.get_node(replica).is_none());
         if let Some((&replica, node)) = missing {
-            self.cut_for_newcomers().await;
+            self.compact_for_new_replica().await;
             let learner = BTreeMap::from([(replica, node.clone())]);
             self.change(ChangeMembers::AddNodes(learner), at).await?;
             return Ok(Step::Changed);
@@ -199,8 +199,7 @@ impl Replica {
                 Err(Error::new(Reason::FailedPrecondition, format!("{}: {error}", self.group)))
             }
             Err(_) => {
-                let message =
-                    format!("{}: the membership change is not committed yet", self.group);
+                let message = format!("{}: the membership change is not committed yet", self.group);
                 Err(Error::new(Reason::NoQuorum, message))
             }
         }

@@ -136,7 +136,7 @@ pub struct Replica {
     acknowledgements: Arc<Acknowledgements>,
     copies: Arc<SnapshotTransfers>,
     clock: GroupClock,
-    heard: LastLeaderContact,
+    last_contact: LastLeaderContact,
     sleep: Quiescence,
     /// The voter that most recently confirmed this leader. It is tried first next time.
     quick_voter: AtomicU64,
@@ -204,7 +204,7 @@ impl Replica {
                     acknowledgements: Arc::default(),
                     copies: Arc::default(),
                     clock: GroupClock::default(),
-                    heard: LastLeaderContact::new(),
+                    last_contact: LastLeaderContact::new(),
                     sleep: Quiescence::default(),
                     quick_voter: AtomicU64::new(0),
                     quarantined: AtomicBool::new(false),
@@ -253,7 +253,7 @@ impl Replica {
             acknowledgements,
             copies,
             clock: GroupClock::default(),
-            heard: LastLeaderContact::new(),
+            last_contact: LastLeaderContact::new(),
             sleep: Quiescence::default(),
             quick_voter: AtomicU64::new(0),
             quarantined: AtomicBool::new(!pristine),
@@ -328,7 +328,7 @@ impl Replica {
     /// key has expired, or because a key has a TTL and the stored clock is stale.
     pub fn clock_is_due(&self) -> bool {
         let never_expires = || self.state.with_engine(|engine| engine.next_expiry().is_none());
-        if self.follows_asleep() || self.is_asleep() && never_expires() {
+        if self.is_quiesced_follower() || self.is_asleep() && never_expires() {
             return false;
         }
         let now = self.now();
@@ -378,10 +378,10 @@ impl Replica {
 
     /// Returns true if the replica runs openraft but could switch to standalone mode, because it is
     /// the only member and has applied its entire log.
-    pub(crate) fn could_be_alone(&self) -> bool {
+    pub(crate) fn could_be_standalone(&self) -> bool {
         let leads_alone = |metrics: &Metrics| {
             metrics.state == ServerState::Leader
-                && standalone::is_only(metrics.membership_config.membership(), self.id)
+                && standalone::is_only_member(metrics.membership_config.membership(), self.id)
         };
         !self.is_alone()
             && self.with_metrics(leads_alone)

@@ -49,7 +49,7 @@ impl Replica {
 
     /// Returns true if the replica is a quiesced follower. Periodic work uses this to skip it
     /// cheaply.
-    pub(crate) fn follows_asleep(&self) -> bool {
+    pub(crate) fn is_quiesced_follower(&self) -> bool {
         self.is_asleep() && self.sleep.idle.lock().is_none()
     }
 
@@ -64,20 +64,20 @@ impl Replica {
         if self.is_alone() || needs_heartbeats {
             return None;
         }
-        if now.duration_since(self.heard.at()) > timeout {
+        if now.duration_since(self.last_contact.at()) > timeout {
             if !injected_bugs::is(Bug::DeepSleep) {
                 self.wake();
             }
             return None;
         }
-        if self.follows_asleep() {
+        if self.is_quiesced_follower() {
             return None;
         }
         let mut idle = self.sleep.idle.lock();
         let members = self.with_server(|metrics| {
             (metrics.state == ServerState::Leader).then(|| Arc::clone(&metrics.membership_config))
         })?;
-        let last = self.settled().filter(|last| last.leader_id.node_id == self.id)?;
+        let last = self.last_if_caught_up().filter(|last| last.leader_id.node_id == self.id)?;
         let since = idle.filter(|(known, _)| *known == last).map_or(now, |(_, since)| since);
         *idle = Some((last, since));
         (now.duration_since(since) >= timeout * IDLE_TIMEOUTS).then_some((last, members))
@@ -85,25 +85,25 @@ impl Replica {
 
     /// Quiesces the leader, after all followers agreed to the coalesced heartbeat that was sent at
     /// `sent`.
-    pub(crate) fn sleep_as_leader(&self, sent: Instant) {
+    pub(crate) fn quiesce_as_leader(&self, sent: Instant) {
         let idle = self.sleep.idle.lock();
         // A request may have woken the leader in the meantime.
         if idle.is_some() {
-            self.heard.note(sent);
-            self.set_asleep(true);
+            self.last_contact.note(sent);
+            self.set_quiesced(true);
         }
     }
 
     /// Handles a coalesced heartbeat from the leader on `node`, whose log ends at `last`. Returns
     /// true if this follower is now quiesced.
-    pub(crate) fn sleep_as_follower(&self, node: &NodeName, last: LogId, now: Instant) -> bool {
+    pub(crate) fn quiesce_as_follower(&self, node: &NodeName, last: LogId, now: Instant) -> bool {
         let mut idle = self.sleep.idle.lock();
         let leads = || self.node_of(last.leader_id.node_id).as_ref() == Some(node);
-        let agrees = self.settled() == Some(last) && (self.is_asleep() || leads());
+        let agrees = self.last_if_caught_up() == Some(last) && (self.is_asleep() || leads());
         if agrees {
             *idle = None;
-            self.heard.note(now);
-            self.set_asleep(true);
+            self.last_contact.note(now);
+            self.set_quiesced(true);
         }
         agrees
     }
@@ -112,7 +112,7 @@ impl Replica {
     pub(crate) fn wake(&self) -> bool {
         let mut idle = self.sleep.idle.lock();
         *idle = None;
-        self.set_asleep(false)
+        self.set_quiesced(false)
     }
 
     /// Wakes the leader and renews its lease, because openraft accepts no entries without one.
@@ -126,8 +126,8 @@ impl Replica {
     /// Returns true if the replica is quiesced and has had a recent coalesced heartbeat. Vote
     /// requests must then be rejected here, because openraft does not see those heartbeats and
     /// would grant the vote.
-    pub(super) fn sleeps_with_a_leader(&self) -> bool {
-        self.is_asleep() && self.heard.silence() < self.settings.election_timeout
+    pub(super) fn is_quiesced_with_leader(&self) -> bool {
+        self.is_asleep() && self.last_contact.silence() < self.settings.election_timeout
     }
 
     /// Returns once the replica is awake.
@@ -138,7 +138,7 @@ impl Replica {
     }
 
     /// Returns the last entry if it is applied and was proposed by the current leader.
-    fn settled(&self) -> Option<LogId> {
+    fn last_if_caught_up(&self) -> Option<LogId> {
         let (last, vote) = (self.log.last_log_id()?, self.log.vote()?);
         let is_present = vote.is_committed() && vote.leader_id == last.leader_id;
         (is_present && self.state.applied() == Some(last)).then_some(last)
@@ -146,7 +146,7 @@ impl Replica {
 
     /// Sets the quiesced flag and pauses or resumes openraft's ticks. Returns true if the flag
     /// changed.
-    fn set_asleep(&self, is_asleep: bool) -> bool {
+    fn set_quiesced(&self, is_asleep: bool) -> bool {
         let changes = self.sleep.is_asleep.swap(is_asleep, Ordering::AcqRel) != is_asleep;
         if changes && let Ok(raft) = self.raft() {
             raft.runtime_config().tick(!is_asleep);

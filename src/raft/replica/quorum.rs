@@ -48,7 +48,7 @@ use crate::raft::types::{
 
 /// Hedging delay: the leader first contacts only enough voters for a quorum, and contacts the rest
 /// after this time. Most responses arrive sooner.
-const SPARE_FOR: Duration = Duration::from_millis(3);
+const HEDGE_DELAY: Duration = Duration::from_millis(3);
 
 /// A leader's vote, membership and read index, captured before it contacts the voters.
 pub(super) struct LeadershipClaim {
@@ -65,7 +65,7 @@ impl LeadershipClaim {
     }
 
     /// Returns true if the voters in `agree` form a quorum.
-    pub(super) fn holds_with(&self, agree: impl IntoIterator<Item = ReplicaId>) -> bool {
+    pub(super) fn is_quorum(&self, agree: impl IntoIterator<Item = ReplicaId>) -> bool {
         is_majority(self.members(), &agree.into_iter().collect())
     }
 }
@@ -92,7 +92,7 @@ impl Replica {
 
     /// Returns the read index once a quorum has confirmed `claim`, unless this replica has since
     /// voted for a later leader.
-    pub(super) fn settle(&self, claim: &LeadershipClaim) -> Option<LogId> {
+    pub(super) fn confirmed_read_index(&self, claim: &LeadershipClaim) -> Option<LogId> {
         self.confirms(claim.vote).then_some(claim.committed)
     }
 
@@ -143,7 +143,7 @@ impl Replica {
         let reader = reader.filter(|(_, last)| *last <= vote).map(|(reader, _)| reader);
         let mut agree: BTreeSet<_> = reader.into_iter().chain([self.id]).collect();
         if is_majority(members, &agree) {
-            return self.settle(&claim);
+            return self.confirmed_read_index(&claim);
         }
         let mut remaining = self.other_voters(members);
         remaining.retain(|(voter, _)| !agree.contains(voter));
@@ -154,7 +154,7 @@ impl Replica {
             let answer = tokio::select! {
                 biased;
                 answer = asked.next() => answer,
-                () = sleep(SPARE_FOR), if !remaining.is_empty() => Some(None),
+                () = sleep(HEDGE_DELAY), if !remaining.is_empty() => Some(None),
             };
             match answer? {
                 Some(voter) => {
@@ -166,7 +166,7 @@ impl Replica {
                 None => asked.extend(remaining.drain(..).map(|voter| self.ask_vote(voter, vote))),
             }
         }
-        self.settle(&claim)
+        self.confirmed_read_index(&claim)
     }
 
     /// Returns the other voters, starting with the one that most recently confirmed this leader.

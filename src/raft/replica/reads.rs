@@ -85,7 +85,7 @@ impl Replica {
         let Some(most) = self.settings.stale_max.filter(|_| !self.is_alone()) else {
             return Ok(());
         };
-        let silence = self.heard.silence();
+        let silence = self.last_contact.silence();
         if silence <= most {
             return Ok(());
         }

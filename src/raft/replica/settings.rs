@@ -21,7 +21,7 @@ use crate::util::time::Clock;
 use crate::wal::Level;
 
 /// How long a command or read waits for a leader, in election timeouts.
-const PATIENCE_TIMEOUTS: u32 = 4;
+const LEADER_WAIT_TIMEOUTS: u32 = 4;
 
 /// Timeout for sending and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(10);
@@ -72,7 +72,7 @@ pub struct Settings {
 impl Settings {
     /// Returns how long a command or read waits for a leader.
     pub fn patience(&self) -> Duration {
-        self.election_timeout * PATIENCE_TIMEOUTS
+        self.election_timeout * LEADER_WAIT_TIMEOUTS
     }
 
     /// Returns how long a restarted replica withholds its vote: the leader's lease, plus a margin

@@ -44,7 +44,7 @@ use crate::raft::committer::{Committers, Item};
 use crate::raft::encoding::entry_bytes;
 use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::log::GroupLog;
-use crate::raft::queued::{QueuedCommands, count_stages, with_room};
+use crate::raft::queued::{QueuedCommands, count_stages, reject_if_disk_full};
 use crate::raft::state::{ReplicaState, StagedBatch};
 use crate::raft::types::{
     Entry, GroupId, LeaderId, LogId, Membership, Outcomes, ReplicaId, StoredMembership, Vote,
@@ -55,7 +55,7 @@ use crate::util::fs::is_disk_full;
 use crate::wal::Position;
 
 /// How many times an apply is retried on a full disk (twice a second) before the group fails.
-const REFUSED_MAX: u32 = 1_200;
+const DISK_FULL_RETRIES_MAX: u32 = 1_200;
 
 /// The state of a replica in standalone mode, which takes the place of an openraft instance.
 pub(crate) struct StandaloneState {
@@ -109,7 +109,7 @@ impl StandaloneState {
         let vote = log.vote().map_or(0, |vote| vote.leader_id.term);
         let term = vote.max(last.map_or(0, |last| last.leader_id.term)) + 1;
         let broken = |error: std::io::Error| Error::new(Reason::ReadOnly, format!("{id}: {error}"));
-        log.note_vote(Vote::new_committed(term, replica)).map_err(broken)?;
+        log.set_vote_unsynced(Vote::new_committed(term, replica)).map_err(broken)?;
         if let Some(last) = last.filter(|last| log.last_log_id() < Some(*last)) {
             log.purge_upto(last).map_err(broken)?;
         }
@@ -180,7 +180,7 @@ impl StandaloneState {
             return;
         }
         self.stopped.store(true, Ordering::Release);
-        self.lock_queue.give_up().into_iter().for_each(Self::reject_stopped);
+        self.lock_queue.take_all().into_iter().for_each(Self::reject_stopped);
     }
 
     /// Returns once the committer of `group` has processed all earlier commands and has called
@@ -207,7 +207,7 @@ fn log_id(leader: LeaderId, index: u64) -> LogId {
 }
 
 /// True if `replica` is the only member.
-pub(super) fn is_only(membership: &Membership, replica: ReplicaId) -> bool {
+pub(super) fn is_only_member(membership: &Membership, replica: ReplicaId) -> bool {
     let [voters] = membership.get_joint_config().as_slice() else { return false };
     voters.len() == 1 && voters.contains(&replica) && membership.nodes().count() == 1
 }
@@ -218,7 +218,7 @@ pub(super) fn is_only(membership: &Membership, replica: ReplicaId) -> bool {
 fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bool> {
     let membership = state.membership();
     let knows_none = membership.log_id().is_none();
-    if !knows_none && !is_only(membership.membership(), replica) {
+    if !knows_none && !is_only_member(membership.membership(), replica) {
         return Ok(false);
     }
     let unreadable = |error: std::io::Error| Error::new(Reason::Corruption, error.to_string());
@@ -227,7 +227,7 @@ fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bo
     for entry in log.entries(first) {
         let entry = entry.map_err(unreadable)?;
         if let EntryPayload::Membership(members) = &entry.payload {
-            is_alone = is_only(members, replica);
+            is_alone = is_only_member(members, replica);
         }
         if !is_alone {
             break;
@@ -240,7 +240,7 @@ fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bo
 impl Replica {
     /// Returns the engine of a standalone replica. It never changes, so readers need no reference
     /// count.
-    pub(crate) fn engine_alone(&self) -> Option<&dyn StorageEngine> {
+    pub(crate) fn standalone_engine(&self) -> Option<&dyn StorageEngine> {
         match &self.consensus {
             Consensus::Alone(alone) => Some(&*alone.engine),
             Consensus::Raft(_) => None,
@@ -290,14 +290,14 @@ impl StandaloneWriter {
         }
         let commands = self.mode.lock_queue.pass(&self.replica.state, commands);
         let taken = Instant::now();
-        let mut commands = with_room(&self.replica.settings.room, commands);
+        let mut commands = reject_if_disk_full(&self.replica.settings.room, commands);
         if commands.is_empty() {
             return None;
         }
         let stamp = self.replica.now();
         // Execute before logging, because an entry that cannot be applied would block the log
         // forever.
-        let (staged, outcomes) = self.replica.state.try_out(
+        let (staged, outcomes) = self.replica.state.stage_commands(
             stamp,
             &mut commands,
             QueuedCommands::commands,
@@ -340,15 +340,17 @@ impl StandaloneWriter {
 
     /// Fails the replica after a log error, and responds that the outcome of the entry's commands
     /// is unknown.
-    pub(crate) fn lose(&self, entry: PendingEntry, why: &std::io::Error) {
+    pub(crate) fn fail_entry(&self, entry: PendingEntry, why: &std::io::Error) {
         self.fail(&format!("the log cannot be written: {why}"));
-        entry.commands.into_iter().for_each(|queued| queued.lose(&why.to_string()));
+        entry.commands.into_iter().for_each(|queued| queued.respond_unknown(&why.to_string()));
     }
 
     /// Applies the entry. Returns false if the disk is full and the call should be retried.
     pub(crate) fn apply(&self, entry: &mut PendingEntry) -> bool {
         match self.replica.state.publish(&mut entry.staged, entry.bytes, entry.log_id) {
-            Err(error) if error.reason() == Reason::DiskFull && entry.refused < REFUSED_MAX => {
+            Err(error)
+                if error.reason() == Reason::DiskFull && entry.refused < DISK_FULL_RETRIES_MAX =>
+            {
                 if entry.refused == 0 {
                     let why = "no disk space for committed entries; retrying";
                     tracing::warn!(group = %self.group(), %error, "{why}");
@@ -369,7 +371,7 @@ impl StandaloneWriter {
     pub(crate) fn answer(self: &Arc<Self>, entry: PendingEntry, durable: Instant) {
         let PendingEntry { commands, outcomes: Outcomes(outcomes), taken, .. } = entry;
         if let Some(why) = self.mode.failure.get() {
-            return commands.into_iter().for_each(|queued| queued.lose(why));
+            return commands.into_iter().for_each(|queued| queued.respond_unknown(why));
         }
         let timings = EntryTimings::new(taken, durable, durable, Instant::now());
         count_stages(&self.replica.settings.metrics.stages, &commands, &timings);
@@ -384,7 +386,7 @@ impl StandaloneWriter {
             }
         }
         if !self.mode.lock_queue.is_empty() {
-            self.mode.committers.queue(self.group().0).push(Item::Held(Arc::clone(self)));
+            self.mode.committers.queue(self.group().0).push(Item::RetryBlocked(Arc::clone(self)));
         }
         self.mode.applied.notify_waiters();
     }

@@ -117,7 +117,8 @@ impl ReplicaState {
             self.log.durable(last.index).await?;
             injected_bugs::begin_chunk(|| self.last_version().0);
             for (entry, waits) in entries.iter().zip(waiting) {
-                let outcomes = self.with_room("committed entries", || self.write(entry)).await;
+                let outcomes =
+                    self.retry_while_disk_full("committed entries", || self.write(entry)).await;
                 answer(waits, outcomes.map_err(to_io)?);
             }
             self.remove_retired();
@@ -153,7 +154,7 @@ impl ReplicaState {
         if let Some(membership) = &membership {
             rows::put_members(&mut staged.batch, membership);
         }
-        self.settle(&generation, &mut staged, entry_bytes(entry), entry.log_id)?;
+        self.write_staged(&generation, &mut staged, entry_bytes(entry), entry.log_id)?;
         if let Some(membership) = membership {
             generation.progress.lock().applied.last_membership = membership;
         }
@@ -163,7 +164,7 @@ impl ReplicaState {
     /// Executes the commands of `groups` without writing to the engine. A group is a list of
     /// commands that is accepted or rejected as a unit. Groups that cannot be applied are removed,
     /// passed to `refuse`, and have no effect.
-    pub(crate) fn try_out<T>(
+    pub(crate) fn stage_commands<T>(
         &self,
         stamp: Timestamp,
         groups: &mut Vec<T>,
@@ -203,11 +204,16 @@ impl ReplicaState {
 
     /// Writes a staged batch to the engine, once its entry is durable in the log. `last` is the
     /// entry's log id and `bytes` is its size.
-    pub(crate) fn publish(&self, staged: &mut StagedBatch, bytes: usize, last: LogId) -> Result<()> {
-        self.settle(&self.current.load(), staged, bytes, last)
+    pub(crate) fn publish(
+        &self,
+        staged: &mut StagedBatch,
+        bytes: usize,
+        last: LogId,
+    ) -> Result<()> {
+        self.write_staged(&self.current.load(), staged, bytes, last)
     }
 
-    fn settle(
+    fn write_staged(
         &self,
         generation: &Generation,
         staged: &mut StagedBatch,
@@ -234,7 +240,7 @@ impl ReplicaState {
         progress.head = staged.head;
         progress.applied_bytes += bytes as u64;
         drop(progress);
-        self.tell_watchers(staged.head);
+        self.notify_watchers(staged.head);
         self.writes.fetch_add(staged.commands, Ordering::Relaxed);
         Ok(())
     }

@@ -56,7 +56,7 @@ impl ChangeTracker {
     }
 
     /// Marks the set as incomplete, because any row may have changed.
-    pub(super) fn miss(&self) {
+    pub(super) fn mark_incomplete(&self) {
         self.noted.lock().is_incomplete = true;
     }
 }
@@ -66,7 +66,7 @@ pub(crate) struct TrackingGuard(Arc<ReplicaState>);
 
 impl ReplicaState {
     /// Starts tracking changed rows. Only one guard may exist at a time.
-    pub(crate) fn note_changes(self: &Arc<Self>) -> TrackingGuard {
+    pub(crate) fn track_changes(self: &Arc<Self>) -> TrackingGuard {
         *self.changes.noted.lock() = ChangedKeys::default();
         self.changes.is_on.store(true, Ordering::Release);
         TrackingGuard(Arc::clone(self))

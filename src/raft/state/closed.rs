@@ -71,7 +71,7 @@ pub fn catch_up(
             return Err(damaged(id, &format!("its storage engine {name} is missing")));
         };
         let replica = held.and_then(|held| held.get(&id).copied());
-        let lacks = lacks(id, replica, group, engine)?;
+        let lacks = missing_entries(id, replica, group, engine)?;
         let uncertain = group.entries().end.saturating_sub(lacks.end);
         if uncertain > 0 {
             found.uncertain.insert(name, uncertain);
@@ -107,7 +107,7 @@ pub(super) fn is_other(
 }
 
 /// Returns the range of entries that are known to be committed and are missing from `engine`.
-pub(super) fn lacks(
+pub(super) fn missing_entries(
     id: GroupId,
     replica: Option<ReplicaId>,
     group: &ClosedGroup,
@@ -118,9 +118,8 @@ pub(super) fn lacks(
     let first = group.entries().start;
     if first > next {
         let name = engine.name();
-        let detail = format!(
-            "engine {name} needs entry {next} next, but the log starts at {first}"
-        );
+        let detail =
+            format!("engine {name} needs entry {next} next, but the log starts at {first}");
         return Err(damaged(id, &detail));
     }
     let end = group.certain_end(replica, next, applied.last_membership.membership());

@@ -82,10 +82,10 @@ use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 use crate::types::Version;
 
 /// Retry interval while the disk is full.
-const ROOM_POLL: Duration = Duration::from_millis(500);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Maximum time to wait on a full disk. After that the replica stops until the node is restarted.
-const ROOM_WAIT_MAX: Duration = Duration::from_mins(10);
+const DISK_FULL_WAIT_MAX: Duration = Duration::from_mins(10);
 
 /// The operations that a replica's state needs from its group's log.
 pub trait StateLog: Send + Sync + 'static {
@@ -142,8 +142,7 @@ impl ReplicaState {
         let (current, others): (Vec<_>, Vec<_>) =
             engines_of(&*environment, group)?.into_iter().partition(|found| *found == name);
         if current.is_empty() && number > 0 {
-            let message =
-                format!("{group}: its storage engine {name} is missing");
+            let message = format!("{group}: its storage engine {name} is missing");
             return Err(Error::new(Reason::Corruption, message));
         }
         for other in others {
@@ -311,7 +310,7 @@ impl ReplicaState {
         self.next_change.subscribe()
     }
 
-    fn tell_watchers(&self, head: ShardHeader) {
+    fn notify_watchers(&self, head: ShardHeader) {
         let next = next_change(head);
         self.next_change.send_if_modified(|known| std::mem::replace(known, next) != next);
     }
@@ -369,7 +368,11 @@ impl ReplicaState {
 
     /// Runs `work`, a write to the engine, and retries it while the disk is full. Committed entries
     /// cannot be skipped, and deletes in other shards may free space.
-    async fn with_room<T>(&self, what: &str, mut work: impl FnMut() -> Result<T>) -> Result<T> {
+    async fn retry_while_disk_full<T>(
+        &self,
+        what: &str,
+        mut work: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
         let mut waited = Duration::ZERO;
         loop {
             // Use `blocking` only if the write may stall, because it costs more than most writes.
@@ -379,12 +382,12 @@ impl ReplicaState {
                 work()
             };
             match done {
-                Err(error) if error.reason() == Reason::DiskFull && waited < ROOM_WAIT_MAX => {
+                Err(error) if error.reason() == Reason::DiskFull && waited < DISK_FULL_WAIT_MAX => {
                     if waited.is_zero() {
                         tracing::warn!(group = %self.group, %error, "no disk space for {what}; retrying");
                     }
-                    tokio::time::sleep(ROOM_POLL).await;
-                    waited += ROOM_POLL;
+                    tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
+                    waited += DISK_FULL_RETRY_INTERVAL;
                 }
                 done => return done,
             }

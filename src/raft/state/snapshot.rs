@@ -206,8 +206,8 @@ impl ReplicaState {
         let old = self.current.swap(generation);
         self.closed.store(!is_open, Ordering::Release);
         self.locked.store(is_locked, Ordering::Release);
-        self.changes.miss();
-        self.tell_watchers(head);
+        self.changes.mark_incomplete();
+        self.notify_watchers(head);
         let name = old.name.clone();
         drop(old);
         self.retire(name);

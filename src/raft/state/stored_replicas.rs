@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::closed::{apply, batch_of, lacks};
+use super::closed::{apply, batch_of, missing_entries};
 use super::version_floor::{raise, version_floor};
 use super::{engine_name, rows};
 use crate::error::{Error, Reason, Result};
@@ -94,7 +94,7 @@ impl StoredReplicas {
         let Some(group) = self.log.groups().get(&id) else {
             return Ok(applied.map(|last| StoredReplica { last, uncertain: 0 }));
         };
-        let certain = lacks(id, self.held.get(&id).copied(), group, engine)?;
+        let certain = missing_entries(id, self.held.get(&id).copied(), group, engine)?;
         let uncertain = group.entries().end.saturating_sub(certain.end);
         let last = group.last_log_id().max(applied);
         Ok(last.map(|last| StoredReplica { last, uncertain }))

@@ -62,11 +62,11 @@ impl View {
 
     /// Returns the resolved write intents of cross-shard transactions, which override the stored
     /// rows of their keys.
-    pub(crate) fn fates(&self) -> Option<&BTreeMap<String, ResolvedIntent>> {
+    pub(crate) fn resolved_intents(&self) -> Option<&BTreeMap<String, ResolvedIntent>> {
         self.fates.get()
     }
 
-    /// Sets [`Self::fates`]. Later calls are ignored.
+    /// Sets [`Self::resolved_intents`]. Later calls are ignored.
     pub(crate) fn decide(&self, fates: BTreeMap<String, ResolvedIntent>) {
         let _ = self.fates.set(fates);
     }
@@ -100,11 +100,11 @@ impl Views {
         if let Some(kept) = self.0.lock().get_mut(&id) {
             kept.until = kept.until.min(Instant::now() + after);
         }
-        self.end_old();
+        self.remove_expired();
     }
 
     /// Drops expired views.
-    pub(crate) fn end_old(&self) {
+    pub(crate) fn remove_expired(&self) {
         let now = Instant::now();
         self.0.lock().retain(|_, kept| kept.until > now);
     }
@@ -134,7 +134,7 @@ mod tests {
         assert!(views.get(id(1)).is_some(), "it is young");
         tokio::time::advance(IDLE_MAX).await;
         assert!(views.get(id(1)).is_none(), "it was idle too long");
-        views.end_old();
+        views.remove_expired();
         assert!(views.0.lock().is_empty());
 
         for number in 0..=VIEWS_MAX as u128 {

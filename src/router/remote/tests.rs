@@ -108,11 +108,11 @@ proptest! {
             .map(|(shard, leader)| UnservedShard { shard: ShardId(shard), leader })
             .collect();
         let answer = ReadResponse { result, missing, locks };
-        let bytes = encode_answer(&Ok(answer.clone()));
-        let read = decode_answer(&bytes).and_then(Result::ok);
+        let bytes = encode_response(&Ok(answer.clone()));
+        let read = decode_response(&bytes).and_then(Result::ok);
         prop_assert_eq!(read.as_ref(), Some(&answer));
         for end in 0..bytes.len() {
-            prop_assert!(decode_answer(&bytes.slice(..end)).is_none(), "cut at {}", end);
+            prop_assert!(decode_response(&bytes.slice(..end)).is_none(), "cut at {}", end);
         }
     }
 
@@ -161,21 +161,21 @@ proptest! {
     fn decoding_arbitrary_bytes_never_panics(kind in 0u8..6, bytes: Vec<u8>) {
         let with = |head: &[u8]| Bytes::from([head, &bytes].concat());
         let _ = RemoteRead::decode(&with(&[VERSION, kind, 0]));
-        let _ = decode_answer(&with(&[VERSION, kind]));
-        let _ = (RemoteRead::decode(&bytes), decode_answer(&Bytes::from(bytes.clone())));
+        let _ = decode_response(&with(&[VERSION, kind]));
+        let _ = (RemoteRead::decode(&bytes), decode_response(&Bytes::from(bytes.clone())));
     }
 }
 
 #[test]
 fn errors_round_trip() {
     let sent = Error::limit("kvstore.limits.page-size", "the answer", 10, 11, "bytes");
-    let read = decode_answer(&encode_answer(&Err(sent.clone())));
+    let read = decode_response(&encode_response(&Err(sent.clone())));
     let read = read.expect("just encoded").expect_err("it is an error");
     assert_eq!((read.reason(), read.message()), (sent.reason(), sent.message()));
     let reasons = [Reason::NoLeader, Reason::NoQuorum, Reason::Corruption, Reason::ReadOnly];
     for reason in reasons {
-        let bytes = encode_answer(&Err(Error::new(reason, "why")));
-        let read = decode_answer(&bytes).expect("just encoded").expect_err("an error");
+        let bytes = encode_response(&Err(Error::new(reason, "why")));
+        let read = decode_response(&bytes).expect("just encoded").expect_err("an error");
         assert_eq!((read.reason(), read.message()), (reason, "why"));
     }
 }

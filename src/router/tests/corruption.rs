@@ -89,7 +89,7 @@ fn corruption_of_all_replicas_is_reported_immediately() {
             assert!(begun.elapsed() < SOON, "{:?}", begun.elapsed());
         }
         // An unresponsive node may have an intact replica, so the read waits for it.
-        let stranger = nodes.stranger(SHARD);
+        let stranger = nodes.node_without_replica(SHARD);
         nodes.cluster.crash(holders[0], true);
         let (begun, limit) = (Instant::now(), Duration::from_millis(500));
         let found = nodes.get_within(stranger, key, Freshness::Stale, limit).await;

@@ -130,7 +130,7 @@ fn keys_count_once_when_a_leader_crashes() {
     for seed in 0..SEEDS {
         simulate(seed, async || {
             let nodes = Nodes::start(wide(), seed).await;
-            let asker = nodes.stranger(ShardId(0));
+            let asker = nodes.node_without_replica(ShardId(0));
             let crashes = nodes.all().find(|node| {
                 *node != asker && nodes.shards().any(|shard| nodes.leader(shard) == *node)
             });
@@ -176,7 +176,7 @@ fn split_does_not_end_a_delete() {
             }
         });
         join_fourth(&play).await;
-        wait("the shard is split", || play.cluster.arrived().is_ok()).await;
+        wait("the shard is split", || play.cluster.check_converged().is_ok()).await;
         assert!(deleting.await.expect("no call fails") > 2);
         play.cluster.end().await;
     });

@@ -102,7 +102,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
     }
 
     /// Records a violation, which ends the run.
-    pub(super) fn says(&self, what: String) {
+    pub(super) fn report_violation(&self, what: String) {
         self.wrong.lock().get_or_insert(what);
     }
 
@@ -129,7 +129,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         let mut wrong = disturb(&self.cluster, seed, duration).await;
         let deadline = Instant::now() + SETTLED_WITHIN;
         while wrong.is_none()
-            && let Err(how) = self.cluster.arrived()
+            && let Err(how) = self.cluster.check_converged()
         {
             if Instant::now() > deadline {
                 wrong = Some(format!("the cluster does not converge: {how}"));
@@ -173,7 +173,8 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
         let Some(running) = self.cluster.running(node) else {
             return Err(down(Reason::NotServing));
         };
-        let router = self.routers.lock().get(&node).cloned().expect("the node's router is registered");
+        let router =
+            self.routers.lock().get(&node).cloned().expect("the node's router is registered");
         tokio::select! {
             biased;
             () = running.crashed.cancelled() => Err(down(Reason::OutcomeUnknown)),

@@ -16,8 +16,8 @@ use crate::cluster::NodeName;
 use crate::node::sim::{PATIENCE, simulate};
 use crate::peers::RequestHandler as _;
 use crate::router::remote::{
-    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, UnservedShard, decode_answer,
-    encode_answer,
+    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, UnservedShard, decode_response,
+    encode_response,
 };
 use crate::shard::Document;
 
@@ -128,7 +128,9 @@ const OF_FIGURES: [(&str, Lie); 3] = [
     ("statistics of another shard", |_, answer| {
         with_figures(answer, |figures| figures[0].shard = ShardId(77))
     }),
-    ("statistics twice", |_, answer| with_figures(answer, |figures| figures.push(figures[0].clone()))),
+    ("statistics twice", |_, answer| {
+        with_figures(answer, |figures| figures.push(figures[0].clone()))
+    }),
     ("no statistics", |_, answer| with_figures(answer, Vec::clear)),
 ];
 
@@ -168,8 +170,8 @@ fn of_shard(beginning: &str, question: &RemoteRead<ReadRequest>, asked: bool) ->
 }
 
 fn tell(lie: Lie) -> impl Fn(&RemoteRead<ReadRequest>, Bytes) -> Bytes + Copy + Send + Sync {
-    move |question, bytes| match decode_answer(&bytes) {
-        Some(Ok(answer)) => encode_answer(&Ok(lie(question, answer))),
+    move |question, bytes| match decode_response(&bytes) {
+        Some(Ok(answer)) => encode_response(&Ok(lie(question, answer))),
         _ => bytes,
     }
 }
@@ -191,12 +193,12 @@ async fn check<T: PartialEq + Debug>(
     lie: impl Fn(&RemoteRead<ReadRequest>, Bytes) -> Bytes + Copy + Send + Sync + 'static,
     read: impl AsyncFn(Duration) -> Result<T>,
 ) {
-    nodes.bend(|_, _, bytes| bytes);
-    nodes.heard();
+    nodes.alter_responses(|_, _, bytes| bytes);
+    nodes.take_requests();
     let truth = read(PATIENCE).await.expect("they are honest");
-    let heard = nodes.heard();
+    let heard = nodes.take_requests();
     let liar = heard.first().expect("others are asked").node;
-    nodes.bend(
+    nodes.alter_responses(
         move |node, question, bytes| {
             if node == liar { lie(question, bytes) } else { bytes }
         },
@@ -204,9 +206,9 @@ async fn check<T: PartialEq + Debug>(
     let begun = Instant::now();
     assert_eq!(read(PATIENCE).await.expect("the others are honest"), truth, "{name}");
     assert!(begun.elapsed() < Duration::from_millis(100), "{name}: others are asked at once");
-    assert!(nodes.heard().len() > heard.len(), "{name}: others are asked for its part");
+    assert!(nodes.take_requests().len() > heard.len(), "{name}: others are asked for its part");
 
-    nodes.bend(move |_, question, bytes| lie(question, bytes));
+    nodes.alter_responses(move |_, question, bytes| lie(question, bytes));
     let limit = Duration::from_millis(100);
     let begun = Instant::now();
     let error = read(limit).await.expect_err("nobody is honest");
@@ -244,7 +246,7 @@ fn invalid_document_responses_are_rejected() {
         }
         // A single-key read must also reject an invalid response.
         let (shard, key) = (ShardId(2), nodes.key_in(ShardId(2), "k/0"));
-        let router = nodes.router(nodes.stranger(shard));
+        let router = nodes.router(nodes.node_without_replica(shard));
         for (name, lie) in COMMON.iter().chain(&OF_DOCUMENTS[..2]) {
             check(&nodes, name, tell(*lie), async |limit| {
                 router.get(key.as_bytes(), Freshness::Stale, within(limit)).await
@@ -284,16 +286,16 @@ fn invalid_statistics_responses_are_rejected() {
     simulate(3, async || {
         let (nodes, _) = begin(3).await;
         for (name, lie) in COMMON.iter().chain(&OF_FIGURES) {
-            nodes.bend(|_, _, bytes| bytes);
-            nodes.heard();
+            nodes.alter_responses(|_, _, bytes| bytes);
+            nodes.take_requests();
             let router = nodes.router(2);
             let shards = async || {
                 let figures = router.figures().await.expect("the node has joined its cluster");
                 figures.iter().map(|figures| figures.shard).collect::<Vec<_>>()
             };
             assert!(shards().await.into_iter().eq(nodes.shards()));
-            let (liar, lies) = (nodes.heard()[0].node, tell(*lie));
-            nodes.bend(
+            let (liar, lies) = (nodes.take_requests()[0].node, tell(*lie));
+            nodes.alter_responses(
                 move |node, question, bytes| {
                     if node == liar { lies(question, bytes) } else { bytes }
                 },
@@ -316,7 +318,7 @@ fn malformed_requests_always_get_a_response() {
             let question =
                 RemoteRead { request, shards: shards.to_vec(), freshness, left }.encode();
             let answer = answerer.answer(&from, question).await;
-            decode_answer(&answer).expect("an answer")
+            decode_response(&answer).expect("an answer")
         };
         let (soon, late) = (Duration::from_secs(1), Duration::from_millis(u64::MAX));
         let beyond = [ShardId(0), ShardId(6), ShardId(u32::MAX)];
@@ -346,7 +348,7 @@ fn malformed_requests_always_get_a_response() {
                     let mut bent = question.to_vec();
                     bent[at] ^= 1 << bit;
                     let answer = answerer.answer(&from, bent.into()).await;
-                    assert!(decode_answer(&answer).is_some(), "byte {at}, bit {bit}");
+                    assert!(decode_response(&answer).is_some(), "byte {at}, bit {bit}");
                 }
             }
         }

@@ -13,7 +13,7 @@ use crate::cluster::NodeName;
 use crate::node::sim::{Cluster, NodeIndex, PATIENCE, Shape, shape, wait};
 use crate::peers::RequestHandler;
 use crate::raft::types::GroupId;
-use crate::router::remote::{ReadRequest, ReadResponse, RemoteRead, decode_answer};
+use crate::router::remote::{ReadRequest, ReadResponse, RemoteRead, decode_response};
 
 /// A read request that a node received.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ impl RequestHandler for Interceptor {
         Box::pin(async move {
             sleep(pause).await;
             let answer = answer.await;
-            if let Some(Ok(ReadResponse { missing, .. })) = decode_answer(&answer)
+            if let Some(Ok(ReadResponse { missing, .. })) = decode_response(&answer)
                 && let Some(heard) = board.heard.lock().get_mut(place)
             {
                 heard.refused = missing.iter().map(|missing| missing.shard).collect();
@@ -121,7 +121,7 @@ impl Nodes {
     }
 
     /// The first node that has no replica of `shard`.
-    pub(super) fn stranger(&self, shard: ShardId) -> NodeIndex {
+    pub(super) fn node_without_replica(&self, shard: ShardId) -> NodeIndex {
         let holders = self.cluster.holders(GroupId(shard.0));
         self.all().find(|node| !holders.contains(node)).expect("not all nodes hold a shard")
     }
@@ -198,17 +198,17 @@ impl Nodes {
     }
 
     /// Takes the requests that nodes received since the last call.
-    pub(super) fn heard(&self) -> Vec<ReceivedRequest> {
+    pub(super) fn take_requests(&self) -> Vec<ReceivedRequest> {
         std::mem::take(&mut *self.board.heard.lock())
     }
 
     /// Takes the requests received since the last call, and returns their receivers in order.
-    pub(super) fn heard_by(&self) -> Vec<NodeIndex> {
-        self.heard().iter().map(|heard| heard.node).collect()
+    pub(super) fn take_receivers(&self) -> Vec<NodeIndex> {
+        self.take_requests().iter().map(|heard| heard.node).collect()
     }
 
     /// Applies `bend` to all later responses.
-    pub(super) fn bend(
+    pub(super) fn alter_responses(
         &self,
         bend: impl Fn(NodeIndex, &RemoteRead<ReadRequest>, Bytes) -> Bytes + Send + Sync + 'static,
     ) {

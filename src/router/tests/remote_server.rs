@@ -7,7 +7,7 @@ use super::*;
 use crate::cluster::NodeName;
 use crate::peers::RequestHandler as _;
 use crate::router::remote::{
-    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, decode_answer,
+    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, decode_response,
 };
 
 const MEBIBYTE: usize = 1 << 20;
@@ -23,7 +23,7 @@ fn ask(
 ) -> impl Future<Output = Result<ReadResponse>> + Send + use<> {
     let question = RemoteRead { request, shards: vec![ShardId(0)], freshness, left }.encode();
     let answer = answerer.answer(&NodeName("n2".to_owned()), question);
-    async move { decode_answer(&answer.await).expect("an answer") }
+    async move { decode_response(&answer.await).expect("an answer") }
 }
 
 fn wanted(keys: Vec<Key>, bytes_max: usize) -> ReadRequest {
@@ -43,7 +43,7 @@ async fn request_of_an_unknown_version_is_not_served() {
     for question in [&[][..], &[2, 1, 0], &[1, 9, 0], b"what is this"] {
         let from = NodeName("n2".to_owned());
         let answer = answerer.answer(&from, Bytes::copy_from_slice(question)).await;
-        let error = decode_answer(&answer).expect("an answer").expect_err("it makes no sense");
+        let error = decode_response(&answer).expect("an answer").expect_err("it makes no sense");
         // Retryable, because another node may run a release that understands the request.
         assert_eq!(error.reason(), Reason::NotServing, "{error}");
     }

@@ -22,8 +22,8 @@ const FIRST_ANSWER: Duration = Duration::from_secs(2);
 async fn begin(shape: Shape, seed: u64) -> (Nodes, Vec<Key>, NodeIndex) {
     let nodes = Nodes::start(shape, seed).await;
     let keys = nodes.one_each("k").await;
-    let stranger = nodes.stranger(SHARD);
-    nodes.heard();
+    let stranger = nodes.node_without_replica(SHARD);
+    nodes.take_requests();
     (nodes, keys, stranger)
 }
 
@@ -54,7 +54,7 @@ fn local_shards_are_read_locally_and_each_other_node_gets_one_request() {
         for node in nodes.all() {
             let found = nodes.get_all(node, keys).await.expect("all are up");
             assert_eq!(found.len(), keys.len());
-            let heard = nodes.heard();
+            let heard = nodes.take_requests();
             let is_here = |shard: ShardId| nodes.cluster.holders(GroupId(shard.0)).contains(&node);
             let mut asked: Vec<_> =
                 heard.iter().flat_map(|heard| heard.shards.iter().copied()).collect();
@@ -80,7 +80,7 @@ fn after_a_node_without_replica_the_next_holder_is_asked() {
             let found = nodes.get(stranger, key_of(keys)).await.expect("one is left");
             assert_eq!(found.as_deref(), Some(key_of(keys).as_str()));
             assert!(begun.elapsed() < SOON, "{:?}", begun.elapsed());
-            let heard = nodes.heard();
+            let heard = nodes.take_requests();
             assert_eq!(heard.len(), gone + 1, "each once: {heard:?}");
             let refused = heard.iter().filter(|heard| heard.refused == [SHARD]).count();
             assert_eq!(refused, gone, "{heard:?}");
@@ -118,7 +118,7 @@ fn leader_that_a_node_names_is_asked_next_and_remembered() {
             let expected = if known == leader { vec![leader] } else { vec![known, leader] };
             for expected in [expected, vec![leader]] {
                 nodes.get(stranger, key_of(keys)).await.expect("the leader is up");
-                assert_eq!(nodes.heard_by(), expected, "round {round}");
+                assert_eq!(nodes.take_receivers(), expected, "round {round}");
             }
         }
     });
@@ -130,7 +130,7 @@ fn a_leader_that_does_not_serve_any_more_is_forgotten() {
     simulate(1, async || {
         let (nodes, keys, stranger) = begin(Shape { follower_reads: false, ..wide() }, 1).await;
         nodes.get(stranger, key_of(&keys)).await.expect("the leader is up");
-        nodes.heard();
+        nodes.take_requests();
         let leader = nodes.leader(SHARD);
         assert_eq!(nodes.asked_by(stranger, SHARD)[0], leader, "it led last");
         nodes.cluster.crash(leader, true);
@@ -145,11 +145,15 @@ fn a_leader_that_does_not_serve_any_more_is_forgotten() {
         };
         wait("another one leads, and its follower knows it", led).await;
         nodes.get(stranger, key_of(&keys)).await.expect("another one leads");
-        let heard = nodes.heard_by();
+        let heard = nodes.take_receivers();
         assert!((1..=2).contains(&heard.len()), "{heard:?}");
         assert_eq!(heard.last(), Some(&nodes.leader(SHARD)));
         nodes.get(stranger, key_of(&keys)).await.expect("it still leads");
-        assert_eq!(nodes.heard_by(), heard[heard.len() - 1..], "without asking the others before");
+        assert_eq!(
+            nodes.take_receivers(),
+            heard[heard.len() - 1..],
+            "without asking the others before"
+        );
         nodes.end().await;
     });
 }
@@ -170,7 +174,7 @@ fn unserved_shard_is_asked_for_in_rounds_until_the_deadline() {
         assert_eq!(error.reason(), Reason::NoLeader, "{error}");
         assert!(error.message().contains("shard-1"), "{error}");
         assert_eq!(begun.elapsed(), limit, "not before, not after");
-        let heard = nodes.heard();
+        let heard = nodes.take_requests();
         assert!(heard.len() > 3 * 10, "again and again: {}", heard.len());
         assert!(heard.len() <= 3 * 70, "with a pause: {}", heard.len());
         for round in heard.chunks(3) {
@@ -280,7 +284,7 @@ fn read_fails_over_from_an_unresponsive_node() {
         let took = begun.elapsed();
         let least = FIRST_ANSWER + Duration::from_secs(3);
         assert!((least..least + SOON).contains(&took), "{took:?}");
-        let heard = nodes.heard();
+        let heard = nodes.take_requests();
         assert_eq!(heard.len(), 2, "{heard:?}");
         assert_ne!(heard[0].node, heard[1].node);
         assert_eq!(heard[0].left, FIRST_ANSWER);
@@ -292,7 +296,7 @@ fn read_fails_over_from_an_unresponsive_node() {
         let error = read.expect_err("it takes longer");
         assert_eq!(error.reason(), Reason::NoLeader);
         assert_eq!(begun.elapsed(), limit, "a caller is not kept waiting");
-        assert_eq!(nodes.heard()[0].left, limit, "the remote timeout matches the deadline");
+        assert_eq!(nodes.take_requests()[0].left, limit, "the remote timeout matches the deadline");
     });
 }
 
@@ -304,10 +308,13 @@ fn a_node_whose_own_replica_does_not_serve_asks_the_others() {
         let check = async |what: &str| {
             let found = nodes.get(follower, key_of(keys)).await.expect("the others serve");
             assert_eq!(found.as_deref(), Some(key_of(keys).as_str()), "{what}");
-            assert_eq!(nodes.heard_by(), [nodes.leader(SHARD)], "{what}");
+            assert_eq!(nodes.take_receivers(), [nodes.leader(SHARD)], "{what}");
             let all = nodes.get_all(follower, keys).await.expect("the others serve");
             assert_eq!(all.len(), keys.len(), "{what}");
-            assert!(!nodes.heard_by().contains(&follower), "a node sends no request to itself");
+            assert!(
+                !nodes.take_receivers().contains(&follower),
+                "a node sends no request to itself"
+            );
         };
         nodes.detach_replica(follower, SHARD);
         // Without a replica the node does not know the leader. It learns it from a write.
@@ -356,7 +363,7 @@ fn replica_without_a_leader_tries_all_other_replicas() {
         let limit = Duration::from_millis(300);
         let read = nodes.get_within(follower, key_of(keys), fresh, limit).await;
         assert_eq!(read.expect_err("there is no leader").kind(), Kind::Unavailable);
-        let heard = nodes.heard_by();
+        let heard = nodes.take_receivers();
         for other in nodes.cluster.holders(GroupId(SHARD.0)) {
             assert_eq!(heard.contains(&other), other != follower, "{heard:?}");
         }
@@ -378,7 +385,7 @@ fn without_follower_reads_only_leaders_answer_fresh_reads() {
                 let now = now.expect("no error");
                 let found = nodes.get_within(follower, key, freshness, PATIENCE).await;
                 assert!(found.expect("the leader is up").is_some());
-                (now.is_some(), nodes.heard_by())
+                (now.is_some(), nodes.take_receivers())
             };
             assert_eq!(read(Freshness::Linearizable).await, (false, vec![leader]));
             assert_eq!(read(Freshness::Lease).await, (false, vec![leader]));
@@ -389,7 +396,7 @@ fn without_follower_reads_only_leaders_answer_fresh_reads() {
         let read = async |freshness| {
             let found = nodes.get_within(stranger, key, freshness, PATIENCE).await;
             assert!(found.expect("they are up").is_some());
-            nodes.heard()
+            nodes.take_requests()
         };
         let first = nodes.asked_by(stranger, SHARD)[0];
         let heard = read(Freshness::Stale).await;
@@ -409,7 +416,7 @@ fn forwarded_read_is_not_forwarded_again() {
         nodes.move_leader(SHARD, order[2]).await;
         nodes.detach_replica(order[0], SHARD);
         nodes.get(stranger, key_of(&keys)).await.expect("the next one serves");
-        assert_eq!(nodes.heard_by(), order[..2], "only the reader sends requests");
+        assert_eq!(nodes.take_receivers(), order[..2], "only the reader sends requests");
         nodes.end().await;
     });
 }

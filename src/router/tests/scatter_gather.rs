@@ -206,7 +206,7 @@ impl Play {
         if let Some(follower) = follower
             && self.random.random_ratio(1, 2)
             && spare
-            && self.nodes.cluster.arrived().is_ok()
+            && self.nodes.cluster.check_converged().is_ok()
         {
             self.nodes.detach_replica(follower, shard);
             self.hidden = Some((follower, shard));
@@ -242,7 +242,7 @@ impl Play {
         let mut last: Option<String> = None;
         loop {
             self.happen().await;
-            self.nodes.heard();
+            self.nodes.take_requests();
             let mut query = asked.query();
             if let Some(last) = &last {
                 let token = query.token(last.as_bytes());
@@ -255,7 +255,7 @@ impl Play {
             });
             let page = page.await.expect("each shard is served");
             self.counts.pages += 1;
-            self.counts.gathered += usize::from(!self.nodes.heard().is_empty());
+            self.counts.gathered += usize::from(!self.nodes.take_requests().is_empty());
             self.check(&asked, limits, last.as_deref(), &page);
             if !page.more {
                 return;

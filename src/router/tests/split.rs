@@ -78,9 +78,11 @@ impl Play {
                     self.own.0.lock().extend(kept);
                     return;
                 }
-                Ok(count) => return self.says(format!("batch {number}: {count} keys stored")),
+                Ok(count) => {
+                    return self.report_violation(format!("batch {number}: {count} keys stored"));
+                }
                 Err(error) if error.reason() == Reason::InvalidRequestId => {
-                    return self.says(format!("batch {number}: {error}"));
+                    return self.report_violation(format!("batch {number}: {error}"));
                 }
                 Err(_) => {}
             }
@@ -101,7 +103,8 @@ impl Play {
         let found: BTreeMap<_, _> = page.items.into_iter().map(value).collect();
         for (name, value) in expected {
             if found.get(&name) != Some(&Some(value)) {
-                return self.says(format!("a range has {:?} of {name}", found.get(&name)));
+                return self
+                    .report_violation(format!("a range has {:?} of {name}", found.get(&name)));
             }
         }
     }
@@ -233,7 +236,7 @@ fn split_is_unnoticed_by_callers() {
                 }
             });
             join_fourth(&play).await;
-            wait("the shard is split", || play.cluster.arrived().is_ok()).await;
+            wait("the shard is split", || play.cluster.check_converged().is_ok()).await;
             assert!(writing.await.expect("no call fails") > 10);
 
             let router = play.routers.lock()[&3].clone();

@@ -96,7 +96,7 @@ fn concurrent_batches_stay_atomic() {
                 [first, second].into_iter().for_each(check_not_rejected);
                 let values = race.values(client, &group).await;
                 if values.len() > 1 {
-                    race.0.says(format!("{group} has {values:?}"));
+                    race.0.report_violation(format!("{group} has {values:?}"));
                 }
             }
         };
@@ -116,7 +116,7 @@ fn snapshot_read_never_returns_half_a_batch() {
                         race.put_all(client / 3, &group, &round.to_string(), None).await,
                     );
                 } else if race.values(client, &group).await.len() > 1 {
-                    race.0.says(format!("half a batch in group {group}"));
+                    race.0.report_violation(format!("half a batch in group {group}"));
                 }
             }
         };
@@ -135,7 +135,7 @@ fn retried_batch_returns_its_first_result() {
         for node in [0, 1] {
             let retried = race.put_all(node, "k", "1", Some("first")).await;
             if retried.as_ref().ok() != Some(&8) {
-                race.0.says(format!("the retry returns {retried:?}"));
+                race.0.report_violation(format!("the retry returns {retried:?}"));
             }
         }
         assert_eq!(race.values(0, "k").await, ["2".to_owned()].into());

@@ -65,7 +65,7 @@ fn torn_batch_names_its_unknown_and_its_unapplied_keys() {
             let nodes = Nodes::start(wide(), seed).await;
             let gone = ShardId(0);
             // Crash a node other than the client's that leads one of the available shards.
-            let asker = nodes.stranger(gone);
+            let asker = nodes.node_without_replica(gone);
             let crashes = nodes.all().find(|node| {
                 let leads = |shard: ShardId| shard != gone && nodes.leader(shard) == *node;
                 *node != asker && nodes.shards().any(leads)

@@ -112,7 +112,7 @@ impl Play {
         let txn = always((0..ACCOUNTS).map(|place| get(account(place))).collect());
         let Ok(outcome) = self.transact(random, txn).await else { return };
         let TxnOutcome::Done { results, .. } = &outcome else {
-            return self.says(format!("an audit was refused: {outcome:?}"));
+            return self.report_violation(format!("an audit was refused: {outcome:?}"));
         };
         let sum = results.iter().map(|result| match result {
             OperationResult::Get(Some(found)) => number(&found.value),
@@ -120,7 +120,7 @@ impl Play {
         });
         let sum = sum.sum::<i64>();
         if sum != MONEY_OF_ALL {
-            self.says(format!("the accounts have {sum}: {results:?}"));
+            self.report_violation(format!("the accounts have {sum}: {results:?}"));
         }
         self.own.audits.fetch_add(1, Ordering::SeqCst);
     }
@@ -149,11 +149,11 @@ impl Play {
         let number = |name: &str| found.get(name).cloned().flatten().as_ref().map_or(0, number);
         let sum = (0..ACCOUNTS).map(|place| number(account(place).as_str())).sum::<i64>();
         if sum != MONEY_OF_ALL {
-            self.says(format!("the accounts of a snapshot have {sum}: {found:?}"));
+            self.report_violation(format!("the accounts of a snapshot have {sum}: {found:?}"));
         }
         for [one, other] in [["data", "flag"], ["left", "right"]] {
             if number(one) != number(other) {
-                self.says(format!("{one} and {other} differ in a snapshot: {found:?}"));
+                self.report_violation(format!("{one} and {other} differ in a snapshot: {found:?}"));
             }
         }
         self.own.snapshots.fetch_add(1, Ordering::SeqCst);
@@ -238,7 +238,7 @@ impl Play {
             *seen = found.map_or(0, |document| number(&document.value));
         }
         if seen[1] < seen[0] {
-            self.says(format!("{names:?} read one after the other are {seen:?}"));
+            self.report_violation(format!("{names:?} read one after the other are {seen:?}"));
         }
     }
 
@@ -297,13 +297,13 @@ impl Play {
                     Ok(TxnOutcome::Done { results, .. }) => {
                         let is_sum = |result: &OperationResult| matches!(result, OperationResult::Add { sum, .. } if *sum == expected);
                         if !results.iter().all(is_sum) {
-                            self.says(format!("{expected} was counted as {results:?}"));
+                            self.report_violation(format!("{expected} was counted as {results:?}"));
                         }
                         break;
                     }
-                    Ok(other) => self.says(format!("a count was refused: {other:?}")),
+                    Ok(other) => self.report_violation(format!("a count was refused: {other:?}")),
                     Err(error) if error.reason() == Reason::InvalidRequestId => {
-                        self.says(format!("a retry was rejected: {error}"));
+                        self.report_violation(format!("a retry was rejected: {error}"));
                     }
                     Err(_) => {}
                 }

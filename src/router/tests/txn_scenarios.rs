@@ -155,7 +155,8 @@ fn decision_is_kept_for_a_partitioned_participant() {
 #[test]
 fn checked_key_outlives_its_ttl_until_the_decision() {
     holds_unless(Bug::CheckedKeyExpires, async |scenario| {
-        let [lease, tick] = ["lease", "tick"].map(|name| scenario.nodes.key_in(scenario.other, name));
+        let [lease, tick] =
+            ["lease", "tick"].map(|name| scenario.nodes.key_in(scenario.other, name));
         scenario.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
         let exists = Condition { key: lease.clone(), test: Predicate::Exists(true) };
         let vote = scenario.prepare(vec![exists]).await;
@@ -173,7 +174,9 @@ fn snapshot_shows_a_locked_key_whose_ttl_is_over() {
     holds_unless(Bug::LockedKeyExpiresInSnapshot, async |scenario| {
         let lease = scenario.nodes.key_in(scenario.other, "lease");
         scenario.put(Put { ttl: 1.try_into().ok(), ..put(lease.as_str(), "1") }).await;
-        scenario.prepare(vec![Condition { key: lease.clone(), test: Predicate::Exists(true) }]).await;
+        scenario
+            .prepare(vec![Condition { key: lease.clone(), test: Predicate::Exists(true) }])
+            .await;
         sleep(Duration::from_secs(2)).await;
         let snapshot = scenario.router.snapshot(within(PATIENCE)).await.expect("it is taken");
         let query =
@@ -189,7 +192,7 @@ fn snapshot_shows_a_locked_key_whose_ttl_is_over() {
 /// The primary shard's view is taken immediately, and the other view one message delay later.
 #[test]
 fn snapshot_is_causally_consistent() {
-    holds_unless(Bug::NoHold, async |scenario| {
+    holds_unless(Bug::NoWriteBarrier, async |scenario| {
         scenario.nodes.cluster.network.set_weather(Weather { delay_ms: 40..=40, lost_of_1000: 0 });
         let there = scenario.nodes.router(scenario.nodes.leader(scenario.other));
         let writes = async {
@@ -242,7 +245,7 @@ fn commits_with_delays(delay_ms: std::ops::RangeInclusive<u64>) {
             }
         });
         let entries = nodes.shards().map(|shard| (nodes.key_in(shard, "k"), json("1"))).collect();
-        let router = nodes.router(nodes.stranger(HOME));
+        let router = nodes.router(nodes.node_without_replica(HOME));
         let stored = router.put_all(entries, None, None, within(Duration::from_secs(30)));
         tokio::select! {
             biased;
@@ -293,7 +296,7 @@ fn forwarded_writes_wait_for_a_lock_in_their_order() {
             let nodes = Nodes::start(wide(), seed).await;
             let shard = ShardId(1);
             let (locked, free) = (nodes.key_in(shard, "locked"), nodes.key_in(shard, "free"));
-            let router = nodes.router(nodes.stranger(shard));
+            let router = nodes.router(nodes.node_without_replica(shard));
             let (id, home) = (TxnId(1), ShardId(0));
             let not_after = Timestamp::from_millis(u64::MAX / 2);
             let part = always(vec![put_text(locked.clone(), "0")]);

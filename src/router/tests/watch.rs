@@ -150,7 +150,8 @@ async fn change_wakes_only_matching_watchers() {
         next(&mut watcher, &router).await;
         let woken = Arc::<AtomicU32>::default();
         wakes.push(Arc::clone(&woken));
-        let wait = async move { watcher.next(&router, None).await.expect("the watch continues").events };
+        let wait =
+            async move { watcher.next(&router, None).await.expect("the watch continues").events };
         watching.push(tokio::spawn(counted(wait, woken)));
     }
     let counts = || wakes.iter().map(|woken| woken.load(Ordering::Relaxed)).collect::<Vec<_>>();
@@ -215,7 +216,7 @@ fn watcher_on_a_partitioned_node_gets_an_error() {
         }
         let key = nodes.key_in(ShardId(0), "k");
         let filter = Arc::new(Filter::new(vec![key.clone()], &[], "", "").expect("it is a key"));
-        for node in [nodes.leader(ShardId(0)), nodes.stranger(ShardId(0))] {
+        for node in [nodes.leader(ShardId(0)), nodes.node_without_replica(ShardId(0))] {
             let router = &routers[node];
             let watcher = router.watch(Arc::clone(&filter), false, Start::Now, within(PATIENCE));
             let mut watcher = watcher.await.expect("it begins");

@@ -100,13 +100,15 @@ impl Play {
                     let EventKind::Put { value, .. } = &event.kind else { panic!("{event:?}") };
                     let before = counts.insert(event.key.clone(), count(value)).unwrap_or(0);
                     if is_exact && count(value) != before + 1 {
-                        self.says(format!("{event:?} follows {before}"));
+                        self.report_violation(format!("{event:?} follows {before}"));
                     }
                     mirror.events += usize::from(is_exact);
                 }
                 if message.token.is_some() {
                     if pairs.iter().any(|[one, other]| counts.get(one) != counts.get(other)) {
-                        self.says(format!("a token is in the middle of a transaction: {counts:?}"));
+                        self.report_violation(format!(
+                            "a token is in the middle of a transaction: {counts:?}"
+                        ));
                     }
                     (mirror.counts, mirror.token, is_exact) = (counts.clone(), message.token, true);
                 }

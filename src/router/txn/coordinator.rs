@@ -34,8 +34,8 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::super::{Router, refusal, wait};
-use super::sub_txns::{PreparedSubTxn, SubTxn, cut, rest, with_found};
+use super::super::{Router, rejection_error, wait};
+use super::sub_txns::{PreparedSubTxn, SubTxn, participant_results, split_by_shard, with_found};
 use crate::command::{
     Change, Command, Commit, CommitDecision, Outcome, Prepare, PrepareNumbers, Txn, TxnId,
     TxnOutcome, TxnStep, TxnStepResult,
@@ -79,11 +79,11 @@ pub(in crate::router) struct Transactions {
 
 impl Transactions {
     /// Drains the decisions that can be forgotten, by primary shard.
-    pub(super) fn take_followed(&self) -> BTreeMap<ShardId, Vec<TxnId>> {
+    pub(super) fn take_finished(&self) -> BTreeMap<ShardId, Vec<TxnId>> {
         std::mem::take(&mut *self.followed.lock())
     }
 
-    fn note_followed(&self, home: ShardId, id: TxnId) {
+    fn record_finished(&self, home: ShardId, id: TxnId) {
         let mut followed = self.followed.lock();
         let of_home = followed.entry(home).or_default();
         if of_home.len() < FOLLOWED_MAX {
@@ -146,7 +146,7 @@ impl Coordinator {
     async fn run_attempts(&self) -> Result<TxnOutcome> {
         let (mut age, mut pause) = (None, FIRST_PAUSE);
         loop {
-            let mut parts = cut(&self.request.txn, self.router.slices());
+            let mut parts = split_by_shard(&self.request.txn, self.router.slices());
             let Some((home, part)) = parts.pop_first() else {
                 return Err(Error::new(Reason::Internal, "a transaction without keys"));
             };
@@ -163,7 +163,7 @@ impl Coordinator {
             }
             let rested = pause.mul_f64(f64::from(bits(id, 1)) / f64::from(u16::MAX));
             if Instant::now() + rested >= self.deadline {
-                return Err(not_in_time());
+                return Err(lock_timeout_error());
             }
             sleep(rested).await;
             pause = PAUSE_MAX.min(pause * 2);
@@ -196,7 +196,7 @@ impl Coordinator {
             not_after: this.not_after,
             fingerprint: self.request.fingerprint.bytes(),
             votes: votes.clone(),
-            rest: rest(&self.request.txn, &part, &others),
+            rest: participant_results(&self.request.txn, &part, &others),
             part: part.txn,
         };
         let answer = match self.commit(this, commit).await {
@@ -211,7 +211,7 @@ impl Coordinator {
             }
         };
         if let TxnStepResult::Answered { committed: true, outcome } = answer {
-            self.follow(this, &outcome, votes);
+            self.broadcast_commit(this, &outcome, votes);
             return Ok(Some(with_found(outcome, others)));
         }
         if let TxnStepResult::Answered { outcome, .. } = answer {
@@ -295,9 +295,9 @@ impl Coordinator {
                     Ok(TxnStepResult::Answered { committed: false, outcome })
                 }
                 Ok(Outcome::PutMany { .. }) => {
-                    Err(refusal(Outcome::RequestIdReused, self.request.request_id.as_ref()))
+                    Err(rejection_error(Outcome::RequestIdReused, self.request.request_id.as_ref()))
                 }
-                Ok(other) => Err(refusal(other, self.request.request_id.as_ref())),
+                Ok(other) => Err(rejection_error(other, self.request.request_id.as_ref())),
                 Err(error) => Err(error),
             };
             let is_final = matches!(
@@ -311,19 +311,21 @@ impl Coordinator {
                 && error.kind() == Kind::Unknown
             {
                 doubt = Some(error.clone());
-            } else if let Ok(None) = self.router.settle(home, id, not_after, self.deadline).await {
+            } else if let Ok(None) =
+                self.router.resolve_on_primary(home, id, not_after, self.deadline).await
+            {
                 // An earlier Commit may still be in flight, but the primary will now reject it.
                 return answer;
             }
             if Instant::now() + RETRY_PAUSE >= self.deadline {
-                return Err(doubt.unwrap_or_else(not_in_time));
+                return Err(doubt.unwrap_or_else(lock_timeout_error));
             }
             sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Sends the commit decision to the participants in the background.
-    fn follow(&self, this: Attempt, outcome: &TxnOutcome, votes: PrepareNumbers) {
+    fn broadcast_commit(&self, this: Attempt, outcome: &TxnOutcome, votes: PrepareNumbers) {
         let TxnOutcome::Done { succeeded, .. } = *outcome else { return };
         let router = self.router.clone();
         spawn(async move {
@@ -332,7 +334,7 @@ impl Coordinator {
                 router.finish(shard, this.id, Some(CommitDecision { succeeded, vote }), deadline)
             });
             if join_all(told).await.iter().all(Result::is_ok) {
-                router.txns.note_followed(this.home, this.id);
+                router.txns.record_finished(this.home, this.id);
             }
         });
     }
@@ -373,7 +375,7 @@ impl Router {
     /// # Errors
     ///
     /// As [`Self::put`].
-    pub(super) async fn settle(
+    pub(super) async fn resolve_on_primary(
         &self,
         home: ShardId,
         id: TxnId,
@@ -386,9 +388,9 @@ impl Router {
                 TxnStepResult::Settled { succeeded, votes } => {
                     Ok(succeeded.map(|succeeded| (succeeded, votes)))
                 }
-                other => Err(refusal(Outcome::TxnStep(Box::new(other)), None)),
+                other => Err(rejection_error(Outcome::TxnStep(Box::new(other)), None)),
             },
-            other => Err(refusal(other, None)),
+            other => Err(rejection_error(other, None)),
         }
     }
 
@@ -427,7 +429,7 @@ const fn bits(id: TxnId, part: usize) -> u16 {
     u16::from_le_bytes([bytes[2 * part], bytes[2 * part + 1]])
 }
 
-fn not_in_time() -> Error {
+fn lock_timeout_error() -> Error {
     let message =
         "other transactions held keys until the deadline; the transaction was not applied";
     Error::overloaded(message, PAUSE_MAX)

@@ -40,9 +40,9 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// The errors of [`GatherResult::whole`]; NO_LEADER if the deadline passes before a participant
+    /// The errors of [`GatherResult::into_complete`]; NO_LEADER if the deadline passes before a participant
     /// applies a decision.
-    pub(in crate::router) async fn gather_settled<T>(
+    pub(in crate::router) async fn gather_resolved<T>(
         &self,
         read: &Read<T>,
         shards: &(ShardMap, BTreeSet<ShardId>),
@@ -56,7 +56,7 @@ impl Router {
             let (slices, asked) = (shards.0, shards.1.clone());
             let mut gathered = self.gather(read, (slices, asked), freshness, deadline).await?;
             let mut met = std::mem::take(&mut gathered.locks);
-            let result = gathered.whole()?;
+            let result = gathered.into_complete()?;
             met.retain(|lock| first.as_ref().is_none_or(|first| first.contains(lock)));
             if met.is_empty() || injected_bugs::is(Bug::SkippedLocks) {
                 return Ok(result);
@@ -65,8 +65,7 @@ impl Router {
             let committed = Box::pin(self.committed(slices, &met, &mut late, deadline)).await?;
             let Some(committed) = committed else { return Ok(result) };
             if Instant::now() + pause >= deadline {
-                let message =
-                    "the deadline passed while waiting for a shard to apply a committed transaction";
+                let message = "the deadline passed while waiting for a shard to apply a committed transaction";
                 return Err(Error::new(Reason::NoLeader, message));
             }
             if pause > FIRST_PAUSE {
@@ -104,7 +103,7 @@ impl Router {
             let request = Read::decisions(ids);
             let asked = (slices, BTreeSet::from([home]));
             let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
-            let told = told.and_then(GatherResult::whole)?;
+            let told = told.and_then(GatherResult::into_complete)?;
             for decisions in told.into_iter().flatten() {
                 for lock in &locks {
                     let found = decisions.committed.iter().find(|(id, ..)| *id == lock.id);
@@ -134,7 +133,7 @@ impl Router {
 }
 
 /// Returns the locks on the keys of a read. Stale reads ignore locks.
-pub(in crate::router) fn met_locks(
+pub(in crate::router) fn encountered_locks(
     request: &ReadRequest,
     handles: &[(ShardId, ReadHandle)],
     freshness: Freshness,

@@ -20,9 +20,9 @@ use tokio::time::Instant;
 
 pub(super) use self::coordinator::Transactions;
 use self::coordinator::{Coordinator, TxnRequest};
-pub(super) use self::intents::{decisions_of, met_locks};
+pub(super) use self::intents::{decisions_of, encountered_locks};
 use self::orphans::COORDINATED_MAX;
-use super::{Batch, Router, refusal, wait};
+use super::{Batch, Router, rejection_error, wait};
 use crate::command::{Change, Command, Outcome, Txn, TxnOutcome};
 use crate::error::{Error, Reason, Result};
 use crate::raft::types::spawn;
@@ -57,7 +57,7 @@ impl Router {
         Ok(Either::Right(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Txn(outcome) => Ok(*outcome),
-                other => Err(refusal(other, id.as_ref())),
+                other => Err(rejection_error(other, id.as_ref())),
             }
         }))
     }
@@ -78,9 +78,10 @@ impl Router {
         async move {
             match outcome.await? {
                 TxnOutcome::Done { .. } => Ok(count),
-                refused @ TxnOutcome::Refused { .. } => {
-                    Err(Error::new(Reason::Internal, format!("unexpected outcome of a batch: {refused:?}")))
-                }
+                refused @ TxnOutcome::Refused { .. } => Err(Error::new(
+                    Reason::Internal,
+                    format!("unexpected outcome of a batch: {refused:?}"),
+                )),
             }
         }
     }

@@ -30,14 +30,14 @@ impl Router {
     /// that all participants have applied.
     pub async fn end_left_transactions(&self) {
         let deadline = Instant::now() + WITHIN;
-        let followed = self.txns.take_followed().into_iter();
+        let followed = self.txns.take_finished().into_iter();
         // If this fails, the primary shard's leader deletes the decisions later.
         join_all(followed.map(|(home, ids)| self.forget(home, ids, deadline))).await;
         let unfinished = self.shards().iter().filter(|shard| shard.has_unfinished());
-        join_all(unfinished.map(|shard| self.end_left_in(shard, deadline))).await;
+        join_all(unfinished.map(|shard| self.resolve_orphans_in(shard, deadline))).await;
     }
 
-    async fn end_left_in(&self, shard: &Shard, deadline: Instant) {
+    async fn resolve_orphans_in(&self, shard: &Shard, deadline: Instant) {
         let found = shard.overdue().and_then(|held| {
             let decided = shard.decided_for(DECIDED_FOR)?;
             Ok((held, decided))
@@ -53,7 +53,7 @@ impl Router {
             held.into_iter().map(|(id, held)| self.unlock(shard.id(), id, held, deadline));
         let followed = decided
             .into_iter()
-            .map(|(id, decision)| self.have_followed(shard.id(), id, decision, deadline));
+            .map(|(id, decision)| self.finish_and_forget(shard.id(), id, decision, deadline));
         let (unlocked, followed) =
             futures::future::join(join_all(unlocked), join_all(followed)).await;
         for error in unlocked.into_iter().chain(followed).filter_map(Result::err) {
@@ -72,7 +72,7 @@ impl Router {
         let decided = if injected_bugs::is(Bug::ExpiredLocks) {
             None
         } else {
-            self.settle(held.home, id, held.not_after, deadline).await?
+            self.resolve_on_primary(held.home, id, held.not_after, deadline).await?
         };
         let decided = decided.and_then(|(succeeded, votes)| {
             let is_named = votes.contains(&(shard, held.vote));
@@ -82,7 +82,7 @@ impl Router {
     }
 
     /// Delivers a decision of the primary shard `home` to all participants, and then deletes it.
-    async fn have_followed(
+    async fn finish_and_forget(
         &self,
         home: ShardId,
         id: TxnId,

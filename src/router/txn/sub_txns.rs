@@ -32,7 +32,7 @@ pub(super) struct PreparedSubTxn {
 }
 
 /// Splits `txn` into one sub-transaction per shard.
-pub(super) fn cut(txn: &Txn, slices: ShardMap) -> BTreeMap<ShardId, SubTxn> {
+pub(super) fn split_by_shard(txn: &Txn, slices: ShardMap) -> BTreeMap<ShardId, SubTxn> {
     let mut parts = BTreeMap::<ShardId, SubTxn>::new();
     let shard = |key: &Key| slices.shard_of(key.as_bytes());
     for (position, condition) in (0..).zip(&txn.conditions) {
@@ -55,7 +55,11 @@ pub(super) fn cut(txn: &Txn, slices: ShardMap) -> BTreeMap<ShardId, SubTxn> {
 }
 
 /// Summarizes the participants' results for the primary shard, whose sub-transaction is `home`.
-pub(super) fn rest(txn: &Txn, home: &SubTxn, others: &[PreparedSubTxn]) -> ParticipantResults {
+pub(super) fn participant_results(
+    txn: &Txn,
+    home: &SubTxn,
+    others: &[PreparedSubTxn],
+) -> ParticipantResults {
     let mut rest = ParticipantResults {
         conditions: home.conditions.clone(),
         failed: Vec::new(),
@@ -141,7 +145,7 @@ mod tests {
             otherwise: vec![get(&far), get(&near), get(&far)],
             found_bytes_max: 100,
         };
-        let mut parts = cut(&txn, SLICES);
+        let mut parts = split_by_shard(&txn, SLICES);
         let home = parts.remove(&ShardId(0)).expect("it has keys");
         let part = parts.remove(&ShardId(1)).expect("it has keys");
         assert!(parts.is_empty());
@@ -156,7 +160,7 @@ mod tests {
         };
         let lists = [vec![Ok(OperationResult::Delete(true))], vec![Ok(found(10)), Ok(found(20))]];
         let others = prepared(lists.clone());
-        let joined = rest(&txn, &home, &others);
+        let joined = participant_results(&txn, &home, &others);
         assert_eq!((joined.conditions.clone(), joined.failed.clone()), (vec![1], vec![2]));
         let hidden = Some(Ok(OperationResult::Get(None)));
         let expected = [
@@ -174,7 +178,7 @@ mod tests {
         assert_eq!(with_found(outcome, others), expected);
 
         let large = [lists[0].clone(), vec![Ok(found(50)), Ok(found(50))]];
-        let joined = rest(&txn, &home, &prepared(large));
+        let joined = participant_results(&txn, &home, &prepared(large));
         assert_eq!(joined.lists[1][2], Some(Err(OperationError::TooLarge)));
     }
 }

@@ -127,19 +127,19 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
             Ok(ShardChanges { changes: Some(changes), .. }) if changes.rows.is_empty() => continue,
             Ok(ShardChanges { changes: Some(changes), .. }) => {
                 let added = feed.add(&changes);
-                index.read().tell(shard, changes.from, &added);
+                index.read().notify(shard, changes.from, &added);
             }
             Ok(ShardChanges { next, .. }) if next > 0 => {
                 feed.restart(next);
-                index.read().tell_all(shard, 0);
+                index.read().notify_all(shard, 0);
             }
             // The shard was split. Wake the watchers so that they reset onto the child shards.
             Ok(_) | Err(_) if router.slices() != slices => {
-                return index.read().tell_all(shard, 0);
+                return index.read().notify_all(shard, 0);
             }
             Ok(_) | Err(_) => {
                 if feed.check().is_err() {
-                    index.read().tell_all(shard, next);
+                    index.read().notify_all(shard, next);
                 }
                 drop(feed);
                 sleep(PAUSE).await;
@@ -157,7 +157,7 @@ impl Feed {
     }
 
     /// The sequence number before which watchers have been notified of all matching changes.
-    pub(super) fn told(&self) -> u64 {
+    pub(super) fn notified_up_to(&self) -> u64 {
         self.told.load(Ordering::Acquire)
     }
 
@@ -231,7 +231,7 @@ pub(super) fn decode(changes: &Changes) -> Vec<Change> {
 impl Router {
     /// Runs `read` under the catch-up semaphore. It runs as a separate task, because a watcher
     /// whose client stops reading is not polled and would otherwise hold its permit indefinitely.
-    pub(super) async fn in_turn<T, F>(
+    pub(super) async fn with_read_permit<T, F>(
         &self,
         read: impl FnOnce(Self) -> F + Send + 'static,
     ) -> Result<T>
@@ -260,8 +260,10 @@ impl Router {
         let shards = (slices, [shard].into());
         let deadline = Instant::now() + within;
         let told = self.gather(&request, shards, Freshness::Stale, deadline).await;
-        let told = told.and_then(GatherResult::whole)?.into_iter().flatten().next();
-        told.ok_or_else(|| Error::new(Reason::Internal, format!("{shard}: no node returned changes")))
+        let told = told.and_then(GatherResult::into_complete)?.into_iter().flatten().next();
+        told.ok_or_else(|| {
+            Error::new(Reason::Internal, format!("{shard}: no node returned changes"))
+        })
     }
 
     /// Returns the next sequence number of each of `shards`, read linearizably, or 0 for a shard
@@ -276,7 +278,7 @@ impl Router {
         let asked = (slices, shards.iter().copied().collect());
         let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
         let told: BTreeMap<_, _> = told
-            .and_then(GatherResult::whole)?
+            .and_then(GatherResult::into_complete)?
             .into_iter()
             .flatten()
             .map(|told| (told.shard, told.next))

@@ -64,7 +64,7 @@ struct IndexKey {
 }
 
 impl PendingShards {
-    fn tell(&self, shard: ShardId, from: u64) {
+    fn notify(&self, shard: ShardId, from: u64) {
         if let Entry::Vacant(entry) = self.from.lock().entry(shard) {
             entry.insert(from);
             self.told.notify_one();
@@ -96,7 +96,7 @@ impl Index {
     fn add(&mut self, filter: &Arc<Filter>, news: &Arc<PendingShards>) -> u64 {
         let number = self.next;
         self.next += 1;
-        let Some(places) = places(filter) else {
+        let Some(places) = index_keys(filter) else {
             self.others.insert(number, (Arc::clone(filter), Arc::clone(news)));
             return number;
         };
@@ -111,7 +111,7 @@ impl Index {
 
     fn remove(&mut self, number: u64, filter: &Filter) {
         self.others.remove(&number);
-        for IndexKey { hash, length } in places(filter).unwrap_or_default() {
+        for IndexKey { hash, length } in index_keys(filter).unwrap_or_default() {
             self.places.remove(&(hash, number));
             if let Some(length) = length
                 && let Entry::Occupied(mut count) = self.lengths.entry(length)
@@ -126,15 +126,15 @@ impl Index {
 
     /// Notifies the watchers that match `changes`, which start at sequence number `from` in
     /// `shard`.
-    pub(super) fn tell(&self, shard: ShardId, from: u64, changes: &[Arc<Change>]) {
+    pub(super) fn notify(&self, shard: ShardId, from: u64, changes: &[Arc<Change>]) {
         if changes.iter().any(|change| change.events.is_empty()) {
-            return self.tell_all(shard, from);
+            return self.notify_all(shard, from);
         }
         let events = changes.iter().flat_map(|change| &change.events);
         let keys: BTreeSet<&[u8]> = events.map(|event| event.key.as_bytes()).collect();
         for hash in self.hashes(&keys) {
             for news in self.places.range((hash, 0)..=(hash, u64::MAX)).map(|(_, news)| news) {
-                news.tell(shard, from);
+                news.notify(shard, from);
             }
         }
         for (filter, news) in self.others.values() {
@@ -142,15 +142,15 @@ impl Index {
                 keys.range::<&[u8], _>(range.start..).next().is_some_and(|key| range.contains(key))
             };
             if filter.ranges().any(has_key) {
-                news.tell(shard, from);
+                news.notify(shard, from);
             }
         }
     }
 
     /// Notifies all watchers to read `shard` starting at sequence number `from`.
-    pub(super) fn tell_all(&self, shard: ShardId, from: u64) {
+    pub(super) fn notify_all(&self, shard: ShardId, from: u64) {
         for news in self.places.values().chain(self.others.values().map(|(_, news)| news)) {
-            news.tell(shard, from);
+            news.notify(shard, from);
         }
     }
 
@@ -174,7 +174,7 @@ impl Index {
 }
 
 /// Returns the index keys of `filter`, or `None` if it has a range that is not a key or prefix.
-fn places(filter: &Filter) -> Option<Vec<IndexKey>> {
+fn index_keys(filter: &Filter) -> Option<Vec<IndexKey>> {
     let place = |KeyRange { start, end }: KeyRange<'_>| {
         if end.and_then(|end| end.strip_prefix(start)) == Some(&[0][..]) {
             return Some(IndexKey { hash: xxh64(start, KEYS), length: None });
@@ -228,7 +228,7 @@ mod tests {
             watcher(&hub, &[], &[], ""),
         ];
         let tell = |from, changes: &[Arc<Change>]| {
-            hub.index.read().tell(SHARD, from, changes);
+            hub.index.read().notify(SHARD, from, changes);
             told(&watchers)
         };
         assert_eq!(tell(1, &[change(&["a"])]), [Some(1), None, None, Some(1), Some(1)]);
@@ -237,7 +237,11 @@ mod tests {
         assert_eq!(tell(4, &[change(&["b"])]), [None, None, Some(4), None, Some(4)]);
         let several = [change(&["aa", "x"]), change(&["ba"])];
         assert_eq!(tell(5, &several), [None, Some(5), Some(5), Some(5), Some(5)]);
-        assert_eq!(tell(6, &[change(&["aa"]), change(&[])]), [Some(6); 5], "a reset wakes all watchers");
+        assert_eq!(
+            tell(6, &[change(&["aa"]), change(&[])]),
+            [Some(6); 5],
+            "a reset wakes all watchers"
+        );
     }
 
     #[test]
@@ -245,7 +249,7 @@ mod tests {
         let hub = Arc::<Hub>::default();
         let watchers = [watcher(&hub, &["a"], &[], "")];
         for from in [7, 8, 9] {
-            hub.index.read().tell(SHARD, from, &[change(&["a"])]);
+            hub.index.read().notify(SHARD, from, &[change(&["a"])]);
         }
         assert_eq!((told(&watchers), told(&watchers)), (vec![Some(7)], vec![None]));
     }

@@ -94,7 +94,7 @@ pub struct Watcher {
     filter: Arc<Filter>,
     keys_only: bool,
     slices: ShardMap,
-    stands: Vec<Cursor>,
+    cursors: Vec<Cursor>,
     /// The shard to read first. It rotates so that a busy shard cannot starve the others.
     turn: usize,
     /// Ranges that the state scan has yet to read.
@@ -115,7 +115,7 @@ struct Cursor {
     is_unread: bool,
     /// No token is issued before this sequence number, because the state scan may reflect earlier
     /// changes only partially.
-    whole_from: u64,
+    token_safe_from: u64,
     feed: Arc<Feed>,
 }
 
@@ -144,15 +144,15 @@ impl Router {
             filter,
             keys_only,
             slices: self.slices(),
-            stands: Vec::new(),
+            cursors: Vec::new(),
             turn: 0,
             state: VecDeque::new(),
             token_due: Instant::now(),
             timer: Box::pin(sleep(TOKEN_EVERY)),
         };
-        watcher.stand_at_the_end(self, deadline).await?;
+        watcher.seek_to_end(self, deadline).await?;
         if let Some(token) = token {
-            watcher.go_back(&token);
+            watcher.seek_to_token(&token);
             // The caller has a token already.
             watcher.token_due += TOKEN_EVERY;
         } else if start == Start::State {
@@ -172,7 +172,7 @@ impl Watcher {
     pub async fn next(&mut self, router: &Router, until: Option<Instant>) -> Result<Message> {
         loop {
             // Collect notifications first, because a pending shard is not notified again.
-            self.look();
+            self.collect_notifications();
             // Boxed, because both futures are large and rare, and every event would pay for them.
             if self.slices != router.slices() {
                 return Box::pin(self.reset(router)).await;
@@ -185,8 +185,8 @@ impl Watcher {
             };
             let now = Instant::now();
             let is_due = now >= self.token_due || until.is_some_and(|until| now >= until);
-            if !events.is_empty() || (is_due && self.is_whole()) {
-                let token = if self.is_whole() { Some(self.token(router)?) } else { None };
+            if !events.is_empty() || (is_due && self.can_issue_token()) {
+                let token = if self.can_issue_token() { Some(self.token(router)?) } else { None };
                 return Ok(Message { events, token, ..Message::default() });
             }
             let due = until.map_or(self.token_due, |until| until.min(self.token_due));
@@ -200,7 +200,7 @@ impl Watcher {
 
     /// Moves each cursor to the end of its shard's change log. Waits for shards whose change log
     /// has not started yet.
-    async fn stand_at_the_end(&mut self, router: &Router, deadline: Instant) -> Result<()> {
+    async fn seek_to_end(&mut self, router: &Router, deadline: Instant) -> Result<()> {
         loop {
             let slices = router.slices();
             let shards: Vec<_> = if self.filter.keys.is_empty() {
@@ -213,9 +213,9 @@ impl Watcher {
                 Ok(next) if !next.contains(&0) => {
                     let stand = |(shard, next): (ShardId, u64)| {
                         let feed = router.hub.feed(router, slices, shard, next);
-                        Cursor { shard, next, is_unread: true, whole_from: next, feed }
+                        Cursor { shard, next, is_unread: true, token_safe_from: next, feed }
                     };
-                    self.stands = shards.into_iter().zip(next).map(stand).collect();
+                    self.cursors = shards.into_iter().zip(next).map(stand).collect();
                     self.slices = slices;
                     return Ok(());
                 }
@@ -230,13 +230,13 @@ impl Watcher {
     }
 
     /// Moves the cursors back to `token`. If its position is invalid, the next message is a reset.
-    fn go_back(&mut self, token: &Token) {
-        let fits = token.slices == self.slices && token.next.len() == self.stands.len();
-        for (position, stand) in self.stands.iter_mut().enumerate() {
+    fn seek_to_token(&mut self, token: &Token) {
+        let fits = token.slices == self.slices && token.next.len() == self.cursors.len();
+        for (position, stand) in self.cursors.iter_mut().enumerate() {
             // Sequence number 0 forces a reset. A position past the end is from a different log.
             let next = token.next.get(position).copied().filter(|next| fits && *next <= stand.next);
             stand.next = next.unwrap_or(0);
-            stand.whole_from = 0;
+            stand.token_safe_from = 0;
         }
     }
 
@@ -250,7 +250,7 @@ impl Watcher {
 
     /// Restarts the watch with a new state scan.
     async fn reset(&mut self, router: &Router) -> Result<Message> {
-        self.stand_at_the_end(router, Instant::now() + READ_WITHIN).await?;
+        self.seek_to_end(router, Instant::now() + READ_WITHIN).await?;
         self.begin_state();
         Ok(Message { reset: true, ..Message::default() })
     }
@@ -258,17 +258,17 @@ impl Watcher {
     /// Reads a page of `query`, the first unscanned range. On error the watcher is unchanged.
     async fn read_state(&mut self, router: &Router, query: Query) -> Result<Message> {
         let asked = query.clone();
-        let page = router.in_turn(|router| async move {
+        let page = router.with_read_permit(|router| async move {
             router.page(asked, PAGE, Freshness::Linearizable, Instant::now() + READ_WITHIN).await
         });
         let Page { items, more } = page.await?;
         let deadline = Instant::now() + READ_WITHIN;
         let rest = items.last().filter(|_| more).map(|last| query.after(last.key.as_bytes()));
         if rest.is_none() && self.state.len() == 1 && !injected_bugs::is(Bug::EarlyToken) {
-            let shards: Vec<_> = self.stands.iter().map(|stand| stand.shard).collect();
+            let shards: Vec<_> = self.cursors.iter().map(|stand| stand.shard).collect();
             let next = router.next_changes(self.slices, &shards, deadline).await?;
-            for (stand, next) in self.stands.iter_mut().zip(next) {
-                stand.whole_from = next;
+            for (stand, next) in self.cursors.iter_mut().zip(next) {
+                stand.token_safe_from = next;
             }
         }
         self.token_due = Instant::now();
@@ -280,12 +280,12 @@ impl Watcher {
     }
 
     /// Collects the index's notifications and marks those cursors as unread.
-    fn look(&mut self) {
+    fn collect_notifications(&mut self) {
         let news = std::mem::take(&mut *self.listed.news.from.lock());
         for (shard, from) in news {
-            let position = self.stands.binary_search_by_key(&shard, |stand| stand.shard);
+            let position = self.cursors.binary_search_by_key(&shard, |stand| stand.shard);
             // The watcher may have no cursor in this shard.
-            if let Some(stand) = position.ok().and_then(|it| self.stands.get_mut(it)) {
+            if let Some(stand) = position.ok().and_then(|it| self.cursors.get_mut(it)) {
                 if !stand.is_unread {
                     stand.next = stand.next.max(from);
                 }
@@ -295,12 +295,13 @@ impl Watcher {
     }
 
     /// Advances the idle cursors past changes that do not match the filter.
-    fn pass_over(&mut self) {
+    fn skip_unmatched(&mut self) {
         // A feed notifies watchers before it advances its watermark. Holding this lock blocks
         // notifications, so no matching change can be skipped.
         let news = self.listed.news.from.lock();
-        for stand in self.stands.iter_mut().filter(|stand| !stand.is_unread) {
-            let from = news.get(&stand.shard).copied().unwrap_or_else(|| stand.feed.told());
+        for stand in self.cursors.iter_mut().filter(|stand| !stand.is_unread) {
+            let from =
+                news.get(&stand.shard).copied().unwrap_or_else(|| stand.feed.notified_up_to());
             stand.next = stand.next.max(from);
         }
     }
@@ -308,10 +309,10 @@ impl Watcher {
     /// Returns the next events and advances past them, or `None` if some are no longer retained.
     async fn read_changes(&mut self, router: &Router) -> Result<Option<Vec<Event>>> {
         let (mut events, mut bytes) = (Vec::new(), 0);
-        let count = self.stands.len();
+        let count = self.cursors.len();
         self.turn = (self.turn + 1) % count.max(1);
         for position in 0..count {
-            let stand = &mut self.stands[(self.turn + position) % count];
+            let stand = &mut self.cursors[(self.turn + position) % count];
             while stand.is_unread && bytes < MESSAGE_BYTES {
                 let read = stand.read(router, self.slices, MESSAGE_BYTES - bytes).await;
                 let changes = match read {
@@ -342,14 +343,15 @@ impl Watcher {
 
     /// True if a resume token is safe: the state scan is done, and every cursor has passed the
     /// changes made during it.
-    fn is_whole(&mut self) -> bool {
-        self.pass_over();
-        self.state.is_empty() && self.stands.iter().all(|stand| stand.next >= stand.whole_from)
+    fn can_issue_token(&mut self) -> bool {
+        self.skip_unmatched();
+        self.state.is_empty()
+            && self.cursors.iter().all(|stand| stand.next >= stand.token_safe_from)
     }
 
     fn token(&mut self, router: &Router) -> Result<String> {
         self.token_due = Instant::now() + TOKEN_EVERY;
-        let next = self.stands.iter().map(|stand| stand.next).collect();
+        let next = self.cursors.iter().map(|stand| stand.next).collect();
         token_before(router, &self.filter, self.slices, next)
     }
 }
@@ -383,7 +385,7 @@ impl Cursor {
             return Ok(Some(changes));
         }
         let (shard, next) = (self.shard, self.next);
-        let told = router.in_turn(move |router| async move {
+        let told = router.with_read_permit(move |router| async move {
             router.changes_of(slices, shard, next, READ_WITHIN).await
         });
         let ShardChanges { changes, .. } = told.await?;

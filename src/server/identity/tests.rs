@@ -67,7 +67,10 @@ fn formed(names: &[&str]) -> ClusterIdentity {
 fn directory_keeps_its_identity_and_refuses_other_settings() {
     let world = World::new();
     let first = world.open().expect("a fresh directory");
-    assert_eq!(first.place, ClusterRole::Member(MembershipState::Formed(first.by_itself())));
+    assert_eq!(
+        first.place,
+        ClusterRole::Member(MembershipState::Formed(first.single_node_cluster()))
+    );
     assert_eq!(world.open().expect("the same again"), first);
     let end = "or another kvstore.storage.data-dir";
     assert_eq!(

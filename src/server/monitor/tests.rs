@@ -31,7 +31,10 @@ fn client(server: &Server) -> Client {
 }
 
 /// Polls a node until its response satisfies `expected`, and returns that response.
-async fn observe_until(client: &Client, expected: impl Fn(&ObserveResponse) -> bool) -> ObserveResponse {
+async fn observe_until(
+    client: &Client,
+    expected: impl Fn(&ObserveResponse) -> bool,
+) -> ObserveResponse {
     let answer = async {
         loop {
             let answer = client.observe(ObserveRequest {}).await.expect("it answers");

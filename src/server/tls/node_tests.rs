@@ -138,7 +138,7 @@ impl Node {
     /// Writes the cluster secrets and reloads them.
     fn set_secrets(&self, secrets: &str) {
         std::fs::write(self.directory.path().join(SECRET), secrets).expect("written");
-        assert!(self.tls.as_ref().expect("it is secured").look(now()));
+        assert!(self.tls.as_ref().expect("it is secured").reload(now()));
     }
 }
 
@@ -181,7 +181,7 @@ async fn peers_reject_foreign_certificates() {
     let n1 = Node::start("n1", &authority, CERTIFIED).await;
     fill(n2.directory.path(), &authority, &node("n3"), now());
     let tls = n2.tls.as_ref().expect("it is secured");
-    assert!(!tls.look(now()), "a node does not take the certificate of another");
+    assert!(!tls.reload(now()), "a node does not take the certificate of another");
     n1.call(&n2.endpoint).await.expect("the old one is still served");
 }
 

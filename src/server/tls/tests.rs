@@ -60,29 +60,29 @@ fn reload_installs_valid_files_and_rejects_invalid_ones() {
     let secrets = Arc::new(Mutex::new(Vec::new()));
     let collected = Arc::clone(&secrets);
     tls.security.listen(move |files| collected.lock().extend(files.secrets().to_vec()));
-    assert!(tls.look(now()), "nothing has changed");
+    assert!(tls.reload(now()), "nothing has changed");
 
     // Write a mismatched key, as happens briefly while files are being copied.
     let other = authority.issue(&node("n2"), now()).expect("a certificate");
     std::fs::write(directory.join(KEY), &other.key).expect("written");
-    assert!(!tls.look(now()), "the reload is retried soon");
+    assert!(!tls.reload(now()), "the reload is retried soon");
     assert_eq!((served(), failed()), (first.clone(), 0));
-    assert!(tls.look(now()));
+    assert!(tls.reload(now()));
     assert_eq!((served(), failed()), (first, 1), "it was wrong twice");
     std::fs::write(directory.join(CERTIFICATE), &other.certificate).expect("written");
-    assert!(tls.look(now()));
+    assert!(tls.reload(now()));
     assert_eq!(failed(), 0);
     assert!(served().contains(&"URI:kvstore:node:n2".to_owned()));
 
     let second = served();
     fill(directory, &authority, &node("n3"), long_ago());
-    assert!(!tls.look(now()) && tls.look(now()));
+    assert!(!tls.reload(now()) && tls.reload(now()));
     assert_eq!((served(), failed()), (second.clone(), 1), "the certificate has expired");
     std::fs::remove_file(directory.join(SECRET)).expect("it was there");
-    assert!(!tls.look(now()) && tls.look(now()), "a different error is retried too");
+    assert!(!tls.reload(now()) && tls.reload(now()), "a different error is retried too");
     assert_eq!((served(), failed()), (second, 1));
     fill(directory, &authority, &node("n4"), now());
-    assert!(tls.look(now()));
+    assert!(tls.reload(now()));
     assert_eq!(failed(), 0);
     assert_eq!(secrets.lock().len(), 3, "once at registration and once per reload");
 }

@@ -26,8 +26,10 @@ fn newer_values_survive_and_each_delete_has_a_version() {
     assert_eq!(bench.run(rest.clone()), deleted(4, 1, Version(3)));
     assert_eq!(bench.run(rest), deleted(4, 0, Version(3)), "a repeat finds nothing");
     assert_eq!((bench.text("a"), bench.text("c")), (Some("2".to_owned()), None));
-    let changes = bench.read_handle().changes(next, 1 << 20).expect("reads").expect("they are kept");
-    let events: Vec<_> = changes.rows.iter().map(|row| decode_events(row).expect("events")).collect();
+    let changes =
+        bench.read_handle().changes(next, 1 << 20).expect("reads").expect("they are kept");
+    let events: Vec<_> =
+        changes.rows.iter().map(|row| decode_events(row).expect("events")).collect();
     let gone = Event { key: key("c"), version: Version(7), kind: EventKind::Deleted };
     assert_eq!(events, [vec![gone]], "a command that removes nothing leaves no row");
 }

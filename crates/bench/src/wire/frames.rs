@@ -58,7 +58,9 @@ fn take_frames(bytes: &[u8], each: &mut impl FnMut(&[u8]) -> Read<()>) -> Read<u
     while let Some((head, rest)) = bytes[taken..].split_first_chunk::<FRAME_HEAD_BYTES>() {
         let [flags, length @ ..] = *head;
         if flags != 0 {
-            return Err(InvalidResponse("the response is compressed, but compression was not requested"));
+            return Err(InvalidResponse(
+                "the response is compressed, but compression was not requested",
+            ));
         }
         let length = u32::from_be_bytes(length) as usize;
         if length > FRAME_BYTES_MAX {

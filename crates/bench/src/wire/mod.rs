@@ -149,7 +149,7 @@ impl Messages {
     }
 
     /// Returns the encoded size of the request `ask`.
-    fn ask_bytes(&self, ask: &BenchOp) -> usize {
+    fn request_bytes(&self, ask: &BenchOp) -> usize {
         let key = field_bytes(self.key_bytes);
         match ask {
             BenchOp::Get { .. } => key,
@@ -163,7 +163,7 @@ impl Messages {
         }
     }
 
-    fn write_ask(&self, ask: &BenchOp, out: &mut BytesMut) {
+    fn write_request(&self, ask: &BenchOp, out: &mut BytesMut) {
         match *ask {
             BenchOp::Get { key } => {
                 write_head(1, self.key_bytes, out);
@@ -192,8 +192,8 @@ impl Messages {
     pub(super) fn write_call(&self, target: Target, ask: &BenchOp, out: &mut BytesMut) {
         match target {
             Target::Product => {
-                write_frame_head(self.ask_bytes(ask), out);
-                self.write_ask(ask, out);
+                write_frame_head(self.request_bytes(ask), out);
+                self.write_request(ask, out);
             }
             Target::Echo => {
                 write_frame_head(field_bytes(self.payload_bytes()), out);
@@ -213,7 +213,7 @@ impl Messages {
         let id_bytes = 1 + varint_bytes(id);
         match target {
             Target::Product => {
-                let bytes = self.ask_bytes(ask);
+                let bytes = self.request_bytes(ask);
                 write_frame_head(id_bytes + field_bytes(bytes), out);
                 write_number(1, id, out);
                 let operation = match ask {
@@ -222,7 +222,7 @@ impl Messages {
                     BenchOp::Range { .. } => 7,
                 };
                 write_head(operation, bytes, out);
-                self.write_ask(ask, out);
+                self.write_request(ask, out);
             }
             Target::Echo => {
                 write_frame_head(id_bytes + field_bytes(self.payload_bytes()), out);
@@ -317,7 +317,9 @@ impl Messages {
             return Err(InvalidResponse("the response has the wrong key"));
         }
         if !self.is_value(key, value.as_bytes()) {
-            return Err(InvalidResponse("the value has the wrong length or belongs to another key"));
+            return Err(InvalidResponse(
+                "the value has the wrong length or belongs to another key",
+            ));
         }
         Ok(())
     }
@@ -340,7 +342,7 @@ pub(super) enum SessionOutcome<'a> {
 }
 
 /// Decodes a response on a stream.
-pub(super) fn read_answer(target: Target, message: &[u8]) -> Read<SessionResult<'_>> {
+pub(super) fn read_response(target: Target, message: &[u8]) -> Read<SessionResult<'_>> {
     let (mut id, mut body) = (0, None);
     for field in fields(message) {
         match field? {

@@ -157,7 +157,7 @@ fn answers_of_a_stream_carry_their_id_or_a_status() {
     let answer =
         SessionResponse { id: 300, result: Some(session_response::Result::Get(get.clone())) };
     let bytes = answer.encode_to_vec();
-    let read = read_answer(Target::Product, &bytes).expect("an answer");
+    let read = read_response(Target::Product, &bytes).expect("an answer");
     assert_eq!(
         read,
         SessionResult { id: 300, body: SessionOutcome::Message(get.encode_to_vec().as_slice()) }
@@ -165,14 +165,14 @@ fn answers_of_a_stream_carry_their_id_or_a_status() {
     let status = tonic_types::Status { code: 8, message: "full".to_owned(), details: vec![] };
     let answer = SessionResponse { id: 0, result: Some(session_response::Result::Status(status)) };
     let bytes = answer.encode_to_vec();
-    let read = read_answer(Target::Product, &bytes).expect("an answer");
+    let read = read_response(Target::Product, &bytes).expect("an answer");
     assert_eq!(read, SessionResult { id: 0, body: SessionOutcome::Status(8, b"full") });
     let sent: EchoStreamRequest = operation(Target::Echo, 5, &GET);
     let bytes = EchoStreamResponse { id: 5, payload: sent.payload }.encode_to_vec();
-    let read = read_answer(Target::Echo, &bytes).expect("an answer");
+    let read = read_response(Target::Echo, &bytes).expect("an answer");
     let SessionOutcome::Message(content) = read.body else { panic!("no payload") };
     assert_eq!(messages.check_operation(Target::Echo, &GET, content), Ok(0));
-    assert!(read_answer(Target::Product, &[]).is_err());
+    assert!(read_response(Target::Product, &[]).is_err());
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn garbage_is_rejected_without_panicking() {
                 (state >> 56) as u8
             })
             .collect();
-        let _ = read_answer(Target::Product, &bytes);
+        let _ = read_response(Target::Product, &bytes);
         for ask in [GET, PUT, RANGE] {
             let _ = messages.check(Target::Product, &ask, &bytes);
         }

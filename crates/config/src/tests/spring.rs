@@ -94,7 +94,10 @@ fn files_win_in_the_order_of_spring_boot() {
     world.sources.options.push(("--node-id", "kvstore.node.id", "option".to_owned()));
     assert_eq!(shown(&world.load(), "kvstore.node.id"), ("option".into(), "--node-id".into()));
     let refusal = World::new().env("SPRING_APPLICATION_JSON", "{").refusal();
-    assert!(refusal.starts_with("environment SPRING_APPLICATION_JSON: is not valid JSON"), "{refusal}");
+    assert!(
+        refusal.starts_with("environment SPRING_APPLICATION_JSON: is not valid JSON"),
+        "{refusal}"
+    );
 }
 
 #[test]

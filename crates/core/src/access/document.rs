@@ -311,7 +311,7 @@ impl Document {
     }
 
     /// Returns the roles and users without the tokens.
-    pub(super) fn people(&self) -> Self {
+    pub(super) fn without_tokens(&self) -> Self {
         let (roles, users) = (self.roles.clone(), self.users.clone());
         Self { format: self.format, roles, users, tokens: BTreeMap::new() }
     }
@@ -366,7 +366,7 @@ impl Document {
                     "{name:?} is not a valid certificate name; it must start with URI:, DNS:, IP: or email:"
                 ));
             }
-            if name.starts_with(super::OWN_NAMES) {
+            if name.starts_with(super::USER_URI_PREFIX) {
                 return refuse(format!("{name} is reserved for the user that it names"));
             }
             let others = self.users.iter().filter(|(other, _)| *other != user);

@@ -39,13 +39,13 @@ const LEEWAY: Duration = Duration::from_mins(1);
 
 /// Upper bound for a token's expiry. It is below `NEVER`, because callers that never expire are not
 /// revalidated.
-const ENDS_MAX: Timestamp = Timestamp::from_millis(Timestamp::NEVER.as_millis() - 1);
+const EXPIRY_MAX: Timestamp = Timestamp::from_millis(Timestamp::NEVER.as_millis() - 1);
 
 /// Number of cache slots. The cached tokens take at most 16 MiB.
-const REMEMBERED: usize = 2_048;
+const CACHE_SLOTS: usize = 2_048;
 
 /// The algorithms allowed for RSA keys. The library requires keys of at least 2,048 bits.
-const OF_RSA: &[Algorithm] = &[
+const RSA_ALGORITHMS: &[Algorithm] = &[
     Algorithm::RS256,
     Algorithm::RS384,
     Algorithm::RS512,
@@ -82,7 +82,7 @@ impl Key {
             return None;
         }
         let mut algorithms = match &jwk.algorithm {
-            AlgorithmParameters::RSA(_) => OF_RSA.to_vec(),
+            AlgorithmParameters::RSA(_) => RSA_ALGORITHMS.to_vec(),
             AlgorithmParameters::EllipticCurve(key) => match key.curve {
                 EllipticCurve::P256 => vec![Algorithm::ES256],
                 EllipticCurve::P384 => vec![Algorithm::ES384],
@@ -123,7 +123,7 @@ pub(super) struct Claims {
 
 impl Claims {
     /// True if the signing key is still trusted.
-    pub(super) fn hold(&self) -> bool {
+    pub(super) fn is_key_trusted(&self) -> bool {
         !self.key.is_dropped.load(Ordering::Relaxed)
     }
 
@@ -157,16 +157,18 @@ impl IssuerKeys {
     ///
     /// Returns a message if the set is malformed, has no usable key, or has too many keys.
     pub fn new(issuer: Issuer, keys: &[u8]) -> Result<Self, String> {
-        let set: JwkSet =
-            serde_json::from_slice(keys).map_err(|error| format!("is not a valid JWK set: {error}"))?;
+        let set: JwkSet = serde_json::from_slice(keys)
+            .map_err(|error| format!("is not a valid JWK set: {error}"))?;
         if set.keys.len() > KEYS_MAX {
             return Err(format!("has {} keys; at most {KEYS_MAX} are allowed", set.keys.len()));
         }
         let keys: Vec<_> = set.keys.into_iter().filter_map(|key| Key::new(key, &issuer)).collect();
         if keys.is_empty() {
-            return Err("has no public key for RS256, ES256, EdDSA or a related algorithm".to_owned());
+            return Err(
+                "has no public key for RS256, ES256, EdDSA or a related algorithm".to_owned()
+            );
         }
-        let remembered = (0..REMEMBERED).map(|_| ArcSwapOption::empty()).collect();
+        let remembered = (0..CACHE_SLOTS).map(|_| ArcSwapOption::empty()).collect();
         Ok(Self { issuer, keys, remembered, seed: rand::random() })
     }
 
@@ -191,7 +193,7 @@ impl IssuerKeys {
         find: impl FnOnce(Result<&Arc<Claims>, &'static str>) -> Result<Caller, Error>,
     ) -> Result<Caller, Error> {
         let hash = xxh3_64_with_seed(token.as_bytes(), self.seed);
-        let place = usize::try_from(hash % REMEMBERED as u64).expect("a small number");
+        let place = usize::try_from(hash % CACHE_SLOTS as u64).expect("a small number");
         let before = self.remembered[place].load();
         let before = before.as_ref().filter(|it| *it.token == *token);
         if let Some(before) = before.filter(|it| is_current(&it.caller)) {
@@ -237,7 +239,7 @@ impl IssuerKeys {
         Ok(Claims {
             subject: subject.into(),
             roles: roles(&claims, &self.issuer.roles_claim),
-            ends: ends.saturating_add(LEEWAY).min(ENDS_MAX),
+            ends: ends.saturating_add(LEEWAY).min(EXPIRY_MAX),
             key: Arc::clone(key),
         })
     }

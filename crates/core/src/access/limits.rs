@@ -56,12 +56,12 @@ impl Limits {
             return Err(Error::quota(message, RETRY_AFTER).with("max", self.in_flight));
         }
         if self.rate > 0 {
-            self.take_turn(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX))?;
+            self.check_rate(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX))?;
         }
         Ok(running)
     }
 
-    fn take_turn(&self, now: u64) -> Result<()> {
+    fn check_rate(&self, now: u64) -> Result<()> {
         let step = SECOND / u64::from(self.rate);
         let next = |due: u64| {
             let due = due.max(now) + step;
@@ -71,7 +71,8 @@ impl Limits {
         taken.map(drop).map_err(|due| {
             let wait = Duration::from_nanos((due + step).saturating_sub(now + SECOND));
             let rate = self.rate;
-            let message = format!("the user is limited to {rate} calls per second; it was not applied");
+            let message =
+                format!("the user is limited to {rate} calls per second; it was not applied");
             Error::quota(message, wait.max(Duration::from_millis(1))).with("max", rate)
         })
     }

@@ -23,7 +23,7 @@ use super::document::{ANONYMOUS, Document, OPERATOR, User};
 use super::jwt::{Claims, IssuerKeys};
 use super::limits::Limits;
 use super::rights::Rights;
-use super::{Caller, OWN_NAMES};
+use super::{Caller, USER_URI_PREFIX};
 use crate::error::{Error, Reason, Result};
 use crate::util::time::Timestamp;
 
@@ -167,7 +167,9 @@ impl Table {
             if user.disabled || &*name == ANONYMOUS {
                 continue;
             }
-            for shown in user.certificates.iter().cloned().chain([format!("{OWN_NAMES}{name}")]) {
+            for shown in
+                user.certificates.iter().cloned().chain([format!("{USER_URI_PREFIX}{name}")])
+            {
                 let made_after = Some(user.certificates_made_after).filter(|time| *time > 0);
                 let made_after = made_after.map(Timestamp::from_millis);
                 let caller = caller(&name, &rights, CredentialKind::Certificate(shown.clone()));
@@ -197,9 +199,9 @@ impl Table {
                 &Arc::new(rights),
                 CredentialKind::Nothing { is_guarded },
             );
-            Caller::lasting(known)
+            Caller::without_expiry(known)
         });
-        let people = document.map(Document::people);
+        let people = document.map(Document::without_tokens);
         Self { people, tokens, certificates, limits, calls, anonymous, number }
     }
 
@@ -226,7 +228,7 @@ impl Table {
             Some(user) if now < ends && user.made_after.is_none_or(|time| time < made) => {
                 Ok(Some(Caller { known: Some(Arc::clone(&user.caller)), made, ends }))
             }
-            None if !name.starts_with(OWN_NAMES) => Ok(None),
+            None if !name.starts_with(USER_URI_PREFIX) => Ok(None),
             _ => Err(self.unknown()),
         }
     }
@@ -236,7 +238,7 @@ impl Table {
         let Some(people) = &self.people else { return Err(self.unknown()) };
         let refused = if now >= claims.ends {
             "the JWT has expired"
-        } else if !claims.hold() {
+        } else if !claims.is_key_trusted() {
             "the key that signed the JWT was removed"
         } else if people.users.get(&*claims.subject).is_some_and(|user| user.disabled) {
             "the user in sub of the JWT is disabled"
@@ -299,7 +301,7 @@ impl Default for Access {
             number: AtomicU64::new(0),
             secrets: ArcSwap::default(),
             issuer: ArcSwapOption::empty(),
-            operator: Caller::lasting(Arc::new(operator)),
+            operator: Caller::without_expiry(Arc::new(operator)),
         }
     }
 }
@@ -425,7 +427,7 @@ impl Access {
         }
         let now = now();
         let holds = match &known.shown {
-            CredentialKind::Signed(claims) => claims.hold(),
+            CredentialKind::Signed(claims) => claims.is_key_trusted(),
             _ => true,
         };
         if is_current && holds && now < caller.ends {

@@ -53,13 +53,13 @@ use crate::types::{Key, Value};
 use crate::util::time::Timestamp;
 
 /// The prefix of certificate names that map directly to the user named after the prefix.
-const OWN_NAMES: &str = "URI:kvstore:user:";
+const USER_URI_PREFIX: &str = "URI:kvstore:user:";
 
 /// The error metadata field that identifies the denied key in the audit log. See [`hash_of_key`].
 pub const KEY_HASH: &str = "key_hash";
 
 /// Maximum number of prefixes listed in an error message.
-const PREFIXES_TOLD: usize = 8;
+const PREFIXES_LISTED: usize = 8;
 
 /// A client's identity and permissions. Cheap to clone.
 #[derive(Clone)]
@@ -78,11 +78,11 @@ impl Caller {
 
     /// Returns a caller without any permissions.
     pub fn nobody() -> Self {
-        Self::lasting(Arc::new(AuthenticatedCaller::nobody()))
+        Self::without_expiry(Arc::new(AuthenticatedCaller::nobody()))
     }
 
     /// Creates a caller whose credential never expires.
-    fn lasting(known: Arc<AuthenticatedCaller>) -> Self {
+    fn without_expiry(known: Arc<AuthenticatedCaller>) -> Self {
         Self { known: Some(known), ..Self::OPEN }
     }
 
@@ -192,7 +192,7 @@ pub fn allow(caller: &Caller, need: Permission<'_>) -> Result<Grant> {
     match &caller.known {
         None => Ok(Grant(())),
         Some(known) if has(known, need) => Ok(Grant(())),
-        Some(known) => Err(refusal(known, need)),
+        Some(known) => Err(denial(known, need)),
     }
 }
 
@@ -221,7 +221,7 @@ fn has(known: &AuthenticatedCaller, need: Permission<'_>) -> bool {
 }
 
 /// Returns the first key in `need` that the caller may not access, or the start key for a range.
-fn refused_key<'a>(rights: &Rights, need: Permission<'a>) -> Option<&'a [u8]> {
+fn denied_key<'a>(rights: &Rights, need: Permission<'a>) -> Option<&'a [u8]> {
     match need {
         Permission::Read(key) | Permission::Write(key) => Some(key.as_bytes()),
         Permission::ReadAll(keys) => {
@@ -244,7 +244,7 @@ fn refused_key<'a>(rights: &Rights, need: Permission<'a>) -> Option<&'a [u8]> {
 }
 
 #[cold]
-fn refusal(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
+fn denial(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
     if !known.is_user() {
         let message = "this needs a credential: a token (authorization: Bearer) or a user certificate; create a token with kvstore token create";
         return Error::new(Reason::LoginRequired, message);
@@ -254,7 +254,7 @@ fn refusal(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
         [all] if all.is_empty() => "all keys".to_owned(),
         prefixes => {
             let listed: Vec<_> =
-                prefixes.iter().take(PREFIXES_TOLD).map(|prefix| format!("{prefix:?}")).collect();
+                prefixes.iter().take(PREFIXES_LISTED).map(|prefix| format!("{prefix:?}")).collect();
             let more = if prefixes.len() > listed.len() { " and others" } else { "" };
             format!("keys that begin with {}{more}", listed.join(", "))
         }
@@ -267,11 +267,15 @@ fn refusal(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
         }
         Permission::Write(_) | Permission::WriteAll(_) => {
             let keys = below(&known.rights.write);
-            format!("user {name} may write {keys}, which does not cover this write; it was not applied")
+            format!(
+                "user {name} may write {keys}, which does not cover this write; it was not applied"
+            )
         }
         Permission::WriteRange(_) => {
             let keys = below(&known.rights.write);
-            format!("user {name} may write {keys}, which does not cover this range; nothing was deleted")
+            format!(
+                "user {name} may write {keys}, which does not cover this range; nothing was deleted"
+            )
         }
         Permission::Each { .. } => {
             let (read, write) = (below(&known.rights.read), below(&known.rights.write));
@@ -287,7 +291,7 @@ fn refusal(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
         }
     };
     let error = Error::new(Reason::NotAllowed, message).with("user", name);
-    match refused_key(&known.rights, need) {
+    match denied_key(&known.rights, need) {
         Some(key) => error.with(KEY_HASH, hash_of_key(key)),
         None => error,
     }

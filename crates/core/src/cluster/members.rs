@@ -135,13 +135,13 @@ impl Spread {
             limit: (limit * shards) as u128,
         });
         let total = Share::whole((replicas * shards) as u128);
-        let zone_shares = pour(total, &buckets.collect::<Vec<_>>());
+        let zone_shares = water_fill(total, &buckets.collect::<Vec<_>>());
         let mut loads = vec![Load::default(); members.len()];
         for (nodes, share) in nodes_of.iter().zip(zone_shares) {
             let bucket =
                 |node: &usize| WeightedBucket { weight: weights[*node], limit: shards as u128 };
             let buckets: Vec<_> = nodes.iter().map(bucket).collect();
-            for (node, share) in nodes.iter().zip(pour(share, &buckets)) {
+            for (node, share) in nodes.iter().zip(water_fill(share, &buckets)) {
                 loads[*node] = Load::new(share, shards);
             }
         }
@@ -183,7 +183,7 @@ struct WeightedBucket {
 ///
 /// The weights of 2^16 nodes sum to less than 2^32, so with up to 2^16 shards no product here
 /// reaches 2^128.
-fn pour(total: Share, buckets: &[WeightedBucket]) -> Vec<Share> {
+fn water_fill(total: Share, buckets: &[WeightedBucket]) -> Vec<Share> {
     let mut left = total;
     let mut weight: u128 = buckets.iter().map(|bucket| bucket.weight).sum();
     let mut full = vec![false; buckets.len()];

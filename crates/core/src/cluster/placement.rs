@@ -76,7 +76,7 @@ use serde::{Deserialize, Serialize};
 
 use super::NodeName;
 use super::members::{Load, Members, Spread, Weight};
-use super::ring::{Ring, places};
+use super::ring::{Ring, shard_positions};
 use crate::types::ShardId;
 
 /// The input of a placement.
@@ -182,7 +182,7 @@ impl Plan {
         let mut plan = Self {
             spread: Spread::new(members, count, *replication_factor as usize),
             ring: Ring::new(members, *virtual_nodes_per_node),
-            places: places(count),
+            places: shard_positions(count),
             shards,
             held,
             before,

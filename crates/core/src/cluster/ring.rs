@@ -71,7 +71,7 @@ pub fn slice_of(hash: u64, slices: u32) -> u32 {
 }
 
 /// Returns the start of each of `shards` slices, by the arithmetic of [`slice_of`].
-pub(super) fn places(shards: usize) -> Vec<u64> {
+pub(super) fn shard_positions(shards: usize) -> Vec<u64> {
     let shards = shards as u128;
     let start = |shard: u128| u64::try_from((shard << 64).div_ceil(shards));
     (0..shards).map(|shard| start(shard).expect("a shard is less than their number")).collect()
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn shard_positions_match_the_router_slices() {
         for shards in [1, 3, 16, 1000] {
-            for (shard, place) in (0u128..).zip(places(shards)) {
+            for (shard, place) in (0u128..).zip(shard_positions(shards)) {
                 let of = |hash: u64| (u128::from(hash) * shards as u128) >> 64;
                 assert_eq!(of(place), shard);
                 assert!(shard == 0 || of(place - 1) == shard - 1);

@@ -273,8 +273,8 @@ impl ClusterState {
     /// Returns the state of a new cluster with these nodes.
     pub fn found(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self::empty(founders, shards, settings);
-        state.place();
-        state.settle_all();
+        state.update_placement();
+        state.create_initial_replicas();
         state
     }
 
@@ -309,7 +309,7 @@ impl ClusterState {
     }
 
     /// Creates the initial replicas of every shard according to the placement.
-    fn settle_all(&mut self) {
+    fn create_initial_replicas(&mut self) {
         for shard in 0..self.shards.len() {
             for node in self.placement.shards[shard].clone() {
                 let replica = self.next_replica();
@@ -414,7 +414,7 @@ impl ClusterState {
     }
 
     /// Derives the placement from the members and settings.
-    fn place(&mut self) {
+    fn update_placement(&mut self) {
         let member = |node: &NodeRecord| Member {
             weight: if node.life == NodeLifecycle::Member { node.weight } else { Weight::NONE },
             zone: node.zone.clone(),
@@ -546,7 +546,7 @@ impl ClusterState {
         if over {
             shard.change = None;
         }
-        shard.forget_void();
+        shard.prune_retired();
         *shard != before
     }
 
@@ -603,7 +603,7 @@ impl ClusterState {
             self.members.remove(name);
             self.replacements.retain(|_, old| old != name);
         }
-        self.place();
+        self.update_placement();
         !gone.is_empty()
     }
 
@@ -611,7 +611,7 @@ impl ClusterState {
     pub fn preferred_leader(&self, shard: ShardId) -> Option<&NodeName> {
         let place = self.shard(shard)?;
         let voters: Vec<_> =
-            place.whole_voters().filter_map(|replica| place.voters.get(&replica)).collect();
+            place.intact_voters().filter_map(|replica| place.voters.get(&replica)).collect();
         self.planned(shard).iter().find(|node| voters.contains(node))
     }
 

@@ -163,7 +163,7 @@ const REFUSED: u8 = 0;
 const HELD: u8 = 1;
 const NOT_HELD: u8 = 2;
 
-const OBSTACLES: [OperationError; 3] =
+const OPERATION_ERRORS: [OperationError; 3] =
     [OperationError::NoInteger, OperationError::Overflow, OperationError::TooLarge];
 
 const STORED: u8 = 1;
@@ -327,6 +327,7 @@ impl TxnOutcome {
     /// Returns the outcome without the values of its gets, which is the form stored for idempotent
     /// retries.
     #[doc(hidden)]
+    #[must_use]
     pub fn without_found(mut self) -> Self {
         if let Self::Done { results, .. } = &mut self {
             for result in results {
@@ -389,13 +390,13 @@ impl TxnOutcome {
 impl OperationError {
     /// Returns the error's encoding.
     pub(super) fn tag(self) -> u8 {
-        let position = OBSTACLES.iter().position(|other| *other == self).unwrap_or_default();
+        let position = OPERATION_ERRORS.iter().position(|other| *other == self).unwrap_or_default();
         u8::try_from(position).unwrap_or_default()
     }
 
     /// Decodes an error from its tag.
     pub(super) fn of_tag(tag: u8) -> Option<Self> {
-        OBSTACLES.get(usize::from(tag)).copied()
+        OPERATION_ERRORS.get(usize::from(tag)).copied()
     }
 }
 
@@ -537,7 +538,7 @@ pub(super) mod tests {
             done.prop_map(|(succeeded, failed, results)| {
                 TxnOutcome::Done { succeeded, failed, results }
             }),
-            (any::<bool>(), any::<u32>(), prop::sample::select(&OBSTACLES[..])).prop_map(
+            (any::<bool>(), any::<u32>(), prop::sample::select(&OPERATION_ERRORS[..])).prop_map(
                 |(succeeded, operation, why)| TxnOutcome::Refused { succeeded, operation, why }
             ),
         ]

@@ -182,9 +182,9 @@ const ABORTED: u8 = 0;
 const OPERATIONS: u8 = 1;
 const OTHERWISE: u8 = 2;
 
-const OF_HOME: u8 = 0;
+const ON_PRIMARY: u8 = 0;
 const RESULT: u8 = 1;
-const OBSTACLE: u8 = 2;
+const OPERATION_ERROR: u8 = 2;
 
 const PREPARED: u8 = 1;
 const ANSWERED: u8 = 2;
@@ -235,8 +235,8 @@ impl TxnStep {
                     put_varint(buffer, list.len() as u64);
                     for operation in list {
                         match operation {
-                            Some(foreseen) => put_foreseen(buffer, foreseen),
-                            None => buffer.push(OF_HOME),
+                            Some(foreseen) => put_prepared_result(buffer, foreseen),
+                            None => buffer.push(ON_PRIMARY),
                         }
                     }
                 }
@@ -313,7 +313,7 @@ impl TxnStepResult {
                 for list in lists {
                     put_varint(buffer, list.len() as u64);
                     for foreseen in list {
-                        put_foreseen(buffer, foreseen);
+                        put_prepared_result(buffer, foreseen);
                     }
                 }
             }
@@ -337,7 +337,7 @@ impl TxnStepResult {
 
     /// Decodes a result. Its values are copied.
     pub(super) fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
-        let foreseen = |cursor: &mut Cursor<'_>| read_foreseen(cursor.u8()?, cursor);
+        let foreseen = |cursor: &mut Cursor<'_>| read_prepared_result(cursor.u8()?, cursor);
         Some(match cursor.u8()? {
             PREPARED => Self::Prepared {
                 vote: cursor.varint()?,
@@ -424,20 +424,20 @@ fn picked(decision: u8) -> Option<bool> {
     (decision != ABORTED).then_some(decision == OPERATIONS)
 }
 
-fn put_foreseen(buffer: &mut Vec<u8>, foreseen: &PreparedResult) {
+fn put_prepared_result(buffer: &mut Vec<u8>, foreseen: &PreparedResult) {
     match foreseen {
         Ok(result) => {
             buffer.push(RESULT);
             result.put(buffer);
         }
-        Err(why) => buffer.extend_from_slice(&[OBSTACLE, why.tag()]),
+        Err(why) => buffer.extend_from_slice(&[OPERATION_ERROR, why.tag()]),
     }
 }
 
-fn read_foreseen(tag: u8, cursor: &mut Cursor<'_>) -> Option<PreparedResult> {
+fn read_prepared_result(tag: u8, cursor: &mut Cursor<'_>) -> Option<PreparedResult> {
     match tag {
         RESULT => Some(Ok(OperationResult::read(cursor)?)),
-        OBSTACLE => Some(Err(OperationError::of_tag(cursor.u8()?)?)),
+        OPERATION_ERROR => Some(Err(OperationError::of_tag(cursor.u8()?)?)),
         _ => None,
     }
 }
@@ -445,8 +445,8 @@ fn read_foreseen(tag: u8, cursor: &mut Cursor<'_>) -> Option<PreparedResult> {
 fn read_list(cursor: &mut Cursor<'_>) -> Option<Vec<Option<PreparedResult>>> {
     many(cursor, |cursor| {
         Some(match cursor.u8()? {
-            OF_HOME => None,
-            tag => Some(read_foreseen(tag, cursor)?),
+            ON_PRIMARY => None,
+            tag => Some(read_prepared_result(tag, cursor)?),
         })
     })
 }

@@ -145,7 +145,7 @@ impl Collector for EngineCollector {
         // record older values after newer ones.
         let mut counted = self.counted.lock();
         for (statistic, value) in (self.statistics)() {
-            let (name, label) = place(statistic);
+            let (name, label) = family_and_label(statistic);
             let series = || match &label {
                 Some((label, value)) => labelled(&[(label, value)]),
                 None => labelled(&[]),
@@ -183,17 +183,19 @@ fn help_text(name: &str) -> &'static str {
 }
 
 /// Maps a statistic to its family name, without the prefix, and to its label, if it has one.
-fn place(statistic: &str) -> (String, Option<(&'static str, String)>) {
+fn family_and_label(statistic: &str) -> (String, Option<(&'static str, String)>) {
     if let Some((level, what)) = statistic.strip_prefix('l').and_then(|rest| rest.split_once('_'))
         && level.bytes().all(|byte| byte.is_ascii_digit())
     {
         return (format!("level_{what}"), Some(("level", level.to_owned())));
     }
-    if let Some(reason) = statistic.strip_prefix("delayed_").and_then(|r| r.strip_suffix("_millis")) {
+    if let Some(reason) = statistic.strip_prefix("delayed_").and_then(|r| r.strip_suffix("_millis"))
+    {
         return ("delayed_millis".to_owned(), Some(("reason", reason.to_owned())));
     }
     for family in ["compactions", "delays", "stops"] {
-        if let Some(reason) = statistic.strip_prefix(family).and_then(|rest| rest.strip_prefix('_')) {
+        if let Some(reason) = statistic.strip_prefix(family).and_then(|rest| rest.strip_prefix('_'))
+        {
             return (family.to_owned(), Some(("reason", reason.to_owned())));
         }
     }

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// Interval at which the health checks are polled.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A Spring Boot health status, ordered from worst to best. An aggregate has the worst status of
 /// its components.
@@ -110,7 +110,7 @@ pub struct Health {
     /// The reason why liveness failed. It is never cleared.
     cause: watch::Sender<Option<String>>,
     /// True if "not ready" was logged, and "ready again" has not been logged since.
-    told: AtomicBool,
+    logged_not_ready: AtomicBool,
 }
 
 impl Default for Health {
@@ -129,7 +129,7 @@ impl Health {
             broken: RwLock::default(),
             readiness: watch::Sender::new(Status::OutOfService),
             cause: watch::Sender::new(None),
-            told: AtomicBool::new(false),
+            logged_not_ready: AtomicBool::new(false),
         }
     }
 
@@ -152,7 +152,7 @@ impl Health {
     /// Records that startup is complete (`true`), or that the server is draining (`false`).
     pub fn set_accepting(&self, accepting: bool) {
         self.accepting.store(accepting, Ordering::Release);
-        self.look();
+        self.poll_checks();
     }
 
     /// Returns `Up`, or `Down` if the process must be restarted.
@@ -197,13 +197,13 @@ impl Health {
     /// Polls the liveness and readiness checks until `health` is dropped.
     pub async fn watch(health: Weak<Self>) {
         while let Some(health) = health.upgrade() {
-            health.look();
+            health.poll_checks();
             drop(health);
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn look(&self) {
+    fn poll_checks(&self) {
         if self.cause.borrow().is_none()
             && let Some(cause) = self.broken.read().iter().find_map(|objection| objection())
         {
@@ -216,10 +216,10 @@ impl Health {
         let by_itself = self.accepting.load(Ordering::Acquire) && self.liveness() == Status::Up;
         match why {
             Some(why) if changed && by_itself => {
-                self.told.store(true, Ordering::Release);
+                self.logged_not_ready.store(true, Ordering::Release);
                 tracing::warn!("not ready: {why}");
             }
-            None if changed && self.told.swap(false, Ordering::AcqRel) => {
+            None if changed && self.logged_not_ready.swap(false, Ordering::AcqRel) => {
                 tracing::info!("ready again");
             }
             _ => {}

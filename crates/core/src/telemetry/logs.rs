@@ -35,11 +35,11 @@ use super::metrics::Metrics;
 const LINES_MAX: usize = 16_384;
 
 /// Maximum time to wait for a blocked destination at shutdown.
-const END_TIMEOUT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The openraft modules that log an error when a group stops. They are muted because groups stop at
 /// every shutdown, and any other stop terminates the node, which logs the cause once.
-const ENDS: [&str; 5] = [
+const SHUTDOWN_TARGETS: [&str; 5] = [
     "openraft::core::heartbeat::worker",
     "openraft::core::raft_core",
     "openraft::raft::raft_inner",
@@ -118,7 +118,7 @@ impl Drop for LogGuard {
             drop(workers);
             let _ = done.send(());
         });
-        let _ = wait.recv_timeout(END_TIMEOUT);
+        let _ = wait.recv_timeout(SHUTDOWN_TIMEOUT);
     }
 }
 
@@ -180,7 +180,7 @@ where
         // `levels` overrides this default below.
         .with_target("openraft", options.level.min(LevelFilter::ERROR));
     if !options.levels.iter().any(|(target, _)| target.starts_with("openraft")) {
-        filter = filter.with_targets(ENDS.map(|target| (target, LevelFilter::OFF)));
+        filter = filter.with_targets(SHUTDOWN_TARGETS.map(|target| (target, LevelFilter::OFF)));
     }
     if let Some((_, level)) = options.levels.iter().find(|(target, _)| target == "kvstore::raft") {
         filter = filter.with_targets(WITH_RAFT.map(|target| (target, *level)));

@@ -171,7 +171,8 @@ impl Metrics {
         );
         let fsync = ("kvstore_wal_fsync_duration_seconds", "Latency of write-ahead log syncs");
         let wal_fsync = ExternalHistogram::new(fsync, 1e6, FSYNC_BOUNDED);
-        let group_size = ("kvstore_wal_group_size", "Writes per write-ahead log sync (group commit)");
+        let group_size =
+            ("kvstore_wal_group_size", "Writes per write-ahead log sync (group commit)");
         let wal_group_size = ExternalHistogram::new(group_size, 1.0, GROUP_BOUNDED);
         for histogram in [&wal_fsync, &wal_group_size] {
             register(&registry, histogram);
@@ -190,8 +191,18 @@ impl Metrics {
                 "Rejected requests, by error reason",
                 "reason",
             ),
-            memory_usage: gauges(&registry, "kvstore_memory_usage_bytes", "Memory in use, by kind", "kind"),
-            disk_usage: gauges(&registry, "kvstore_disk_usage_bytes", "Disk space in use, by kind", "kind"),
+            memory_usage: gauges(
+                &registry,
+                "kvstore_memory_usage_bytes",
+                "Memory in use, by kind",
+                "kind",
+            ),
+            disk_usage: gauges(
+                &registry,
+                "kvstore_disk_usage_bytes",
+                "Disk space in use, by kind",
+                "kind",
+            ),
             peer_sent: counters(
                 &registry,
                 "kvstore_peer_sent_bytes_total",
@@ -347,7 +358,8 @@ struct OperationsCollector {
 impl OperationsCollector {
     fn new(operations: Arc<[Operation; Op::ALL.len()]>) -> Self {
         let total = ("kvstore_operations_total", "API calls, by operation and outcome");
-        let duration = ("kvstore_operation_duration_seconds", "API call latency on this node, by operation");
+        let duration =
+            ("kvstore_operation_duration_seconds", "API call latency on this node, by operation");
         Self {
             operations,
             total: desc(total, &["op", "outcome"]),

@@ -14,7 +14,7 @@ use crate::util::fs::Space;
 const WAITING: [Op; 2] = [Op::Watch, Op::Poll];
 
 /// The quantile of [`RecentRates::p99`].
-const MOST: f64 = 0.99;
+const P99: f64 = 0.99;
 
 /// The latest sample of a node's state.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -80,8 +80,8 @@ impl Counts {
         RecentRates {
             calls: rate(calls.iter().sum()),
             errors: rate(self.errors.saturating_sub(earlier.errors)),
-            p99: quantile(&calls, MOST),
-            sync_p99: quantile(&syncs, MOST),
+            p99: quantile(&calls, P99),
+            sync_p99: quantile(&syncs, P99),
         }
     }
 }

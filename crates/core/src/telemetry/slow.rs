@@ -148,7 +148,7 @@ impl SlowList {
     #[inline]
     pub fn note(&self, call: &FinishedCall, subject: impl FnOnce() -> Subject) {
         if self.line_from.is_some_and(|least| call.took >= least) {
-            self.tell(call);
+            self.log_call(call);
         }
         if nanos(call.took) > self.shortest.load(Ordering::Relaxed)
             || self.seconds(call.started) >= self.outdated_at.load(Ordering::Relaxed)
@@ -160,7 +160,7 @@ impl SlowList {
     /// Returns the slowest calls of the last hour, the slowest first.
     pub fn calls(&self) -> Vec<SlowCall> {
         let mut kept = self.kept.lock();
-        self.tidy(&mut kept, Instant::now());
+        self.evict_expired(&mut kept, Instant::now());
         kept.iter().map(|kept| kept.call.clone()).collect()
     }
 
@@ -168,7 +168,7 @@ impl SlowList {
     fn keep(&self, call: &FinishedCall, subject: &Subject) {
         let ended = call.started + call.took;
         let mut kept = self.kept.lock();
-        self.tidy(&mut kept, ended);
+        self.evict_expired(&mut kept, ended);
         let position = kept.partition_point(|other| other.call.took >= call.took);
         if position >= KEPT_MAX {
             return;
@@ -186,11 +186,11 @@ impl SlowList {
         };
         kept.truncate(KEPT_MAX - 1);
         kept.insert(position, RetainedCalls { call, ended });
-        self.tidy(&mut kept, ended);
+        self.evict_expired(&mut kept, ended);
     }
 
     /// Removes the calls that have expired at `now`, and updates the thresholds for the fast path.
-    fn tidy(&self, kept: &mut Vec<RetainedCalls>, now: Instant) {
+    fn evict_expired(&self, kept: &mut Vec<RetainedCalls>, now: Instant) {
         kept.retain(|kept| now.saturating_duration_since(kept.ended) < KEPT_FOR);
         let last = kept.last().filter(|_| kept.len() == KEPT_MAX);
         self.shortest.store(last.map_or(0, |last| nanos(last.call.took)), Ordering::Relaxed);
@@ -201,7 +201,7 @@ impl SlowList {
 
     /// Logs the call, unless a line was logged within the last second.
     #[cold]
-    fn tell(&self, call: &FinishedCall) {
+    fn log_call(&self, call: &FinishedCall) {
         let Some(passed_over) = self.lines.lock().next(call.started + call.took) else { return };
         let stage = |time: fn(&Stages) -> Duration| {
             call.stages.as_ref().map(|stages| tracing::field::debug(time(stages)))

@@ -121,7 +121,7 @@ impl Files {
         })
     }
 
-    fn unfit(&self, name: &str, why: impl fmt::Display) -> SecurityDirError {
+    fn file_error(&self, name: &str, why: impl fmt::Display) -> SecurityDirError {
         SecurityDirError { path: self.directory.join(name), why: why.to_string() }
     }
 
@@ -131,7 +131,9 @@ impl Files {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates(CA, pem)? {
             let added = roots.add(certificate);
-            added.map_err(|error| self.unfit(CA, format!("has an unusable certificate: {error}")))?;
+            added.map_err(|error| {
+                self.file_error(CA, format!("has an unusable certificate: {error}"))
+            })?;
         }
         Ok(Some(Arc::new(roots)))
     }
@@ -143,9 +145,9 @@ impl Files {
     ) -> Result<Vec<CertificateDer<'static>>, SecurityDirError> {
         let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
         match read {
-            Ok(all) if all.is_empty() => Err(self.unfit(name, "has no certificate in PEM")),
+            Ok(all) if all.is_empty() => Err(self.file_error(name, "has no certificate in PEM")),
             Ok(all) => Ok(all),
-            Err(error) => Err(self.unfit(name, format!("is malformed: {error}"))),
+            Err(error) => Err(self.file_error(name, format!("is malformed: {error}"))),
         }
     }
 
@@ -154,23 +156,25 @@ impl Files {
     fn identity(&self) -> Result<Option<Identity>, SecurityDirError> {
         let (certificate, key) = match (&self.certificate, &self.key) {
             (None, None) => return Ok(None),
-            (Some(_), None) => return Err(self.unfit(KEY, "is missing beside tls.crt")),
-            (None, Some(_)) => return Err(self.unfit(CERTIFICATE, "is missing beside tls.key")),
+            (Some(_), None) => return Err(self.file_error(KEY, "is missing beside tls.crt")),
+            (None, Some(_)) => {
+                return Err(self.file_error(CERTIFICATE, "is missing beside tls.key"));
+            }
             (Some(certificate), Some(key)) => (certificate, key),
         };
         let chain = self.certificates(CERTIFICATE, certificate)?;
         let key = PrivateKeyDer::from_pem_slice(key)
-            .map_err(|_| self.unfit(KEY, "has no private key in PEM"))?;
+            .map_err(|_| self.file_error(KEY, "has no private key in PEM"))?;
         let signer = provider().key_provider.load_private_key(key.clone_key());
-        signer.map_err(|_| self.unfit(KEY, "has an unsupported key type"))?;
+        signer.map_err(|_| self.file_error(KEY, "has an unsupported key type"))?;
         let fits = rustls::sign::CertifiedKey::from_der(chain.clone(), key.clone_key(), provider());
         fits.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
-                self.unfit(KEY, "does not belong to the certificate in tls.crt")
+                self.file_error(KEY, "does not belong to the certificate in tls.crt")
             }
-            error => self.unfit(CERTIFICATE, error),
+            error => self.file_error(CERTIFICATE, error),
         })?;
-        let facts = facts(&chain[0]).map_err(|why| self.unfit(CERTIFICATE, why))?;
+        let facts = facts(&chain[0]).map_err(|why| self.file_error(CERTIFICATE, why))?;
         Ok(Some(Identity { chain, key, facts }))
     }
 
@@ -184,7 +188,7 @@ impl Files {
         let mut found = Vec::new();
         if let Some(pem) = &self.ca {
             for certificate in self.certificates(CA, pem)? {
-                let facts = facts(&certificate).map_err(|why| self.unfit(CA, why))?;
+                let facts = facts(&certificate).map_err(|why| self.file_error(CA, why))?;
                 found.push((self.directory.join(CA), facts));
             }
         }
@@ -201,7 +205,8 @@ impl Files {
     }
 
     fn text<'a>(&self, name: &str, bytes: Option<&'a [u8]>) -> Result<&'a str, SecurityDirError> {
-        std::str::from_utf8(bytes.unwrap_or_default()).map_err(|_| self.unfit(name, "is not UTF-8"))
+        std::str::from_utf8(bytes.unwrap_or_default())
+            .map_err(|_| self.file_error(name, "is not UTF-8"))
     }
 }
 

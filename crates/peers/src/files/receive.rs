@@ -74,7 +74,7 @@ impl IncomingTransfers {
         })
     }
 
-    async fn place(self: &Arc<Self>, key: Key) -> Result<Arc<TransferSlot>, PeerRejection> {
+    async fn acquire_slot(self: &Arc<Self>, key: Key) -> Result<Arc<TransferSlot>, PeerRejection> {
         let busy = |message: String| PeerRejection::new(Reason::Busy, message);
         let turn = async {
             loop {
@@ -204,10 +204,7 @@ impl Transfer {
     /// Waits for the sender's next step.
     async fn next(&mut self) -> Result<send_files_request::Step, PeerRejection> {
         let late = |_| {
-            PeerRejection::new(
-                Reason::Busy,
-                format!("no file data received for {STEP_TIMEOUT:?}"),
-            )
+            PeerRejection::new(Reason::Busy, format!("no file data received for {STEP_TIMEOUT:?}"))
         };
         let step = timeout(STEP_TIMEOUT, self.steps.message()).await.map_err(late)?;
         let step = step.ok().flatten().and_then(|request| request.step);
@@ -218,14 +215,14 @@ impl Transfer {
     /// it rejects the transfer.
     async fn begin(&mut self, list: FileList) -> Result<Option<Bytes>, PeerRejection> {
         check_list(&list.files)?;
-        let place = self.receiving.place((self.from.clone(), list.header.clone())).await?;
+        let place = self.receiving.acquire_slot((self.from.clone(), list.header.clone())).await?;
         let directory = match self.receiver.staging(&self.from, &list.header) {
             Ok(directory) => directory,
             Err(reply) => return Ok(Some(reply)),
         };
         let files = Arc::new(list.files);
         let staging = Staging { place, header: list.header, directory, files };
-        staging.blocking(clear).await?;
+        staging.blocking(prepare_directory).await?;
         self.phase = Phase::Next(staging, 0);
         Ok(None)
     }
@@ -281,7 +278,7 @@ fn check_list(files: &[FileInfo]) -> Result<(), PeerRejection> {
 
 /// Creates the staging directory, removes files that are not on the list, and checks that there is
 /// enough free space for the missing data.
-fn clear(fs: &dyn FileSystem, work: &Work) -> Result<(), PeerRejection> {
+fn prepare_directory(fs: &dyn FileSystem, work: &Work) -> Result<(), PeerRejection> {
     let directory = &work.directory;
     fs.create_dir_all(directory).map_err(failed("create", directory))?;
     let names: HashSet<&str> = work.files.iter().map(|file| file.name.as_str()).collect();
@@ -301,7 +298,9 @@ fn clear(fs: &dyn FileSystem, work: &Work) -> Result<(), PeerRejection> {
     let space = fs.space(directory).map_err(failed("measure", directory))?;
     if missing > space.available {
         let (directory, available) = (directory.display(), space.available);
-        let message = format!("{missing} bytes remain to be received, but {directory} has only {available} free");
+        let message = format!(
+            "{missing} bytes remain to be received, but {directory} has only {available} free"
+        );
         return Err(PeerRejection::new(Reason::Disk, message));
     }
     Ok(())

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{CHUNK_BYTES, TRANSFERS_MAX};
 use crate::cluster::NodeName;
-use crate::dial::{DialError, dial, within};
+use crate::dial::{DialError, dial, with_dial_timeout};
 use crate::grpc::SentBytes;
 use crate::local::LocalPeer;
 use crate::progress::Progress;
@@ -78,7 +78,7 @@ impl OutgoingTransfers {
         let files = opened.await.unwrap_or_else(|error| Err(error.to_string()));
         let files = files.map_err(|why| unreachable(&why))?;
         progress.begin(files.infos.iter().map(|info| info.size).sum());
-        let Some(endpoint) = local.places(&node).into_iter().next() else {
+        let Some(endpoint) = local.endpoints_of(&node).into_iter().next() else {
             return Err(unreachable("its address is not known"));
         };
         let dialled = dial(&local, Some(&node), &endpoint).await;
@@ -87,19 +87,20 @@ impl OutgoingTransfers {
         let list = FileList { header, files: files.infos.clone() };
         let request = dialled.request(ReceiverStream::new(outgoing));
         let mut client = dialled.client;
-        let opened = within(async { Ok(client.send_files(request).await?.into_inner()) }).await;
+        let opened =
+            with_dial_timeout(async { Ok(client.send_files(request).await?.into_inner()) }).await;
         let mut answers = opened.map_err(|error| unreachable(&error.to_string()))?;
         let (rate, total) = (self.rate, Arc::clone(&self.sent));
         let steps =
             Steps { outgoing: steps, rate, began: Instant::now(), sent: 0, total, progress };
-        let done = converse(list, &files, steps, &mut answers).await;
+        let done = run_transfer(list, &files, steps, &mut answers).await;
         done.map_err(|error| Failure::Lost(format!("node {node}: {error}")))
     }
 }
 
 /// Sends the data that the receiver requests until the transfer is complete, and returns the
 /// receiver's reply.
-async fn converse(
+async fn run_transfer(
     list: FileList,
     files: &Files,
     mut steps: Steps,
@@ -107,7 +108,7 @@ async fn converse(
 ) -> Result<Bytes, DialError> {
     use send_files_response::Step;
     let broken = |why: &str| DialError::Unreachable(why.to_owned());
-    let mut listening = steps.say(send_files_request::Step::List(list)).await;
+    let mut listening = steps.send_step(send_files_request::Step::List(list)).await;
     let mut complete = false;
     loop {
         // If a send failed, the next response holds the receiver's error.
@@ -144,7 +145,7 @@ struct Steps {
 
 impl Steps {
     /// Sends `step`. Returns false if the receiver has gone.
-    async fn say(&self, step: send_files_request::Step) -> bool {
+    async fn send_step(&self, step: send_files_request::Step) -> bool {
         let said = self.outgoing.send(SendFilesRequest { step: Some(step) });
         matches!(timeout(STEP_TIMEOUT, said).await, Ok(Ok(())))
     }
@@ -177,7 +178,7 @@ impl Steps {
             self.sent += count as u64;
             self.total.count_files(count);
             self.progress.send(count as u64);
-            if !self.say(send_files_request::Step::Chunk(chunk)).await {
+            if !self.send_step(send_files_request::Step::Chunk(chunk)).await {
                 return Ok(false);
             }
             self.pace().await;

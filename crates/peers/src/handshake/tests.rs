@@ -30,7 +30,7 @@ struct Talk {
 
 impl Talk {
     /// Returns n2's result for a hello that `change` modified in transit.
-    fn heard(&self, change: impl Fn(&mut Hello)) -> Result<ServerHandshake, PeerRejection> {
+    fn server_result(&self, change: impl Fn(&mut Hello)) -> Result<ServerHandshake, PeerRejection> {
         let mut hello = self.calling.hello();
         change(&mut hello);
         let called = ServerHandshake::new(hello, false).expect("well formed");
@@ -40,7 +40,7 @@ impl Talk {
 
     /// Returns the client's result for a welcome that `change` modified in transit.
     fn welcomed(&self, change: impl Fn(&mut Welcome)) -> Result<Peer, PeerRejection> {
-        let called = self.heard(|_| {})?;
+        let called = self.server_result(|_| {})?;
         let age = Some(Duration::from_secs(9));
         let token = random_bytes();
         let mut welcome = called.welcome(&self.secret, &self.n2, &formed(), token, age);
@@ -72,7 +72,7 @@ fn changed_message_is_refused() {
             changes.push(&|hello| hello.to = String::new());
         }
         for (number, change) in changes.into_iter().enumerate() {
-            let refusal = talk.heard(change).map(drop).expect_err("it was changed");
+            let refusal = talk.server_result(change).map(drop).expect_err("it was changed");
             assert_eq!(refusal, secrets_differ(), "{name}, change {number}");
         }
 

@@ -32,8 +32,8 @@ impl PeerService {
         let welcomed = self.welcome(&mut reader, &mut writer, secured);
         let token = stopping.run_until_cancelled(welcomed).await;
         let served = async {
-            let token = token.ok_or_else(|| self.0.stops())??;
-            reader.trust();
+            let token = token.ok_or_else(|| self.0.stopping_rejection())??;
+            reader.mark_authenticated();
             let replies = self.replies(&token, reader.messages())?;
             // An empty response signals to the client that the stream is open.
             writer.send(&ExchangeResponse::default()).await?;
@@ -41,7 +41,7 @@ impl PeerService {
         };
         let served: Result<(), Status> = served.await;
         if let Err(status) = served
-            && let Err(status) = writer.refuse(status).await
+            && let Err(status) = writer.send_rejection(status).await
         {
             return tracing::debug!(why = status.message(), "incoming peer connection closed");
         }

@@ -47,7 +47,7 @@ impl Handshake {
             return Err(PeerRejection::new(Reason::Busy, message));
         };
         if service.stopping.is_cancelled() {
-            return Err(service.stops());
+            return Err(service.stopping_rejection());
         }
         Ok(Self {
             service: Arc::clone(service),
@@ -108,7 +108,7 @@ impl Handshake {
         let secret = secrets.iter().find(|secret| called.proves(secret, proof));
         let secret = secret.unwrap_or(&secrets[0]);
         if called.proves(secret, proof) && !matches!(called.claim(), Claim::Member { .. }) {
-            local.note_directory(&called.node, called.incarnation);
+            local.note_incarnation(&called.node, called.incarnation);
         }
         called.check(secret, &local.who, &standing, proof)?;
         local.check_certificate(&called.node, self.secured.as_ref())?;

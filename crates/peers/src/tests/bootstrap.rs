@@ -37,7 +37,7 @@ fn start(
 async fn outcome(
     task: JoinHandle<Result<ClusterIdentity, PeerRejection>>,
 ) -> Result<ClusterIdentity, PeerRejection> {
-    tokio::time::timeout(PATIENCE, task).await.expect("in time").expect("it lives")
+    tokio::time::timeout(TEST_TIMEOUT, task).await.expect("in time").expect("it lives")
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ async fn lane_keeps_order_and_replies_find_their_call() {
     let messages: Vec<String> = (0..3_000).map(|number| format!("message {number}")).collect();
     let mut calls: Vec<_> = messages
         .iter()
-        .map(|message| sender.call("n2", Lane::Entries, message.clone(), PATIENCE))
+        .map(|message| sender.call("n2", Lane::Entries, message.clone(), TEST_TIMEOUT))
         .collect();
     // Order is determined by when a call is made, not by when its future is first polled.
     calls.reverse();
@@ -39,10 +39,10 @@ async fn older_node_is_reached_by_grpc_and_a_newer_one_directly() {
         let sender = Node::start(member("n1", 1), &Double::new());
         let receiving = Node::start(Setup { has_direct_lanes, ..member("n2", 2) }, &Double::new());
         sender.knows(&[&receiving]);
-        let reply = sender.call("n2", Lane::Control, "hello", PATIENCE).await;
+        let reply = sender.call("n2", Lane::Control, "hello", TEST_TIMEOUT).await;
         assert_eq!(reply.expect("the first call gets through"), "re: hello");
         // Only a direct lane reports a clock offset, which comes from its keepalives.
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TEST_TIMEOUT;
         while sender.transport.clock_offsets().len() != usize::from(has_direct_lanes) {
             assert!(Instant::now() < until, "{:?}", sender.transport.clock_offsets());
             sleep(Duration::from_millis(10)).await;
@@ -54,8 +54,8 @@ async fn older_node_is_reached_by_grpc_and_a_newer_one_directly() {
 async fn ready_reply_does_not_wait_for_earlier_ones() {
     let receiver = Double::new();
     let (sender, _receiving) = pair(&receiver);
-    let held = sender.call("n2", Lane::Entries, "hold it", PATIENCE);
-    let quick = sender.call("n2", Lane::Entries, "quick", PATIENCE);
+    let held = sender.call("n2", Lane::Entries, "hold it", TEST_TIMEOUT);
+    let quick = sender.call("n2", Lane::Entries, "quick", TEST_TIMEOUT);
     assert_eq!(quick.await.expect("a reply"), "re: quick");
     receiver.release();
     assert_eq!(held.await.expect("a reply"), "re: hold it");
@@ -68,21 +68,21 @@ async fn unanswered_call_times_out_without_blocking_other_lanes() {
     let timeout = Duration::from_millis(300);
     let began = Instant::now();
     let held = sender.call("n2", Lane::Entries, "hold it", timeout);
-    let other = sender.call("n2", Lane::Control, "alive?", PATIENCE);
+    let other = sender.call("n2", Lane::Control, "alive?", TEST_TIMEOUT);
     assert_eq!(other.await.expect("a reply"), "re: alive?");
     let failure = held.await.expect_err("nobody answers");
     assert_eq!(failure, Failure::Lost("node n2: no reply within 300ms".into()));
-    assert!(began.elapsed() < PATIENCE / 2, "{:?}", began.elapsed());
+    assert!(began.elapsed() < TEST_TIMEOUT / 2, "{:?}", began.elapsed());
 }
 
 #[tokio::test]
 async fn silent_stream_is_replaced() {
     let receiver = Double::new();
     let (sender, receiving) = pair(&receiver);
-    let first = sender.call("n2", Lane::Entries, "hold 0", PATIENCE);
+    let first = sender.call("n2", Lane::Entries, "hold 0", TEST_TIMEOUT);
     // Each short call times out individually. Once the stream has stalled for long enough, it is
     // closed, which also fails the long call.
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TEST_TIMEOUT;
     let mut first = Box::pin(first);
     let failure = loop {
         let late = sender.call("n2", Lane::Entries, "hold", Duration::from_millis(50));
@@ -117,12 +117,12 @@ async fn silent_port_makes_calls_unreachable_in_time() {
 async fn killed_node_is_reached_again_after_its_restart() {
     let receiver = Double::new();
     let (sender, receiving) = pair(&receiver);
-    let held = sender.call("n2", Lane::Control, "hold it", PATIENCE);
-    receiver.came(1).await;
+    let held = sender.call("n2", Lane::Control, "hold it", TEST_TIMEOUT);
+    receiver.wait_for_messages(1).await;
     let address = receiving.kill();
     let failure = held.await.expect_err("it was killed");
     assert!(matches!(failure, Failure::Lost(_)), "it was delivered: {failure:?}");
-    let failure = sender.call("n2", Lane::Control, "hello", PATIENCE).await;
+    let failure = sender.call("n2", Lane::Control, "hello", TEST_TIMEOUT).await;
     assert!(matches!(failure, Err(Failure::Unreachable(_))), "{failure:?}");
     // While the node is down, calls fail immediately with the reason.
     let why = sender.refusal("n2").await;
@@ -143,8 +143,8 @@ async fn node_that_moved_is_reached_at_its_new_address() {
     assert_eq!(sender.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
     let new_receiver = Double::new();
     let new = Node::start(member("n2", 2), &new_receiver);
-    let held = sender.call("n2", Lane::Control, "hold it", PATIENCE);
-    receiver.came(2).await;
+    let held = sender.call("n2", Lane::Control, "hold it", TEST_TIMEOUT);
+    receiver.wait_for_messages(2).await;
     sender.knows(&[&new]);
     let failure = held.await.expect_err("the stream was ended");
     assert_eq!(failure, Failure::Lost("node n2: its address has changed".into()));
@@ -170,22 +170,23 @@ async fn bytes_in_flight_are_limited() {
     message[..4].copy_from_slice(b"hold");
     let message = Bytes::from(message);
     let call = |timeout| link.call(message.clone(), Bytes::new(), timeout);
-    let calls: Vec<_> = (0..MESSAGES).map(|_| call(PATIENCE)).collect();
+    let calls: Vec<_> = (0..MESSAGES).map(|_| call(TEST_TIMEOUT)).collect();
     // Because of the frame overhead, one message fewer fits than the payload size suggests.
     let fit = IN_FLIGHT_BYTES_MAX / MESSAGE_BYTES - 1;
-    receiver.came(fit).await;
+    receiver.wait_for_messages(fit).await;
     let (bytes, waiting) = link.load();
     assert!(bytes <= IN_FLIGHT_BYTES_MAX, "{bytes} bytes are in flight");
     assert_eq!(waiting, MESSAGES - fit);
     // A further message is queued, and times out without being delivered.
     let late = call(Duration::from_millis(100)).await;
-    let expected = Failure::Unreachable("node n2: the message could not be sent within 100ms".into());
+    let expected =
+        Failure::Unreachable("node n2: the message could not be sent within 100ms".into());
     assert_eq!(late.expect_err("there is no room"), expected);
     // The number of waiting calls is limited, too.
     let mut more = Vec::new();
     let refused = loop {
         assert!(more.len() < MESSAGES + fit, "more and more wait");
-        let mut next = call(PATIENCE);
+        let mut next = call(TEST_TIMEOUT);
         match futures::poll!(&mut next) {
             std::task::Poll::Ready(refused) => break refused.expect_err("it cannot be answered"),
             std::task::Poll::Pending => more.push(next),
@@ -207,13 +208,13 @@ async fn call_dropped_before_it_was_written_is_not_delivered() {
     let receiver = Double::new();
     let sender = Node::start(member("n1", 1), &Double::new());
     let address = sender.address();
-    drop(sender.call("n2", Lane::Control, "to nobody", PATIENCE));
+    drop(sender.call("n2", Lane::Control, "to nobody", TEST_TIMEOUT));
     let receiving = Node::start(member("n2", 2), &receiver);
     sender.knows(&[&receiving]);
     // The first call opens the stream. The second call is dropped before the stream is ready.
-    let first = sender.call("n2", Lane::Control, "first", PATIENCE);
-    drop(sender.call("n2", Lane::Control, "given up", PATIENCE));
-    let last = sender.call("n2", Lane::Control, "last", PATIENCE);
+    let first = sender.call("n2", Lane::Control, "first", TEST_TIMEOUT);
+    drop(sender.call("n2", Lane::Control, "given up", TEST_TIMEOUT));
+    let last = sender.call("n2", Lane::Control, "last", TEST_TIMEOUT);
     assert!(first.await.is_ok() && last.await.is_ok(), "{address}");
     assert_eq!(receiver.received(), ["first", "last"]);
 }
@@ -221,17 +222,17 @@ async fn call_dropped_before_it_was_written_is_not_delivered() {
 #[tokio::test]
 async fn undeliverable_message_is_refused_at_once() {
     let (sender, _receiving) = pair(&Double::new());
-    let failure = sender.call("n9", Lane::Control, "hello", PATIENCE).await;
+    let failure = sender.call("n9", Lane::Control, "hello", TEST_TIMEOUT).await;
     let expected = Failure::Unreachable("node n9: its address is not known".into());
     assert_eq!(failure.expect_err("nobody knows it"), expected);
     let large = vec![0; IN_FLIGHT_BYTES_MAX + 1];
-    let failure = sender.call("n2", Lane::Entries, large, PATIENCE).await;
+    let failure = sender.call("n2", Lane::Entries, large, TEST_TIMEOUT).await;
     let expected = Failure::Unreachable(
         "node n2: a message has 33554433 bytes, at most 33554432 are allowed".into(),
     );
     assert_eq!(failure.expect_err("it is too large"), expected);
     let largest = vec![0; IN_FLIGHT_BYTES_MAX];
-    let reply = sender.call("n2", Lane::Entries, largest, PATIENCE).await;
+    let reply = sender.call("n2", Lane::Entries, largest, TEST_TIMEOUT).await;
     assert!(reply.is_ok(), "{reply:?}");
 }
 
@@ -239,12 +240,12 @@ async fn undeliverable_message_is_refused_at_once() {
 async fn stopping_node_completes_in_flight_messages() {
     let receiver = Double::new();
     let (sender, receiving) = pair(&receiver);
-    let held = sender.call("n2", Lane::Control, "hold it", PATIENCE);
-    receiver.came(1).await;
+    let held = sender.call("n2", Lane::Control, "hold it", TEST_TIMEOUT);
+    receiver.wait_for_messages(1).await;
     receiving.stopping.cancel();
     receiver.release();
     assert_eq!(held.await.expect("it was begun"), "re: hold it");
-    let failure = sender.call("n2", Lane::Control, "more", PATIENCE).await;
+    let failure = sender.call("n2", Lane::Control, "more", TEST_TIMEOUT).await;
     assert!(failure.is_err(), "{failure:?}");
 }
 
@@ -266,7 +267,7 @@ async fn replaces_old_streams(has_direct_lanes: bool) {
     let (mut calls, mut made) = (FuturesUnordered::new(), 0);
     while began.elapsed() < Duration::from_millis(500) {
         while calls.len() < 8 {
-            calls.push(sender.call("n2", Lane::Callers, format!("message {made}"), PATIENCE));
+            calls.push(sender.call("n2", Lane::Callers, format!("message {made}"), TEST_TIMEOUT));
             made += 1;
         }
         let reply = calls.next().await.expect("some are in flight");
@@ -288,15 +289,15 @@ async fn removed_member_is_cut_off() {
     let mut without = three();
     without.members.remove(&name("n1"));
     receiving.local.set_formed(without);
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TEST_TIMEOUT;
     let why = loop {
-        match sender.call("n2", Lane::Control, "still here?", PATIENCE).await {
+        match sender.call("n2", Lane::Control, "still here?", TEST_TIMEOUT).await {
             Err(Failure::Unreachable(why)) if why.contains("was removed") => break why,
             other => assert!(Instant::now() < until, "{other:?}"),
         }
     };
     assert!(why.ends_with("node n1 was removed from this cluster, or never joined it (members: n2 and n3); empty its data directory and start it with kvstore.cluster.join under a new name"), "{why}");
-    tokio::time::timeout(PATIENCE, sender.local.expelled())
+    tokio::time::timeout(TEST_TIMEOUT, sender.local.expelled())
         .await
         .expect("it knows that it was removed");
 }

@@ -122,7 +122,7 @@ fn info(name: &str, content: &[u8]) -> FileInfo {
 
 /// Returns once `path` has at least `bytes`.
 async fn grown(path: &Path, bytes: u64) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TEST_TIMEOUT;
     while !std::fs::metadata(path).is_ok_and(|file| file.len() >= bytes) {
         assert!(Instant::now() < until, "{} does not grow", path.display());
         sleep(Duration::from_millis(1)).await;
@@ -230,7 +230,8 @@ async fn flipped_byte_is_found() {
     let mut there = a[..50_000].to_vec();
     there[123] ^= 1;
     std::fs::write(&path, &there).expect("a file");
-    let wrong = "file a does not match its announced checksum; the next attempt resends the entire file";
+    let wrong =
+        "file a does not match its announced checksum; the next attempt resends the entire file";
     let failure = world.send().await.expect_err("it is damaged");
     assert_eq!(failure, Failure::Lost(format!("node n2: {wrong}")));
     assert_eq!(std::fs::metadata(&path).expect("it is there").len(), 0);
@@ -298,7 +299,10 @@ async fn unrequested_chunks_are_refused() {
     let too_much = FileInfo { size: 1 << 60, ..info("a", &a) };
     let mut hand = world.by_hand("snapshot 7", vec![too_much]).await.expect("let in");
     let refused = hand.wanted().await.expect_err("no disk is that large");
-    assert!(refused.message().starts_with("1152921504606846976 bytes remain to be received, "), "{refused}");
+    assert!(
+        refused.message().starts_with("1152921504606846976 bytes remain to be received, "),
+        "{refused}"
+    );
 }
 
 #[tokio::test]

@@ -121,7 +121,7 @@ fn start_join(node: &Node, ports: &[SocketAddr]) -> JoinHandle<Result<JoinResult
 async fn outcome(
     task: JoinHandle<Result<JoinResult, PeerRejection>>,
 ) -> Result<JoinResult, PeerRejection> {
-    tokio::time::timeout(PATIENCE, task).await.expect("in time").expect("it lives")
+    tokio::time::timeout(TEST_TIMEOUT, task).await.expect("in time").expect("it lives")
 }
 
 /// Starts both initial members, and returns them with their member list.
@@ -265,7 +265,7 @@ async fn wiped_node_waits_until_it_is_renewed() {
     let wiped = Node::start_at(wiped, ports[1]);
     list.keeps_names.store(true, Ordering::SeqCst);
     let joining = start_join(&wiped, &ports[..1]);
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TEST_TIMEOUT;
     while wiped.local.waits().is_none() {
         assert!(Instant::now() < until && !joining.is_finished(), "it waits");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -341,8 +341,8 @@ async fn returning_node_accepts_peers_with_a_newer_member_list() {
     known.revision += 1;
     known.members.remove(&name("n1"));
     away.local.set_formed(known);
-    let until = Instant::now() + PATIENCE;
-    while came.call("n2", Lane::Control, "still here?", PATIENCE).await.is_ok() {
+    let until = Instant::now() + TEST_TIMEOUT;
+    while came.call("n2", Lane::Control, "still here?", TEST_TIMEOUT).await.is_ok() {
         assert!(Instant::now() < until, "it is still served");
     }
     let why = came.refusal("n2").await;

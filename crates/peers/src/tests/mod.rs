@@ -32,7 +32,7 @@ use crate::transport::{Failure, Lane, Receiver, Transport as _};
 use crate::util::fs::{FileSystem, RealFileSystem};
 
 /// A timeout that no step should reach, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Number of shards of the test clusters.
 const SHARDS: u32 = 4;
@@ -111,7 +111,7 @@ struct Node {
 
 /// Binds `address`, retrying because an outgoing connection may briefly occupy the port.
 fn bind(address: SocketAddr) -> std::net::TcpListener {
-    let until = std::time::Instant::now() + PATIENCE;
+    let until = std::time::Instant::now() + TEST_TIMEOUT;
     loop {
         match std::net::TcpListener::bind(address) {
             Ok(listener) => return listener,
@@ -200,7 +200,7 @@ impl Node {
         let address = self.address();
         let runtime = self.runtime.take().expect("it runs");
         // Shut down on another thread, because waiting for a runtime blocks.
-        let ended = std::thread::spawn(move || runtime.shutdown_timeout(PATIENCE));
+        let ended = std::thread::spawn(move || runtime.shutdown_timeout(TEST_TIMEOUT));
         ended.join().expect("a runtime ends");
         address
     }
@@ -217,9 +217,9 @@ impl Node {
 
     /// Retries a call until it gets a reply, as Raft does.
     async fn call_until_replied(&self, to: &str, lane: Lane, message: &'static str) -> Bytes {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TEST_TIMEOUT;
         loop {
-            match self.call(to, lane, message, PATIENCE).await {
+            match self.call(to, lane, message, TEST_TIMEOUT).await {
                 Ok(reply) => return reply,
                 Err(error) if Instant::now() > until => panic!("no reply: {error}"),
                 Err(_) => sleep(Duration::from_millis(10)).await,
@@ -229,7 +229,7 @@ impl Node {
 
     /// Waits until this node has rejected a peer with a message that contains `part`.
     async fn refuses(&self, part: &str) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TEST_TIMEOUT;
         while !self.service.refusals().iter().any(|said| said.contains(part)) {
             assert!(Instant::now() < until, "{:?}", self.service.refusals());
             sleep(Duration::from_millis(10)).await;
@@ -238,7 +238,7 @@ impl Node {
 
     /// Makes a call that must fail as undelivered, and returns the error message.
     async fn refusal(&self, to: &str) -> String {
-        let failure = self.call(to, Lane::Control, "hello", PATIENCE).await;
+        let failure = self.call(to, Lane::Control, "hello", TEST_TIMEOUT).await;
         match failure.expect_err("it is refused") {
             Failure::Unreachable(why) => why,
             Failure::Lost(why) => panic!("lost: {why}"),
@@ -292,10 +292,10 @@ impl Double {
     }
 
     /// Waits until `count` messages have been received.
-    async fn came(&self, count: usize) {
+    async fn wait_for_messages(&self, count: usize) {
         let mut counted = self.count.subscribe();
         let came = counted.wait_for(|now| *now >= count);
-        tokio::time::timeout(PATIENCE, came).await.expect("they come").expect("it lives");
+        tokio::time::timeout(TEST_TIMEOUT, came).await.expect("they come").expect("it lives");
     }
 
     fn release(&self) {

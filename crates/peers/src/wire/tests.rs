@@ -34,7 +34,10 @@ async fn all(reader: &mut Reader) -> Result<Vec<Frame>, String> {
 async fn message_and_refusal_have_the_documented_bytes() {
     let (reader, mut writer, mut far) = lane().await;
     writer.send(&frame(7)).await.expect("the write succeeds");
-    writer.refuse(PeerRejection::new(Reason::Busy, "no").into()).await.expect("the write succeeds");
+    writer
+        .send_rejection(PeerRejection::new(Reason::Busy, "no").into())
+        .await
+        .expect("the write succeeds");
     drop((reader, writer));
     let mut bytes = Vec::new();
     far.read_to_end(&mut bytes).await.expect("it ends");
@@ -58,8 +61,8 @@ async fn keepalives_keep_an_idle_lane_open_and_carry_the_clock() {
     let [near, far] = <[_; 2]>::try_from(futures::future::join_all(greeted).await).ok().expect("2");
     let ((mut reader, _), (_, mut writer)) = (near.expect("greeted"), far.expect("greeted"));
     let (told, clock) = tokio::sync::watch::channel(Timestamp::from_millis(0));
-    reader.trust();
-    reader.tell_clock(move |time| _ = told.send(time));
+    reader.mark_authenticated();
+    reader.set_clock_callback(move |time| _ = told.send(time));
     let before = SystemClock.now();
     let late = stream::once(async {
         sleep(10 * SILENCE_MAX).await;
@@ -103,7 +106,7 @@ async fn large_message_is_taken_only_after_the_handshake() {
     for is_trusted in [false, true] {
         let (mut reader, _writer, mut far) = lane().await;
         if is_trusted {
-            reader.trust();
+            reader.mark_authenticated();
         }
         let packets = [&length[..], &[MESSAGE], &body, b"\0\0\0\x01\x02"].concat();
         far.write_all(&packets).await.expect("the write succeeds");
@@ -113,7 +116,7 @@ async fn large_message_is_taken_only_after_the_handshake() {
 
 #[tokio::test]
 async fn unauthenticated_peer_may_only_send_messages() {
-    for kind in [LIFE, 9] {
+    for kind in [KEEPALIVE, 9] {
         let (mut reader, _writer, mut far) = lane().await;
         far.write_all(&[0, 0, 0, 1, kind, 0, 0, 0, 1, END]).await.expect("the write succeeds");
         assert!(all(&mut reader).await.is_err());
@@ -123,7 +126,7 @@ async fn unauthenticated_peer_may_only_send_messages() {
 #[tokio::test]
 async fn unknown_packet_kind_is_skipped_and_disconnect_is_an_error() {
     let (mut reader, _writer, mut far) = lane().await;
-    reader.trust();
+    reader.mark_authenticated();
     far.write_all(b"\0\0\0\x02\x09x\0\0\0\x03\0\x08\x07").await.expect("the write succeeds");
     drop(far);
     assert_eq!(reader.messages().next().await.and_then(Result::ok), Some(frame(7)));
@@ -139,7 +142,7 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let read = runtime.expect("a runtime").block_on(async {
             let (mut reader, _writer, mut far) = lane().await;
-            reader.trust();
+            reader.mark_authenticated();
             for (kind, body) in &packets {
                 far.write_u32(1 + u32::try_from(body.len()).expect("a few")).await.expect("room");
                 far.write_all(&[&[*kind], &body[..]].concat()).await.expect("the write succeeds");

@@ -88,7 +88,7 @@ async fn observe_queries_all_nodes_and_lists_unresponsive_ones() {
 
     assert_eq!(observer.observe().await, answer);
     assert_eq!(asked.load(Ordering::Relaxed), 5, "the response is cached briefly");
-    tokio::time::advance(KEPT).await;
+    tokio::time::advance(CACHE_TTL).await;
     observer.observe().await;
     assert_eq!(asked.load(Ordering::Relaxed), 10);
 }
@@ -107,8 +107,8 @@ fn oversized_response_is_truncated_but_keeps_alarms() {
         Ok(observer.here.answer())
     };
     let merged = merge((0..1_024).map(answer));
-    assert!(merged.encoded_len() <= ANSWER_BYTES_MAX, "{}", merged.encoded_len());
-    assert!(merged.encoded_len() > ANSWER_BYTES_MAX / 10 * 9, "there was room for more");
+    assert!(merged.encoded_len() <= RESPONSE_BYTES_MAX, "{}", merged.encoded_len());
+    assert!(merged.encoded_len() > RESPONSE_BYTES_MAX / 10 * 9, "there was room for more");
     assert_eq!(merged.alarms.len(), 103);
     assert_eq!(merged.left_out as usize, 1_024 - merged.nodes.len());
 }

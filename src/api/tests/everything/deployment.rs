@@ -14,7 +14,9 @@ use crate::backup::{self, Agent};
 use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute};
 use crate::raft::types::{GroupId, spawn};
-use crate::router::maintenance::{end_transactions, keep_histories, move_clocks};
+use crate::router::maintenance::{
+    advance_clocks, maintain_change_logs, resolve_orphaned_transactions,
+};
 use crate::router::{RemoteReadServer, Router};
 use crate::shard::{ChangeLogLimits, Shard};
 use crate::storage::memory::MemoryEnvironment;
@@ -101,9 +103,9 @@ impl Deployment {
         let stopping = CancellationToken::new();
         let of_task = Arc::clone(node);
         let allows = move |feature| of_task.allows(feature);
-        spawn(keep_histories(router.clone(), allows, self.history, stopping.clone()));
-        spawn(move_clocks(router.clone(), stopping.clone()));
-        spawn(end_transactions(router.clone(), stopping.clone()));
+        spawn(maintain_change_logs(router.clone(), allows, self.history, stopping.clone()));
+        spawn(advance_clocks(router.clone(), stopping.clone()));
+        spawn(resolve_orphaned_transactions(router.clone(), stopping.clone()));
 
         let member = Arc::new(Member::new(node.name().clone(), cell, |_| true, |_| false));
         let facts = api::NodeContext {

@@ -92,7 +92,7 @@ impl<'a> Operator<'a> {
                 Renew => self.renew().await?,
                 Upgrade => self.upgrade().await?,
             }
-            eventually(|| self.cluster.arrived()).await?;
+            eventually(|| self.cluster.check_converged()).await?;
             self.world.count(phase.name());
             if phase == Split {
                 if extent == Extent::UntilSplit {
@@ -175,7 +175,7 @@ impl<'a> Operator<'a> {
         }
         self.disturb().await;
         eventually(|| {
-            cluster.arrived()?;
+            cluster.check_converged()?;
             let present = cluster.present();
             if present == remaining { Ok(()) } else { Err(format!("members are {present:?}")) }
         })

@@ -99,7 +99,7 @@ async fn monitor(world: &World, invariants: &RefCell<Invariants>) {
     while world.record.violation().is_none() {
         sleep(POLL_INTERVAL).await;
         polls += 1;
-        invariants.borrow_mut().look();
+        invariants.borrow_mut().check_progress();
         if polls.is_multiple_of(POLLS_PER_HASH) {
             invariants.borrow_mut().compare_hashes();
         }

@@ -111,7 +111,7 @@ fn command_that_no_peer_message_can_carry_is_rejected() {
 fn waiting_commands_become_one_entry_in_order() {
     let queue = queue();
     let mut a = queue.push(put("a")).expect("queued");
-    let mut b = queue.push_passed_on(vec![put("b1"), put("b2")]).expect("queued");
+    let mut b = queue.push_forwarded(vec![put("b1"), put("b2")]).expect("queued");
     let mut c = queue.push(put("c")).expect("queued");
     let entry = queue.take(true);
     assert_eq!(keys(&entry), ["a", "b1", "b2", "c"]);
@@ -163,7 +163,7 @@ fn forwarded_commands_stay_together_in_a_shared_entry() {
     let queue = queue();
     let half = || vec![of_bytes(ENTRY_BYTES_MAX / 4); 2];
     let _answers = [half(), vec![put("small")], half(), [half(), half(), half()].concat()]
-        .map(|commands| queue.push_passed_on(commands).expect("queued"));
+        .map(|commands| queue.push_forwarded(commands).expect("queued"));
     let _own = queue.push(put("own")).expect("queued");
     let counts = || -> Vec<usize> {
         queue.take(true).iter().map(|queued| queued.commands().len()).collect()
@@ -178,14 +178,17 @@ fn exhausted_budget_rejects_commands() {
     let other_group = CommandQueue::new(budget, PATIENCE);
     // The budget counts whole KiB: 2 KiB, and just over 1 KiB, which rounds up to 2.
     let mut first = queue.push(of_bytes(2048)).expect("queued");
-    let mut passed_on = other_group.push_passed_on(vec![put("n1"), of_bytes(1000)]).expect("queued");
+    let mut passed_on =
+        other_group.push_forwarded(vec![put("n1"), of_bytes(1000)]).expect("queued");
 
     let error = queue.push(put("late")).expect_err("the budget is spent");
     assert_eq!((error.reason(), error.retry_after()), (Reason::Overloaded, Some(RETRY_AFTER)));
     let fact = |name| error.metadata().iter().find(|(known, _)| *known == name).map(|(_, v)| &**v);
     let facts = ["limit", "max", "got", "unit"].map(|name| fact(name).expect("a fact"));
     assert_eq!(facts, ["writes in flight", "4096", "4096", "bytes"]);
-    let error = other_group.push_passed_on(vec![put("late")]).expect_err("forwarded commands are rejected too");
+    let error = other_group
+        .push_forwarded(vec![put("late")])
+        .expect_err("forwarded commands are rejected too");
     assert_eq!(error.reason(), Reason::Overloaded);
 
     // In-flight commands count against the budget too.
@@ -219,7 +222,7 @@ fn abandoned_command_is_dropped_and_returns_its_bytes() {
     let queue = CommandQueue::new(Budget::new(4096), PATIENCE);
     let left = queue.push(put("left")).expect("queued");
     let given_up = queue.push(put("given up")).expect("queued");
-    let gone = queue.push_passed_on(vec![put("gone")]).expect("queued");
+    let gone = queue.push_forwarded(vec![put("gone")]).expect("queued");
     let _here = queue.push(put("here")).expect("queued");
     drop((left, gone));
     assert_eq!(given_up.give_up().reason(), Reason::Overloaded);
@@ -233,7 +236,7 @@ fn abandoned_command_is_dropped_and_returns_its_bytes() {
 #[test]
 fn forwarded_command_is_rejected_if_another_node_leads() {
     let queue = queue();
-    let mut passed_on = queue.push_passed_on(vec![repeatable("theirs")]).expect("queued");
+    let mut passed_on = queue.push_forwarded(vec![repeatable("theirs")]).expect("queued");
     let _own = queue.push(put("own")).expect("queued");
     assert_eq!(keys(&queue.take(false)), ["own"]);
     assert_eq!(reply(&mut passed_on), Reply::Refused(Rejection::NotLeader(None)));
@@ -272,7 +275,7 @@ async fn command_is_retried_until_the_timeout() {
 #[test]
 fn forwarded_command_is_refused_at_once_after_a_failure() {
     let queue = queue();
-    let mut passed_on = queue.push_passed_on(vec![repeatable("theirs")]).expect("queued");
+    let mut passed_on = queue.push_forwarded(vec![repeatable("theirs")]).expect("queued");
     queue.put_back(queue.take(true), &no_quorum());
     assert_eq!(reply(&mut passed_on), Reply::Refused(Rejection::NotLeader(None)));
     assert!(queue.take(true).is_empty());
@@ -283,7 +286,7 @@ fn only_commands_with_request_id_are_sent_again_when_unknown() {
     let queue = queue();
     let mut once = queue.push(put("once")).expect("queued");
     let mut again = queue.push(repeatable("again")).expect("queued");
-    let mut theirs = queue.push_passed_on(vec![repeatable("theirs")]).expect("queued");
+    let mut theirs = queue.push_forwarded(vec![repeatable("theirs")]).expect("queued");
     let entry = queue.take(true);
     let _next = queue.push(put("next")).expect("queued");
     queue.lost(entry, "the connection broke");
@@ -346,7 +349,7 @@ async fn only_local_callers_wait_without_a_leader() {
     let left = queue.push(put("left")).expect("queued");
     advance(Duration::from_millis(1)).await;
     let mut late = queue.push(put("late")).expect("queued");
-    let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("queued");
+    let mut theirs = queue.push_forwarded(vec![put("theirs")]).expect("queued");
     drop(left);
     advance(ALMOST).await;
 
@@ -382,7 +385,7 @@ fn close_refuses_waiting_commands_but_not_those_in_flight() {
     let mut entry = queue.take(true);
     let mut waiting = queue.push(put("waiting")).expect("queued");
     let left = queue.push(put("left")).expect("queued");
-    let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("queued");
+    let mut theirs = queue.push_forwarded(vec![put("theirs")]).expect("queued");
     drop(left);
 
     queue.close();
@@ -392,7 +395,7 @@ fn close_refuses_waiting_commands_but_not_those_in_flight() {
     };
     assert_eq!(why, "the node is stopping");
     assert_eq!(refusal_of(queue.push(put("late"))), Reason::NotServing);
-    let late = queue.push_passed_on(vec![put("late")]).expect_err("closed");
+    let late = queue.push_forwarded(vec![put("late")]).expect_err("closed");
     assert_eq!(late.reason(), Reason::NotServing);
     assert_eq!(now(pin!(queue.wait())), Some(false), "the queue is closed and empty");
 
@@ -430,7 +433,7 @@ fn only_deletes_make_room_on_a_full_disk() {
     let queue = queue();
     let _own = [delete("a"), put("b")].map(|command| queue.push(command).expect("queued"));
     let _theirs = [vec![delete("c"), delete("d")], vec![delete("e"), put("f")]]
-        .map(|commands| queue.push_passed_on(commands).expect("queued"));
+        .map(|commands| queue.push_forwarded(commands).expect("queued"));
     let entry = queue.take(true);
     let deletes: Vec<_> = entry.iter().map(QueuedCommands::is_delete).collect();
     assert_eq!(deletes, [true, false, true, false]);
@@ -448,7 +451,7 @@ fn each_error_maps_to_a_rejection_for_the_forwarding_node() {
         (Reason::NotServing, Rejection::NotHere(why())),
     ] {
         let queue = queue();
-        let mut theirs = queue.push_passed_on(vec![put("theirs")]).expect("queued");
+        let mut theirs = queue.push_forwarded(vec![put("theirs")]).expect("queued");
         for queued in queue.take(true) {
             queued.refuse(Error::new(reason, why()));
         }

@@ -28,7 +28,7 @@ fn plan(bug: Bug, random: &mut StdRng) -> Plan {
     plan.load.thinks_ms_max = 20;
     match bug {
         Bug::SkippedSync => plan.appetite.network = false,
-        Bug::UnconfirmedRead | Bug::CommitAlone => plan.appetite.disks = false,
+        Bug::UnconfirmedRead | Bug::CommitWithoutQuorum => plan.appetite.disks = false,
         Bug::EarlyPurge => {
             plan.shape.log_keep = 0;
             plan.shape.limits.snapshot_bytes = 512;
@@ -70,13 +70,13 @@ fn missing_log_sync_is_caught() {
 #[test]
 #[ignore = "long"]
 fn acknowledgement_without_a_majority_is_caught() {
-    is_caught(Bug::CommitAlone, 1);
+    is_caught(Bug::CommitWithoutQuorum, 1);
 }
 
 #[test]
 #[ignore = "long"]
 fn retry_without_request_id_is_caught() {
-    is_caught(Bug::BlindRepeat, 25);
+    is_caught(Bug::BlindRetry, 25);
 }
 
 #[test]

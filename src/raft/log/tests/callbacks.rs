@@ -151,7 +151,11 @@ fn leader_bounded_stream_ends_when_the_leader_changes() {
                 }
             }
             if seen == 300 {
-                drop(store.group(GroupId(1)).note(|hard| hard.vote = Some(Vote::new(3, 1))));
+                drop(
+                    store
+                        .group(GroupId(1))
+                        .update_unsynced(|hard| hard.vote = Some(Vote::new(3, 1))),
+                );
             }
         }
     });

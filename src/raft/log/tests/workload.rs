@@ -418,8 +418,6 @@ impl Run {
             }
         }
         let worlds = self.worlds.len() - self.sure;
-        Err(format!(
-            "{groups:?} match none of {worlds} states; in the last durable one, {differs}"
-        ))
+        Err(format!("{groups:?} match none of {worlds} states; in the last durable one, {differs}"))
     }
 }

@@ -148,7 +148,7 @@ async fn apply_waits_while_the_disk_is_full() {
     };
     fs.set_capacity(fs.used() + RESERVE - 1);
     let mut filling = Box::pin(fill(0));
-    let waited = tokio::time::timeout(ROOM_WAIT_MAX / 2, &mut filling).await;
+    let waited = tokio::time::timeout(DISK_FULL_WAIT_MAX / 2, &mut filling).await;
     assert!(waited.is_err() && next(&state) < COUNT, "it waits: {waited:?}");
     fs.set_capacity(u64::MAX);
     filling.await.expect("there is room");

@@ -149,7 +149,7 @@ impl Log {
             let (stamp, mut commands) = proposal.decode().expect("decodes");
             let refuse = |_, error| panic!("entry {index}: {error}");
             let (mut trial, outcomes) =
-                standalone.try_out(stamp, &mut commands, std::slice::from_ref, refuse);
+                standalone.stage_commands(stamp, &mut commands, std::slice::from_ref, refuse);
             standalone.publish(&mut trial, entry_bytes(entry), entry.log_id).expect("writes");
             if outcomes != self.outcomes[index] {
                 return Err(format!("standalone: entry {index} has other outcomes"));

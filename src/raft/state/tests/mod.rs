@@ -4,12 +4,12 @@
 //! (`group`).
 
 mod apply;
-mod model;
 mod closed;
 mod commands;
 mod determinism;
 mod group;
 mod large_entries;
+mod model;
 mod restart;
 mod snapshots;
 

@@ -38,7 +38,7 @@ impl ClusterState {
         if !shard.replicas().any(|(other, _)| other == replica) {
             return Ok(());
         }
-        let whole = shard.whole_voters().filter(|other| *other != replica).count();
+        let whole = shard.intact_voters().filter(|other| *other != replica).count();
         if shard.voters.contains_key(&replica) && 2 * whole <= shard.voters.len() {
             return refuse(format!(
                 "{id} has {} voting replicas; {whole} of them are intact without replica {replica}, which is not a quorum, so the group cannot replace it",
@@ -82,12 +82,12 @@ impl ClusterState {
 
 impl Shard {
     /// Returns the voters that are not retired.
-    pub(super) fn whole_voters(&self) -> impl Iterator<Item = ReplicaNumber> {
+    pub(super) fn intact_voters(&self) -> impl Iterator<Item = ReplicaNumber> {
         self.voters.keys().copied().filter(|replica| !self.void.contains(replica))
     }
 
     /// Drops the retired numbers that appear in neither the membership nor the pending change.
-    pub(super) fn forget_void(&mut self) {
+    pub(super) fn prune_retired(&mut self) {
         let named: BTreeSet<ReplicaNumber> =
             self.all_replicas().map(|(replica, _)| replica).collect();
         self.void.retain(|replica| named.contains(replica));
@@ -96,7 +96,7 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{SHARDS, all, carry_on, founded, settle};
+    use super::super::tests::{SHARDS, advance_changes, all, founded, settle};
     use super::super::{Replicas, Settings};
     use super::*;
 
@@ -155,7 +155,7 @@ mod tests {
         state.renew_replica(SHARD, coming).expect("it does not vote");
         assert!(state.shards[3].change.as_ref().is_some_and(|change| change.cancelled));
         assert_eq!(state.replica_on(SHARD, &"n2".into()), None);
-        carry_on(&mut state);
+        advance_changes(&mut state);
         settle(&mut state);
         assert!(on(&state, "n2") > coming);
 
@@ -189,8 +189,8 @@ mod tests {
         let leaves = shard.change.as_ref().and_then(|change| change.remove);
         let stays = shard.voters.keys().copied().find(|it| leaves != Some(*it)).expect("two");
         state.renew_replica(SHARD, stays).expect("two are left");
-        carry_on(&mut state);
-        assert_eq!(state.shards[3].whole_voters().count(), 2);
+        advance_changes(&mut state);
+        assert_eq!(state.shards[3].intact_voters().count(), 2);
         settle(&mut state);
     }
 

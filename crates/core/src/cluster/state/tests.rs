@@ -36,7 +36,7 @@ fn directories(state: &ClusterState) -> BTreeMap<&NodeName, Incarnation> {
 }
 
 /// Carries out one step of every change in progress, as the leaders of the shards do.
-pub(super) fn carry_on(state: &mut ClusterState) {
+pub(super) fn advance_changes(state: &mut ClusterState) {
     for index in 0..SHARDS {
         let shard = state.shards[index as usize].clone();
         let Some(change) = shard.change else { continue };
@@ -68,7 +68,7 @@ pub(super) fn settle(state: &mut ClusterState) -> usize {
         let moving = state.shards.iter().filter(|shard| shard.change.is_some()).count();
         assert!(moving <= state.settings.moves_max as usize);
         came += state.shards.iter().filter_map(|shard| shard.change.as_ref()?.add.as_ref()).count();
-        carry_on(state);
+        advance_changes(state);
     }
     panic!("the state does not converge: {state:?}");
 }
@@ -161,7 +161,7 @@ fn moves_to_an_unreachable_node_are_cancelled() {
     let without: BTreeSet<_> = reached.iter().filter(|node| node.0 != "n4").cloned().collect();
     assert!(state.plan(&without, &["n4".into()].into()));
     assert!(state.shards.iter().filter_map(|it| it.change.as_ref()).all(|it| it.cancelled));
-    carry_on(&mut state);
+    advance_changes(&mut state);
     assert!(!state.plan(&without, &["n4".into()].into()), "it is not tried again while it is away");
     assert_eq!(settle(&mut state), 6, "but when it is back");
 }
@@ -246,18 +246,18 @@ fn unsupported_state_format_is_rejected() {
     assert!(ClusterState::from_json(b"{}").is_err());
 }
 
-fn founded_whole(names: &[&str]) -> ClusterState {
+fn founded_unsplit(names: &[&str]) -> ClusterState {
     let founders = names.iter().map(|name| newcomer(name)).collect();
     ClusterState::found_whole(founders, SHARDS, Settings::default())
 }
 
 #[test]
 fn first_shard_is_split_when_nodes_outnumber_replicas() {
-    let mut state = founded_whole(&["n1"]);
+    let mut state = founded_unsplit(&["n1"]);
     let nobody = BTreeSet::new();
     for name in ["n2", "n3"] {
         state.admit(newcomer(name)).expect("there is room");
-        settle_whole(&mut state);
+        settle_unsplit(&mut state);
         assert!(!state.is_splitting() && state.is_settled());
         assert_eq!(state.serving().count(), 1);
     }
@@ -282,7 +282,7 @@ fn first_shard_is_split_when_nodes_outnumber_replicas() {
 }
 
 /// Runs the changes of an unsplit cluster to completion.
-fn settle_whole(state: &mut ClusterState) {
+fn settle_unsplit(state: &mut ClusterState) {
     let id = ShardId(SHARDS);
     while state.plan(&all(state), &BTreeSet::new()) {
         let shard = state.shard(id).expect("it is there").clone();
@@ -373,7 +373,7 @@ fn apply(state: &mut ClusterState, event: &Event) {
             Ok(())
         }
         Event::CarryOn => {
-            carry_on(state);
+            advance_changes(state);
             Ok(())
         }
         Event::Forget => {
@@ -394,7 +394,7 @@ proptest! {
             let before = state.clone();
             apply(&mut state, event);
             for (index, shard) in state.shards.iter().enumerate() {
-                prop_assert!(2 * shard.whole_voters().count() > shard.voters.len());
+                prop_assert!(2 * shard.intact_voters().count() > shard.voters.len());
                 let nodes: BTreeSet<_> = shard.replicas().map(|(_, node)| node).collect();
                 prop_assert_eq!(nodes.len(), shard.replicas().count(), "a node has a shard once");
                 for (replica, node) in shard.replicas() {

@@ -24,7 +24,7 @@ impl ClusterState {
     /// ([`Self::renew`]), if the node was removed while it waited to rejoin, if its release does
     /// not support the cluster version, or if the cluster is full.
     pub fn admit(&mut self, newcomer: JoiningNode) -> Result<(), TransitionError> {
-        self.check_program(&newcomer)?;
+        self.check_release(&newcomer)?;
         let known = self.members.get(&newcomer.name);
         if newcomer.returns && known.is_none() {
             return refuse(format!(
@@ -58,7 +58,7 @@ impl ClusterState {
             }
         }
         self.decide_version();
-        self.place();
+        self.update_placement();
         Ok(())
     }
 
@@ -76,7 +76,7 @@ impl ClusterState {
             }
             NodeLifecycle::Member => {}
             NodeLifecycle::Draining | NodeLifecycle::Lost => {
-                self.set_life(name, NodeLifecycle::Member)
+                self.set_life(name, NodeLifecycle::Member);
             }
         }
         Ok(())
@@ -107,7 +107,7 @@ impl ClusterState {
         match self.node(name)?.life {
             NodeLifecycle::Leaving => {}
             NodeLifecycle::Draining | NodeLifecycle::Lost => {
-                self.set_life(name, NodeLifecycle::Leaving)
+                self.set_life(name, NodeLifecycle::Leaving);
             }
             NodeLifecycle::Member => {
                 self.check_spare(name, "removed")?;
@@ -171,7 +171,7 @@ impl ClusterState {
             return refuse(format!("moves {}: it must be 1 to 1,000", settings.moves_max));
         }
         self.settings = settings;
-        self.place();
+        self.update_placement();
         Ok(())
     }
 
@@ -179,7 +179,7 @@ impl ClusterState {
         if let Some(node) = self.members.get_mut(name) {
             node.life = life;
         }
-        self.place();
+        self.update_placement();
     }
 
     /// Fails if too few nodes would remain for the replication factor without `name`.

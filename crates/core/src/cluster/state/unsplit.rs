@@ -42,7 +42,7 @@ impl ClusterState {
     /// later be split into `shards` shards.
     pub fn found_whole(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self::empty(founders, shards, settings);
-        state.place();
+        state.update_placement();
         state.format = FORMAT_WHOLE;
         let placement = Placement::first(1, state.placement.topology.clone());
         let mut shard = Shard::default();
@@ -68,7 +68,7 @@ impl ClusterState {
             && self.usable().all(|node| reached.contains(node));
         if let Some(whole) = self.whole.as_mut().filter(|_| is_due) {
             whole.is_splitting = true;
-            self.settle_all();
+            self.create_initial_replicas();
         }
         is_due
     }
@@ -97,7 +97,9 @@ impl ClusterState {
     /// Fails if a split is in progress.
     pub fn claim_copy(&mut self, newest: u64) -> Result<u64, TransitionError> {
         if self.is_splitting() {
-            return refuse("the cluster's initial shard is being split; retry when the split is complete");
+            return refuse(
+                "the cluster's initial shard is being split; retry when the split is complete",
+            );
         }
         let newest = self.whole.as_ref().map_or(newest, |whole| whole.attempt.max(newest));
         let first = ((newest >> 32) + 1) << 32;
@@ -114,9 +116,7 @@ impl ClusterState {
     /// Fails if a later attempt exists, or the split is already complete.
     pub fn end_split(&mut self, attempt: u64) -> Result<(), TransitionError> {
         if !self.whole.as_ref().is_some_and(|it| it.is_splitting && it.attempt == attempt) {
-            return refuse(format!(
-                "split attempt {attempt} is not the current attempt"
-            ));
+            return refuse(format!("split attempt {attempt} is not the current attempt"));
         }
         self.whole = None;
         self.format = FORMAT;

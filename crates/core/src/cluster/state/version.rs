@@ -68,7 +68,7 @@ impl ClusterState {
     }
 
     /// Rejects a node whose release does not support the cluster version.
-    pub(super) fn check_program(&self, newcomer: &JoiningNode) -> Result<(), TransitionError> {
+    pub(super) fn check_release(&self, newcomer: &JoiningNode) -> Result<(), TransitionError> {
         let program = newcomer.program.clone().unwrap_or_default();
         let version = self.version.max(first());
         if program.speaks(version) {

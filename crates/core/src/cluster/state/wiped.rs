@@ -92,9 +92,7 @@ impl ClusterState {
         let node = self.node(name)?;
         let (absence, former) = (node.absence, node.meta);
         if absence != Some(Absence::Open) {
-            let other = format!(
-                "this cluster knows node {name} with another data directory"
-            );
+            let other = format!("this cluster knows node {name} with another data directory");
             return refuse(if absence.is_none() {
                 format!(
                     "{other}, which was recently reachable; if {name} runs elsewhere, start this node under another kvstore.node.id; if its directory was wiped or replaced, wait 30 s and run: kvstore node renew {name}"
@@ -209,7 +207,11 @@ mod tests {
         assert_eq!((node.incarnation, node.absence), (wiped("n3").incarnation, None));
         assert!(node.meta > before.last_replica);
         for (id, shard) in before.numbered() {
-            assert_eq!(state.replica_on(id, &"n3".into()), None, "the old replica is not recreated");
+            assert_eq!(
+                state.replica_on(id, &"n3".into()),
+                None,
+                "the old replica is not recreated"
+            );
             let old = before.replica_on(id, &"n3".into()).expect("it had all shards");
             assert!(
                 shard.voters.contains_key(&old) && state.shards[id.0 as usize].void.contains(&old)

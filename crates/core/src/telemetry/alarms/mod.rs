@@ -5,7 +5,7 @@
 //! endpoint, `kvstore_alarms` and `AdminService.Observe`.
 //!
 //! To avoid flapping, an alarm is raised only after its condition has held for some time, and
-//! clears only after the condition has been false for [`CALM`]. Thresholds also have hysteresis:
+//! clears only after the condition has been false for [`CLEAR_AFTER`]. Thresholds also have hysteresis:
 //! for example, `disk_full` clears only when free space is somewhat above the level that raised it.
 
 mod table;
@@ -24,7 +24,7 @@ use super::Episode;
 pub use crate::compat::telemetry_alarms::*;
 
 /// How long a condition must be false before its alarm clears.
-const CALM: Duration = Duration::from_secs(10);
+const CLEAR_AFTER: Duration = Duration::from_secs(10);
 
 /// Maximum length of an alarm's text in characters, because the text may quote external errors.
 const TEXT_CHARS_MAX: usize = 300;
@@ -78,7 +78,7 @@ impl Default for Alarms {
     fn default() -> Self {
         let new = |_: &AlarmDefinition| AlarmState {
             since: None,
-            raised: Episode::new(CALM),
+            raised: Episode::new(CLEAR_AFTER),
             text: String::new(),
         };
         Self(TABLE.iter().map(new).collect())

@@ -26,7 +26,7 @@ const FILES_MAX: [f64; 2] = [0.8, 0.7];
 const CLOCKS_APART: [f64; 2] = [2.0, 1.0];
 
 /// How long before a certificate expires `certificate_ends` is raised.
-const ENDS_WITHIN: Duration = Duration::from_hours(14 * 24);
+const EXPIRES_WITHIN: Duration = Duration::from_hours(14 * 24);
 
 /// The observations of a node and its cluster from which alarms are evaluated. Unknown values keep
 /// their default, which raises no alarm.
@@ -106,7 +106,7 @@ pub static TABLE: [AlarmDefinition; 18] = [
         severity: Page,
         after: Duration::from_secs(10),
         condition: |inputs, _| {
-            let shards = named(&inputs.leaderless)?;
+            let shards = list_names(&inputs.leaderless)?;
             Some(format!("no leader for {shards}: reads and writes are rejected"))
         },
         remedy: "start the nodes that kvstore node list shows as down; if they are permanently lost, run kvstore cluster recover",
@@ -117,7 +117,7 @@ pub static TABLE: [AlarmDefinition; 18] = [
         severity: Page,
         after: Duration::from_mins(1),
         condition: |inputs, _| {
-            let shards = named(&inputs.at_risk)?;
+            let shards = list_names(&inputs.at_risk)?;
             Some(format!("one more node failure would stop reads and writes of {shards}"))
         },
         remedy: "start the node that kvstore node list shows as down; if it is permanently lost, run kvstore node remove --force",
@@ -178,7 +178,7 @@ pub static TABLE: [AlarmDefinition; 18] = [
         severity: Warn,
         after: Duration::from_mins(1),
         condition: |inputs, _| {
-            let replicas = named(&inputs.behind)?;
+            let replicas = list_names(&inputs.behind)?;
             Some(format!("replicas lag far behind their leader: {replicas}"))
         },
         remedy: "check the CPU, disk and network of the lagging node",
@@ -202,7 +202,7 @@ pub static TABLE: [AlarmDefinition; 18] = [
         severity: Warn,
         after: Duration::ZERO,
         condition: |inputs, _| {
-            let replicas = named(&inputs.diverged)?;
+            let replicas = list_names(&inputs.diverged)?;
             Some(format!(
                 "a consistency check found replicas that differ from the majority: {replicas}"
             ))
@@ -215,7 +215,7 @@ pub static TABLE: [AlarmDefinition; 18] = [
         severity: Page,
         after: Duration::ZERO,
         condition: |inputs, _| {
-            let shards = named(&inputs.inconsistent)?;
+            let shards = list_names(&inputs.inconsistent)?;
             Some(format!("the replicas of {shards} differ, and no state has a majority"))
         },
         remedy: "start any node that is down and run kvstore cluster check; if the alarm persists, see docs/operations.md, Consistency checks",
@@ -290,7 +290,7 @@ pub static TABLE: [AlarmDefinition; 18] = [
         severity: Warn,
         after: Duration::ZERO,
         condition: |inputs, _| {
-            let soon = inputs.now.saturating_add(ENDS_WITHIN);
+            let soon = inputs.now.saturating_add(EXPIRES_WITHIN);
             let mut files = inputs.certificates.iter();
             let (file, end) = files.find(|(_, end)| *end > inputs.now && *end < soon)?;
             Some(format!("{file} expires on {}", time(*end)))
@@ -323,7 +323,7 @@ pub static TABLE: [AlarmDefinition; 18] = [
 ];
 
 /// Lists the first few names and counts the rest. Returns `None` if `names` is empty.
-fn named(names: &[String]) -> Option<String> {
+fn list_names(names: &[String]) -> Option<String> {
     let shown = names.iter().take(NAMES_SHOWN).cloned().collect::<Vec<_>>().join(", ");
     match names.len() {
         0 => None,

@@ -13,7 +13,7 @@ const DAY: Duration = Duration::from_hours(24);
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
 /// Returns the inputs of a healthy node, with every value known.
-fn well() -> AlarmInputs {
+fn healthy() -> AlarmInputs {
     AlarmInputs {
         now: NOW,
         disk: Some(Space { total: 1_000 << 20, available: 500 << 20 }),
@@ -34,8 +34,8 @@ fn well() -> AlarmInputs {
 }
 
 /// Returns the inputs of a healthy node, modified by `change`.
-fn but(change: impl FnOnce(&mut AlarmInputs)) -> AlarmInputs {
-    let mut inputs = well();
+fn healthy_except(change: impl FnOnce(&mut AlarmInputs)) -> AlarmInputs {
+    let mut inputs = healthy();
     change(&mut inputs);
     inputs
 }
@@ -45,78 +45,106 @@ fn names(raised: &[Alarm]) -> Vec<&'static str> {
 }
 
 /// Returns, for each alarm, its name, a fragment of its text, and inputs that raise it.
-fn troubles() -> Vec<(&'static str, &'static str, AlarmInputs)> {
+fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmInputs)> {
     let some = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let disk = |mebibytes: u64| Some(Space { total: 1_000 << 20, available: mebibytes << 20 });
     let ends = |at| vec![("tls.crt", at)];
     let backups = |change: fn(&mut ScheduledBackups)| {
-        but(|inputs| change(inputs.backups.as_mut().expect("there is a schedule")))
+        healthy_except(|inputs| change(inputs.backups.as_mut().expect("there is a schedule")))
     };
     let yesterday = Timestamp::from_millis(NOW.as_millis() - 86_400_000);
     vec![
-        ("no_leader", "no leader for shard-3:", but(|it| it.leaderless = some(&["shard-3"]))),
+        (
+            "no_leader",
+            "no leader for shard-3:",
+            healthy_except(|it| it.leaderless = some(&["shard-3"])),
+        ),
         (
             "at_risk",
             "of shard-0, shard-1, shard-2 and 2 more",
-            but(|it| {
+            healthy_except(|it| {
                 it.at_risk = some(&["shard-0", "shard-1", "shard-2", "shard-3", "shard-4"]);
             }),
         ),
-        ("read_only", "read-only", but(|it| it.is_read_only = true)),
-        ("disk_full", "100 MiB of disk space", but(|it| it.disk = disk(100))),
+        ("read_only", "read-only", healthy_except(|it| it.is_read_only = true)),
+        ("disk_full", "100 MiB of disk space", healthy_except(|it| it.disk = disk(100))),
         (
             "disk_filling",
             "in 23 hours",
-            but(|it| it.disk_full_in = Some(Duration::from_secs(86_399))),
+            healthy_except(|it| it.disk_full_in = Some(Duration::from_secs(86_399))),
         ),
-        ("slow_disk", "is 101 ms", but(|it| it.sync_p99 = Some(Duration::from_millis(101)))),
-        ("behind", "shard-3 on n2", but(|it| it.behind = some(&["shard-3 on n2"]))),
-        ("damaged", "a block (and 1 more)", but(|it| it.damaged = some(&["a block", "a log"]))),
-        ("diverged", "majority: shard-3 on n2", but(|it| it.diverged = some(&["shard-3 on n2"]))),
-        ("inconsistent", "of shard-3 differ", but(|it| it.inconsistent = some(&["shard-3"]))),
+        (
+            "slow_disk",
+            "is 101 ms",
+            healthy_except(|it| it.sync_p99 = Some(Duration::from_millis(101))),
+        ),
+        ("behind", "shard-3 on n2", healthy_except(|it| it.behind = some(&["shard-3 on n2"]))),
+        (
+            "damaged",
+            "a block (and 1 more)",
+            healthy_except(|it| it.damaged = some(&["a block", "a log"])),
+        ),
+        (
+            "diverged",
+            "majority: shard-3 on n2",
+            healthy_except(|it| it.diverged = some(&["shard-3 on n2"])),
+        ),
+        (
+            "inconsistent",
+            "of shard-3 differ",
+            healthy_except(|it| it.inconsistent = some(&["shard-3"])),
+        ),
         (
             "backup_failed",
             "no such bucket",
             backups(|it| it.trouble = Some("no such bucket".into())),
         ),
         ("backup_late", "no backup has completed", backups(|it| it.made = None)),
-        ("mixed_versions", "an older release, 0.4.0", but(|it| it.releases = some(&["", "0.4.0"]))),
+        (
+            "mixed_versions",
+            "an older release, 0.4.0",
+            healthy_except(|it| it.releases = some(&["", "0.4.0"])),
+        ),
         (
             "clocks_apart",
             "of n3 is 6 s behind",
-            but(|it| it.clock_offsets = vec![("n2".into(), 0.1), ("n3".into(), -6.0)]),
+            healthy_except(|it| it.clock_offsets = vec![("n2".into(), 0.1), ("n3".into(), -6.0)]),
         ),
-        ("certificate_ended", "tls.crt has expired", but(|it| it.certificates = ends(yesterday))),
+        (
+            "certificate_ended",
+            "tls.crt has expired",
+            healthy_except(|it| it.certificates = ends(yesterday)),
+        ),
         (
             "certificate_ends",
             "tls.crt expires on 2026-",
-            but(|it| it.certificates = ends(NOW.saturating_add(13 * DAY))),
+            healthy_except(|it| it.certificates = ends(NOW.saturating_add(13 * DAY))),
         ),
         (
             "few_files",
             "801 of 1000",
-            but(|it| it.handles = Some(Handles { open: 801.0, max: 1_000.0 })),
+            healthy_except(|it| it.handles = Some(Handles { open: 801.0, max: 1_000.0 })),
         ),
-        ("no_secret", "other machines", but(|it| it.is_open = true)),
+        ("no_secret", "other machines", healthy_except(|it| it.is_open = true)),
     ]
 }
 
 #[test]
 fn each_alarm_is_raised_by_its_inputs_and_cleared() {
-    let troubles = troubles();
+    let troubles = alarm_cases();
     let known: Vec<_> = TABLE.iter().map(|row| row.name).collect();
     assert_eq!(troubles.iter().map(|(name, ..)| *name).collect::<Vec<_>>(), known);
     for (row, (name, part, inputs)) in TABLE.iter().zip(troubles) {
         let (mut alarms, start) = (Alarms::default(), Instant::now());
-        assert_eq!(names(&alarms.look(&well(), start)), [""; 0], "{name}");
+        assert_eq!(names(&alarms.look(&healthy(), start)), [""; 0], "{name}");
         let first = alarms.look(&inputs, start);
         assert_eq!(first.is_empty(), !row.after.is_zero(), "{name}: it has to hold");
         let due = start + row.after;
         let raised = alarms.look(&inputs, due);
         assert_eq!(names(&raised), [name]);
         assert!(raised[0].text.contains(part), "{name}: {}", raised[0].text);
-        assert_eq!(names(&alarms.look(&well(), due + SECOND)), [name], "it may come back");
-        let over = alarms.look(&well(), due + CALM);
+        assert_eq!(names(&alarms.look(&healthy(), due + SECOND)), [name], "it may come back");
+        let over = alarms.look(&healthy(), due + CLEAR_AFTER);
         assert_eq!(names(&over), [""; 0], "{name} is over");
     }
 }
@@ -124,9 +152,9 @@ fn each_alarm_is_raised_by_its_inputs_and_cleared() {
 #[test]
 fn flapping_condition_raises_no_alarm() {
     let (mut alarms, start) = (Alarms::default(), Instant::now());
-    let elects = but(|it| it.leaderless = vec!["shard-3".to_owned()]);
+    let elects = healthy_except(|it| it.leaderless = vec!["shard-3".to_owned()]);
     for second in 0..100 {
-        let inputs = if second % 9 == 8 { well() } else { elects.clone() };
+        let inputs = if second % 9 == 8 { healthy() } else { elects.clone() };
         assert_eq!(names(&alarms.look(&inputs, start + SECOND * second)), [""; 0]);
     }
 }
@@ -135,7 +163,9 @@ fn flapping_condition_raises_no_alarm() {
 fn alarm_thresholds_have_hysteresis() {
     let (mut alarms, start) = (Alarms::default(), Instant::now());
     let free = |mebibytes: u64| {
-        but(|it| it.disk = Some(Space { total: 1_000 << 20, available: mebibytes << 20 }))
+        healthy_except(|it| {
+            it.disk = Some(Space { total: 1_000 << 20, available: mebibytes << 20 })
+        })
     };
     let mut look =
         |mebibytes, second| names(&alarms.look(&free(mebibytes), start + SECOND * second));
@@ -150,7 +180,7 @@ fn alarm_thresholds_have_hysteresis() {
 #[test]
 fn urgent_alarms_come_first_and_texts_are_short_lines() {
     let (mut alarms, start) = (Alarms::default(), Instant::now());
-    let inputs = but(|it| {
+    let inputs = healthy_except(|it| {
         it.damaged = vec![format!("\u{1b}[31m\n{}", "x".repeat(1_000))];
         it.is_read_only = true;
     });

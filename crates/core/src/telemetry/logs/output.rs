@@ -21,7 +21,7 @@ use crate::telemetry::Episode;
 const QUIET: Duration = Duration::from_secs(5);
 
 /// Interval between checks for a rotated file.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A writer of complete lines that counts write errors instead of returning them.
 pub(super) struct Lines<W> {
@@ -139,8 +139,8 @@ impl LogFile {
 impl Write for LogFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut open = self.open.lock();
-        if open.looked.elapsed() >= LOOK_INTERVAL {
-            open.follow(&self.path);
+        if open.looked.elapsed() >= ROTATION_CHECK_INTERVAL {
+            open.reopen_if_rotated(&self.path);
         }
         open.file.write(bytes)
     }
@@ -158,7 +158,7 @@ impl Open {
     }
 
     /// Reopens the path if it refers to a different file, or was missing in two consecutive checks.
-    fn follow(&mut self, path: &Path) {
+    fn reopen_if_rotated(&mut self, path: &Path) {
         self.looked = Instant::now();
         let there = fs::metadata(path).ok().map(|there| (there.dev(), there.ino()));
         let rotated = there.map_or(self.missing, |there| there != self.identity);
@@ -237,7 +237,7 @@ mod tests {
         fs::rename(&path, &old).expect("it is there");
         line("b");
         let open = log.open.clone();
-        let look = || open.lock().follow(&path);
+        let look = || open.lock().reopen_if_rotated(&path);
         look();
         assert!(!path.exists(), "the first check lets the rotator create the file");
         look();

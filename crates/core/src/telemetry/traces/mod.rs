@@ -32,7 +32,7 @@ pub use crate::compat::telemetry_traces::*;
 const SPANS_MAX: usize = 8_192;
 
 /// Maximum number of calls per second that are sampled at the client's request.
-const ASKED_MAX: u64 = 100;
+const CLIENT_SAMPLED_MAX: u64 = 100;
 
 /// A finished span: one unit of work on one node.
 #[derive(Debug, Clone)]
@@ -86,7 +86,7 @@ impl Tracer {
     }
 
     /// Returns true if a call should be traced. If the client sent a `traceparent`, its `sampled`
-    /// flag decides, up to [`ASKED_MAX`] calls per second.
+    /// flag decides, up to [`CLIENT_SAMPLED_MAX`] calls per second.
     #[inline]
     pub fn samples(&self, parent: Option<&Parent>) -> bool {
         let Some(recorder) = &self.0 else { return false };
@@ -163,7 +163,7 @@ impl SamplingBudget {
     fn admit(&self, second: u64) -> bool {
         let count = |now: u64| match now >> 32 {
             counted if counted != second => Some((second << 32) + 1),
-            _ if now & u64::from(u32::MAX) < ASKED_MAX => Some(now + 1),
+            _ if now & u64::from(u32::MAX) < CLIENT_SAMPLED_MAX => Some(now + 1),
             _ => None,
         };
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok()
@@ -193,8 +193,8 @@ mod tests {
     fn client_requested_sampling_is_limited_to_100_per_second() {
         let asked = SamplingBudget::default();
         for second in [0, 1, 2, 7] {
-            let admitted = (0..3 * ASKED_MAX).filter(|_| asked.admit(second)).count();
-            assert_eq!(admitted as u64, ASKED_MAX, "second {second}");
+            let admitted = (0..3 * CLIENT_SAMPLED_MAX).filter(|_| asked.admit(second)).count();
+            assert_eq!(admitted as u64, CLIENT_SAMPLED_MAX, "second {second}");
         }
         let (tracer, _queue, _) = tracer(0);
         assert!(tracer.samples(Some(&parent(true))));

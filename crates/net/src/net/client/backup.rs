@@ -35,7 +35,7 @@ impl<'a> BackupFile<'a> {
                 Ok(None) => return Ok(None),
                 Err(failure) => {
                     self.stream = None;
-                    let wait = self.waits.next(&failure).filter(|_| failure.is_passing());
+                    let wait = self.waits.next(&failure).filter(|_| failure.is_transient());
                     let Some(wait) = wait else { return Err(failure) };
                     sleep(wait).await;
                 }
@@ -56,18 +56,19 @@ impl<'a> BackupFile<'a> {
         match timeout(client.timeout.max(Client::TIMEOUT) * 6, stream.message()).await {
             Ok(Ok(Some(part))) if crc32c::crc32c(&part.data) != part.crc32c => {
                 let ReadBackupRequest { node, file, .. } = &self.request;
-                let message = format!("checksum mismatch in a chunk of {file} received from {node}");
+                let message =
+                    format!("checksum mismatch in a chunk of {file} received from {node}");
                 Err(Failure::new(Code::DataLoss, "CORRUPTION", message, false))
             }
             Ok(Ok(part)) => Ok(part),
             Ok(Err(status)) => {
                 let failure = Failure::of_status(&status, endpoint);
-                if failure.is_passing() {
-                    client.move_on().await;
+                if failure.is_transient() {
+                    client.fail_over().await;
                 }
                 Err(failure)
             }
-            Err(_) => Err(Failure::late(endpoint, client.timeout, false)),
+            Err(_) => Err(Failure::timed_out(endpoint, client.timeout, false)),
         }
     }
 }

@@ -26,7 +26,7 @@ const WAIT_FIRST: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Timeout for calls that may take minutes.
-const PATIENCE: Duration = Duration::from_mins(5);
+const LONG_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Connect timeout. It is short so that an endpoint that drops packets leaves time to try the next
 /// endpoint.
@@ -50,7 +50,7 @@ pub(super) struct CallPolicy {
     timeout: Option<Duration>,
     /// Whether the deadline is sent to the node. False for streams, which the node would end at the
     /// deadline.
-    announce: bool,
+    sends_deadline: bool,
 }
 
 /// When a failed call may be retried.
@@ -67,53 +67,53 @@ enum RetryCondition {
 
 impl CallPolicy {
     pub(super) const fn read(timeout: Duration) -> Self {
-        Self { repeat: RetryCondition::Read, timeout: Some(timeout), announce: true }
+        Self { repeat: RetryCondition::Read, timeout: Some(timeout), sends_deadline: true }
     }
 
     pub(super) const fn write(timeout: Duration) -> Self {
-        Self { repeat: RetryCondition::Write, timeout: Some(timeout), announce: true }
+        Self { repeat: RetryCondition::Write, timeout: Some(timeout), sends_deadline: true }
     }
 
     /// Policy for a mutation without a request id.
     pub(super) const fn mutation(timeout: Duration) -> Self {
-        Self { repeat: RetryCondition::Unsent, timeout: Some(timeout), announce: true }
+        Self { repeat: RetryCondition::Unsent, timeout: Some(timeout), sends_deadline: true }
     }
 
     /// Policy for a mutation without a request id that may take hours.
     pub(super) const fn unbounded(_: Duration) -> Self {
-        Self { repeat: RetryCondition::Unsent, timeout: None, announce: false }
+        Self { repeat: RetryCondition::Unsent, timeout: None, sends_deadline: false }
     }
 
     /// Policy for an idempotent mutation that may take minutes.
     pub(super) const fn slow_write(_: Duration) -> Self {
-        Self { repeat: RetryCondition::Write, timeout: Some(PATIENCE), announce: false }
+        Self { repeat: RetryCondition::Write, timeout: Some(LONG_TIMEOUT), sends_deadline: false }
     }
 
     /// Policy for one step of a long-running mutation. The caller continues with the remainder.
     pub(super) const fn part() -> Self {
-        Self { repeat: RetryCondition::Unsent, timeout: Some(PATIENCE), announce: false }
+        Self { repeat: RetryCondition::Unsent, timeout: Some(LONG_TIMEOUT), sends_deadline: false }
     }
 
     pub(super) const fn once(timeout: Duration) -> Self {
-        Self { repeat: RetryCondition::Never, timeout: Some(timeout), announce: true }
+        Self { repeat: RetryCondition::Never, timeout: Some(timeout), sends_deadline: true }
     }
 
     /// Policy for opening a stream.
     pub(super) const fn stream(timeout: Duration) -> Self {
-        Self { repeat: RetryCondition::Read, timeout: Some(timeout), announce: false }
+        Self { repeat: RetryCondition::Read, timeout: Some(timeout), sends_deadline: false }
     }
 
     const fn is_change(self) -> bool {
         matches!(self.repeat, RetryCondition::Write | RetryCondition::Unsent)
     }
 
-    fn allows_repeat(self, failure: &Failure) -> bool {
+    fn allows_retry(self, failure: &Failure) -> bool {
         let again = match self.repeat {
             RetryCondition::Read | RetryCondition::Write => true,
             RetryCondition::Unsent => !failure.maybe_applied,
             RetryCondition::Never => false,
         };
-        again && failure.is_passing()
+        again && failure.is_transient()
     }
 }
 
@@ -200,7 +200,7 @@ impl Peer {
         Ok(OpenConnection { channel, authorization })
     }
 
-    async fn forget(&self) {
+    async fn disconnect(&self) {
         self.open.lock().await.take();
     }
 }
@@ -213,7 +213,7 @@ impl Client {
     }
 
     /// Advances to the next endpoint, unless a concurrent call has already advanced past `turn`.
-    fn leave(&self, turn: usize) {
+    fn advance_from(&self, turn: usize) {
         let (next, order) = (turn.wrapping_add(1), Ordering::Relaxed);
         let _ = self.turn.compare_exchange(turn, next, order, order);
     }
@@ -224,10 +224,10 @@ impl Client {
     }
 
     /// Drops the current connection and fails over to the next endpoint.
-    pub(super) async fn move_on(&self) {
+    pub(super) async fn fail_over(&self) {
         let (turn, peer) = self.peer();
-        peer.forget().await;
-        self.leave(turn);
+        peer.disconnect().await;
+        self.advance_from(turn);
     }
 
     /// Sends `message`, retrying until the call succeeds, cannot be retried, or times out.
@@ -252,16 +252,17 @@ impl Client {
                 Ok(())
             })
         };
-        self.until_answered(policy, &send).await?;
+        self.retry_loop(policy, &send).await?;
         Ok(answer.lock().take().expect("a successful attempt stores its response"))
     }
 
     /// Runs the retry loop. It is not generic over the message type, so all methods share one copy
     /// of the code.
-    async fn until_answered(&self, policy: CallPolicy, send: &Sender<'_>) -> Result<(), Failure> {
+    async fn retry_loop(&self, policy: CallPolicy, send: &Sender<'_>) -> Result<(), Failure> {
         let deadline = policy.timeout.map(|timeout| Instant::now() + timeout);
         let (mut waits, mut maybe_applied) = (Backoff::default(), false);
-        let (mut connect_failures, give_up) = (0, self.connects_within.map(|time| Instant::now() + time));
+        let (mut connect_failures, give_up) =
+            (0, self.connects_within.map(|time| Instant::now() + time));
         loop {
             let (turn, peer) = self.peer();
             let mut failure = match Self::attempt(peer, policy, deadline, send).await {
@@ -269,16 +270,16 @@ impl Client {
                 Err(failure) => failure,
             };
             if failure.is_transport() {
-                peer.forget().await;
+                peer.disconnect().await;
             }
             maybe_applied |= failure.maybe_applied;
             if policy.is_change() {
-                failure = failure.of_change(maybe_applied);
+                failure = failure.for_write(maybe_applied);
             }
-            if !policy.allows_repeat(&failure) {
+            if !policy.allows_retry(&failure) {
                 return Err(failure);
             }
-            self.leave(turn);
+            self.advance_from(turn);
             connect_failures = if failure.is_unconnected() { connect_failures + 1 } else { 0 };
             let Some(mut wait) = waits.next(&failure) else { return Err(failure) };
             if let Some(give_up) = give_up.filter(|_| connect_failures >= self.peers.len()) {
@@ -301,22 +302,23 @@ impl Client {
         deadline: Option<Instant>,
         send: &Sender<'_>,
     ) -> Result<(), Failure> {
-        let OpenConnection { channel, authorization } = match by(deadline, peer.open()).await {
-            Some(open) => open?,
-            None => return Err(Failure::unconnected(&peer.endpoint, "the deadline expired")),
-        };
+        let OpenConnection { channel, authorization } =
+            match with_deadline(deadline, peer.open()).await {
+                Some(open) => open?,
+                None => return Err(Failure::unconnected(&peer.endpoint, "the deadline expired")),
+            };
         let late = || {
             let timeout = policy.timeout.unwrap_or_default();
-            Failure::late(&peer.endpoint, timeout, policy.is_change())
+            Failure::timed_out(&peer.endpoint, timeout, policy.is_change())
         };
         let mut request = Request::new(());
         if let Some(authorization) = authorization {
             request.metadata_mut().insert("authorization", authorization);
         }
-        if let Some(deadline) = deadline.filter(|_| policy.announce) {
+        if let Some(deadline) = deadline.filter(|_| policy.sends_deadline) {
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         }
-        match by(deadline, send(channel, request)).await {
+        match with_deadline(deadline, send(channel, request)).await {
             Some(Ok(())) => Ok(()),
             Some(Err(status)) if Failure::is_own_deadline(&status) => Err(late()),
             Some(Err(status)) => Err(Failure::of_status(&status, &peer.endpoint)),
@@ -326,7 +328,7 @@ impl Client {
 }
 
 /// Awaits `work` until `deadline`. Returns `None` on timeout.
-async fn by<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
     match deadline {
         Some(deadline) => timeout_at(deadline, work).await.ok(),
         None => Some(work.await),

@@ -58,7 +58,7 @@ impl Failure {
 
     /// Creates the failure of a call whose client-side deadline expired while waiting for
     /// `endpoint`.
-    pub(super) fn late(endpoint: &Endpoint, timeout: Duration, is_write: bool) -> Self {
+    pub(super) fn timed_out(endpoint: &Endpoint, timeout: Duration, is_write: bool) -> Self {
         let message = format!("no answer from {} within {timeout:?}", endpoint.url());
         if is_write {
             return Self::new(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", message, true);
@@ -70,7 +70,7 @@ impl Failure {
     pub(super) fn of_status(status: &Status, endpoint: &Endpoint) -> Self {
         let details = status.get_error_details();
         let Some(info) = details.error_info().filter(|info| info.domain == DOMAIN) else {
-            if is_over(status) {
+            if is_channel_closed(status) {
                 return Self::unconnected(endpoint, ChannelClosed);
             }
             let message = one_line(&format!("{}: {}", endpoint.url(), with_root(status)));
@@ -112,7 +112,7 @@ impl Failure {
     }
 
     /// True if the failure is transient, so a retry at this or another endpoint may succeed.
-    pub(super) fn is_passing(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self.code {
             Code::Unavailable | Code::ResourceExhausted => true,
             Code::DeadlineExceeded => self.reason == "OUTCOME_UNKNOWN",
@@ -125,12 +125,12 @@ impl Failure {
 
     /// True if this is a transport failure, after which the connection should be dropped.
     pub(super) fn is_transport(&self) -> bool {
-        self.reason.is_empty() && self.is_passing()
+        self.reason.is_empty() && self.is_transient()
     }
 
     /// True if this response also determines the outcome of earlier attempts. A node that rejects a
     /// request because of its content has checked the request id.
-    fn settles(&self) -> bool {
+    fn is_definitive(&self) -> bool {
         let settling =
             matches!(self.code, Code::InvalidArgument | Code::Aborted | Code::FailedPrecondition);
         settling && !self.reason.is_empty()
@@ -139,8 +139,8 @@ impl Failure {
     /// Adjusts the failure of a write for earlier attempts that may have been applied. A definitive
     /// response from a node also covers those attempts, because the node deduplicates by request
     /// id.
-    pub(super) fn of_change(mut self, maybe_applied: bool) -> Self {
-        self.maybe_applied = !self.settles() && (maybe_applied || self.maybe_applied);
+    pub(super) fn for_write(mut self, maybe_applied: bool) -> Self {
+        self.maybe_applied = !self.is_definitive() && (maybe_applied || self.maybe_applied);
         if self.maybe_applied && self.reason != "OUTCOME_UNKNOWN" {
             self.code = Code::DeadlineExceeded;
             "OUTCOME_UNKNOWN".clone_into(&mut self.reason);
@@ -164,7 +164,7 @@ impl fmt::Display for Failure {
 impl std::error::Error for Failure {}
 
 /// True if the call was not sent because its connection was already closed.
-fn is_over(status: &Status) -> bool {
+fn is_channel_closed(status: &Status) -> bool {
     let mut next = status.source();
     while let Some(error) = next {
         if error.is::<ChannelClosed>() {

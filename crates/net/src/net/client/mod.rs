@@ -63,7 +63,7 @@ use crate::proto::v1::{
 
 /// Maximum response size. A page can be configured to be up to 256 MiB, and the rest allows for
 /// encoding overhead.
-const ANSWER_BYTES_MAX: usize = 300 << 20;
+const RESPONSE_BYTES_MAX: usize = 300 << 20;
 
 /// A client of one cluster. It can be shared by reference for concurrent calls.
 pub struct Client {
@@ -278,11 +278,11 @@ impl Client {
 }
 
 fn kv(channel: Channel) -> KvServiceClient<Channel> {
-    KvServiceClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    KvServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 fn admin(channel: Channel) -> AdminServiceClient<Channel> {
-    AdminServiceClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    AdminServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 /// Returns 128 random bits.

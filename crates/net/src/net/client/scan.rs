@@ -49,7 +49,8 @@ impl<'a> Scan<'a> {
                 Err(failure) => {
                     self.stream = None;
                     let is_snapshot = self.request.consistency == i32::from(Consistency::Snapshot);
-                    let can_resume = failure.is_passing() && !(is_snapshot && self.last.is_some());
+                    let can_resume =
+                        failure.is_transient() && !(is_snapshot && self.last.is_some());
                     let wait = self.waits.next(&failure).filter(|_| can_resume);
                     let Some(wait) = wait else { return Err(failure) };
                     sleep(wait).await;
@@ -73,12 +74,12 @@ impl<'a> Scan<'a> {
             Ok(Ok(item)) => Ok(item),
             Ok(Err(status)) => {
                 let failure = Failure::of_status(&status, endpoint);
-                if failure.is_passing() {
-                    client.move_on().await;
+                if failure.is_transient() {
+                    client.fail_over().await;
                 }
                 Err(failure)
             }
-            Err(_) => Err(Failure::late(endpoint, client.timeout, false)),
+            Err(_) => Err(Failure::timed_out(endpoint, client.timeout, false)),
         }
     }
 

@@ -42,10 +42,10 @@ impl<'a> Watch<'a> {
                 Ok(None) => {}
                 Err(failure) => {
                     self.stream = None;
-                    let can_help = self.has_begun && failure.is_passing();
+                    let can_help = self.has_begun && failure.is_transient();
                     let wait = self.waits.next(&failure).filter(|_| can_help);
                     let Some(wait) = wait else { return Err(failure) };
-                    self.client.move_on().await;
+                    self.client.fail_over().await;
                     sleep(wait).await;
                 }
             }
@@ -70,7 +70,7 @@ impl<'a> Watch<'a> {
         };
         let Some(message) = message else {
             self.stream = None;
-            self.client.move_on().await;
+            self.client.fail_over().await;
             return Ok(None);
         };
         self.waits = Backoff::default();

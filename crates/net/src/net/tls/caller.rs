@@ -76,11 +76,12 @@ impl CallerSecurity {
         let files = Files::read(directory)?;
         let roots = match files.authorities()? {
             Some(roots) => roots,
-            None => system_authorities().map_err(|why| files.unfit(CA, why))?,
+            None => system_authorities().map_err(|why| files.file_error(CA, why))?,
         };
         let token = files.text(TOKEN, files.token.as_deref())?.trim();
         if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(files.unfit(TOKEN, "must contain a single token of printable ASCII characters"));
+            return Err(files
+                .file_error(TOKEN, "must contain a single token of printable ASCII characters"));
         }
         let credential = if token.is_empty() {
             files.secrets()?.into_iter().next().map(Credential::Operator)
@@ -96,9 +97,9 @@ impl CallerSecurity {
             }
             _ => Ok(builder.with_no_client_auth()),
         };
-        let client = client.map_err(|error| files.unfit(super::CERTIFICATE, error))?;
+        let client = client.map_err(|error| files.file_error(super::CERTIFICATE, error))?;
         let authorities = files.ca.as_deref().map(Arc::from);
-        Ok(Self { client: offering(client), authorities, credential })
+        Ok(Self { client: with_alpn(client), authorities, credential })
     }
 
     /// Creates the configuration for a client without a security directory, which trusts the system
@@ -109,7 +110,7 @@ impl CallerSecurity {
     /// Fails if the system has no CA certificates.
     pub fn of_system() -> Result<Self, String> {
         let client = builder(system_authorities()?).with_no_client_auth();
-        Ok(Self { client: offering(client), authorities: None, credential: None })
+        Ok(Self { client: with_alpn(client), authorities: None, credential: None })
     }
 
     /// The contents of `ca.crt`, or `None` if the system CAs are used.
@@ -173,7 +174,7 @@ fn builder(
         .with_root_certificates(roots)
 }
 
-fn offering(mut client: ClientConfig) -> Arc<ClientConfig> {
+fn with_alpn(mut client: ClientConfig) -> Arc<ClientConfig> {
     client.alpn_protocols = vec![PROTOCOL.to_vec()];
     Arc::new(client)
 }

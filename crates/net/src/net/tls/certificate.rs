@@ -3,7 +3,7 @@
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use super::issue::{EARLY, LIFETIME};
+use super::issue::{BACKDATE, LIFETIME};
 use crate::util::time::Timestamp;
 
 /// The relevant fields of a certificate.
@@ -30,8 +30,8 @@ impl CertificateInfo {
     /// Estimates when the certificate was issued. Certificates from `kvstore cert create` are
     /// backdated by a day, and are recognized by the length of their validity period.
     pub fn made(&self) -> Timestamp {
-        let is_own = self.ends.saturating_since(self.begins) == EARLY + LIFETIME;
-        if is_own { self.begins.saturating_add(EARLY) } else { self.begins }
+        let is_own = self.ends.saturating_since(self.begins) == BACKDATE + LIFETIME;
+        if is_own { self.begins.saturating_add(BACKDATE) } else { self.begins }
     }
 }
 
@@ -50,7 +50,7 @@ pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, String
         Timestamp::from_millis(u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000))
     };
     Ok(CertificateInfo {
-        names: names.iter().filter_map(written).collect(),
+        names: names.iter().filter_map(format_name).collect(),
         begins: time(validity.not_before.timestamp()),
         ends: time(validity.not_after.timestamp()),
         issuer: parsed.issuer().to_string(),
@@ -59,7 +59,7 @@ pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, String
 
 /// Formats a name with its type prefix. Returns `None` for types that identify neither hosts nor
 /// clients.
-fn written(name: &GeneralName<'_>) -> Option<String> {
+fn format_name(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some(format!("DNS:{name}")),
         GeneralName::URI(name) => Some(format!("URI:{name}")),

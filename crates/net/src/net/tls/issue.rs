@@ -24,7 +24,7 @@ pub(super) const LIFETIME: Duration = DAY.saturating_mul(800);
 const CA_LIFETIME: Duration = DAY.saturating_mul(3_650);
 
 /// Certificates are backdated by this much to tolerate clock skew.
-pub(super) const EARLY: Duration = DAY;
+pub(super) const BACKDATE: Duration = DAY;
 
 /// Loopback names included in every node certificate.
 const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -141,7 +141,7 @@ fn parameters(name: &str, now: Timestamp, lifetime: Duration) -> CertificatePara
     let now = Duration::from_secs(now.as_millis().div_ceil(1_000));
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     let mut parameters = CertificateParams::default();
-    parameters.not_before = epoch + now.saturating_sub(EARLY);
+    parameters.not_before = epoch + now.saturating_sub(BACKDATE);
     parameters.not_after = epoch + now + lifetime;
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, name);
@@ -174,7 +174,7 @@ mod tests {
         };
         let facts = read(&issued.certificate);
         assert_eq!(facts.made(), Timestamp::from_millis(1_800_000_001_000), "never too old");
-        assert_eq!(facts.made().saturating_since(facts.begins), EARLY);
+        assert_eq!(facts.made().saturating_since(facts.begins), BACKDATE);
         assert_eq!(facts.ends.saturating_since(facts.made()), LIFETIME);
         // Other certificates are not assumed to be backdated.
         let authority = read(authority.certificate());

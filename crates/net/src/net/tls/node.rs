@@ -82,42 +82,42 @@ impl NodeFiles {
                 "is missing; `kvstore cert create {node}={}` creates this node's security directory",
                 expected.host
             );
-            files.unfit(CERTIFICATE, advice)
+            files.file_error(CERTIFICATE, advice)
         })?;
         let facts = &identity.facts;
         if let Some(user) = facts.named("URI:kvstore:user:") {
             let why = format!(
                 "is the certificate of user {user}; a node needs one of its own: see `kvstore cert create`"
             );
-            return Err(files.unfit(CERTIFICATE, why));
+            return Err(files.file_error(CERTIFICATE, why));
         }
         let host = ServerName::try_from(expected.host.as_str());
         let certificate = ParsedCertificate::try_from(&identity.chain[0]);
-        let certificate = certificate.map_err(|error| files.unfit(CERTIFICATE, error))?;
+        let certificate = certificate.map_err(|error| files.file_error(CERTIFICATE, error))?;
         if !host.is_ok_and(|host| verify_server_name(&certificate, &host).is_ok()) {
             let why = format!(
                 "does not name kvstore.node.host, {}; it has {}",
                 expected.host,
                 facts.names.join(", ")
             );
-            return Err(files.unfit(CERTIFICATE, why));
+            return Err(files.file_error(CERTIFICATE, why));
         }
         let authorities = files.authorities()?;
         if expected.peer_certificates {
             if authorities.is_none() {
                 let why = "is missing; kvstore.security.peer-certificates needs it";
-                return Err(files.unfit(CA, why));
+                return Err(files.file_error(CA, why));
             }
             if !is_of_node(&facts.names, &expected.node) {
                 let why = format!(
                     "has no name URI:kvstore:node:{}; kvstore.security.peer-certificates needs it",
                     expected.node
                 );
-                return Err(files.unfit(CERTIFICATE, why));
+                return Err(files.file_error(CERTIFICATE, why));
             }
         }
         let secrets = files.secrets()?;
-        check_secrets(&secrets).map_err(|why| files.unfit(SECRET, why))?;
+        check_secrets(&secrets).map_err(|why| files.file_error(SECRET, why))?;
         let mut ends = vec![(CERTIFICATE, facts.ends)];
         if let Some(pem) = &files.ca {
             let all = files.certificates(CA, pem)?;
@@ -126,7 +126,7 @@ impl NodeFiles {
         }
         let roots = authorities.clone().filter(|_| expected.peer_certificates);
         let peer_client = peer_client(&identity, roots);
-        let peer_client = peer_client.map_err(|error| files.unfit(CERTIFICATE, error))?;
+        let peer_client = peer_client.map_err(|error| files.file_error(CERTIFICATE, error))?;
         let (issuer_keys, peer_client) = (files.issuer_keys.clone(), Arc::new(peer_client));
         Ok(Self { identity, authorities, secrets, issuer_keys, peer_client, ends })
     }
