@@ -1,16 +1,16 @@
-//! House rules as a test, for facts on which readers rely and that no compiler checks.
+//! Checks repository conventions that the compiler does not enforce.
 //!
-//! * Every source file opens with `//!` and its purpose.
+//! * Every source file starts with a `//!` comment that states its purpose.
 //! * A module imports only modules of lower rank. The compiler enforces this between crates, and
 //!   this test within each crate.
-//! * The storage side knows no async runtime, only the edges know gRPC, and only `net` opens
+//! * The storage layer uses no async runtime, only the outer modules use gRPC, and only `net` opens
 //!   connections.
 //! * The `dist` profile optimises every package.
-//! * The code of `docs/recipes.md` is that of the clients' examples, which run in CI.
-//! * One package has programs: `cargo install --git` searches the whole repository, and asks when
-//!   it finds two.
+//! * The code in `docs/recipes.md` matches the clients' examples, which run in CI.
+//! * Only one package has binaries, because `cargo install --git` searches the whole repository and
+//!   needs a package name if it finds two.
 //!
-//! All findings are reported at once, as `file:line: what`.
+//! All findings are reported together, as `file:line: problem`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,8 +21,8 @@ const SOURCES: [&str; 4] = ["src", "crates/core/src", "crates/net/src", "crates/
 /// Crates that consist of one module, which has the name of the crate.
 const SINGLE_MODULE_CRATES: [&str; 3] = ["bench", "config", "peers"];
 
-/// Modules with their rank: a module may import those of lower ranks. `lib.rs` and `main.rs` stand
-/// outside.
+/// Modules and their ranks. A module may import only lower ranks. `lib.rs` and `main.rs` are
+/// exempt.
 const RANKS: [(&str, u32); 26] = [
     ("util", 0),
     ("proto", 0),
@@ -63,7 +63,7 @@ const CONNECTS: [&str; 4] =
     ["TcpStream::connect", "Channel::from", "Endpoint::from_shared", "connect_lazy"];
 
 #[test]
-fn the_house_is_tidy() {
+fn sources_follow_the_conventions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut findings = Vec::new();
     let crates = SINGLE_MODULE_CRATES.map(|name| format!("crates/{name}/src"));
@@ -78,7 +78,7 @@ fn the_house_is_tidy() {
 }
 
 #[test]
-fn the_rules_find_what_breaks_them() {
+fn convention_violations_are_detected() {
     let broken = |file: &str, text: &str| {
         let mut findings = Vec::new();
         check(Path::new(file), text, &mut findings);
@@ -121,7 +121,7 @@ fn dist_profile_optimises_every_package() {
 }
 
 #[test]
-fn install_from_git_finds_one_package_with_programs() {
+fn install_from_git_finds_one_package_with_binaries() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut directories = vec![root.to_owned()];
     let mut packages = Vec::new();
@@ -167,7 +167,7 @@ fn recipes_show_what_the_examples_do() {
     }
 }
 
-/// True if cargo finds a program in the package at `directory`.
+/// True if the package at `directory` has a binary target.
 fn has_programs(directory: &Path) -> bool {
     let Ok(manifest) = fs::read_to_string(directory.join("Cargo.toml")) else { return false };
     let found = ["src/main.rs", "src/bin"].iter().any(|path| directory.join(path).exists());

@@ -20,7 +20,7 @@ use crate::upgrade::{earlier, exchange};
 use crate::watch_mirror::read;
 use crate::{PATIENCE, rounds};
 
-/// Stores 1, 2, 3 and so on. Each put waits for the answer to the one before.
+/// Writes 1, 2, 3 and so on. Each put waits until the previous put is acknowledged.
 struct Writer {
     acknowledged: Arc<AtomicU64>,
     _task: AbortOnDropHandle<()>,
@@ -45,7 +45,7 @@ impl Writer {
         Self { acknowledged, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// Waits for another number, and returns it.
+    /// Waits until one more number is acknowledged, and returns that number.
     async fn goes_on(&self) -> u64 {
         let before = self.acknowledged.load(Ordering::SeqCst);
         let next = async {
@@ -53,12 +53,13 @@ impl Writer {
                 tokio::time::sleep(Duration::from_millis(2)).await; // bounded poll
             }
         };
-        tokio::time::timeout(PATIENCE, next).await.expect("writes go on");
+        tokio::time::timeout(PATIENCE, next).await.expect("writes make progress");
         before + 1
     }
 }
 
-/// Kills a command ever later, until it ends by itself. Returns its error, if it has one.
+/// Reruns a command and kills it after an increasing delay, until a run exits before the kill.
+/// Returns the stderr of that run if it failed.
 pub(crate) async fn until_done(command: impl Fn() -> Command) -> Result<(), String> {
     let (mut lives, mut kills) = (Duration::from_millis(1), 0);
     loop {
@@ -84,7 +85,7 @@ pub(crate) async fn until_done(command: impl Fn() -> Command) -> Result<(), Stri
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn backups_while_leaders_die_never_have_b_before_a() {
+async fn backups_preserve_write_order_while_leaders_are_killed() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3)).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -129,7 +130,7 @@ async fn backups_while_leaders_die_never_have_b_before_a() {
 /// Three nodes are upgraded, lose a volume, are backed up and destroyed, all under load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn destroyed_cluster_comes_back_in_other_sizes() {
+async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&earlier().shards(16).with(&QUICK)).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -155,12 +156,12 @@ async fn destroyed_cluster_comes_back_in_other_sizes() {
     for (nodes, shards) in [(1, 4), (5, 64)] {
         let cluster = Cluster::start(&Setup::of(nodes).shards(shards)).await;
         if let Err(why) = until_done(|| cluster.command(&["backup", "restore", place])).await {
-            // The last kill came after the last step.
+            // The last kill came after the restore had completed.
             assert!(why.contains("holds keys"), "{why}");
         }
         let (restored, _) = read(&cluster.client(0)).await;
         assert!(restored.len() >= acknowledged, "{} of {acknowledged}", restored.len());
-        // A cut has the writes up to one moment, with their versions.
+        // A consistent backup contains a prefix of the writes, with their original versions.
         assert!(restored.iter().eq(stored.iter().take(restored.len())), "{nodes} nodes differ");
         counts.push(restored.len());
     }
@@ -171,7 +172,7 @@ async fn destroyed_cluster_comes_back_in_other_sizes() {
     assert_eq!(counts[0], counts[1]);
 }
 
-/// The last release can neither load request ids nor choose a version floor.
+/// The previous release can neither load request ids nor choose a version floor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn restore_into_the_last_release_warns_and_reuses_no_version() {

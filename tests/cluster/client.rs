@@ -1,12 +1,12 @@
-//! One client: makes calls with a deadline, and derives the outcome of an operation from the end of
-//! its call.
+//! A test client that sends requests with a deadline, and classifies each result for the
+//! linearizability checker.
 //!
-//! | ending | of a write | of a read |
+//! | result | outcome of a write | outcome of a read |
 //! |---|---|---|
-//! | an answer, KEY_NOT_FOUND, VERSION_MISMATCH | as answered | as answered |
-//! | a refusal that says "not applied" (NO_LEADER, NO_QUORUM, OVERLOADED, NOT_SERVING, ...) | failed | failed |
-//! | no process listens there: the call was never sent | failed | failed |
-//! | OUTCOME_UNKNOWN, the transport, the deadline, anything else | unknown | failed |
+//! | a response, KEY_NOT_FOUND, VERSION_MISMATCH | as returned | as returned |
+//! | an error that means "not applied" (NO_LEADER, NO_QUORUM, OVERLOADED, NOT_SERVING, ...) | failed | failed |
+//! | connection refused: the request was never sent | failed | failed |
+//! | OUTCOME_UNKNOWN, a transport error, a timeout, anything else | unknown | failed |
 
 use std::fmt::Write as _;
 use std::io;
@@ -25,13 +25,13 @@ use crate::cluster::Reach;
 /// Time limit of one call.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(1);
 
-/// Time after the deadline in which a node may still answer. The client then gives up on its own.
+/// How long the client still waits for a response after the deadline has passed.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Time limit for connecting to a node.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 
-/// Bytes of a value, so that entries have some weight.
+/// Value size in bytes. Values are padded so that log entries are not trivially small.
 const VALUE_BYTES: usize = 100;
 
 /// Reasons that prove that a write was not applied.
@@ -46,31 +46,32 @@ const NOT_APPLIED: [&str; 8] = [
     "READ_ONLY",
 ];
 
-/// A client of all nodes, which holds one connection. When the list of nodes changes, it connects
-/// anew, so that new nodes get their part.
+/// A client that is connected to one node at a time. It reconnects when the node list changes, so
+/// that new nodes get a share of the load.
 pub(crate) struct Client {
     nodes: watch::Receiver<Vec<Reach>>,
-    /// The node at which it begins.
+    /// Index of the node to try first.
     first: usize,
-    /// The node that it uses.
+    /// Index of the current node.
     node: usize,
     connection: Option<KvServiceClient<Channel>>,
 }
 
 impl Client {
-    /// Creates a client that begins with one of the nodes.
+    /// Creates a client that tries node `first` first.
     pub(crate) fn new(nodes: watch::Receiver<Vec<Reach>>, first: usize) -> Self {
         Self { nodes, first, node: first, connection: None }
     }
 
-    /// Turns to the next node.
+    /// Fails over to the next node.
     pub(crate) fn turn(&mut self) {
         self.connection = None;
         self.node += 1;
     }
 
-    /// Connects if there is no connection. Turns to the next node if that fails. An operation that
-    /// was not sent needs no record.
+    /// Connects if necessary, and returns whether the client is connected. Fails over to the next
+    /// node on error. Connecting is a separate step because an unsent operation need not be
+    /// recorded in the history.
     pub(crate) async fn connect(&mut self) -> bool {
         if self.nodes.has_changed().is_ok_and(|changed| changed) {
             self.connection = None;
@@ -90,7 +91,7 @@ impl Client {
         self.connection.is_some()
     }
 
-    /// Makes one call. Turns to another node if it ends without an answer.
+    /// Sends one request. Fails over to the next node unless the outcome is `Ok`.
     pub(crate) async fn call(
         &mut self,
         key: &str,
@@ -161,11 +162,11 @@ fn within<T>(deadline: Duration, message: T) -> Request<T> {
 pub(crate) fn outcome(action: Action, status: &Status) -> Outcome {
     let details = status.get_error_details();
     let reason = details.error_info().map_or("", |info| info.reason.as_str());
-    assert!(!is_our_fault(reason), "the test asks for what is not allowed: {status}");
+    assert!(!is_our_fault(reason), "unexpected invalid request or corruption: {status}");
     match (reason, action) {
         ("KEY_NOT_FOUND", Action::Get) => Outcome::Ok(Answer::Missing),
         ("VERSION_MISMATCH", _) => Outcome::Ok(Answer::Mismatch),
-        // A read changes nothing, however it ends.
+        // A read has no effect, so its outcome is never unknown.
         (_, Action::Get) => Outcome::Failed,
         (reason, _) if NOT_APPLIED.contains(&reason) => Outcome::Failed,
         _ if was_never_sent(status) => Outcome::Failed,
@@ -173,7 +174,7 @@ pub(crate) fn outcome(action: Action, status: &Status) -> Outcome {
     }
 }
 
-/// True if a broken connection could not be opened again.
+/// True if reconnecting was refused, which proves that the request was not sent.
 fn was_never_sent(status: &Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
@@ -186,7 +187,7 @@ fn was_never_sent(status: &Status) -> bool {
     false
 }
 
-/// Describes in a few words why a call ended without an answer.
+/// Returns a short description of why a request failed.
 pub(crate) fn why(status: &Status) -> String {
     match status.get_error_details().error_info() {
         Some(info) => info.reason.clone(),
@@ -212,7 +213,7 @@ fn encode(value: Value) -> String {
     format!("{:<VALUE_BYTES$}", value.0)
 }
 
-/// Returns the value of JSON text. Text that no client wrote becomes a value that no client uses.
+/// Parses a stored value. Content that no client wrote maps to a sentinel value.
 pub(crate) fn decode(content: Option<get_response::Content>) -> Value {
     match content {
         Some(get_response::Content::Value(text)) => parse(&text),
@@ -226,7 +227,7 @@ pub(crate) fn parse(text: &str) -> Value {
     if encode(value) == text { value } else { NOBODYS }
 }
 
-/// A value that no client writes.
+/// Sentinel value that no client writes.
 const NOBODYS: Value = Value(u64::MAX);
 
 #[cfg(test)]
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn endings_are_told_apart() {
+    fn statuses_map_to_outcomes() {
         let put = Action::put(Value(1));
         let no_leader = refused(tonic::Code::Unavailable, "NO_LEADER");
         assert_eq!(outcome(put, &no_leader), Outcome::Failed);
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_was_changed_is_nobodys() {
+    fn altered_value_parses_as_the_sentinel() {
         assert_eq!(parse(&encode(Value(17))), Value(17));
         assert_eq!(parse("17"), NOBODYS);
         assert_eq!(parse(&encode(Value(17)).replace('1', "x")), NOBODYS);

@@ -1,4 +1,4 @@
-//! A cluster of processes on this machine, for one test. `operator` has the commands of operators.
+//! A local cluster of processes for one test. The `operator` module adds the admin commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,13 +22,14 @@ use crate::{PATIENCE, Void};
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
     pub(crate) shards: u32,
-    /// True if the nodes begin with one shard, and get the others when they are more than replicas.
+    /// True if the cluster starts with one unsplit shard, which splits once there are more nodes
+    /// than the replication factor.
     pub(crate) whole: bool,
     /// True if the traffic between nodes goes through proxies.
     pub(crate) proxied: bool,
-    /// The program with which the nodes begin.
+    /// The binary that the nodes start with.
     pub(crate) program: PathBuf,
-    /// More settings, by their names in the environment.
+    /// Additional settings, as environment variables.
     pub(crate) settings: Vec<(&'static str, &'static str)>,
 }
 
@@ -138,8 +139,8 @@ impl Cluster {
         self.nodes.len() - 1
     }
 
-    /// Starts a node under a new name that joins the others, and waits until it is ready. Then
-    /// tells the clients.
+    /// Starts a new node that joins the cluster, waits until it is ready, and publishes the new
+    /// node list to the clients.
     pub(crate) async fn join(&mut self) -> usize {
         assert!(self.network.is_none(), "nodes that join have no proxies");
         let seeds = self.seeds();
@@ -151,7 +152,7 @@ impl Cluster {
         node
     }
 
-    /// Gives a stopped node another address, and tells it the addresses of the others.
+    /// Assigns a new port to a stopped node, and configures the other nodes as its seeds.
     pub(crate) fn move_node(&mut self, node: usize) {
         let seeds: Vec<String> = self.others(node).map(|other| other.grpc.to_string()).collect();
         self.nodes[node].set("KVSTORE_CLUSTER_JOIN", &seeds.join(","));
@@ -169,7 +170,7 @@ impl Cluster {
         self.tell_clients();
     }
 
-    /// Returns the addresses at which a node asks for admission.
+    /// Returns the seed addresses for a joining node.
     fn seeds(&self) -> String {
         self.nodes.iter().map(|node| node.grpc.to_string()).collect::<Vec<_>>().join(",")
     }
@@ -179,17 +180,17 @@ impl Cluster {
         others.map(|(_, other)| other)
     }
 
-    /// Returns the position of a node.
+    /// Returns the index of the named node.
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
         self.nodes.iter().position(|node| node.name == name)
     }
 
-    /// Returns the addresses of the nodes for clients, with all later changes.
+    /// Subscribes to the list of the nodes' client addresses.
     pub(crate) fn reached(&self) -> watch::Receiver<Vec<Reach>> {
         self.reached.subscribe()
     }
 
-    /// Tells the clients where the nodes are now.
+    /// Publishes the current node addresses to the clients.
     pub(crate) fn tell_clients(&self) {
         let reach = |node: &Process| Reach { name: node.name.clone(), grpc: node.grpc };
         let reached = self.nodes.iter().map(reach).collect();
@@ -210,14 +211,14 @@ impl Cluster {
         self.tell_network(node);
     }
 
-    /// Asks a node to stop and waits until it has.
+    /// Stops a node gracefully and waits for it to exit.
     pub(crate) async fn stop_node(&mut self, node: usize) -> ExitStatus {
         let status = self.nodes[node].stop().await;
         self.tell_network(node);
         status
     }
 
-    /// Kills all nodes at one instant.
+    /// Kills all nodes simultaneously.
     pub(crate) fn kill_all(&mut self) {
         for node in &self.nodes {
             node.signal(Signal::KILL);
@@ -234,7 +235,8 @@ impl Cluster {
         }
     }
 
-    /// Ends every fault: repairs the links, and waits until all processes run and are ready.
+    /// Heals all faults: restores the links, resumes or restarts all processes, and waits until
+    /// they are ready.
     pub(crate) async fn heal(&mut self) {
         if let Some(network) = &self.network {
             network.set_all(Link::default());
@@ -267,7 +269,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the node that leads each shard, by the majority of the nodes that answer.
+    /// Returns the leader of each shard, as reported by most of the responding nodes.
     pub(crate) async fn leaders(&self) -> BTreeMap<u32, usize> {
         let nodes = self.reached.borrow().clone();
         let leaders = leaders(&nodes).await.into_iter();
@@ -279,7 +281,8 @@ impl Cluster {
         self.leaders().await.remove(&shard)
     }
 
-    /// Waits until another node than `old` leads a shard, which proves that the fault took effect.
+    /// Waits until a node other than `old` leads the shard, which proves that the fault took
+    /// effect.
     pub(crate) async fn leader_moves(&self, shard: u32, old: usize) -> Result<usize, Void> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -298,14 +301,14 @@ impl Cluster {
 
     /// Kills the leader of a shard, and starts it again once another node leads.
     pub(crate) async fn replace_leader(&mut self, shard: u32) {
-        let leader = self.leader_of(shard).await.expect("somebody leads");
+        let leader = self.leader_of(shard).await.expect("the shard has a leader");
         self.kill_node(leader);
         self.leader_moves(shard, leader).await.expect("another node leads");
         self.start_node(leader);
         self.ready().await;
     }
 
-    /// Returns a client that repeats its calls at all nodes, and begins with the node `first`.
+    /// Returns a client that retries across all nodes, starting with node `first`.
     pub(crate) fn client(&self, first: usize) -> Client {
         let nodes = self.nodes.iter().cycle().skip(first).take(self.nodes.len());
         let endpoints =
@@ -313,7 +316,7 @@ impl Cluster {
         Client::new(endpoints, PATIENCE)
     }
 
-    /// Returns the ends of the logs, for the report of a failure.
+    /// Returns the tail of each node's log, for failure reports.
     pub(crate) fn tails(&self) -> String {
         self.nodes.iter().map(Process::tail).collect::<Vec<_>>().join("\n")
     }
@@ -329,15 +332,15 @@ impl Drop for Cluster {
     }
 }
 
-/// The shards that a node holds and their leaders, as it sees them.
+/// One node's view of the leader of each shard that it hosts.
 pub(crate) type View = BTreeMap<u32, String>;
 
-/// Returns the view of each node; `None` for nodes that do not answer.
+/// Returns each node's view, or `None` for a node that does not respond.
 pub(crate) async fn views(nodes: &[Reach]) -> Vec<Option<View>> {
     join_all(nodes.iter().map(|node| async {
         let shards = admin(node.grpc).await?.list_shards(ListShardsRequest {}).await.ok()?;
         let shards = shards.into_inner().shards.into_iter();
-        // A node knows less of the shards that it does not hold.
+        // A node's leader information is less reliable for shards that it does not host.
         let held = shards.filter(|shard| shard.replicas.contains(&node.name));
         Some(held.map(|shard| (shard.id, shard.leader)).collect())
     }))
@@ -354,7 +357,7 @@ fn agree(views: &[Option<View>], shards: u32) -> bool {
     leaders.len() == shards as usize && leaders.values().all(one)
 }
 
-/// Returns the leader of each shard, by the majority of the nodes that hold it and know one.
+/// Returns the leader of each shard, as reported by most of the replicas that know a leader.
 pub(crate) async fn leaders(nodes: &[Reach]) -> View {
     let mut votes: BTreeMap<u32, BTreeMap<String, usize>> = BTreeMap::new();
     for (shard, leader) in views(nodes).await.into_iter().flatten().flatten() {

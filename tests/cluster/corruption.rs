@@ -1,7 +1,7 @@
-//! Flips a bit in each kind of file of a node that does not run, and starts it again: as a member
-//! of three, and by itself.
+//! Corruption tests: flips a bit in each kind of file of a stopped node and restarts the node, both
+//! in a three-node cluster and standalone.
 //!
-//! `KVSTORE_TEST_CLUSTER_SEED` chooses the bits and the nodes.
+//! `KVSTORE_TEST_CLUSTER_SEED` selects the bits and the nodes.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -21,14 +21,14 @@ use crate::{PATIENCE, seed};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Documents that reach every shard.
+/// Enough documents to cover every shard.
 const DOCUMENTS: usize = 40;
 
-/// Faster than the defaults, as each fault costs an election or two.
+/// Shorter timeouts than the defaults, because each fault causes an election or two.
 const QUICK: [(&str, &str); 2] =
     [("KVSTORE_RAFT_ELECTIONTIMEOUT", "500ms"), ("KVSTORE_RAFT_HEARTBEATINTERVAL", "100ms")];
 
-/// A kind of file: the end of its path below the data directory, and where a bit is flipped.
+/// A kind of file: its path suffix, and the byte range in which a bit is flipped.
 struct Kind {
     ending: &'static str,
     from: u64,
@@ -39,15 +39,15 @@ const fn kind(ending: &'static str, from: u64, bytes: u64) -> Kind {
     Kind { ending, from, bytes }
 }
 
-/// Files that have a second copy: nothing is lost.
+/// Mirrored files, which survive the corruption of one copy.
 const TWICE: [Kind; 3] =
     [kind("identity.json", 0, 60), kind("replicas.json", 0, 60), kind("catalogue", 0, 30)];
 
-/// Files of one engine. The meta group has one, too.
+/// Per-engine files. The meta group has an engine too.
 const OF_ENGINES: [Kind; 3] =
     [kind("CURRENT", 0, 10), kind(".manifest", 0, 41), kind(".sst", 0, 20)];
 
-/// The log that all replicas share.
+/// The write-ahead log that all replicas share.
 const LOG: Kind = kind(".wal", 32, 28);
 
 /// Returns all files below `directory`, in order.
@@ -61,14 +61,15 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Returns what was set aside below the data directory.
+/// Returns the quarantined (`.damaged`) paths in the data directory.
 fn set_aside(data: &Path) -> Vec<PathBuf> {
     let entries = [data.to_owned(), data.join("lsm")].into_iter().flat_map(std::fs::read_dir);
     let paths = entries.flatten().map(|entry| entry.expect("an entry").path());
     paths.filter(|path| path.to_string_lossy().ends_with(".damaged")).collect()
 }
 
-/// Flips one bit in every file of a kind, but the last one of the log, whose end may be torn.
+/// Flips one bit in every file of a kind. Of the log, only the first segment is corrupted, because
+/// the last segment may legitimately have a torn tail.
 fn flip(data: &Path, kind: &Kind, random: &mut SmallRng) {
     let is_aside = |path: &PathBuf| path.to_string_lossy().contains(".damaged");
     let mut files = files(data);
@@ -132,12 +133,11 @@ async fn fill(cluster: &Cluster, value: &str) {
     }
     for node in &cluster.nodes {
         let mut admin = admin(node.grpc).await.expect("it listens");
-        admin.flush(FlushRequest {}).await.expect("it has room");
+        admin.flush(FlushRequest {}).await.expect("the flush succeeds");
     }
 }
 
-/// Waits until a node has no damaged replica left, every shard is in its place, and the node's own
-/// copies have all documents.
+/// Waits until a node has no corrupt replica left and its local replicas have all documents.
 async fn heals(cluster: &Cluster, node: usize, value: &str) {
     let node = &cluster.nodes[node];
     let deadline = Instant::now() + PATIENCE;
@@ -146,7 +146,7 @@ async fn heals(cluster: &Cluster, node: usize, value: &str) {
         tokio::time::sleep(LOOK_AGAIN)
     };
     loop {
-        // Local reads meet damage of tables, which is found no sooner.
+        // Read locally, because SSTable corruption is only detected on a read.
         let mut missing = Vec::new();
         for number in 0..DOCUMENTS {
             match get(node.grpc, number, Consistency::Stale).await {
@@ -165,7 +165,7 @@ async fn heals(cluster: &Cluster, node: usize, value: &str) {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn flipped_bit_costs_a_member_only_what_others_give_back() {
+async fn member_recovers_from_a_flipped_bit_through_its_peers() {
     let seed = seed();
     println!("KVSTORE_TEST_CLUSTER_SEED={seed}");
     let mut random = SmallRng::seed_from_u64(seed);
@@ -187,7 +187,7 @@ async fn flipped_bit_costs_a_member_only_what_others_give_back() {
         let told = damage(cluster.nodes[node].grpc).await.expect("it answers");
         assert_eq!(told.len(), aside.len(), "{told:?}");
     }
-    // All of them vote, whichever was damaged: any two go on.
+    // Every node is a voter again, so any two nodes form a quorum.
     for node in 0..3 {
         cluster.stop_node(node).await;
         let other = cluster.nodes[(node + 1) % 3].grpc;
@@ -205,7 +205,7 @@ async fn flipped_bit_costs_a_member_only_what_others_give_back() {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn lone_node_refuses_only_the_damaged_shard() {
+async fn standalone_node_rejects_requests_only_for_the_corrupt_shard() {
     let seed = seed();
     println!("KVSTORE_TEST_CLUSTER_SEED={seed}");
     let mut random = SmallRng::seed_from_u64(seed);
@@ -223,7 +223,7 @@ async fn lone_node_refuses_only_the_damaged_shard() {
     let whole = data.with_extension("whole");
     copy(&data, &whole);
 
-    // One shard of four.
+    // Corrupt one of the four shards.
     let path = |data: &Path| manifest_of("shard-2", data);
     let mut bytes = std::fs::read(path(&data)).expect("readable");
     bytes[40] ^= 4;
@@ -241,7 +241,7 @@ async fn lone_node_refuses_only_the_damaged_shard() {
                 for status in [read, written] {
                     assert_eq!(status.code(), Code::DataLoss, "{status}");
                     let why = status.message();
-                    assert!(why.contains("shard-2 is damaged") && why.contains(" lsm/engine-"));
+                    assert!(why.contains("shard-2 is corrupt") && why.contains(" lsm/engine-"));
                     assert!(
                         why.contains(".manifest") && why.contains("put the file back"),
                         "{why}"
@@ -259,14 +259,14 @@ async fn lone_node_refuses_only_the_damaged_shard() {
         "{told}"
     );
 
-    // As it says: put the file back.
+    // Follow the advice in the error and restore the file.
     cluster.stop_node(0).await;
     std::fs::copy(path(&whole), path(&data)).expect("writable");
     cluster.start_node(0);
     cluster.ready().await;
     heals(&cluster, 0, "1").await;
 
-    // All shards need these files.
+    // Corruption of the shared log affects all shards, so the node exits.
     for kind in [&LOG] {
         cluster.stop_node(0).await;
         flip(&data, kind, &mut random);
@@ -280,7 +280,7 @@ async fn lone_node_refuses_only_the_damaged_shard() {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn lone_node_without_its_only_shard_tells_why() {
+async fn standalone_node_reports_corruption_of_its_only_shard() {
     let mut cluster = Cluster::start(&Setup::of(1).whole()).await;
     fill(&cluster, "1").await;
     cluster.stop_node(0).await;
@@ -303,8 +303,8 @@ async fn lone_node_without_its_only_shard_tells_why() {
     assert_eq!(refused.code(), Code::DataLoss, "{refused}");
 }
 
-/// Returns the manifest of an engine. The catalogue has the engine's number, 8 bytes, and the length
-/// of its name before each name.
+/// Returns the path of an engine's manifest. In the catalogue, each name is preceded by the
+/// engine's number (8 bytes) and the name's length (1 byte).
 fn manifest_of(engine: &str, data: &Path) -> PathBuf {
     let catalogue = std::fs::read(data.join("lsm/catalogue")).expect("readable");
     let is_name = |part: &[u8]| part == engine.as_bytes();
@@ -316,7 +316,7 @@ fn manifest_of(engine: &str, data: &Path) -> PathBuf {
     manifests.pop().expect("it has one")
 }
 
-/// Copies a directory with all that is in it.
+/// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
     for path in files(from) {
         let target = to.join(path.strip_prefix(from).expect("below it"));

@@ -1,8 +1,8 @@
-//! A disk that fails once. The node hands over, reports the reason in one line, and ends with the
-//! exit code that asks for a restart. No acknowledged write is lost.
+//! Injects a single fsync failure. The node must transfer its leaderships, log the cause once, and
+//! exit with the code that requests a restart. No acknowledged write may be lost.
 //!
-//! The fault comes from a library that replaces the system's `fdatasync` (`LD_PRELOAD`). Without a
-//! C compiler the tests are inconclusive.
+//! The fault is injected by overriding `fdatasync` with `LD_PRELOAD`. Without a C compiler the
+//! tests are inconclusive.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,8 +13,7 @@ use crate::cluster::{Cluster, Setup};
 use crate::readiness::{get, put};
 use crate::scenario::TURN;
 
-/// The next sync of a log fails while this file is in the working directory of the process. The
-/// fault removes the file.
+/// If this file exists in the node's working directory, the next log sync fails and removes it.
 const FLAG: &str = "fail-next-sync";
 
 const SOURCE: &str = r#"
@@ -48,7 +47,7 @@ fn library(directory: &Path) -> Option<PathBuf> {
     compiler.status().is_ok_and(|status| status.success()).then_some(library)
 }
 
-/// Makes the disks of two nodes fail, one after the other.
+/// Injects a sync failure into the first node, and then into the last node.
 async fn fail_disks(nodes: usize) {
     let _turn = TURN.lock().await;
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -70,20 +69,20 @@ async fn fail_disks(nodes: usize) {
         let deadline = Instant::now() + PATIENCE;
         for number in 0.. {
             let key = format!("{round}/{number}");
-            // Writes in doubt may have been stored as well.
+            // Writes with an unknown outcome may be applied too, but are not checked.
             if put(other, &key).await.is_ok() {
                 acknowledged.push(key);
             }
             if cluster.nodes[node].has_ended() {
                 break;
             }
-            assert!(Instant::now() < deadline, "it goes on:\n{}", cluster.nodes[node].tail());
+            assert!(Instant::now() < deadline, "the node did not exit:\n{}", cluster.nodes[node].tail());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let status = cluster.nodes[node].ended().await;
         let log = cluster.nodes[node].log_text();
         assert_eq!(status.code(), Some(5), "{log}");
-        let why = "Input/output error (os error 5); this node hands over and ends";
+        let why = "Input/output error (os error 5); this node transfers leadership and exits";
         assert_eq!(log.matches(why).count(), 1, "{log}");
         assert!(log.lines().count() < 100, "{log}");
         cluster.start_node(node);
@@ -97,12 +96,12 @@ async fn fail_disks(nodes: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn members_whose_disks_fail_once_end_and_come_back() {
+async fn members_exit_and_recover_after_a_sync_failure() {
     fail_disks(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_node_alone_whose_disk_fails_once_ends_and_comes_back() {
+async fn standalone_node_exits_and_recovers_after_a_sync_failure() {
     fail_disks(1).await;
 }

@@ -1,8 +1,8 @@
-//! Measures how long writes stand still when the leader of their shard is gone.
+//! Measures how long writes stall when a shard loses its leader.
 //!
-//! Each shard has one writer, which writes all the time with short deadlines, at any node that
-//! answers. A measurement begins with the end of the leader. It ends with the return of the first
-//! write that was called after that.
+//! Each shard has one writer, which writes continuously with short deadlines to any responsive
+//! node. A measurement starts when the leader is terminated, and ends when the first write sent
+//! after that point succeeds.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -20,20 +20,20 @@ use crate::{PATIENCE, rounds};
 /// Time limit of a write. The client then tries the next node.
 const DEADLINE: Duration = Duration::from_millis(300);
 
-/// Time between two tries that reached no node.
+/// Delay before retrying a failed attempt.
 const AGAIN_AFTER: Duration = Duration::from_millis(5);
 
-/// Fewest rounds for a meaningful 99th percentile.
+/// Minimum number of rounds for a meaningful p99.
 const ROUNDS_OF_WORTH: usize = 50;
 
-/// Most time without writes at the 99th percentile: for a leader that is killed, at the default
-/// timeouts, and for one that is stopped.
+/// Limits on the p99 write stall: for a killed leader (with default timeouts), and for a leader
+/// that is stopped gracefully.
 const KILLED_P99_MAX: Duration = Duration::from_secs(3);
 const STOPPED_P99_MAX: Duration = Duration::from_millis(300);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn writes_go_on_soon_after_a_leader_is_killed() {
+async fn writes_resume_soon_after_a_leader_is_killed() {
     let gaps = measure("failover, kill -9", async |cluster, node| cluster.kill_node(node)).await;
     assert_within(&gaps, KILLED_P99_MAX);
 }
@@ -53,7 +53,7 @@ fn assert_within(gaps: &Distribution, p99_max: Duration) {
     }
 }
 
-/// Ends the node that leads most shards, in each round.
+/// In each round, terminates the node that leads the most shards and measures the write stalls.
 async fn measure(name: &str, mut end: impl AsyncFnMut(&mut Cluster, usize)) -> Distribution {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3)).await;
@@ -91,13 +91,13 @@ fn key_of(shard: u32, shards: u32) -> String {
     keys.find(|key| shard_of(key.as_bytes(), shards).0 == shard).expect("every shard has keys")
 }
 
-/// The times at which writes of one shard were called and returned.
+/// Start and completion times of one shard's successful writes.
 #[derive(Default)]
 struct Probe {
     writes: Mutex<Vec<(Instant, Instant)>>,
 }
 
-/// Writes that a probe remembers. It drops older ones.
+/// Maximum number of writes that a probe records before it clears them.
 const REMEMBERED: usize = 100_000;
 
 impl Probe {
@@ -109,7 +109,8 @@ impl Probe {
         writes.push((called, Instant::now()));
     }
 
-    /// Waits for the first write that was called after `at`, and returns the time of its return.
+    /// Waits for the first successful write that started after `at`, and returns its completion
+    /// time.
     async fn first_after(&self, at: Instant) -> Instant {
         let deadline = Instant::now() + PATIENCE;
         loop {

@@ -19,7 +19,7 @@ use crate::{PATIENCE, upgrade};
 /// Values of 1 MB in the participant shard, more than one log entry may write.
 const VALUES: usize = 140;
 
-/// Times that the large request is sent, and increments that are sent together with it.
+/// How often the large request is sent, and how many increments are sent concurrently with it.
 const ROUNDS: usize = 3;
 const ADDS: usize = 200;
 
@@ -39,7 +39,7 @@ async fn connect(cluster: &Cluster) -> KvServiceClient<Channel> {
     KvServiceClient::connect(format!("http://{}", cluster.nodes[0].grpc)).await.expect("it listens")
 }
 
-/// Repeats a call while leaders change. Returns its result, or the reason of a rejection.
+/// Retries a request across leader changes. Returns the response, or the reason for its rejection.
 async fn answered<T>(call: impl AsyncFn() -> Result<T, tonic::Status>) -> Result<T, String> {
     let deadline = Instant::now() + 4 * PATIENCE;
     loop {
@@ -57,8 +57,8 @@ async fn answered<T>(call: impl AsyncFn() -> Result<T, tonic::Status>) -> Result
     }
 }
 
-/// With `KVSTORE_TEST_EARLIER`, the request first stops nodes of the earlier release, and this
-/// program has to replay their logs.
+/// With `KVSTORE_TEST_EARLIER`, the request first stops nodes of the previous release, and the
+/// current binary has to replay their logs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn transaction_that_would_write_too_much_is_rejected() {

@@ -1,7 +1,8 @@
-//! Appends to lists in several shards while leaders are killed and paused.
+//! A list-append workload across shards, run while leaders are killed and paused.
 //!
-//! Transactions, plain gets and snapshots must have one serial order (`linz::lists`). Each
-//! transaction writes two lists. So a reader that sees the flag but not the data makes a cycle.
+//! Transactions, plain gets and snapshots must be strictly serializable (`linz::lists`). Each
+//! transaction writes two lists, so a reader that sees only one of the writes creates a dependency
+//! cycle.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ use crate::scenario::TURN;
 use crate::transfers::request;
 use crate::{PATIENCE, seconds, seed};
 
-/// Lists in use at a time, and the transactions after which a new list replaces the oldest.
+/// Number of active lists, and number of transactions after which a new list replaces the oldest.
 const LISTS: u64 = 10;
 const REPLACED_AFTER: u64 = 20;
 
@@ -92,7 +93,7 @@ impl Shared {
     async fn goes_on(&self) {
         let (wanted, deadline) = (self.lists.appended() + 30, Instant::now() + PATIENCE);
         while self.lists.appended() < wanted {
-            assert!(Instant::now() < deadline, "transactions do not go on");
+            assert!(Instant::now() < deadline, "transactions make no progress");
             tokio::time::sleep(Duration::from_millis(20)).await; // bounded poll
         }
     }
@@ -118,7 +119,7 @@ async fn appends_while_leaders_fail_have_no_cycle() {
         while Instant::now() < end {
             cluster.replace_leader(0).await;
             shared.goes_on().await;
-            let leader = cluster.leader_of(1).await.expect("somebody leads");
+            let leader = cluster.leader_of(1).await.expect("the shard has a leader");
             cluster.nodes[leader].pause();
             cluster.leader_moves(1, leader).await.expect("another node leads");
             cluster.heal().await;

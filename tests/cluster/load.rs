@@ -1,11 +1,11 @@
-//! Clients at work. Each records its operations and their answers.
+//! The single-key workload. Each client records its operations and their outcomes in a history.
 //!
-//! Half of the clients call once and take the outcome as it is. The other half behave like real
-//! clients. Their writes carry a request id. They repeat an operation without an answer at another
-//! node, until the operation's deadline. Such an operation is one in the history, so that a repeat
-//! that is applied twice shows.
+//! Half of the clients send each request once. The other half behave like real clients: their
+//! writes carry a request id, and they retry a failed operation on another node until its deadline.
+//! All attempts count as one operation in the history, so the checker detects a retry that is
+//! applied twice.
 //!
-//! Beside the shared keys, each client writes keys that it never writes again.
+//! Besides the shared keys, each client writes "fresh" keys, which are written only once.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,10 +23,10 @@ use crate::cluster::Reach;
 use crate::watch::Gaps;
 use crate::{PATIENCE, Void};
 
-/// Clients that call once.
+/// Number of clients that do not retry.
 const PLAIN: u32 = 4;
 
-/// Clients that repeat.
+/// Number of clients that retry.
 const REPEATING: u32 = 4;
 
 /// Keys that all clients share.
@@ -35,19 +35,19 @@ const KEYS: usize = 10;
 /// One operation in this many is a write of a fresh key.
 const FRESH_ONE_IN: u32 = 10;
 
-/// Most operations of a run. It ends when they are used up.
+/// Maximum number of operations in a run. Clients stop when it is reached.
 const OPERATIONS_MAX: usize = 1_000_000;
 
-/// Longest wait of a client between two operations.
+/// Maximum think time between two operations.
 const THINKS_MAX: Duration = Duration::from_millis(8);
 
-/// Time for which a client repeats an operation.
+/// How long a client retries an operation.
 const REPEATS_FOR: Duration = Duration::from_secs(15);
 
-/// Wait of a client before it repeats an operation.
+/// Delay between retries.
 const REPEATS_AFTER: Duration = Duration::from_millis(20);
 
-/// Writes of a key that is written once.
+/// The value and outcome of the write to each write-once key.
 pub(crate) type Fresh = BTreeMap<String, (Value, Outcome)>;
 
 /// The state that all clients share.
@@ -55,11 +55,11 @@ pub(crate) struct Shared {
     pub(crate) history: History,
     pub(crate) fresh: Mutex<Fresh>,
     pub(crate) gaps: Gaps,
-    /// Number of answered operations.
+    /// Number of successful operations.
     answered: AtomicU64,
-    /// The first few operations of repeating clients that ended without an answer.
+    /// The first few operations that failed despite retries.
     failures: Mutex<Vec<String>>,
-    /// Number of calls of all clients that ended without an answer, by reason.
+    /// Number of failed attempts across all clients, by reason.
     endings: Mutex<BTreeMap<String, u64>>,
     values: AtomicU64,
     stop: AtomicBool,
@@ -67,10 +67,10 @@ pub(crate) struct Shared {
     seed: u64,
 }
 
-/// Failures that are kept for the report.
+/// Maximum number of failures kept for the report.
 const FAILURES_KEPT: usize = 10;
 
-/// Clients at work.
+/// A running workload.
 pub(crate) struct Load {
     pub(crate) shared: Arc<Shared>,
     clients: JoinSet<()>,
@@ -105,7 +105,7 @@ impl Load {
         Self { shared, clients }
     }
 
-    /// Waits until this many more operations were answered.
+    /// Waits until `operations` more operations have succeeded.
     pub(crate) async fn goes_on(&mut self, operations: u64) -> Result<(), Void> {
         let wanted = self.shared.answered.load(Ordering::SeqCst) + operations;
         let deadline = Instant::now() + PATIENCE;
@@ -124,7 +124,7 @@ impl Load {
         Ok(())
     }
 
-    /// Ends the clients' work.
+    /// Stops the clients and returns their shared state.
     pub(crate) async fn stop(mut self) -> Arc<Shared> {
         self.shared.stop.store(true, Ordering::SeqCst);
         while let Some(ended) = self.clients.join_next().await {
@@ -140,12 +140,12 @@ impl Shared {
         u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns the failures of repeating clients.
+    /// Returns the operations that failed despite retries.
     pub(crate) fn failures(&self) -> Vec<String> {
         lock(&self.failures).clone()
     }
 
-    /// Returns the numbers of calls that ended without an answer, by reason.
+    /// Returns the number of failed attempts, by reason.
     pub(crate) fn endings(&self) -> BTreeMap<String, u64> {
         lock(&self.endings).clone()
     }
@@ -155,7 +155,7 @@ impl Shared {
     }
 }
 
-/// Locks a mutex. A panic under the lock leaves its data whole.
+/// Locks a mutex, ignoring poisoning because a panic cannot leave the data inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -189,7 +189,7 @@ impl Worker {
         }
     }
 
-    /// Does one operation on a shared key. False if the history is full.
+    /// Runs one operation on a shared key. Returns false if the history is full.
     async fn operate(&mut self) -> bool {
         let key = format!("k{}", self.random.random_range(0..KEYS));
         let action = self.choose(&key);
@@ -232,7 +232,7 @@ impl Worker {
         fresh.len() < OPERATIONS_MAX
     }
 
-    /// Does one operation to its end, with repeats if this client repeats.
+    /// Runs one operation to completion, with retries if this client retries.
     async fn perform(&mut self, key: &str, action: Action) -> Outcome {
         let number = self.shared.values.fetch_add(1, Ordering::Relaxed);
         let id = format!("{}-{}-{number}", self.shared.seed, self.name);

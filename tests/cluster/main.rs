@@ -1,19 +1,20 @@
-//! Clusters of real processes under load and faults. The checks: the clients' history is
-//! linearizable, acknowledged writes are there, and all nodes hold the same.
+//! Jepsen-style tests: clusters of real processes under load and injected faults. Each run checks
+//! that the clients' history is linearizable, that no acknowledged write is lost, and that replicas
+//! converge.
 //!
 //! Environment variables:
 //!
-//! * `KVSTORE_TEST_CLUSTER_SECONDS` is the time for which each test makes faults (default 2).
-//! * `KVSTORE_TEST_CLUSTER_SEED` repeats the choices of a run, but not its timing.
-//! * `KVSTORE_TEST_CLUSTER_ROUNDS` sets how often `failover` kills a leader, and `members` a node
-//!   that takes part in a move (default 3).
+//! * `KVSTORE_TEST_CLUSTER_SECONDS` is how long each test injects faults (default 2).
+//! * `KVSTORE_TEST_CLUSTER_SEED` reproduces the random choices of a run, but not its timing.
+//! * `KVSTORE_TEST_CLUSTER_ROUNDS` sets how often `failover` kills a leader, and how often
+//!   `members` kills a node involved in a replica move (default 3).
 //!
-//! Run with `--nocapture` to see the figures of each run. `tests/README.md` maps each promise to
-//! its test.
+//! Run with `--nocapture` to see the statistics of each run. `tests/README.md` maps each guarantee
+//! to its test.
 //!
-//! The parts: `process` and `cluster` start nodes, `operator` runs commands, and `proxy` is the
-//! network between nodes. `client` and `load` are the clients, `nemesis` makes the faults, `watch`
-//! has the figures, and `story` the common part of every run. The oracle is the crate `linz`.
+//! `process` and `cluster` start nodes, `operator` runs admin commands, and `proxy` is the network
+//! between nodes. `client` and `load` generate the workload, `nemesis` injects faults, `watch`
+//! collects statistics, and `scenario` drives a run. The `linz` crate checks linearizability.
 
 mod backups;
 mod check;
@@ -48,14 +49,14 @@ mod watch_mirror;
 
 use std::time::Duration;
 
-/// Longest wait of a test for an expected event.
+/// Timeout for an expected event.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The reason why a run proves nothing.
+/// The reason why a run is inconclusive, for example because a fault had no effect.
 #[derive(Debug)]
 struct Void(String);
 
-/// Returns the time for which a test makes faults.
+/// Returns how long a test injects faults.
 fn seconds() -> Duration {
     Duration::from_secs(number("KVSTORE_TEST_CLUSTER_SECONDS").unwrap_or(2))
 }
@@ -65,12 +66,12 @@ fn rounds() -> usize {
     number("KVSTORE_TEST_CLUSTER_ROUNDS").map_or(3, |rounds| rounds.try_into().expect("a few"))
 }
 
-/// Returns the seed of a run's choices.
+/// Returns the random seed of a run.
 fn seed() -> u64 {
     number("KVSTORE_TEST_CLUSTER_SEED").unwrap_or_else(rand::random)
 }
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }

@@ -1,9 +1,8 @@
-//! Clusters whose nodes come and go under load. Three nodes become five and three again, and one
-//! becomes three. A lost node is replaced, and one is drained. Nodes that take part in a move are
-//! killed during it.
+//! Membership changes under load: growing from three nodes to five and back, growing from one to
+//! three, replacing a lost node, draining a node, and killing nodes during replica moves.
 //!
-//! Every run ends with the checks of `story`. Clients hear of nodes that come and go. A client that
-//! repeats its operations must not notice.
+//! Every run ends with the checks in `scenario`. Clients receive the updated node list, and clients
+//! that retry must see no failures.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +17,10 @@ use crate::operator::{LOOK_AGAIN, SETTLES_WITHIN, Seen};
 use crate::scenario::{OPERATIONS_BETWEEN, Scene, run};
 use crate::{Void, rounds};
 
-/// Shards of these clusters: more than nodes, so that each has several.
+/// More shards than nodes, so that each node hosts several.
 const SHARDS: u32 = 8;
 
-/// Longest time from the begin of a move until a node is killed.
+/// Maximum delay between the start of a move and the kill.
 const INTO_A_MOVE_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) fn assert_no_repeated_operation_failed(shared: &Arc<Shared>) {
@@ -33,22 +32,21 @@ impl Cluster {
         self.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
-    /// Waits until all nodes of this cluster are its members, and every shard is in its planned
-    /// place.
+    /// Waits until all nodes are members and every shard has its target placement.
     pub(crate) async fn all_settle(&self) {
         let names = self.names();
         self.settles(&names.iter().map(String::as_str).collect::<Vec<_>>()).await;
     }
 
-    /// Waits until all nodes except `gone` are the members, and every shard is in its planned
-    /// place.
+    /// Waits until the members are all nodes except `gone`, and every shard has its target
+    /// placement.
     pub(crate) async fn others_settle(&self, gone: &[&str]) {
         let names = self.names();
         let stay = names.iter().map(String::as_str).filter(|name| !gone.contains(name));
         self.settles(&stay.collect::<Vec<_>>()).await;
     }
 
-    /// Runs a command that must be refused with `reason`.
+    /// Runs a command that must be rejected with `reason`.
     pub(crate) async fn is_refused(&self, arguments: &[&str], reason: &str) {
         let said = self.kvstore(arguments).await.expect_err("it is not allowed");
         assert!(said.contains(reason), "{arguments:?}: {said}");
@@ -61,7 +59,7 @@ impl Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn three_nodes_become_five_and_three_others() {
+async fn cluster_grows_from_three_to_five_nodes_and_shrinks_back() {
     let shared = run("three to five to three", Setup::of(3).shards(SHARDS), grow_and_shrink).await;
     assert_no_repeated_operation_failed(&shared);
 }
@@ -74,7 +72,7 @@ async fn one_shard_is_split_when_a_fourth_node_joins() {
     assert_no_repeated_operation_failed(&shared);
 }
 
-/// A node joins under load. Then the node that leads most is killed and comes back.
+/// A fourth node joins under load. Then the leader of shard 0 is killed and restarted.
 async fn outgrow_one_shard(scene: &mut Scene<'_>) -> Result<(), Void> {
     if scene.cluster.nodes.len() == 3 {
         scene.load.goes_on(OPERATIONS_BETWEEN).await?;
@@ -118,20 +116,20 @@ async fn grow_and_shrink(scene: &mut Scene<'_>) -> Result<(), Void> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn node_by_itself_becomes_three_that_find_each_other_again() {
+async fn standalone_node_grows_to_three_that_reconnect_after_an_address_change() {
     let shared = run("one to three", Setup::of(1).shards(SHARDS), grow_from_one).await;
     assert_no_repeated_operation_failed(&shared);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn node_by_itself_grows_to_three_and_shrinks_again() {
+async fn standalone_node_grows_to_three_and_shrinks_again() {
     let shared = run("one to three to one", Setup::of(1).shards(SHARDS), grow_and_be_alone).await;
     assert_no_repeated_operation_failed(&shared);
 }
 
-/// Two nodes join and leave again. The remaining node is then killed, and starts without hearing
-/// from others.
+/// Two nodes join and leave again. The remaining node is then killed, and must restart without any
+/// peers.
 async fn grow_and_be_alone(scene: &mut Scene<'_>) -> Result<(), Void> {
     while scene.cluster.nodes.len() < 3 {
         scene.cluster.join().await;
@@ -152,9 +150,9 @@ async fn grow_and_be_alone(scene: &mut Scene<'_>) -> Result<(), Void> {
     scene.load.goes_on(OPERATIONS_BETWEEN).await
 }
 
-/// A cluster of one becomes one of three. All nodes are stopped, and one that joined gets another
-/// address. It starts first, with a node that cannot reach it. In about half of the runs it then
-/// leads the group that keeps the addresses.
+/// Grows a single node to three. All nodes are killed, and one of the joined nodes gets a new
+/// address. That node starts first, together with a peer that does not know the new address. In
+/// about half of the runs it then leads the meta group, which stores the addresses.
 async fn grow_from_one(scene: &mut Scene<'_>) -> Result<(), Void> {
     while scene.cluster.nodes.len() < 3 {
         scene.cluster.join().await;
@@ -181,13 +179,13 @@ async fn grow_from_one(scene: &mut Scene<'_>) -> Result<(), Void> {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn nodes_that_change_ip_one_after_the_other_stop_nobody() {
+async fn rolling_ip_change_fails_no_retried_operation() {
     let shared = run("other addresses", Setup::of(3).shards(SHARDS), change_all_addresses).await;
     assert_no_repeated_operation_failed(&shared);
 }
 
-/// Each node is stopped and comes back with another IP and other ports, as pods do. No node is told
-/// where the others are now: `kvstore.cluster.members` names the first addresses.
+/// Restarts each node with a new IP and new ports, as happens to pods. No node is configured with
+/// the new addresses: `kvstore.cluster.members` still lists the original ones.
 async fn change_all_addresses(scene: &mut Scene<'_>) -> Result<(), Void> {
     for node in 0..3 {
         scene.cluster.stop_node(node).await;
@@ -201,7 +199,7 @@ async fn change_all_addresses(scene: &mut Scene<'_>) -> Result<(), Void> {
             (node.name.clone(), node.grpc.to_string())
         };
         scene.cluster.all_see(&name, "up").await;
-        // The node tells its address shortly after it is ready.
+        // The node announces its address shortly after it is ready.
         let deadline = Instant::now() + SETTLES_WITHIN;
         while !scene.cluster.done(&["node", "list"]).await.contains(&grpc) {
             assert!(Instant::now() < deadline, "{name} is still listed at its old address");
@@ -226,9 +224,9 @@ async fn lose_and_replace(scene: &mut Scene<'_>) -> Result<(), Void> {
     let name = cluster.nodes[lost].name.clone();
     cluster.kill_node(lost);
     cluster.nodes[lost].wipe();
-    // A wiped node waits for its name, and ends when another one has taken its place.
+    // A wiped node waits to be renewed, and exits once it has been replaced.
     cluster.start_node(lost);
-    cluster.logs(lost, "this node waits to get its name back").await;
+    cluster.logs(lost, "waiting to rejoin under this node's old id").await;
 
     let new = cluster.join().await;
     let by = cluster.nodes[new].name.clone();
@@ -256,8 +254,8 @@ async fn lose_and_replace(scene: &mut Scene<'_>) -> Result<(), Void> {
     given_up_and_found_again(scene).await
 }
 
-/// A node that cannot be reached is removed by force only. When it returns with all its data, it
-/// learns that and ends.
+/// An unreachable node can only be removed with `--force`. If it restarts with its data, it detects
+/// the removal and exits.
 async fn given_up_and_found_again(scene: &mut Scene<'_>) -> Result<(), Void> {
     let cluster = &mut *scene.cluster;
     cluster.join().await;
@@ -281,21 +279,21 @@ async fn given_up_and_found_again(scene: &mut Scene<'_>) -> Result<(), Void> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_node_is_drained_and_comes_back_and_what_harms_is_refused() {
+async fn node_is_drained_and_re_added_and_unsafe_changes_are_rejected() {
     let shared = run("drain", Setup::of(3).shards(SHARDS), drain_and_add).await;
     assert_no_repeated_operation_failed(&shared);
 }
 
-/// Three nodes refuse changes that need all of them. A fourth node joins. Then any node is drained,
-/// serves without replicas, and gets its own back.
+/// A three-node cluster rejects changes that would leave too few nodes. After a fourth node joins,
+/// a random node is drained, serves without replicas, and is then added back.
 async fn drain_and_add(scene: &mut Scene<'_>) -> Result<(), Void> {
     let cluster = &mut *scene.cluster;
     let name = cluster.names().into_iter().choose(scene.random).expect("there are three");
-    let needed = "every shard is to have 3 replicas";
+    let needed = "every shard needs 3 replicas";
     cluster.is_refused(&["node", "remove", &name], needed).await;
     cluster.is_refused(&["node", "drain", &name], needed).await;
     cluster.is_refused(&["node", "remove", "n99"], "there is no node n99; the members are").await;
-    cluster.is_refused(&["node", "replace", &name, &name], "cannot take its own place").await;
+    cluster.is_refused(&["node", "replace", &name, &name], "cannot replace itself").await;
     let factor = ["cluster", "settings", "--replication-factor", "10"];
     cluster.is_refused(&factor, "it must be 1 to 9").await;
 
@@ -315,7 +313,7 @@ async fn drain_and_add(scene: &mut Scene<'_>) -> Result<(), Void> {
     let is_back = |seen: &Seen| seen.nodes[&name].state == "up" && seen.nodes[&name].replicas > 0;
     cluster.settles_when(&names, is_back).await;
 
-    // Leave as many nodes as before, for another round.
+    // Restore the original cluster size for the next round.
     let new_name = cluster.nodes[new].name.clone();
     cluster.done(&["node", "remove", &new_name]).await;
     cluster.others_settle(&[&new_name]).await;
@@ -325,7 +323,7 @@ async fn drain_and_add(scene: &mut Scene<'_>) -> Result<(), Void> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn moves_come_to_an_end_whoever_is_killed_in_the_middle() {
+async fn moves_finish_when_source_target_or_meta_leader_is_killed() {
     run("killed in moves", Setup::of(4).shards(2 * SHARDS), kill_in_moves).await;
 }
 
@@ -337,8 +335,8 @@ enum Victim {
     MetaLeader,
 }
 
-/// A node is drained, or gets its shards back. While replicas move, a node that takes part is
-/// killed at any moment and returns. All moves must finish.
+/// Alternately drains a node and adds it back. While replicas move, a node involved in the move is
+/// killed at a random time and restarted. All moves must finish.
 async fn kill_in_moves(scene: &mut Scene<'_>) -> Result<(), Void> {
     let cluster = &mut *scene.cluster;
     let mut drained: Option<String> = None;
@@ -382,7 +380,7 @@ async fn kill_in_moves(scene: &mut Scene<'_>) -> Result<(), Void> {
     if hits == 0 { Err(Void("nothing moved when nodes were killed".to_owned())) } else { Ok(()) }
 }
 
-/// Nodes from which and to which replicas move at present.
+/// The source and target nodes of the replica moves in progress.
 #[derive(Default)]
 struct Moving {
     sources: BTreeSet<usize>,

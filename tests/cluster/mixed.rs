@@ -1,6 +1,6 @@
-//! A load of batches, transactions, retries, range deletes, ttls, snapshots and a watch, which runs
-//! beside the single-key load of `story`. The simulation in `api::tests::everything` checks the
-//! same guarantees in more depth.
+//! A workload of batches, transactions, retries, range deletes, TTLs, snapshots and a watch, which
+//! runs alongside the single-key workload of `scenario`. The simulation in `api::tests::everything`
+//! checks the same guarantees in more depth.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ struct Round {
     response: TxnResponse,
 }
 
-/// See the [module](self).
+/// Runs the mixed workload and tracks the state that the store must have.
 pub(crate) struct MixedLoad {
     nodes: watch::Receiver<Vec<Reach>>,
     started: Cell<usize>,
@@ -57,7 +57,7 @@ fn batch(kind: &str, round: usize, value: &str) -> BatchPutRequest {
     BatchPutRequest { entries: (0..4).map(entry).collect(), request_id, ..Default::default() }
 }
 
-/// Repeats an idempotent request until it succeeds.
+/// Retries an idempotent request until it succeeds.
 async fn until_ok<T>(attempt: impl AsyncFn() -> Result<T, Failure>) -> T {
     let deadline = Instant::now() + 2 * PATIENCE;
     loop {

@@ -1,4 +1,5 @@
-//! Faults. Each waits until it has taken effect, and reports if it has not.
+//! Fault injection. Each fault waits until it has taken effect, and otherwise marks the run as
+//! inconclusive.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use crate::proxy::{Link, Network};
 use crate::scenario::{OPERATIONS_BETWEEN, Scene};
 use crate::{PATIENCE, Void};
 
-/// Time for which a paused node stands still when no other can take its place.
+/// How long a standalone node is paused, since there is no failover to wait for.
 const PAUSE_ALONE: Duration = Duration::from_millis(1500);
 
 impl Scene<'_> {
@@ -17,13 +18,13 @@ impl Scene<'_> {
         self.random.random_range(0..self.cluster.shards)
     }
 
-    /// Returns any shard, and the node that leads it.
+    /// Returns a random shard and its leader.
     async fn any_leader(&mut self) -> Result<(u32, usize), Void> {
         let shard = self.any_shard();
         let leader = self.cluster.leader_of(shard).await;
         leader
             .map(|leader| (shard, leader))
-            .ok_or_else(|| Void(format!("nobody leads shard {shard}")))
+            .ok_or_else(|| Void(format!("shard {shard} has no leader")))
     }
 
     /// Returns a node that leads no shard.
@@ -38,11 +39,11 @@ impl Scene<'_> {
         self.cluster.network.as_ref().expect("the cluster was set up with proxies")
     }
 
-    /// Ends all cuts. They had no effect if no byte was held back since then.
+    /// Heals all partitions. Fails if they blocked no traffic since `held_before` was sampled.
     fn heal_network(&self, held_before: u64) -> Result<(), Void> {
         let held = self.network().held() - held_before;
         self.network().set_all(Link::default());
-        if held > 0 { Ok(()) } else { Err(Void("the cut held nothing back".to_owned())) }
+        if held > 0 { Ok(()) } else { Err(Void("the partition had no effect".to_owned())) }
     }
 
     fn is_alone(&self) -> bool {
@@ -55,8 +56,8 @@ impl Scene<'_> {
     }
 }
 
-/// Kills the leader of a shard with kill -9. Another node leads the shard and serves, and the
-/// killed one returns.
+/// Kills a shard's leader with SIGKILL, waits until a new leader serves requests, and restarts the
+/// killed node.
 pub(crate) async fn kill_leader(scene: &mut Scene<'_>) -> Result<(), Void> {
     let (shard, leader) = scene.any_leader().await?;
     scene.cluster.kill_node(leader);
@@ -68,7 +69,7 @@ pub(crate) async fn kill_leader(scene: &mut Scene<'_>) -> Result<(), Void> {
     Ok(())
 }
 
-/// Kills a node that leads nothing with kill -9. The others serve meanwhile.
+/// Kills a node that leads no shard with SIGKILL. The other nodes must keep serving.
 pub(crate) async fn kill_follower(scene: &mut Scene<'_>) -> Result<(), Void> {
     let follower = scene.any_follower().await?;
     scene.cluster.kill_node(follower);
@@ -77,7 +78,7 @@ pub(crate) async fn kill_follower(scene: &mut Scene<'_>) -> Result<(), Void> {
     Ok(())
 }
 
-/// Kills all nodes with kill -9 at one instant.
+/// Kills all nodes simultaneously with SIGKILL, and restarts them.
 pub(crate) async fn kill_all(scene: &mut Scene<'_>) -> Result<(), Void> {
     scene.cluster.kill_all();
     for node in 0..scene.cluster.nodes.len() {
@@ -87,7 +88,7 @@ pub(crate) async fn kill_all(scene: &mut Scene<'_>) -> Result<(), Void> {
     Ok(())
 }
 
-/// Pauses the leader of a shard until another node leads, and lets it continue.
+/// Pauses a shard's leader until another node is elected, and then resumes it.
 pub(crate) async fn pause_leader(scene: &mut Scene<'_>) -> Result<(), Void> {
     let (shard, leader) = scene.any_leader().await?;
     scene.cluster.nodes[leader].pause();
@@ -121,7 +122,7 @@ pub(crate) async fn restart_storm(scene: &mut Scene<'_>) -> Result<(), Void> {
     Ok(())
 }
 
-/// Sends SIGTERM to one node after the other, and restarts each. Each must end with code 0.
+/// Performs a rolling restart with SIGTERM. Each node must exit with code 0.
 pub(crate) async fn stop_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
     for node in 0..scene.cluster.nodes.len() {
         let status = scene.cluster.stop_node(node).await;
@@ -135,17 +136,17 @@ pub(crate) async fn stop_one_after_the_other(scene: &mut Scene<'_>) -> Result<()
     Ok(())
 }
 
-/// Writes that a node misses. The others purge their logs meanwhile, with the settings of
-/// [`SMALL_LOG`].
+/// Number of operations that a node misses. With [`SMALL_LOG`], the other nodes compact their logs
+/// in that time.
 const MISSED: u64 = 3_000;
 
-/// Settings with which logs are purged soon.
+/// Settings that make nodes compact their logs early.
 pub(crate) const SMALL_LOG: [(&str, &str); 2] =
     [("KVSTORE_RAFT_LOGKEEP", "10"), ("KVSTORE_RAFT_SNAPSHOTLOGSIZE", "4KB")];
 
-/// Keeps a node away until no log has its missing entries, so that it needs a snapshot. Logs are
-/// cut once a second. A fast machine may have finished before that, and then the node goes away
-/// again.
+/// Keeps a node down until the entries that it missed are compacted, so that it needs a snapshot.
+/// Logs are compacted once a second and a fast machine may finish sooner, so the fault is repeated
+/// if necessary.
 pub(crate) async fn miss_the_log(scene: &mut Scene<'_>) -> Result<(), Void> {
     let node = scene.random.random_range(0..scene.cluster.nodes.len());
     let deadline = Instant::now() + PATIENCE;
@@ -155,7 +156,7 @@ pub(crate) async fn miss_the_log(scene: &mut Scene<'_>) -> Result<(), Void> {
         scene.start_again(node).await;
         let arrives = Instant::now() + SNAPSHOT_ARRIVES;
         while Instant::now() < arrives {
-            if scene.cluster.nodes[node].has_logged("took over a snapshot") {
+            if scene.cluster.nodes[node].has_logged("installed a snapshot") {
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -164,10 +165,10 @@ pub(crate) async fn miss_the_log(scene: &mut Scene<'_>) -> Result<(), Void> {
     Err(Void(format!("{} came back without a snapshot", scene.cluster.nodes[node].name)))
 }
 
-/// Time in which a node that needs a snapshot gets it.
+/// Timeout for a lagging node to receive a snapshot.
 const SNAPSHOT_ARRIVES: Duration = Duration::from_secs(5);
 
-/// The direction in which a node is cut off.
+/// The direction in which a node is partitioned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cut {
     Both,
@@ -179,8 +180,8 @@ pub(crate) enum Cut {
 
 const CUT: Link = Link { cut: true, delay: Duration::ZERO, jitter: Duration::ZERO };
 
-/// Cuts the leader of a shard off from all other nodes, but not from clients. Another node leads
-/// and serves, then the network is repaired.
+/// Partitions a shard's leader from its peers, but not from clients. Heals the network once a new
+/// leader serves requests.
 pub(crate) async fn cut_leader(scene: &mut Scene<'_>, cut: Cut) -> Result<(), Void> {
     let (shard, leader) = scene.any_leader().await?;
     let nodes = scene.cluster.nodes.len();
@@ -201,8 +202,8 @@ pub(crate) async fn cut_leader(scene: &mut Scene<'_>, cut: Cut) -> Result<(), Vo
     Ok(())
 }
 
-/// Cuts the link between two nodes, while a third one reaches both. Every shard is served all the
-/// time.
+/// Creates a partial partition: two nodes cannot reach each other, but the third reaches both.
+/// Every shard must stay available.
 pub(crate) async fn cut_triangle(scene: &mut Scene<'_>) -> Result<(), Void> {
     let nodes = scene.cluster.nodes.len();
     let first = scene.random.random_range(0..nodes);
@@ -220,15 +221,14 @@ pub(crate) async fn cut_triangle(scene: &mut Scene<'_>) -> Result<(), Void> {
     Ok(())
 }
 
-/// Time for which two nodes do not reach each other: enough for some elections.
+/// Duration of the partial partition, long enough for several elections.
 const PARTIAL_CUT: Duration = Duration::from_secs(5);
 
-/// Settings for [`slow_network`]: a heartbeat must arrive and be answered before the next one.
+/// Settings for [`slow_network`], so that a heartbeat's round trip fits in the heartbeat interval.
 pub(crate) const SLOW_NETWORK: [(&str, &str); 2] =
     [("KVSTORE_RAFT_HEARTBEATINTERVAL", "400ms"), ("KVSTORE_RAFT_ELECTIONTIMEOUT", "3000ms")];
 
-/// Delays every message by 25 to 125 ms, and breaks all connections now and then. N2 of the fault
-/// cases.
+/// Delays every message by 25 to 125 ms, and periodically resets all connections.
 pub(crate) async fn slow_network(scene: &mut Scene<'_>) -> Result<(), Void> {
     let (delay, jitter) = (Duration::from_millis(25), Duration::from_millis(100));
     scene.network().set_all(Link { cut: false, delay, jitter });

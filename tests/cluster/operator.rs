@@ -1,4 +1,4 @@
-//! Runs the commands of `kvstore` as operators do, and reads the place of every shard.
+//! Runs `kvstore` admin commands against a test cluster, and waits for shard placement to converge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,10 +11,10 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::process::{PROGRAM, admin};
 
-/// Time limit for every shard to reach its planned place.
+/// Timeout for every shard to reach its target placement.
 pub(crate) const SETTLES_WITHIN: Duration = Duration::from_mins(3);
 
-/// Time between two checks of that.
+/// Polling interval.
 pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Time limit for finding the leader of the meta group.
@@ -28,7 +28,7 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// Returns the view of a node; `None` if it does not answer.
+    /// Returns a node's view, or `None` if the node does not respond.
     async fn of(grpc: SocketAddr) -> Option<Self> {
         let mut admin = admin(grpc).await?;
         let nodes = admin.list_nodes(ListNodesRequest {}).await.ok()?.into_inner().nodes;
@@ -39,8 +39,8 @@ impl Seen {
         })
     }
 
-    /// Returns the reason why the cluster does not consist of `names` yet, or why a shard is not in
-    /// its planned place.
+    /// Returns why the cluster has not converged, if the members differ from `names` or a shard
+    /// does not have its target placement.
     fn unsettled(&self, names: &BTreeSet<&str>, shards: u32) -> Option<String> {
         let members: BTreeSet<&str> = self.nodes.keys().map(String::as_str).collect();
         if members != *names {
@@ -54,7 +54,7 @@ impl Seen {
     }
 }
 
-/// True if a shard is in its planned place, and no change is in progress.
+/// True if a shard has its target placement and no membership change is in progress.
 fn is_at_home(shard: &Shard) -> bool {
     let here: BTreeSet<&String> = shard.voters.iter().collect();
     let wanted: BTreeSet<&String> = shard.target.iter().collect();
@@ -62,7 +62,7 @@ fn is_at_home(shard: &Shard) -> bool {
 }
 
 impl Cluster {
-    /// Returns a command of operators for the running nodes.
+    /// Builds a `kvstore` command whose endpoints are the running nodes.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let running = self.nodes.iter().filter(|node| node.is_running() && !node.is_outside());
         let endpoints: Vec<String> = running.map(|node| format!("http://{}", node.grpc)).collect();
@@ -71,7 +71,7 @@ impl Cluster {
         command
     }
 
-    /// Runs such a command. Returns its output, or its error.
+    /// Runs a `kvstore` command. Returns its stdout, or its stderr if it fails.
     pub(crate) async fn kvstore(&self, arguments: &[&str]) -> Result<String, String> {
         let mut command = self.command(arguments);
         let output = tokio::task::spawn_blocking(move || command.output());
@@ -80,7 +80,7 @@ impl Cluster {
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
     }
 
-    /// Repeats [`Self::kvstore`] until it succeeds, as an operator would while nodes fail.
+    /// Retries [`Self::kvstore`] until it succeeds, as an operator would during node failures.
     pub(crate) async fn kvstore_at_last(&self, arguments: &[&str]) {
         let deadline = Instant::now() + SETTLES_WITHIN;
         while let Err(why) = self.kvstore(arguments).await {
@@ -89,7 +89,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the cluster as the first node that answers sees it.
+    /// Returns the view of the first node that responds.
     pub(crate) async fn seen(&self) -> Option<Seen> {
         for node in self.nodes.iter().filter(|node| node.is_running()) {
             let seen = Seen::of(node.grpc).await;
@@ -100,13 +100,13 @@ impl Cluster {
         None
     }
 
-    /// Waits until all nodes of this cluster see exactly these members, and every shard in its
-    /// planned place.
+    /// Waits until every named node reports exactly these members, and the target placement for
+    /// every shard.
     pub(crate) async fn settles(&self, names: &[&str]) {
         self.settles_when(names, |_| true).await;
     }
 
-    /// Does the same as [`Self::settles`], and waits until all nodes see that `more` holds as well.
+    /// Like [`Self::settles`], but also waits until `more` holds for every node's view.
     pub(crate) async fn settles_when(&self, names: &[&str], more: impl Fn(&Seen) -> bool) {
         let members: BTreeSet<&str> = names.iter().copied().collect();
         let deadline = Instant::now() + SETTLES_WITHIN;
@@ -123,7 +123,7 @@ impl Cluster {
                 };
                 assert!(
                     Instant::now() < deadline,
-                    "{name} sees no end of the moves to {members:?}: {why}\n{}",
+                    "{name} has not converged on members {members:?}: {why}\n{}",
                     self.tails()
                 );
                 tokio::time::sleep(LOOK_AGAIN).await;
@@ -170,7 +170,7 @@ impl Cluster {
         names.iter().filter_map(|name| Some(self.nodes[self.position(name)?].grpc)).collect()
     }
 
-    /// Waits until a node's health gives `why` as the reason for serving nothing.
+    /// Waits until a node's health report gives `why` as the reason that it is not serving.
     pub(crate) async fn serves_nothing(&self, node: usize, why: &str) {
         let deadline = Instant::now() + SETTLES_WITHIN;
         loop {
@@ -193,7 +193,7 @@ impl Cluster {
                     return position;
                 }
             }
-            assert!(Instant::now() < deadline, "nobody leads the meta group");
+            assert!(Instant::now() < deadline, "the meta group has no leader");
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     }

@@ -1,22 +1,22 @@
-//! Measures the cost of a move: the bytes sent, the delay of calls meanwhile, and the balance of
-//! work afterwards.
+//! Measures the cost of rebalancing: bytes transferred, request latency during the moves, and load
+//! balance afterwards.
 //!
-//! Three nodes with default settings are filled. Two more join, one after the other, and take over
-//! their part of the leaders. Calls come at a fixed rate all the time. The time of a call counts
-//! from when it was due, so that delayed calls are not left out.
+//! Three nodes with default settings are filled with data. Two more join in turn and take over
+//! their share of the leaders. Requests arrive at a fixed rate throughout. Latency is measured from
+//! a request's scheduled start, to avoid coordinated omission.
 //!
-//! The data cannot be compressed, so the bytes of values and the bytes sent can be compared. The
-//! traffic without a move is subtracted: the entries of the calls, and heartbeats.
+//! The data is incompressible, so value bytes and transferred bytes are comparable. Baseline
+//! traffic (the workload's log entries, and heartbeats) is subtracted.
 //!
-//! A debug build does little. Its times say nothing, and its calls are too few to judge. A release
-//! build takes a minute and a half and checks everything:
+//! A debug build runs a small workload and checks only the bytes, because its timings are
+//! meaningless and it has too few samples. A release build takes 90 seconds and checks everything:
 //!
 //! ```sh
-//! cargo test --release --test cluster -- --include-ignored --nocapture bars
+//! cargo test --release --test cluster -- --include-ignored --nocapture performance_targets
 //! ```
 //!
 //! `KVSTORE_TEST_CLUSTER_MEBIBYTES` sets the amount of data, and `KVSTORE_TEST_CLUSTER_RATE` the
-//! calls a second.
+//! requests per second.
 
 #![expect(clippy::cast_precision_loss, reason = "counts of a measurement, far below 2^53")]
 
@@ -44,14 +44,14 @@ use crate::operator::Seen;
 use crate::scenario::TURN;
 use crate::watch::Distribution;
 
-/// The amount of work, unless the environment sets another.
+/// Default workload size, which the environment can override.
 struct Scale {
     /// Enough shards for five nodes to lead about the same number.
     shards: u32,
     mebibytes: u64,
-    /// Calls a second.
+    /// Requests per second.
     rate: u64,
-    /// Calls that are measured while nothing moves.
+    /// Number of requests measured in each steady-state phase.
     calls: usize,
 }
 
@@ -67,29 +67,29 @@ const VALUE_BYTES: usize = 4 << 10;
 /// Values that are stored with one call.
 const BATCH: usize = 256;
 
-/// Number of callers. Each makes its calls when they are due.
+/// Number of clients. Each sends requests on a fixed schedule.
 const CALLERS: usize = 32;
 
 /// Time limit for the measured calls.
 const CALLS_WITHIN: Duration = Duration::from_mins(2);
 
-/// Time between two checks for enough calls.
+/// Polling interval while waiting for enough requests.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Time limit for one try of a call.
+/// Timeout of one attempt.
 const DEADLINE: Duration = Duration::from_secs(2);
 
-/// Most bytes sent, as a multiple of the data that has to move.
+/// Maximum bytes sent, as a multiple of the data that has to move.
 const SENT_MAX: f64 = 1.2;
 
-/// The same limit for so little data that other messages between nodes matter more.
+/// The same limit for the small debug workload, where other peer traffic weighs more.
 const SENT_MAX_OF_LITTLE: f64 = 1.5;
 
-/// Limit for the slowest hundredth of calls while nodes join, as a multiple of the quiet times
-/// before, between and after. A join lasts until the node leads its part.
+/// Maximum p99 latency during joins, as a multiple of the steady-state p99 before, between and
+/// after them. A join lasts until the node leads its share of the shards.
 const SLOWER_MAX: f64 = 3.0;
 
-/// Largest deviation of a node's part of the writes from an even one.
+/// Maximum relative deviation of a node's share of the writes from an even share.
 const UNEVEN_MAX: f64 = 0.15;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,7 +98,7 @@ async fn two_nodes_join_under_load() {
     let _turn = TURN.lock().await;
     let mebibytes = number("KVSTORE_TEST_CLUSTER_MEBIBYTES").unwrap_or(SCALE.mebibytes);
     let rate = number("KVSTORE_TEST_CLUSTER_RATE").unwrap_or(SCALE.rate);
-    // Changes that are kept for watchers would move as well.
+    // Disable the change log, because it would add to the data that moves.
     let setup = Setup::of(3).shards(SCALE.shards).with(&[("KVSTORE_WATCH_HISTORYTIME", "0")]);
     let mut cluster = Cluster::start(&setup).await;
     cluster.all_settle().await;
@@ -153,7 +153,7 @@ async fn two_nodes_join_under_load() {
     } else {
         assert!(times <= SENT_MAX && slower <= SLOWER_MAX && uneven <= UNEVEN_MAX);
     }
-    assert!(sent.files > sent.messages, "what moves are files");
+    assert!(sent.files > sent.messages, "most data must move as files");
 }
 
 /// Stores values that cannot be compressed, with a caller at each node.
@@ -253,7 +253,7 @@ async fn leaders_settle(cluster: &Cluster) {
     assert_even(&cluster.seen().await.expect("it answers"));
 }
 
-/// Checks that the nodes lead equal numbers of shards, except for one.
+/// Checks that the nodes' leader counts differ by at most one.
 fn assert_even(seen: &Seen) {
     let mut leads: BTreeMap<&str, usize> = BTreeMap::new();
     for shard in &seen.shards {
@@ -265,7 +265,8 @@ fn assert_even(seen: &Seen) {
     assert!(is_even, "{leads:?}");
 }
 
-/// Returns each node's part of the writes between two counts, by the leaders of their shards.
+/// Returns each node's share of the writes between two samples. A write counts for its shard's
+/// leader.
 async fn parts(cluster: &Cluster, before: &[u64], after: &[u64]) -> BTreeMap<String, f64> {
     let seen = cluster.seen().await.expect("it answers");
     let written = |shard: usize| after[shard] - before[shard];
@@ -279,13 +280,13 @@ async fn parts(cluster: &Cluster, before: &[u64], after: &[u64]) -> BTreeMap<Str
     parts
 }
 
-/// Calls at a fixed rate.
+/// A fixed-rate workload.
 struct Pace {
     seen: Arc<PaceSeen>,
     callers: JoinSet<()>,
 }
 
-/// The measurements of the callers.
+/// The clients' measurements.
 #[derive(Default)]
 struct PaceSeen {
     took: Mutex<Vec<Duration>>,
@@ -315,7 +316,7 @@ impl Pace {
         Self { seen, callers }
     }
 
-    /// Returns once this many new calls were made.
+    /// Waits until `calls` requests have completed since the last `take`.
     async fn goes_on(&self, calls: usize) {
         let deadline = Instant::now() + CALLS_WITHIN;
         while lock(&self.seen.took).len() < calls {
@@ -324,7 +325,7 @@ impl Pace {
         }
     }
 
-    /// Returns the times of the calls since the last time.
+    /// Prints, returns and resets the recorded latencies.
     fn take(&self, what: &str) -> Vec<Duration> {
         let took = std::mem::take(&mut *lock(&self.seen.took));
         let tries = std::mem::take(&mut *lock(&self.seen.tries));
@@ -347,8 +348,8 @@ impl Pace {
     }
 }
 
-/// Runs one caller. Every other call reads. A call that ends without an answer is repeated at the
-/// next node.
+/// Runs one client, which alternates reads and writes. A failed request is retried on the next
+/// node.
 async fn call(
     mut client: Client,
     number: usize,

@@ -15,10 +15,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::PATIENCE;
 
-/// The program under test.
+/// The binary under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
 
-/// Time limit of an answer.
+/// Timeout of the harness's own requests.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Lines of a process's log that a failed test shows.
@@ -30,12 +30,12 @@ pub(crate) struct Process {
     pub(crate) grpc: SocketAddr,
     /// The address of its health and metrics.
     pub(crate) http: SocketAddr,
-    /// The program of its next start.
+    /// The binary to run at the next start.
     pub(crate) program: PathBuf,
     directory: PathBuf,
     environment: Vec<(String, String)>,
     child: Option<Child>,
-    /// Number of its starts.
+    /// How often the node has been started.
     pub(crate) starts: u32,
 }
 
@@ -62,7 +62,7 @@ impl Process {
         }
     }
 
-    /// Gives it another address for its next start: another IP, and other ports there.
+    /// Assigns a new IP and new ports for the next start.
     pub(crate) fn move_to(&mut self, ip: Ipv4Addr) {
         self.grpc = (ip, free_port()).into();
         self.http = (ip, free_port()).into();
@@ -161,15 +161,15 @@ impl Process {
         self.signal(Signal::CONT);
     }
 
-    /// True if it lost its data directory and waits until the cluster lets it in.
+    /// True if the node has lost its data directory and is waiting to rejoin the cluster.
     pub(crate) fn is_outside(&self) -> bool {
         let log = self.log_text();
         let has = |text: &str| log.matches(text).count();
-        has("waits to get its name back") > 0
+        has("waiting to rejoin under this node's old id") > 0
             && has("joined the cluster") == has("not joined the cluster")
     }
 
-    /// True if the process has ended by itself.
+    /// True if the process has exited.
     pub(crate) fn has_ended(&mut self) -> bool {
         let child = self.child.as_mut().expect("it was started");
         child.try_wait().expect("it is ours").is_some()
@@ -180,13 +180,13 @@ impl Process {
         self.directory.join(name)
     }
 
-    /// Asks the process to stop, and waits until it has.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(crate) async fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.ended().await
     }
 
-    /// Waits until the process has ended.
+    /// Waits for the process to exit.
     pub(crate) async fn ended(&mut self) -> ExitStatus {
         let deadline = Instant::now() + PATIENCE;
         let child = self.child.as_mut().expect("it runs");
@@ -200,13 +200,13 @@ impl Process {
         }
     }
 
-    /// Sends SIGKILL without waiting for the end, so that many can be killed at one instant.
+    /// Sends a signal without waiting, so that several nodes can be killed simultaneously.
     pub(crate) fn signal(&self, signal: Signal) {
         let child = self.child.as_ref().unwrap_or_else(|| panic!("{} does not run", self.name));
         kill_process(Pid::from_child(child), signal).expect("it is ours");
     }
 
-    /// Waits for the end of a killed process.
+    /// Waits for a killed process to exit.
     pub(crate) fn wait(&mut self) {
         let mut child = self.child.take().expect("it runs");
         child.wait().expect("it is ours");
@@ -244,20 +244,20 @@ impl Drop for Process {
     }
 }
 
-/// Opens a connection to a node; `None` if it does not listen. Each call on it has the time limit
-/// of a test's own questions.
+/// Connects to a node, or returns `None` if it is not listening. Requests on the channel time out
+/// after `ANSWER_MAX`.
 pub(crate) async fn channel(grpc: SocketAddr) -> Option<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{grpc}")).expect("an address");
     endpoint.connect_timeout(ANSWER_MAX).timeout(ANSWER_MAX).connect().await.ok()
 }
 
-/// Returns an operator's client.
+/// Returns an admin client.
 pub(crate) async fn admin(grpc: SocketAddr) -> Option<AdminServiceClient<Channel>> {
     channel(grpc).await.map(AdminServiceClient::new)
 }
 
-/// First and last port for nodes of tests. They are below those that the system gives to outgoing
-/// connections, so that a restarted node finds its port free.
+/// Port range for test nodes. It is below the ephemeral range, so that a restarted node finds its
+/// port still free.
 const PORTS: (u16, u16) = (20_000, 31_999);
 
 /// Returns a free port of this machine.
@@ -266,7 +266,7 @@ pub(crate) fn free_port() -> u16 {
     let (first, last) = PORTS;
     let count = last - first + 1;
     for _ in 0..count {
-        // Tests that run at the same time begin at different places.
+        // Concurrent test processes start at different offsets.
         let offset = std::process::id().wrapping_mul(97) % u32::from(count);
         let offset = u16::try_from(offset).expect("it is below a u16");
         let port = first + (offset + NEXT.fetch_add(1, Ordering::Relaxed)) % count;

@@ -1,9 +1,9 @@
-//! The network between nodes, as far as a test can break it. Every connection from one node to
-//! another goes through it.
+//! A fault-injecting TCP proxy that carries all connections between nodes.
 //!
-//! The other nodes reach each node at its proxy. The kernel's tables (Linux) tell which node opened
-//! a connection. A cut holds back the bytes of one direction, in connections of both nodes, as a
-//! network that loses packets would. They continue when the cut is repaired. Delays keep the order.
+//! Peers reach each node through its proxy, which identifies the connecting node from Linux's
+//! `/proc` tables. A partition (`cut`) holds back the bytes in one direction, whichever node opened
+//! the connection, as packet loss would. Delivery resumes when the partition heals. Delays preserve
+//! byte order.
 //!
 //! Memory is bounded: each direction of each connection has at most [`CHUNKS_MAX`] chunks of
 //! [`CHUNK_BYTES`] in flight.
@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Bytes that are passed on at a time.
+/// Maximum size of a forwarded chunk.
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Most chunks in flight in one direction of a connection.
@@ -31,7 +31,7 @@ const CHUNKS_MAX: usize = 256;
 /// The state of the network from one node to another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Link {
-    /// Nothing gets through.
+    /// True if the link is partitioned.
     pub(crate) cut: bool,
     /// Shortest delay of each byte.
     pub(crate) delay: Duration,
@@ -54,7 +54,7 @@ struct Shared {
     pids: Mutex<Vec<Option<u32>>>,
     /// Changes when connections are to be closed.
     resets: watch::Sender<u64>,
-    /// Chunks and connections that a cut held back.
+    /// Number of chunks and connections that partitions have blocked.
     held: AtomicU64,
 }
 
@@ -95,7 +95,7 @@ impl Network {
         }
     }
 
-    /// Returns how often a cut has held something back.
+    /// Returns how often a partition has blocked traffic.
     pub(crate) fn held(&self) -> u64 {
         self.shared.held.load(Ordering::SeqCst)
     }
@@ -121,7 +121,7 @@ async fn serve(listener: TcpListener, to: usize, node: SocketAddr, shared: Arc<S
     }
 }
 
-/// Carries one connection, until one side ends it or it is reset.
+/// Forwards one connection until either side closes it or it is reset.
 async fn carry(stream: TcpStream, from: usize, to: usize, node: SocketAddr, shared: Arc<Shared>) {
     let there = shared.by_sender[from][to].subscribe();
     let back = shared.by_sender[to][from].subscribe();
@@ -163,7 +163,7 @@ impl Shared {
     }
 }
 
-/// Carries one direction of one connection.
+/// Forwards one direction of a connection.
 async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
@@ -226,7 +226,7 @@ fn connected_inode(port: u16) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// Starts an echo behind a proxy. This process is node 0, the echo node 1.
+    /// Starts an echo server behind a proxy. This process is node 0, and the echo server is node 1.
     async fn echo() -> (Network, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let node = listener.local_addr().expect("it is bound");

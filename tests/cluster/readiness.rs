@@ -1,5 +1,5 @@
-//! Tests what a node reports of itself while its cluster has no majority, while it is cut off, and
-//! while its disk fails. Also tests that other nodes find it at a new address.
+//! Tests the readiness that a node reports without a quorum, during a partition and after its
+//! removal. Also tests that peers find a node at a new address.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -21,17 +21,17 @@ use crate::scenario::TURN;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Time for a refusal that does not wait for a leader, which would take four seconds. One question
-/// to a dead leader may be in flight.
+/// Time limit for a fail-fast rejection; waiting for a leader would take four seconds. It allows
+/// for one request in flight to a dead leader.
 const AT_ONCE: Duration = Duration::from_secs(2);
 
-/// Deadline of a caller.
+/// Client deadline.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 const SERVICES: [&str; 4] =
     ["", "kvstore.v1.KvService", "kvstore.admin.v1.AdminService", "grpc.health.v1.Health"];
 
-/// Returns status and body of a page of a node.
+/// Returns the HTTP status and body of `path` on a node.
 async fn page(http: SocketAddr, path: &str) -> (u16, String) {
     let answer = reqwest::get(format!("http://{http}{path}")).await.expect("it listens");
     (answer.status().as_u16(), answer.text().await.expect("text"))
@@ -81,7 +81,7 @@ pub(crate) async fn get(grpc: SocketAddr, key: &str) -> Result<(), Status> {
 async fn puts_all(grpc: SocketAddr) {
     let deadline = Instant::now() + PATIENCE;
     for number in 0..20 {
-        // A shard may elect its leader at this moment.
+        // Retry, because a shard may be electing a leader.
         while let Err(error) = put(grpc, &format!("all/{number}")).await {
             assert!(Instant::now() < deadline, "every shard has a majority: {error}");
             tokio::time::sleep(LOOK_AGAIN).await;
@@ -93,7 +93,7 @@ fn reason(status: &Status) -> String {
     status.get_error_details().error_info().map(|info| info.reason.clone()).unwrap_or_default()
 }
 
-/// Waits until the page of shards has the status `code`, and `is_so` holds for each shard.
+/// Waits until the shard health endpoint returns `code` and `is_so` holds for each shard.
 async fn every_shard_is(http: SocketAddr, code: u16, is_so: impl Fn(&serde_json::Value) -> bool) {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -108,7 +108,7 @@ async fn every_shard_is(http: SocketAddr, code: u16, is_so: impl Fn(&serde_json:
     }
 }
 
-/// Checks all reports and refusals of a node without a majority.
+/// Checks that a node without a quorum reports this on every interface and rejects requests.
 async fn says_that_it_has_no_majority(cluster: &Cluster, node: usize, missing: &str) {
     readiness_is(cluster, node, false).await;
     let node = &cluster.nodes[node];
@@ -121,12 +121,12 @@ async fn says_that_it_has_no_majority(cluster: &Cluster, node: usize, missing: &
             assert!(!status.writable, "{status:?}");
             break;
         }
-        // The node may still try to reach them.
+        // The node may not have detected yet that its peers are down.
         assert!(Instant::now() < deadline, "{status:?}");
         tokio::time::sleep(LOOK_AGAIN).await;
     }
     assert_eq!(page(node.http, "/actuator/health/liveness").await.0, 200);
-    // Each shard notices by itself.
+    // Each shard detects the loss of quorum independently.
     let says_why = |shard: &serde_json::Value| {
         let details = &shard["details"];
         shard["status"] == "DOWN" && details["reason"] == why && details["leader"].is_null()
@@ -155,7 +155,7 @@ async fn says_that_it_has_no_majority(cluster: &Cluster, node: usize, missing: &
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_node_without_a_majority_says_so_and_refuses_at_once() {
+async fn node_without_quorum_reports_it_and_fails_fast() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3)).await;
     for service in SERVICES {
@@ -178,18 +178,18 @@ async fn a_node_without_a_majority_says_so_and_refuses_at_once() {
     let log = cluster.nodes[0].log_text();
     assert_eq!(log.matches("not ready: ").count(), 1, "{log}");
 
-    // They find each other although none is ready.
+    // The nodes reconnect although neither is ready.
     cluster.start_node(1);
     readiness_is(&cluster, 0, true).await;
     puts_all(cluster.nodes[0].grpc).await;
     let nodes = cluster.kvstore(&["node", "list"]).await.expect("it answers");
-    assert!(nodes.contains("down (its shards go on without it)"), "{nodes}");
+    assert!(nodes.contains("down (its shards remain available)"), "{nodes}");
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_node_that_is_cut_off_leaves_and_the_others_stay() {
+async fn partitioned_node_becomes_unready_and_its_peers_stay_ready() {
     use crate::proxy::Link;
 
     let _turn = TURN.lock().await;
@@ -224,7 +224,8 @@ async fn a_node_that_is_cut_off_leaves_and_the_others_stay() {
     }
     says_that_it_has_no_majority(&cluster, 0, "n2, n3").await;
     puts_all(cluster.nodes[1].grpc).await;
-    // Its watcher cannot hear of these puts, and must not take the silence for no change.
+    // The partitioned node cannot see these puts. Its watch must fail, because silence would
+    // suggest that nothing changed.
     let ended = async {
         loop {
             match watch.message().await {
@@ -287,7 +288,7 @@ async fn nodes_that_move_all_at_once_find_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_node_that_was_removed_says_so_over_every_channel() {
+async fn removed_node_reports_not_serving_on_every_interface() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3)).await;
     let left = cluster.join().await;

@@ -1,5 +1,5 @@
-//! A cluster that has lost its majority for good is recovered from the files of the nodes that are
-//! left.
+//! Disaster recovery: rebuilds a cluster that has permanently lost its quorum from the data
+//! directories of the surviving nodes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -51,17 +51,16 @@ fn recover(from: &[PathBuf], to: &Path, more: &[&str]) -> Result<String, String>
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
-/// Two of four nodes are lost, with a majority of the replicas of most shards. None of the other
-/// two has all shards.
+/// Two of four nodes are lost, so most shards lose their quorum. Neither survivor has all shards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn two_nodes_of_four_are_recovered_and_take_others_in() {
+async fn cluster_is_recovered_from_two_of_four_nodes_and_accepts_joins() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(4).shards(SHARDS)).await;
     for number in 0..KEYS {
         put(cluster.nodes[0].grpc, &key(number)).await.expect("all nodes are there");
     }
-    // While they stop one after the other, the last writes reach all replicas.
+    // Stopping the nodes in turn lets the last writes reach all replicas.
     for node in 0..4 {
         cluster.stop_node(node).await;
     }
@@ -80,7 +79,7 @@ async fn two_nodes_of_four_are_recovered_and_take_others_in() {
     assert!(killed.as_ref().err().is_none_or(|why| why.contains("is not empty")), "{killed:?}");
     assert!(before == left.each_ref().map(|directory| files(directory)), "they stay as they were");
 
-    // A damaged replica costs no other one.
+    // A corrupt replica is skipped without affecting the other replicas.
     let copy = cluster.nodes[0].path("damaged");
     let manifests =
         before[1].keys().filter(|path| path.extension().is_some_and(|it| it == "manifest"));
@@ -94,9 +93,9 @@ async fn two_nodes_of_four_are_recovered_and_take_others_in() {
     let other = cluster.nodes[0].path("other");
     let told = recover(&[left[0].clone(), copy], &other, &["--accept-loss"]).expect("the rest");
     assert!(told.contains("n1 and n2 are left; n3 and n4 are lost"), "{told}");
-    assert!(told.contains("a replica is passed over") && told.contains(".manifest"), "{told}");
+    assert!(told.contains("skipped a corrupt replica") && told.contains(".manifest"), "{told}");
 
-    // The first node goes on with what was recovered, and the second one joins it.
+    // The first node starts from the recovered directory, and the second node joins it.
     std::fs::rename(&left[0], cluster.nodes[0].path("old")).expect("one file system");
     std::fs::rename(&to, &left[0]).expect("one file system");
     cluster.nodes[1].wipe();
@@ -110,7 +109,7 @@ async fn two_nodes_of_four_are_recovered_and_take_others_in() {
         get(cluster.nodes[0].grpc, &key(number)).await.expect("it was acknowledged");
     }
     cluster.start_node(1);
-    // A lost node comes back after all. It belongs to another cluster.
+    // A lost node returns, and is rejected because the recovered cluster has a new identity.
     cluster.start_node(2);
     cluster.settles(&["n1", "n2"]).await;
     put(cluster.nodes[1].grpc, "new").await.expect("both are there");

@@ -1,5 +1,5 @@
-//! Nodes that lose their data directory under load and get their name back, in a cluster of three
-//! with three replicas.
+//! Node renewal under load: a node loses its data directory and rejoins under its old id, in a
+//! three-node cluster with three replicas.
 
 use rand::Rng as _;
 use rand::seq::IteratorRandom as _;
@@ -12,27 +12,27 @@ use crate::scenario::{OPERATIONS_BETWEEN, Scene, run};
 
 const SHARDS: u32 = 4;
 
-/// A node is renewed after a silence of 30 election timeouts: 18 seconds.
+/// A node can be renewed after 30 election timeouts without contact, which is 18 seconds here.
 pub(crate) const QUICK: [(&str, &str); 2] =
     [("KVSTORE_RAFT_ELECTIONTIMEOUT", "600ms"), ("KVSTORE_RAFT_HEARTBEATINTERVAL", "90ms")];
 
-const WAITS: &str = "this node waits to get its name back";
+const WAITS: &str = "waiting to rejoin under this node's old id";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn wiped_nodes_of_three_get_their_names_back() {
+async fn wiped_nodes_rejoin_under_their_old_ids() {
     let setup = Setup::of(3).shards(SHARDS).with(&QUICK);
     let shared = run("wiped and renewed", setup, wipe_one_after_the_other).await;
     assert_no_repeated_operation_failed(&shared);
 }
 
-/// A node loses its directory, and is renewed as its log says. The old directory is refused when it
-/// comes back. Then another node is wiped, which is killed on its way back.
+/// A node loses its directory and is renewed with the command that its log suggests. The old
+/// directory must then be rejected. Next, another node is wiped and is killed while it rejoins.
 async fn wipe_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
     let cluster = &mut *scene.cluster;
     let first = scene.random.random_range(0..3);
     let name = cluster.nodes[first].name.clone();
-    cluster.is_refused(&["node", "renew", &name], "was heard lately").await;
+    cluster.is_refused(&["node", "renew", &name], "was recently reachable").await;
     cluster.is_refused(&["node", "renew", "n9"], "there is no node n9").await;
     cluster.kill_node(first);
     let old = cluster.nodes[first].path("old");
@@ -42,7 +42,7 @@ async fn wipe_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
     cluster.logs(first, WAITS).await;
     cluster.logs(first, &format!("kvstore node renew {name}")).await;
     let list = cluster.done(&["node", "list"]).await;
-    let advice = format!("wiped; to give it its name back: kvstore node renew {name}");
+    let advice = format!("wiped; to let it rejoin, run: kvstore node renew {name}");
     assert!(list.contains(&advice), "{list}");
     renew(cluster, first).await;
     scene.load.goes_on(OPERATIONS_BETWEEN).await?;
@@ -65,7 +65,7 @@ async fn wipe_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
     scene.load.goes_on(OPERATIONS_BETWEEN).await
 }
 
-/// Gives a node its name back as soon as that is allowed, and waits until it has its data.
+/// Renews a node as soon as that is allowed, and waits until it has its replicas again.
 pub(crate) async fn renew(cluster: &mut Cluster, node: usize) {
     let name = cluster.nodes[node].name.clone();
     cluster.kvstore_at_last(&["node", "renew", &name]).await;
@@ -73,7 +73,7 @@ pub(crate) async fn renew(cluster: &mut Cluster, node: usize) {
     cluster.all_settle().await;
 }
 
-/// Starts another process with the directory that a renewed node had before.
+/// Checks that a process started on a renewed node's old directory exits with an error.
 async fn refuses_old_directory(cluster: &Cluster, node: usize, old: &std::path::Path) {
     let node = &cluster.nodes[node];
     let grpc = (std::net::Ipv4Addr::LOCALHOST, free_port()).into();
@@ -82,12 +82,12 @@ async fn refuses_old_directory(cluster: &Cluster, node: usize, old: &std::path::
     let status = former.ended().await;
     let said = former.tail();
     assert_eq!(status.code(), Some(4), "{said}");
-    assert!(said.contains("another data directory has got this node's name"), "{said}");
+    assert!(said.contains("another data directory took over this node's name"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn wiped_node_is_renewed_by_itself_if_that_is_set() {
+async fn wiped_node_is_renewed_automatically_if_configured() {
     let setup = Setup::of(3).shards(SHARDS).with(&QUICK).with(&[("KVSTORE_CLUSTER_RENEW", "auto")]);
     let shared = run("renewed unasked", setup, async |scene: &mut Scene<'_>| {
         let cluster = &mut *scene.cluster;

@@ -1,9 +1,9 @@
-//! Measures how long each of three nodes still takes a token after it was revoked: for new calls,
-//! inside a session, inside a watch that hears of nothing, and inside a scan.
+//! Measures how long each of three nodes still accepts a revoked token: for new requests, in a
+//! session, in an idle watch, and in a scan.
 //!
-//! The time counts from the moment at which the revocation is asked for. A scan is read on after
-//! the others have ended, so that it cannot come to its end before. A release build on a quiet
-//! machine gives the figures:
+//! Times are measured from when the revocation is requested. The scan is read last, so that it
+//! cannot finish before the revocation. For meaningful numbers, use a release build on an idle
+//! machine:
 //!
 //! ```sh
 //! KVSTORE_TEST_CLUSTER_ROUNDS=20 \
@@ -36,33 +36,33 @@ use crate::process::admin;
 use crate::scenario::TURN;
 use crate::{PATIENCE, rounds};
 
-/// Longest time for new calls, and inside streams. The limits are wide enough for a loaded machine;
-/// 100 ms and a second are the aim.
+/// Revocation delay limits for new requests and for open streams. They allow for a loaded machine;
+/// the targets are 100 ms and one second.
 const CALLS_MAX: Duration = Duration::from_secs(2);
 const STREAMS_MAX: Duration = Duration::from_secs(5);
 
-/// Time between two questions.
+/// Polling interval.
 const ASK_EVERY: Duration = Duration::from_millis(1);
 
-/// Number and bytes of the values of a scan. They are more than the buffers between the two ends.
+/// Number and size of the scanned values, which together exceed the transport's buffers.
 const VALUES: usize = 2_000;
 const VALUE_BYTES: usize = 8 << 10;
 
-/// Time until a node refused a new call, an operation of a session, a watch, and the rest of a scan.
+/// Time until a node rejected a new request, a session operation, a watch, and the rest of a scan.
 type Took = [Duration; 4];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn revoked_token_ends_on_every_node() {
+async fn revoked_token_is_rejected_on_every_node() {
     let _turn = TURN.lock().await;
     let place = tempfile::tempdir().expect("a directory");
     let out = place.path().display().to_string();
     let mut create = Command::new(env!("CARGO_BIN_EXE_kvstore"));
     let create = create.args(["cert", "create", "n1=127.0.0.1", "--out", &out]).env_clear();
     assert!(create.output().expect("the program is built").status.success());
-    // One directory does for all nodes: they do not check each other's certificates.
+    // All nodes can share one directory, because they do not verify each other's certificates.
     let directory: &'static str = format!("{out}/n1").leak();
-    // A token counts where none is needed, too. So the harness can ask without one.
+    // A token is validated even if it is optional, so the harness itself can work without one.
     let settings = [("KVSTORE_SECURITY_DIR", directory), ("KVSTORE_SECURITY_REQUIRED", "false")];
     let cluster = Cluster::start(&Setup::of(3).with(&settings)).await;
     fill(&cluster).await;
@@ -162,8 +162,7 @@ impl User {
         user
     }
 
-    /// Returns the times until the node refused a new call, an operation of the session, and to go
-    /// on with the watch.
+    /// Returns the times until the node rejected a new request, a session operation, and the watch.
     async fn ends(&mut self, begun: Instant) -> (Duration, Duration, Duration) {
         let Self { admin, authorization, asks, session, watch, .. } = self;
         let calls = refused(begun, async || call(admin, authorization).await);
@@ -179,7 +178,7 @@ impl User {
         join3(calls, operations, watch).await
     }
 
-    /// Reads the rest of the scan. Returns the time until its refusal arrived.
+    /// Reads the rest of the scan, and returns the time until it was rejected.
     async fn scan_ends(mut self, begun: Instant) -> Duration {
         loop {
             match self.scan.message().await {
@@ -209,8 +208,8 @@ async fn operation(
 ) -> Result<(), Status> {
     let get = GetRequest { key: "k/1".to_owned(), ..GetRequest::default() };
     let ask = SessionRequest { id: 1, operation: Some(Operation::Get(get)) };
-    asks.send(ask).await.expect("the session goes on");
-    let answer = session.message().await?.expect("the session goes on");
+    asks.send(ask).await.expect("the session is open");
+    let answer = session.message().await?.expect("the session is open");
     match answer.result {
         Some(session_response::Result::Status(status)) => {
             Err(Status::new(Code::from_i32(status.code), status.message))
@@ -219,7 +218,7 @@ async fn operation(
     }
 }
 
-/// Asks until the answer is a refusal. Returns the time until then.
+/// Repeats a request until it is rejected, and returns the elapsed time.
 async fn refused(begun: Instant, mut ask: impl AsyncFnMut() -> Result<(), Status>) -> Duration {
     while begun.elapsed() < PATIENCE {
         if let Err(status) = ask().await {
@@ -227,10 +226,10 @@ async fn refused(begun: Instant, mut ask: impl AsyncFnMut() -> Result<(), Status
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
-    panic!("the token is still taken after {PATIENCE:?}")
+    panic!("the token is still accepted after {PATIENCE:?}")
 }
 
-/// Returns the time since `begun`, which ended with the refusal of the credential.
+/// Checks that `status` is an authentication error, and returns the time since `begun`.
 fn until(begun: Instant, status: &Status) -> Duration {
     assert_eq!(status.code(), Code::Unauthenticated, "{status}");
     begun.elapsed()

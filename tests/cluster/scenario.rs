@@ -1,12 +1,13 @@
-//! The common part of every run of a cluster: load, faults under load, repair, and then the checks:
+//! The driver of a cluster test: starts the load, injects faults, heals the cluster, and then
+//! checks that:
 //!
 //! 1. The history of all clients is linearizable.
-//! 2. Every acknowledged write of a key that was written once is there, and none that certainly
-//!    failed.
-//! 3. All replicas of a shard hold the same.
+//! 2. Of the write-once keys, every acknowledged write is present, and no definitely failed write
+//!    is.
+//! 3. All replicas of a shard have the same data.
 //!
-//! A run is void if it had too little work before its fault, or if the fault took no effect. It
-//! then fails, because it proves nothing.
+//! A run is void if too few operations completed before a fault, or if the fault had no effect. A
+//! void run fails, because it proves nothing.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -28,16 +29,16 @@ use crate::process::channel;
 use crate::watch::Leaders;
 use crate::{PATIENCE, Void, seconds, seed};
 
-/// Lets one cluster run at a time. Several would take each other's cores and time out.
+/// Allows only one cluster at a time, because several would compete for CPU and time out.
 pub(crate) static TURN: Mutex<()> = Mutex::const_new(());
 
-/// Operations before the first fault and between two faults. Fewer would be no load.
+/// Operations to complete before each fault, so that faults happen under load.
 pub(crate) const OPERATIONS_BETWEEN: u64 = 100;
 
-/// Keys that are asked for at once.
+/// Number of keys per batch read.
 const KEYS_AT_ONCE: usize = 500;
 
-/// The parts that a fault can use.
+/// The context passed to a fault.
 pub(crate) struct Scene<'a> {
     pub(crate) cluster: &'a mut Cluster,
     pub(crate) load: &'a mut Load,
@@ -63,7 +64,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Does the same as [`run`] for a cluster in which the checks must find a fault.
+/// Like [`run`], but expects a check to fail, and returns that failure.
 pub(crate) async fn run_wrong(
     name: &str,
     setup: Setup,
@@ -116,7 +117,7 @@ async fn act(
     Ok(shared)
 }
 
-/// Checks a cluster that is repaired and quiet.
+/// Runs the final checks on a healed, idle cluster.
 async fn questions(cluster: &Cluster, shared: &Shared) -> Result<(), Wrong> {
     let keys: Vec<String> = shared.history.keys().into_iter().map(|(key, _)| key).collect();
     for key in &keys {
@@ -131,12 +132,12 @@ async fn questions(cluster: &Cluster, shared: &Shared) -> Result<(), Wrong> {
     wrong_fresh(&shared.fresh(), &copies).map(broken).map_or(Ok(()), Err)
 }
 
-/// Marks a finding that no busy machine explains.
+/// Marks a failure that a slow machine cannot explain.
 fn broken(finding: impl std::fmt::Display) -> Wrong {
     format!("a promise is broken: {finding}")
 }
 
-/// Returns the first wrong key among those that were written once.
+/// Returns the first write-once key whose stored state contradicts the outcome of its write.
 fn wrong_fresh(fresh: &Fresh, held: &Held) -> Option<Wrong> {
     fresh.iter().find_map(|(key, (value, outcome))| {
         let found = held.get(key);
@@ -145,14 +146,14 @@ fn wrong_fresh(fresh: &Fresh, held: &Held) -> Option<Wrong> {
                 (found == Some(&(*value, *version)), "an acknowledged write is lost")
             }
             Outcome::Failed => (found.is_none(), "a write that failed is there"),
-            _ => (found.is_none_or(|(found, _)| found == value), "nobody wrote this"),
+            _ => (found.is_none_or(|(found, _)| found == value), "no client wrote this value"),
         };
         let wrong = || format!("{what}: put {value} of {key}: {outcome}, and there is {found:?}");
         (!right).then(wrong)
     })
 }
 
-/// Adds a last read of a key to the history.
+/// Adds a final read of a key to the history.
 async fn read_at_last(cluster: &Cluster, shared: &Shared, key: &str) -> Result<(), Wrong> {
     let mut client = Client::new(cluster.reached(), 0);
     let deadline = Instant::now() + PATIENCE;
@@ -177,7 +178,7 @@ async fn read_at_last(cluster: &Cluster, shared: &Shared, key: &str) -> Result<(
 /// Keys with value and version.
 type Held = BTreeMap<String, (Value, Version)>;
 
-/// Returns the content of the nodes, once the replicas of each shard are equal.
+/// Waits until the replicas of every shard are equal, and returns their contents.
 async fn equal_copies(cluster: &Cluster, shared: &Shared, keys: &[String]) -> Result<Held, Wrong> {
     let mut by_shard: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for key in keys.iter().cloned().chain(shared.fresh().into_keys()) {
@@ -190,7 +191,7 @@ async fn equal_copies(cluster: &Cluster, shared: &Shared, keys: &[String]) -> Re
     Ok(held)
 }
 
-/// Returns the content of a shard's replicas, once they are equal.
+/// Waits until a shard's replicas are equal, and returns their contents.
 async fn equal_copies_of(cluster: &Cluster, shard: u32, keys: &[String]) -> Result<Held, Wrong> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -210,7 +211,7 @@ async fn equal_copies_of(cluster: &Cluster, shard: u32, keys: &[String]) -> Resu
     }
 }
 
-/// Returns the node's own copy of these keys, without asking others.
+/// Reads `keys` from a node's local replicas with stale reads.
 async fn copy(address: SocketAddr, keys: &[String]) -> Result<Held, String> {
     let channel = channel(address).await.ok_or_else(|| format!("{address} does not listen"))?;
     let mut client = KvServiceClient::new(channel);
@@ -232,7 +233,7 @@ fn entry(item: Item) -> (String, (Value, Version)) {
     (item.key, (value, Version(item.version)))
 }
 
-/// Describes in a few words how copies differ.
+/// Summarizes how the replicas differ.
 fn difference(copies: &[Result<Held, String>]) -> String {
     let failed = copies.iter().filter_map(|copy| copy.as_ref().err());
     let mut lines: Vec<String> =
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_were_written_once_are_judged_by_how_the_write_ended() {
+    fn write_once_keys_are_checked_against_the_write_outcome() {
         let stored = Outcome::Ok(Answer::Stored(Version(5)));
         assert!(!wrong(stored, Some((1, 5))));
         assert!(wrong(stored, None) && wrong(stored, Some((1, 6))) && wrong(stored, Some((2, 5))));
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_differ_are_told_by_key() {
+    fn replica_differences_are_reported_by_key() {
         let held = |version| Held::from([("k".to_owned(), (Value(1), Version(version)))]);
         let told = difference(&[Ok(held(5)), Ok(held(5)), Ok(Held::new())]);
         assert!(told.contains("k: [Some") && told.contains("None]"), "{told}");

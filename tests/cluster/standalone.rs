@@ -1,5 +1,5 @@
-//! Runs one node by itself: killed, paused, stopped under load. A control run with a node that
-//! forgets must fail.
+//! Kills, pauses and stops a standalone node under load. As a negative control, a run with the
+//! in-memory engine must fail the checks.
 
 use crate::cluster::Setup;
 use crate::nemesis;
@@ -12,7 +12,7 @@ async fn a_node_that_is_killed_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_node_that_stands_still_serves_on() {
+async fn paused_node_resumes_serving() {
     run("alone, pauses", Setup::of(1), nemesis::pause_leader).await;
 }
 
@@ -24,15 +24,15 @@ async fn a_node_that_is_killed_while_it_starts_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_node_that_is_stopped_loses_nothing_and_fails_no_repeated_operation() {
+async fn graceful_restart_loses_nothing_and_fails_no_retried_operation() {
     let shared = run("alone, stops", Setup::of(1), nemesis::stop_one_after_the_other).await;
     assert_eq!(shared.failures(), Vec::<String>::new());
 }
 
-/// The control: data in memory is gone after kill -9, and the checks must find that.
+/// Negative control: in-memory data is lost on SIGKILL, and the checks must detect that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_node_that_forgets_is_found() {
+async fn checks_detect_data_loss_of_an_in_memory_node() {
     let setup = Setup::of(1).with(&[("KVSTORE_STORAGE_ENGINE", "memory")]);
     let wrong = run_wrong("alone, in memory", setup, nemesis::kill_leader).await;
     println!("alone, in memory: {wrong}");

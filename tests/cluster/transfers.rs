@@ -1,5 +1,5 @@
-//! Moves money between accounts by transactions while leaders are killed. Nobody ever sees another
-//! sum, and each transfer is counted once, however often it was sent.
+//! The bank test: transactions transfer money between accounts while leaders are killed. Every read
+//! must see the same total, and each transfer must be applied once, however often it is retried.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,7 +26,8 @@ pub(crate) fn request(transaction: Value) -> TxnRequest {
     serde_json::from_value(transaction).expect("a transaction")
 }
 
-/// Sends a transaction until a node answers. It has a request id, so that it is done once.
+/// Retries a transaction until a node responds. Writes carry a request id, so retries are
+/// idempotent.
 async fn send(
     nodes: &watch::Receiver<Vec<Reach>>,
     turn: &mut usize,
@@ -48,7 +49,7 @@ async fn send(
     panic!("no node answers: {last}");
 }
 
-/// Reads accounts and their versions in one step.
+/// Atomically reads the balances and versions of `accounts`.
 async fn read(
     nodes: &watch::Receiver<Vec<Reach>>,
     turn: &mut usize,
@@ -78,7 +79,7 @@ async fn transfers_in_one_shard_keep_the_sum() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn transfers_over_shards_keep_the_sum() {
+async fn cross_shard_transfers_keep_the_sum() {
     transfer(Setup::of(3)).await;
 }
 

@@ -30,7 +30,7 @@ fn earlier_at(version: &'static str) -> Setup {
     Setup { program: program.into(), ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
 }
 
-/// Restarts a node with this program, or with an `older` one.
+/// Restarts a node with the current binary, or with `older` if given.
 pub(crate) async fn exchange(cluster: &mut Cluster, node: usize, older: Option<&Path>) {
     assert_eq!(cluster.stop_node(node).await.code(), Some(0));
     cluster.nodes[node].program = older.unwrap_or(Path::new(PROGRAM)).into();
@@ -70,7 +70,7 @@ async fn previous_release_upgrades_under_mixed_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn upgrade_there_and_back_under_load_is_linearizable() {
+async fn upgrade_and_rollback_under_load_are_linearizable() {
     let setup = earlier();
     let older = setup.program.clone();
     let shared = run("there and back", setup, async |scene: &mut Scene<'_>| {
@@ -93,7 +93,7 @@ async fn version(cluster: &Cluster) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn cluster_uses_new_features_after_its_last_node() {
+async fn new_features_are_enabled_after_the_last_node_is_upgraded() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3).whole().with(&[(VERSION_MAX, "1")])).await;
     let count = ["txn", "--add", "visits=1"];
@@ -108,12 +108,12 @@ async fn cluster_uses_new_features_after_its_last_node() {
             assert!(refusal.contains("the cluster stays at version 1"), "{refusal}");
         }
     }
-    // A node tells the others what it speaks shortly after it is ready.
+    // A node announces its supported cluster version shortly after it is ready.
     cluster.kvstore_at_last(&["cluster", "upgrade", "--now"]).await;
     assert_eq!(version(&cluster).await, NEWEST);
     assert_eq!(cluster.kvstore(&count).await.expect("it is done").trim(), "visits\t1");
 
-    // Each node notes the version, so its old program refuses to start.
+    // Each node persists the cluster version, so that an older binary refuses to start.
     let noted = async |node: usize| {
         let file = cluster.nodes[node].path("data").join("identity.json");
         std::fs::read_to_string(file)
@@ -129,5 +129,5 @@ async fn cluster_uses_new_features_after_its_last_node() {
     cluster.nodes[0].set(VERSION_MAX, "1");
     cluster.nodes[0].start();
     assert_eq!(cluster.nodes[0].ended().await.code(), Some(4), "no restart helps");
-    assert!(cluster.nodes[0].has_logged(&format!("is that of a cluster with version {NEWEST}")));
+    assert!(cluster.nodes[0].has_logged(&format!("belongs to a cluster with version {NEWEST}")));
 }

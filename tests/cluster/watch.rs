@@ -1,4 +1,5 @@
-//! Measures the events of a run. A run whose faults had no effect proves nothing.
+//! Statistics of a run: write stalls, leader changes and latency percentiles. They show whether the
+//! faults had any effect.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use crate::cluster::{Reach, View, leaders};
 
-/// Time between two questions for the leaders.
+/// Interval at which the leaders are polled.
 const EVERY: Duration = Duration::from_millis(100);
 
 /// The longest time without an acknowledged write, for each shard.
@@ -30,7 +31,7 @@ impl Gaps {
         Self { shards: (0..shards).map(|_| gap()).collect() }
     }
 
-    /// Notes an acknowledged write of a key.
+    /// Records an acknowledged write of a key.
     pub(crate) fn written(&self, key: &str) {
         let shard = shard_of(key.as_bytes(), u32::try_from(self.shards.len()).expect("few shards"));
         let mut gap = self.shards[shard.0 as usize].lock().unwrap_or_else(PoisonError::into_inner);
@@ -93,7 +94,7 @@ impl Distribution {
         Self { sorted: durations }
     }
 
-    /// Returns the smallest duration that `percent` of all do not exceed.
+    /// Returns the given percentile, by the nearest-rank method.
     pub(crate) fn percentile(&self, percent: usize) -> Duration {
         let rank = (self.sorted.len() * percent).div_ceil(100).max(1);
         self.sorted.get(rank - 1).copied().unwrap_or_default()
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_of_what_was_measured() {
+    fn percentiles_use_the_nearest_rank() {
         let distribution = Distribution::of((1..=200).rev().map(Duration::from_millis).collect());
         assert_eq!(
             distribution.to_string(),

@@ -1,4 +1,5 @@
-//! A mirror that watches the store while leaders are killed and shards move. It ends up equal.
+//! Mirrors the store through a watch while leaders are killed and shards move. The mirror must
+//! converge to the store's contents.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,22 +19,22 @@ use crate::cluster::{Cluster, Setup};
 use crate::scenario::TURN;
 use crate::{PATIENCE, seconds, seed};
 
-/// The keys that writers fight for.
+/// Number of keys that the writers contend for.
 const KEYS: usize = 50;
 
-/// Keys that are written last, so many that each shard has some.
+/// Number of end-marker keys, which are written last. There are enough to cover every shard.
 const LAST: usize = 40;
 
 type Documents = BTreeMap<String, (u64, String)>;
 
-/// Follows the keys under `prefix` until the last keys are there. Returns its copy of them.
+/// Watches `prefix` until all end markers have arrived, and returns the mirrored documents.
 pub(crate) async fn mirror(client: Client, prefix: &str) -> Documents {
     let prefixes = if prefix.is_empty() { Vec::new() } else { vec![prefix.to_owned()] };
     let mut watch = client.watch(WatchRequest { prefixes, state: true, ..WatchRequest::default() });
     let last_prefix = format!("{prefix}last/");
     let mut copy = Documents::new();
     loop {
-        let message = watch.next().await.expect("some node goes on");
+        let message = watch.next().await.expect("the watch resumes on some node");
         if message.reset {
             copy.clear();
         }
@@ -73,7 +74,7 @@ async fn write(client: Client, stops: Arc<AtomicBool>, seed: u64) -> u64 {
     count
 }
 
-/// Reads the store. True if some keys will expire.
+/// Returns all documents, and whether any of them has a TTL.
 pub(crate) async fn read(client: &Client) -> (Documents, bool) {
     read_under(client, "").await
 }
@@ -120,7 +121,8 @@ async fn mirror_equals_the_store_after_leaders_were_killed() {
     assert_mirrors_equal(&cluster.client(0), "", mirrors).await;
 }
 
-/// Ends the `mirrors` of the keys under `prefix`, and compares them with the store.
+/// Writes the end markers under `prefix`, waits for the `mirrors`, and compares them with the
+/// store.
 pub(crate) async fn assert_mirrors_equal(
     reader: &Client,
     prefix: &str,

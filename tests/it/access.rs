@@ -1,5 +1,5 @@
-//! Users, roles and tokens by the command line and over REST, on a node that is open to everybody.
-//! Tokens of an issuer, on a secured one.
+//! Tests user, role and token management through the CLI and REST on an unsecured node, and JWT
+//! authentication on a secured node.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -42,7 +42,7 @@ async fn users_roles_and_tokens_outlive_a_restart() {
         let header = std::fs::metadata(format!("{out}/header")).expect("a file");
         assert_eq!(header.permissions().mode() & 0o777, 0o600);
         assert!(cli(&["token", "list"]).done().contains(&id));
-        assert!(cli(&["whoami"]).done().contains("the node is open"));
+        assert!(cli(&["whoami"]).done().contains("authentication is disabled"));
         assert!(cli(&["user", "delete", "admin"]).failed(1).contains("--force"));
         assert!(cli(&["role", "delete", "orders"]).failed(1).contains("ada"));
     }
@@ -53,7 +53,7 @@ async fn users_roles_and_tokens_outlive_a_restart() {
     assert!(users.contains("ada") && users.contains("orders"), "{users}");
     let tokens = cli(&["token", "list", "-o", "json"]).json();
     let id = tokens["id"].as_str().expect("an id");
-    assert!(cli(&["token", "revoke", id]).done().contains("is gone"));
+    assert!(cli(&["token", "revoke", id]).done().contains("deleted token"));
     assert!(cli(&["token", "revoke", id]).done().contains("there is no token"));
 }
 
@@ -150,7 +150,7 @@ impl Signer {
         Self { kid, pair: KeyPair::generate_for(&PKCS_ED25519).expect("a key") }
     }
 
-    /// Publishes the public key, and no other one, to the node with this directory.
+    /// Writes a JWKS with only this public key into the node's security directory.
     fn publish(&self, node: &Path) {
         let x = URL_SAFE_NO_PAD.encode(self.pair.public_key_raw());
         let key = json!({ "kty": "OKP", "crv": "Ed25519", "kid": self.kid, "x": x });
@@ -158,7 +158,7 @@ impl Signer {
         std::fs::write(node.join("jwks.json"), set).expect("written");
     }
 
-    /// Returns a token of ada for an hour.
+    /// Returns a JWT for user ada that is valid for an hour.
     fn sign(&self, audience: &str) -> String {
         let claims = json!({
             "iss": "https://id.example", "aud": audience, "sub": "ada",
@@ -171,7 +171,7 @@ impl Signer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jwt_counts_over_grpc_and_rest_until_its_key_is_gone() {
+async fn jwt_is_accepted_over_grpc_and_rest_until_its_key_is_removed() {
     let place = tempfile::tempdir().expect("a directory");
     let (node, admin, ada) =
         (place.path().join("node1"), place.path().join("admin"), place.path().join("ada"));

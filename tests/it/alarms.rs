@@ -1,11 +1,11 @@
-//! The command line shows what is wrong with a real node, until it is over.
+//! Tests that the CLI shows a node's alarms until they clear.
 
 use serde_json::Value;
 
 use crate::cli::kvstore;
 use crate::node::{TestNode, eventually};
 
-/// Returns the names of what `doctor` finds, and its exit code.
+/// Returns the names of the findings of `doctor`, and its exit code.
 fn found(node: &TestNode) -> (Vec<String>, i32) {
     let ended = kvstore(node, &["doctor", "--output", "json"], b"");
     assert_eq!(ended.err, "");
@@ -29,18 +29,18 @@ async fn doctor_status_and_top_show_an_alarm_until_it_is_over() {
         .await;
     };
     has(false).await;
-    // A node leaves such files where damaged ones were.
+    // A node quarantines corrupt files under such names.
     let aside = node.data().join("raft.damaged");
     std::fs::write(&aside, "").expect("writable");
     has(true).await;
     let told = kvstore(&node, &["doctor"], b"");
     let told = String::from_utf8(told.out).expect("text");
-    assert!(told.contains("warn  node1: damaged files: "), "{told}");
+    assert!(told.contains("warn  node1: corrupt files: "), "{told}");
     let status = kvstore(&node, &["status"], b"").done();
     assert!(status.lines().any(|line| line.starts_with("alarm ")), "{status}");
     let top = kvstore(&node, &["top"], b"").done();
     assert!(top.starts_with("NODE ") && top.contains("\nnode1 "), "{top}");
-    assert!(top.contains("warn  node1: damaged files: "), "{top}");
+    assert!(top.contains("warn  node1: corrupt files: "), "{top}");
     std::fs::remove_file(&aside).expect("it is there");
     has(false).await;
 }

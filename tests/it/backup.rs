@@ -1,4 +1,4 @@
-//! Backups of a whole cluster by the command line, into a directory and back.
+//! Tests cluster backup to a directory, and restore from it, through the CLI.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use crate::cli::kvstore;
 use crate::node::{TestNode, get, put, text};
 
-/// A cluster of one node with more shards than the one that is backed up.
+/// Settings for a restore target with more shards than the source.
 const SPLIT: [&str; 2] = ["kvstore.hash-ring.shards=4", "kvstore.hash-ring.split-at-start=true"];
 
 /// Stores some documents of each kind.
@@ -22,7 +22,7 @@ async fn fill(node: &TestNode) {
         let mut put = put(key, "0");
         put.ttl = ttl;
         if key == "raw" {
-            // No engine can make it much smaller.
+            // Incompressible data.
             let bytes =
                 (0..5_000_u64).flat_map(|it| it.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
             put.content = Some(put_request::Content::Raw(bytes.collect::<Vec<_>>().into()));
@@ -47,7 +47,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn backup_comes_back_into_a_cluster_with_other_shards() {
+async fn backup_restores_into_a_cluster_with_a_different_shard_count() {
     for engine in ["lsm", "sled", "memory"] {
         let place = tempfile::tempdir().expect("a temporary directory");
         let directory = place.path().join("backups");
@@ -151,11 +151,11 @@ async fn copy_of_a_node_refuses_options_that_it_would_ignore() {
     assert!(refused.contains("not encrypted") && files(place.path()).is_empty(), "{refused}");
     let made = kvstore(&node, &["backup", "create", "-o", "json"], b"").json();
     let restore = ["backup", "restore", made["path"].as_str().expect("a path"), "--prefix", "a/"];
-    assert!(kvstore(&node, &restore, b"").failed(2).contains("is restored whole"));
+    assert!(kvstore(&node, &restore, b"").failed(2).contains("can only be restored in full"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn prefix_comes_back_into_a_running_cluster() {
+async fn prefix_restores_into_a_running_cluster() {
     let place = tempfile::tempdir().expect("a temporary directory");
     let directory = place.path().to_str().expect("a text").to_owned();
     let node = TestNode::start().await;
@@ -187,7 +187,7 @@ async fn prefix_comes_back_into_a_running_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_under_restore_is_not_ready_and_can_be_given_up() {
+async fn node_is_not_ready_during_a_restore_which_can_be_aborted() {
     use kvstore::proto::admin::BeginRestoreRequest;
     let place = tempfile::tempdir().expect("a temporary directory");
     let directory = place.path().to_str().expect("a text").to_owned();
@@ -248,7 +248,7 @@ async fn encrypted_backup_needs_its_key_and_shares_files() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn cluster_backs_itself_up_and_tells_of_failures() {
+async fn scheduled_backups_run_and_report_failures() {
     let place = tempfile::tempdir().expect("a temporary directory");
     let directory = place.path().join("backups").to_str().expect("a text").to_owned();
     let node = TestNode::with(&[&format!("kvstore.backup.url={directory}")]).await;
@@ -270,7 +270,7 @@ async fn cluster_backs_itself_up_and_tells_of_failures() {
     until(&node, failed).await;
 }
 
-/// Waits until the node has such a status.
+/// Waits until the node's status satisfies `holds`.
 async fn until(node: &TestNode, holds: impl Fn(&serde_json::Value) -> bool) {
     for _ in 0..300 {
         if holds(&kvstore(node, &["status", "-o", "json"], b"").json()) {

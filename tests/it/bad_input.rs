@@ -1,5 +1,5 @@
-//! Bad input, over gRPC and REST alike. A table has the cases, each with the code and reason that
-//! both must give. Afterwards the node is well and stores nothing.
+//! Table-driven tests of invalid input. gRPC and REST must return the same code and reason for each
+//! case. Afterwards the node must be healthy and empty.
 
 use std::collections::HashMap;
 use std::io::{Read as _, Write as _};
@@ -401,19 +401,19 @@ async fn bad_input_is_refused_with_code_and_reason_and_nothing_is_stored() {
             assert_eq!(answer["details"][0]["domain"], "kvstore", "{name} over REST: {answer}");
         }
     }
-    let stats = client.stats(StatsRequest {}).await.expect("the node is well").into_inner();
+    let stats = client.stats(StatsRequest {}).await.expect("the node is healthy").into_inner();
     assert!(stats.keys == 0.0, "{} keys were stored", stats.keys);
-    client.put(put("good", "1")).await.expect("the node is well");
+    client.put(put("good", "1")).await.expect("the node is healthy");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_is_not_protobuf_is_the_callers_fault() {
+async fn malformed_protobuf_is_an_invalid_argument() {
     let node = TestNode::start().await;
     let http = Client::builder().http2_prior_knowledge().build().expect("a client");
     for (message, expected) in [
         // Field 1, two bytes that are not UTF-8.
         (&b"\x0a\x02\xff\xfe"[..], "INVALID_KEY"),
-        // Field 1, five bytes of which three are there.
+        // Field 1, with a declared length of five bytes but only three present.
         (&b"\x0a\x05abc"[..], "INVALID_REQUEST"),
     ] {
         let mut frame = vec![0];
@@ -448,19 +448,19 @@ async fn a_batch_whose_connection_is_cut_off_stores_nothing() {
         let _ = stream.read_to_end(&mut answer);
     });
     cut.await.expect("the client does not fail");
-    let stats = client.stats(StatsRequest {}).await.expect("the node is well").into_inner();
+    let stats = client.stats(StatsRequest {}).await.expect("the node is healthy").into_inner();
     assert!(stats.keys == 0.0, "{} keys were stored", stats.keys);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn paths_and_methods_that_do_not_exist_are_told_apart() {
+async fn unknown_path_is_404_and_wrong_method_is_405() {
     let node = TestNode::start().await;
     let http = Client::new();
     let unknown = http.get(node.url("/api/v2/x")).send().await.expect("an answer");
     assert_eq!(unknown.status(), 404);
     let body: serde_json::Value = unknown.json().await.expect("JSON");
     assert_eq!(body["details"][0]["reason"], "UNKNOWN_PATH");
-    // A refusal before the body was read leaves the connection in order.
+    // Rejecting a request before its body is read must leave the connection usable.
     for path in ["/api/v1/kv/", "/api/v2/x", "/api/v1/json/%zz"] {
         let mut stream = TcpStream::connect(node.url("").trim_start_matches("http://").to_owned())
             .expect("it listens");

@@ -1,4 +1,4 @@
-//! `kvstore batch`, and the way from `scan` back to it.
+//! Tests `kvstore batch`, including the import of `kvstore scan` output.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -91,7 +91,7 @@ async fn an_entry_that_the_node_refuses_is_named_with_its_line() {
         "{said}"
     );
     assert!(said.contains("kvstore.limits.value-size"), "{said}");
-    assert!(said.ends_with("0 entries stored, all before line 1 among them\n"), "{said}");
+    assert!(said.ends_with("0 entries stored, including all before line 1\n"), "{said}");
     assert_eq!(stored(&node).await.len(), 0);
 }
 
@@ -154,7 +154,7 @@ async fn array_on_one_line_is_streamed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn input_that_is_not_read_says_what_to_type() {
+async fn unsupported_input_format_suggests_a_conversion() {
     let node = TestNode::start().await;
     for (input, hint) in [
         ("id;name\n1;Ada\n", r"python3 -c 'import csv, json; "),
@@ -169,7 +169,7 @@ async fn input_that_is_not_read_says_what_to_type() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn page_that_is_not_the_last_is_told() {
+async fn importing_a_non_final_page_warns() {
     let node = TestNode::start().await;
     let page = r#"{"items":[{"key":"a","version":"7","value":"1"}],"nextPageToken":"YQ"}"#;
     let ended = kvstore(&node, &["batch"], page.as_bytes());
@@ -178,7 +178,7 @@ async fn page_that_is_not_the_last_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_a_key_on_several_lines_the_last_one_wins() {
+async fn last_line_wins_for_a_duplicate_key() {
     let node = TestNode::start().await;
     let mut lines = String::new();
     // Keys repeat within one batch, and over batches that are in flight together.
@@ -196,7 +196,7 @@ async fn of_a_key_on_several_lines_the_last_one_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_scan_prints_batch_stores_again_byte_for_byte() {
+async fn scan_output_round_trips_through_batch() {
     let (from, to) = (TestNode::start().await, TestNode::start().await);
     let mut client = from.client().await;
     let texts = [

@@ -1,4 +1,5 @@
-//! Runs the load generator against a node: every transport, every workload, and wrong answers.
+//! Runs the load generator against a node with every transport and workload, and checks that it
+//! detects wrong responses.
 
 use clap::Parser;
 use kvstore::bench::{self, Error};
@@ -88,7 +89,7 @@ async fn the_preload_leaves_other_keys_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_is_not_there_or_takes_less_is_told_before_the_load() {
+async fn unreachable_server_or_low_stream_limit_is_reported_before_the_load() {
     let node = TestNode::with(&["kvstore.http2.max-concurrent-streams=5"]).await;
     let error = run(&node, &["--in-flight", "6"]).await.expect_err("too many for one connection");
     assert!(error.is_usage() && error.to_string().contains("more --connections"), "{error}");
@@ -119,7 +120,7 @@ fn one_command_starts_a_server_measures_it_and_stops_it() {
 }
 
 #[test]
-fn a_wrong_command_line_is_told_apart_from_a_failed_run() {
+fn usage_error_and_failed_run_have_different_exit_codes() {
     let run = |words: &[&str]| {
         let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_kvstore"));
         program.arg("bench").args(words).output().expect("the program is built")

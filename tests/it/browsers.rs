@@ -1,4 +1,5 @@
-//! Pages in a browser read a node's answers if allowed. Pages of other sites change nothing.
+//! Tests browser protections: allowed origins can read responses (CORS), and other origins cannot
+//! write (CSRF).
 
 use reqwest::{Client, Method, Response};
 
@@ -37,13 +38,13 @@ async fn a_page_of_another_site_changes_nothing() {
     }
     let stored = sent(&node, Method::GET, "/api/v1/kv/k", &[elsewhere]).await;
     assert_eq!(stored.status(), 404, "reading is left to CORS");
-    // The gRPC port speaks HTTP/2 only, which browsers do not without TLS.
+    // The gRPC port accepts only HTTP/2, which browsers do not use without TLS.
     let grpc = node.grpc_url() + "/kvstore.v1.KvService/Put";
     assert!(Client::new().post(grpc).header("origin", "http://elsewhere").send().await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn programs_own_pages_and_allowed_ones_are_let_in() {
+async fn non_browser_same_origin_and_allowed_origin_requests_are_accepted() {
     let node = TestNode::with(&["kvstore.cors.origins=https://app.example"]).await;
     let own = node.url("");
     for headers in [
@@ -59,7 +60,7 @@ async fn programs_own_pages_and_allowed_ones_are_let_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_that_points_to_loopback_is_refused() {
+async fn dns_rebinding_to_loopback_is_rejected() {
     let node = TestNode::with(&["kvstore.cors.hosts=kv.example"]).await;
     let browser = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
     for (host, status) in [("elsewhere.example", 403), ("kv.example", 404), ("localhost", 404)] {
@@ -78,14 +79,15 @@ async fn a_page_can_read_that_the_node_is_overloaded() {
     let url = node.url("/api/v1/json/slow");
     let slow = tokio::spawn(async move {
         loop {
-            // Its body never ends. It is refused if a request of the page came first.
+            // The body never ends. Retry, because this request is rejected if the page's request
+            // came first.
             let body = futures::stream::pending::<Result<bytes::Bytes, std::io::Error>>();
             let body = reqwest::Body::wrap_stream(body);
             let refused = Client::new().put(&url).body(body).send().await.expect("an answer");
             assert_eq!(refused.status(), 429);
         }
     });
-    eventually("a page is told OVERLOADED", || async {
+    eventually("a page receives OVERLOADED", || async {
         let page = [("origin", "https://app.example")];
         let answer = sent(&node, Method::GET, "/api/v1/kv/k", &page).await;
         assert_eq!(answer.headers()["access-control-allow-origin"], "https://app.example");

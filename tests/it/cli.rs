@@ -1,4 +1,4 @@
-//! The command line as people and scripts use it: the built program against a node.
+//! End-to-end tests of the CLI: runs the built binary against a node.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::Path;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::node::TestNode;
 use crate::process::Program;
 
-/// The end of a command.
+/// The exit code and output of a command.
 pub(crate) struct Ended {
     pub(crate) code: i32,
     pub(crate) out: Vec<u8>,
@@ -30,7 +30,8 @@ impl Ended {
         serde_json::from_str(&out).expect("one object")
     }
 
-    /// Returns the one line of a command that failed with `code` and printed nothing.
+    /// Checks that the command failed with `code` and an empty stdout, and returns its one-line
+    /// error.
     pub(crate) fn failed(self, code: i32) -> String {
         assert_eq!((self.code, self.out.as_slice()), (code, &b""[..]), "{}", self.err);
         assert_eq!(self.err.lines().count(), 1, "{}", self.err);
@@ -51,8 +52,8 @@ pub(crate) fn run(command: &mut Command, input: &[u8]) -> Ended {
     let mut child = pipes.spawn().expect("the program is built");
     let mut stdin = child.stdin.take().expect("a pipe");
     let input = input.to_vec();
-    // Write on another thread: the program may fill its output before it has read all its input. It
-    // may also not want all of it.
+    // Write on another thread, because the binary may fill its output pipe before it has read all
+    // input. It may also exit without reading all input.
     let writer = std::thread::spawn(move || stdin.write_all(&input));
     let output = child.wait_with_output().expect("it ends");
     let _ = writer.join().expect("no panic");
@@ -98,7 +99,7 @@ async fn a_value_goes_in_as_argument_pipe_or_file_and_comes_back_byte_for_byte()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn document_is_taken_as_windows_saves_it() {
+async fn windows_text_encodings_are_accepted() {
     let node = TestNode::start().await;
     let document = "{\"city\": \"Köln\"}\r\n";
     let utf16: Vec<u8> = document.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -160,7 +161,7 @@ async fn delete_takes_keys_or_a_range_and_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_of_other_stores_lead_to_the_commands() {
+async fn command_aliases_from_other_stores_work() {
     let node = TestNode::start().await;
     let cli = |args: &[&str]| kvstore(&node, args, b"");
     cli(&["set", "a/1", "{\"x\": 1}"]).done();
@@ -177,7 +178,7 @@ async fn names_of_other_stores_lead_to_the_commands() {
 
 #[test]
 #[ignore = "long"]
-fn nobody_there_is_told_within_seconds() {
+fn unreachable_endpoint_is_reported_within_seconds() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();
     drop(listener);
@@ -193,7 +194,7 @@ fn nobody_there_is_told_within_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endpoints_are_read_as_people_write_lists() {
+async fn endpoint_lists_allow_spaces_and_quotes() {
     let node = TestNode::start().await;
     let live = node.grpc_url();
     for endpoints in [
@@ -207,7 +208,7 @@ async fn endpoints_are_read_as_people_write_lists() {
     }
     let wrong = run(program().arg("health").env("KVSTORE_ENDPOINTS", "http://a:1 http://b:2"), b"");
     assert_eq!(wrong.code, 2);
-    assert!(wrong.err.contains("parted by commas"), "{}", wrong.err);
+    assert!(wrong.err.contains("separated by commas"), "{}", wrong.err);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -273,7 +274,7 @@ async fn conditions_lifetimes_and_request_ids_reach_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_is_not_json_is_refused_with_the_way_out() {
+async fn non_json_value_is_rejected_with_a_hint() {
     let node = TestNode::start().await;
     let refused = kvstore(&node, &["put", "k", "hello"], b"").failed(1);
     assert!(refused.starts_with("kvstore: INVALID_JSON: the value is not JSON"), "{refused}");
@@ -315,7 +316,7 @@ async fn a_range_is_a_page_and_a_scan_is_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_goes_away_ends_a_scan_quietly() {
+async fn scan_exits_quietly_on_a_broken_pipe() {
     let node = TestNode::start().await;
     let value = format!("\"{}\"", "x".repeat(100_000));
     for key in 0..20 {
@@ -337,7 +338,7 @@ async fn a_reader_that_goes_away_ends_a_scan_quietly() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn operators_see_nodes_and_shards_and_let_them_work() {
+async fn admin_commands_list_and_manage_nodes_and_shards() {
     let node = TestNode::with(&["kvstore.hash-ring.split-at-start=true"]).await;
     let cli = |args: &[&str]| kvstore(&node, args, b"");
     cli(&["put", "k", "1"]).done();
@@ -373,7 +374,7 @@ async fn operators_see_nodes_and_shards_and_let_them_work() {
         assert!(refused.starts_with(why) && refused.contains("node1"), "{other:?}: {refused}");
     }
     let last = cli(&["node", "remove", "node1"]).failed(1);
-    assert!(last.contains("every shard is to have 3 replicas"), "{last}");
+    assert!(last.contains("every shard needs 3 replicas"), "{last}");
     let settings = cli(&["cluster", "settings", "--moves", "7", "--output", "json"]).json();
     assert_eq!(settings["movesMax"], 7);
     for (wrong, named) in [
@@ -390,7 +391,7 @@ async fn operators_see_nodes_and_shards_and_let_them_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_alone_is_listed_as_the_only_one() {
+async fn standalone_node_is_listed_as_the_only_member() {
     let node = TestNode::start().await;
     let cli = |args: &[&str]| kvstore(&node, args, b"");
     let list = cli(&["node", "list"]).done();
@@ -430,7 +431,7 @@ async fn health_is_an_exit_code_and_a_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_endpoint_is_taken_and_the_environment_names_options() {
+async fn cli_fails_over_and_reads_options_from_the_environment() {
     let node = TestNode::start().await;
     let dead = "http://127.0.0.1:1";
     let live = node.grpc_url();
@@ -454,7 +455,7 @@ async fn the_next_endpoint_is_taken_and_the_environment_names_options() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_is_made_checked_and_taken_back() {
+async fn backup_is_created_verified_and_restored() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let setting = format!("kvstore.backup.dir={}", directory.path().display());
     let node = TestNode::with(&[&setting]).await;
@@ -479,7 +480,7 @@ async fn a_backup_is_made_checked_and_taken_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn config_tells_each_value_with_its_origin_and_no_secret() {
+async fn config_shows_values_and_origins_and_masks_secrets() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(directory.path().join("application.yml"), "kvstore:\n  node: { id: n7 }\n")
         .expect("writable");
@@ -515,8 +516,8 @@ async fn config_tells_each_value_with_its_origin_and_no_secret() {
 }
 
 #[test]
-fn a_configuration_is_refused_with_all_that_is_wrong() {
-    // A node that no restart helps has its own exit code.
+fn invalid_configuration_reports_all_errors() {
+    // `serve` has a separate exit code for errors that a restart cannot fix.
     for (command, code) in [("serve", 4), ("config", 1)] {
         let args =
             [command, "--set", "kvstore.grpc.prot=1", "--set", "server.port=x", "--set", "y"];
@@ -560,7 +561,7 @@ fn wrong_usage_is_exit_code_2_and_prints_nothing() {
 }
 
 #[test]
-fn the_program_tells_its_version_help_and_completions() {
+fn version_help_and_completions_are_printed() {
     let version = run(program().arg("--version"), b"").done();
     assert!(
         version.starts_with(concat!("kvstore ", env!("CARGO_PKG_VERSION"), " (commit ")),
@@ -596,7 +597,7 @@ fn man_writes_a_page_for_each_command() {
     {
         assert!(put.contains(part), "{part}: {put}");
     }
-    // Hidden commands, and the one that prints help, have none.
+    // Hidden commands and `help` have no man page.
     assert!(!pages.join("kvstore-ls.1").exists() && !pages.join("kvstore-help.1").exists());
 
     std::fs::write(directory.path().join("file"), "").expect("a file");
@@ -605,7 +606,7 @@ fn man_writes_a_page_for_each_command() {
 }
 
 #[test]
-fn a_node_is_served_with_and_without_the_word() {
+fn serve_is_the_default_command() {
     for args in [&[][..], &["serve"], &["--set", "kvstore.node.id=other"]] {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut child = program()

@@ -1,5 +1,4 @@
-//! Tests the command line's client with nodes and connections that fail: its retries, and its final
-//! error.
+//! Tests the CLI client's retries and final errors against failing nodes and connections.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,14 +24,14 @@ use crate::node::{PATIENCE, TestNode, get, put};
 enum Step {
     /// Fails without a reason, as a proxy or a broken connection does.
     Bare(Code),
-    /// Answers as a node does.
+    /// Returns an error with a reason, as a real node does.
     Answer(Code, &'static str),
-    /// Sends no answer.
+    /// Never responds.
     Silence,
 }
 
-/// A node that follows a script, one step for each call. It repeats the last step, and keeps the
-/// requests.
+/// A mock node that follows a script, one step per request, and then repeats the last step. It
+/// records the requests.
 struct Scripted {
     endpoint: Endpoint,
     requests: Arc<Mutex<Vec<Vec<u8>>>>,
@@ -92,7 +91,7 @@ async fn nobody() -> Endpoint {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_is_repeated_with_its_request_id_until_a_node_answers_for_good() {
+async fn write_is_retried_with_the_same_request_id_until_a_final_response() {
     let node = Scripted::start([
         Step::Bare(Code::Unavailable),
         Step::Answer(Code::ResourceExhausted, "OVERLOADED"),
@@ -112,7 +111,7 @@ async fn a_write_is_repeated_with_its_request_id_until_a_node_answers_for_good()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_mended_is_not_repeated() {
+async fn permanent_errors_are_not_retried() {
     for (code, reason) in [
         (Code::InvalidArgument, "LIMIT_EXCEEDED"),
         (Code::FailedPrecondition, "FAILED_PRECONDITION"),
@@ -129,7 +128,7 @@ async fn what_cannot_be_mended_is_not_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_without_an_id_is_repeated_only_when_it_was_certainly_not_made() {
+async fn mutation_without_request_id_is_retried_only_if_not_applied() {
     let node = Scripted::start([
         Step::Answer(Code::Unavailable, "NOT_SERVING"),
         Step::Bare(Code::Unavailable),
@@ -142,7 +141,7 @@ async fn a_change_without_an_id_is_repeated_only_when_it_was_certainly_not_made(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_deadline_covers_all_tries_and_says_what_may_have_happened() {
+async fn deadline_covers_all_attempts_and_reports_unknown_outcomes() {
     let timeout = Duration::from_millis(300);
     let begun = Instant::now();
     let silent = Scripted::start([Step::Silence]).await;
@@ -174,8 +173,8 @@ async fn calls_go_to_the_endpoint_that_answers() {
     assert_eq!(stopping.requests.lock().len(), 1, "it is not asked again");
 }
 
-/// Returns an endpoint that passes connections on to `target`, and the number of its connections.
-/// The first one breaks after so many bytes of answers.
+/// Starts a proxy to `target`, and returns its endpoint and connection counter. The first
+/// connection breaks after `bytes` response bytes.
 async fn breaking(target: String, bytes: usize) -> (Endpoint, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let endpoint = listener.local_addr().expect("it is bound").to_string();
@@ -211,7 +210,7 @@ async fn pass(client: TcpStream, server: TcpStream, mut left: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scan_whose_connection_breaks_goes_on_where_it_was() {
+async fn scan_resumes_after_a_broken_connection() {
     let node = TestNode::start().await;
     let mut client = node.client().await;
     let keys: Vec<String> = (0..300).map(|number| format!("k{number:03}")).collect();
@@ -228,7 +227,7 @@ async fn a_scan_whose_connection_breaks_goes_on_where_it_was() {
         let request = ScanRequest { reverse, limit, ..ScanRequest::default() };
         let mut scan = client.scan(request);
         let mut found = Vec::new();
-        while let Some(item) = scan.next().await.expect("it goes on") {
+        while let Some(item) = scan.next().await.expect("the scan resumes") {
             found.push(item.key);
         }
         if reverse {

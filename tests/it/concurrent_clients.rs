@@ -1,5 +1,5 @@
-//! The log of connections. A state is logged when it begins and when it ends. A stop logs the
-//! connections that it did not wait for.
+//! Tests connection logging. A problem is logged once when it starts and once when it ends, and a
+//! shutdown logs the connections that it abandoned.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -56,14 +56,14 @@ impl Program {
         assert_eq!(self.log().matches(text).count(), times, "{}", self.log());
     }
 
-    /// Lets the program open no more files than `most`.
+    /// Limits the process to `most` file descriptors.
     fn limit_files(&self, most: u64) {
         let pid = Pid::from_child(&self.child);
         let limit = Rlimit { current: Some(most), maximum: Some(4096) };
         prlimit(Some(pid), Resource::Nofile, limit).expect("it is ours");
     }
 
-    /// Returns the number that the program's next file would get.
+    /// Returns the lowest unused file descriptor of the process.
     fn next_file(&self) -> u64 {
         let open = format!("/proc/{}/fd", self.child.id());
         (0..u64::MAX)
@@ -81,7 +81,7 @@ impl Drop for Program {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_node_without_files_says_so_once_and_goes_on() {
+async fn descriptor_exhaustion_is_logged_once_and_the_node_recovers() {
     let program = Program::start(&[]).await;
     program.limit_files(program.next_file());
     let asked = tokio::spawn(reqwest::get(format!("http://{}/actuator/health", program.http)));
@@ -101,17 +101,17 @@ async fn connections_above_the_limit_are_logged_once() {
         // Closed or reset.
         assert!(matches!(further.read(&mut [0]).await, Ok(0) | Err(_)));
     }
-    program.logs("kvstore.http2.connections-max are open", 1).await;
+    program.logs("reached kvstore.http2.connections-max", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_stop_logs_the_requests_that_did_not_come() {
+async fn shutdown_logs_incomplete_requests() {
     let program = Program::start(&[]).await;
     let mut half = TcpStream::connect(&program.http).expect("it listens");
     let head = "PUT /api/v1/json/k HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 9\r\n\r\n";
     half.write_all(head.as_bytes()).expect("it is open");
-    // The node asks for the rest, so it has begun to wait.
+    // `100 Continue` shows that the node is waiting for the body.
     half.read_exact(&mut [0; 25]).expect("100 Continue");
     kill_process(Pid::from_child(&program.child), Signal::TERM).expect("it is ours");
     program.logs("1 requests or connections did not end within 3s of the stop", 1).await;

@@ -1,5 +1,5 @@
-//! Conditions on the version of a key over HTTP: in headers, in the query, in the body. Each is
-//! kept or refused.
+//! Tests version preconditions over HTTP, in headers, the query and the body. A precondition is
+//! either enforced or rejected, never ignored.
 
 use kvstore::proto::v1::{DeleteRequest, PutRequest};
 use reqwest::{Client, Method, RequestBuilder, Response};
@@ -47,7 +47,7 @@ async fn a_write_is_done_only_if_its_headers_allow_it() {
     let (is, not) = ("if-match", "if-none-match");
     let node = TestNode::start().await;
     let http = Client::new();
-    // Headers, true if the key exists, true if the write is done.
+    // Each case: the headers, whether the key exists, and whether the write is applied.
     for (lines, exists, is_done) in [
         (&[(is, "\"$V\"")][..], true, true),
         (&[(is, "$V")], true, true),
@@ -66,7 +66,7 @@ async fn a_write_is_done_only_if_its_headers_allow_it() {
         (&[(not, "\"$W\", \"7\"")], true, true),
         (&[(not, "\"7\"")], false, true),
         (&[(is, "\"$V\""), (not, "*")], true, false),
-        // Keys have no date of modification, and the RFC then has these ignored.
+        // Keys have no modification date, so the RFC requires these headers to be ignored.
         (&[("if-unmodified-since", "Thu, 01 Jan 1970 00:00:00 GMT")], true, true),
         (&[("if-modified-since", "Thu, 31 Dec 2099 00:00:00 GMT")], true, true),
         (&[("if-range", "\"$W\"")], true, true),
@@ -93,7 +93,7 @@ async fn a_write_is_done_only_if_its_headers_allow_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_is_kept_wherever_it_stands() {
+async fn version_condition_is_enforced_in_query_and_body() {
     let node = TestNode::start().await;
     let http = Client::new();
     for (path, stored) in PATHS {
@@ -112,7 +112,7 @@ async fn a_version_is_kept_wherever_it_stands() {
             assert_eq!(told(answer).await, (409, "VERSION_MISMATCH".to_owned()), "{name}");
             assert_eq!(version_of(&node, "k").await, Some(version), "{name}");
         }
-        // The same version in both places is one condition; two versions allow nothing.
+        // The query and the header may name the same version. Two different versions never match.
         for (own, expected) in [("$V", 200), ("$W", 412)] {
             let version = reset(&node, "k", true).await;
             let own = own.replace("$V", &version.to_string());
@@ -125,7 +125,7 @@ async fn a_version_is_kept_wherever_it_stands() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_path_cannot_keep_is_refused() {
+async fn unsupported_parameters_are_rejected() {
     let node = TestNode::start().await;
     let http = Client::new();
     let version = reset(&node, "k", true).await;
@@ -149,7 +149,7 @@ async fn what_a_path_cannot_keep_is_refused() {
         (Method::POST, "/api/v1/kv/batch", r#"{"k":null}"#, &[], "INVALID_JSON"),
         (Method::PUT, "/api/v1/json/k", "2", &[("if-match", "abc")], "INVALID_VERSION"),
         (Method::PUT, "/api/v1/json/k?requestId=r", "2", is_match, "INVALID_REQUEST"),
-        // A faulty request is refused for its fault, and not for the version.
+        // Validation errors take precedence over a version mismatch.
         (Method::PUT, "/api/v1/json/k", "oops", &[("if-match", "\"999\"")], "INVALID_JSON"),
         (Method::PUT, "/api/v1/json/k", "oops", &[("if-match", "W/\"1\"")], "INVALID_JSON"),
     ] {
@@ -162,7 +162,7 @@ async fn what_a_path_cannot_keep_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_answers_what_the_caller_has_not() {
+async fn conditional_reads_honor_etags() {
     let node = TestNode::start().await;
     let http = Client::new();
     let version = reset(&node, "k", true).await;
@@ -191,7 +191,8 @@ async fn a_read_answers_what_the_caller_has_not() {
             assert_eq!(missing.status(), 404, "conditions change no other refusal");
         }
     }
-    // The answer at /kv/ holds the remaining seconds, which no version covers.
+    // The response at `/kv/` has no `ETag` here, because it includes the remaining TTL, which
+    // changes while the version does not.
     let request = PutRequest { ttl: Some(600), ..put("k", "1") };
     node.client().await.put(request).await.expect("stored");
     let answer = http.get(node.url("/api/v1/kv/k")).send().await.expect("an answer");
@@ -200,7 +201,7 @@ async fn a_read_answers_what_the_caller_has_not() {
     assert!(answer.headers().contains_key("etag"));
 }
 
-/// Writers read a number, add 1, and store it if no other writer did meanwhile.
+/// Concurrent writers increment a counter with compare-and-swap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_writes_under_conditions_lose_nothing() {
     const WRITERS: u32 = 8;

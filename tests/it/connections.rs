@@ -1,5 +1,5 @@
-//! Connections that are used heavily, badly or not at all. They affect only their own calls, and do
-//! not delay a stop.
+//! Tests overloaded, misbehaving and idle connections. They must affect only their own requests,
+//! and must not delay a shutdown.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -13,8 +13,8 @@ use tonic::Code;
 use crate::frames::{DATA, END_STREAM, Frames, message, push, push_call, push_reset, push_window};
 use crate::node::{TestNode, get, put, reason};
 
-/// Opens a session that reads no answers, and sends `operations` to it. Each has its own frame, as
-/// grpc-go sends them.
+/// Appends the frames that open a session and send `operations` gets. Each get has its own frame,
+/// as with grpc-go.
 fn push_session(bytes: &mut Vec<u8>, stream: u32, operations: u64) {
     push_call(bytes, stream, "Session");
     for id in 1..=operations {
@@ -24,7 +24,7 @@ fn push_session(bytes: &mut Vec<u8>, stream: u32, operations: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_with_many_unread_operations_go_on() {
+async fn sessions_survive_many_unread_responses() {
     const OPERATIONS: u64 = 5_000;
     let node = TestNode::start().await;
     let mut client = Frames::connect(&node).await;
@@ -34,7 +34,7 @@ async fn sessions_with_many_unread_operations_go_on() {
         push_session(&mut bytes, stream, OPERATIONS);
     }
     client.send(&bytes).await;
-    let mut came = client.all_read().await.expect("the connection goes on");
+    let mut came = client.all_read().await.expect("the connection stays open");
     bytes.clear();
     push_window(&mut bytes, 0);
     for stream in streams {
@@ -55,7 +55,7 @@ async fn sessions_with_many_unread_operations_go_on() {
         if ended == streams.len() {
             break;
         }
-        came.push(client.next().await.expect("the connection goes on"));
+        came.push(client.next().await.expect("the connection stays open"));
     }
     for stream in streams {
         let mut rest = &answers[&stream][..];
@@ -76,7 +76,7 @@ async fn a_flood_of_tiny_frames_ends_the_connection() {
     let mut bytes = Vec::new();
     push_session(&mut bytes, 1, 5_000);
     client.send(&bytes).await;
-    client.all_read().await.expect("the connection goes on");
+    client.all_read().await.expect("the connection stays open");
     bytes.clear();
     for _ in 0..1_000 {
         push(&mut bytes, DATA, 0, 1, &[0]);
@@ -86,21 +86,21 @@ async fn a_flood_of_tiny_frames_ends_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cancelled_calls_cost_no_other_call() {
+async fn cancelled_calls_do_not_affect_other_calls() {
     let node = TestNode::start().await;
     let mut client = Frames::connect(&node).await;
     let mut bytes = Vec::new();
     push_call(&mut bytes, 1, "Get");
     push(&mut bytes, DATA, END_STREAM, 1, &message(&get("k")));
-    // Sent as one piece, as a node reads it after a pause.
+    // Send everything in one write, as a node would read it after a pause.
     for call in 1..=300 {
         push_call(&mut bytes, 1 + 2 * call, "Get");
         push_reset(&mut bytes, 1 + 2 * call);
     }
     client.send(&bytes).await;
-    let mut came = client.all_read().await.expect("the connection goes on");
+    let mut came = client.all_read().await.expect("the connection stays open");
     while !came.iter().any(|frame| frame.stream == 1 && frame.flags & END_STREAM != 0) {
-        came.push(client.next().await.expect("the connection goes on"));
+        came.push(client.next().await.expect("the connection stays open"));
     }
 }
 
@@ -134,7 +134,7 @@ async fn rest(mut stream: TcpStream) -> String {
     String::from_utf8_lossy(&came).into_owned()
 }
 
-/// Returns the next head: the node has read what was sent before it answers.
+/// Reads the next response's headers. A response proves that the node has read the request.
 async fn next_head(stream: &mut TcpStream) -> String {
     let mut came = Vec::new();
     while !came.ends_with(b"\r\n\r\n") {
@@ -145,7 +145,7 @@ async fn next_head(stream: &mut TcpStream) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_stop_does_not_wait_for_what_does_not_come() {
+async fn shutdown_does_not_wait_for_stalled_requests() {
     let mut node = TestNode::start().await;
     let mut idle = sent(&node, "GET /actuator/info HTTP/1.1\r\nhost: a\r\n\r\n").await;
     let answer = next_head(&mut idle).await;
@@ -162,20 +162,20 @@ async fn a_stop_does_not_wait_for_what_does_not_come() {
     let mut bytes = Vec::new();
     push_call(&mut bytes, 1, "Put");
     call.send(&bytes).await;
-    call.all_read().await.expect("the connection goes on");
+    call.all_read().await.expect("the connection stays open");
     let begun = Instant::now();
     node.stop().await;
     let lasted = begun.elapsed();
     assert!(lasted < Duration::from_secs(10), "{lasted:?}");
     let answer = rest(body).await;
     assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("NOT_SERVING"), "{answer}");
-    // The idle connection ends behind the body of its answer.
+    // The idle connection is closed after the body of its only response.
     assert!(!rest(idle).await.contains("HTTP/1.1"));
     assert_eq!((rest(silent).await, rest(head).await), (String::new(), String::new()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_connection_is_closed_when_its_time_is_over() {
+async fn idle_connection_is_closed_after_its_timeout() {
     let node = TestNode::with(&["kvstore.http1.idle-timeout=1s"]).await;
     let stream = sent(&node, "GET /api/v1/kv/k HTTP/1.1\r\nhost: a\r\n\r\n").await;
     let begun = Instant::now();
@@ -186,7 +186,7 @@ async fn an_idle_connection_is_closed_when_its_time_is_over() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_session_ends_in_order_when_its_connection_is_old() {
+async fn session_ends_gracefully_at_the_maximum_connection_age() {
     let age = ["kvstore.http2.connection-age=1s", "kvstore.http2.connection-age-grace=1h"];
     let node = TestNode::with(&age).await;
     let (sender, operations) = tokio::sync::mpsc::channel(1);

@@ -1,4 +1,4 @@
-//! The web console, as browsers ask for it. `console/test` tests what it does.
+//! Tests how the web console's files are served. `console/test` tests its behaviour.
 
 use reqwest::{Client, StatusCode, header};
 
@@ -24,7 +24,7 @@ async fn console_is_served_with_all_that_it_loads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn console_travels_compressed_and_once() {
+async fn console_is_compressed_and_cacheable() {
     let node = TestNode::start().await;
     let ask =
         |name, value: String| Client::new().get(node.url("/app.js")).header(name, value).send();

@@ -1,4 +1,4 @@
-//! A node reports its disk usage as `du` does, alone and as a member of a cluster.
+//! Tests that reported disk usage matches `du`, both standalone and in a cluster.
 
 use std::process::Command;
 
@@ -27,7 +27,7 @@ async fn metric(node: &TestNode) -> f64 {
     lines.filter_map(|line| line.split(' ').next_back()?.parse::<f64>().ok()).sum()
 }
 
-/// Compares all reports of the node with `du`, and repeats that while the disk changes.
+/// Waits until every disk usage report matches `du`. It polls because usage may still be changing.
 async fn says_what_du_says(node: &TestNode) {
     eventually("the node says what du says", || async {
         let before = du(node);
@@ -56,7 +56,7 @@ async fn fill(node: &TestNode) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_alone_says_how_much_it_has_on_disk() {
+async fn standalone_node_reports_its_disk_usage() {
     for engine in ["kvstore.storage.engine=lsm", "kvstore.storage.engine=sled"] {
         let node = TestNode::with(&[engine]).await;
         fill(&node).await;
@@ -65,7 +65,7 @@ async fn node_alone_says_how_much_it_has_on_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_says_how_much_it_has_on_disk() {
+async fn member_reports_its_disk_usage() {
     let node = TestNode::with(&["kvstore.cluster.members=node1=127.0.0.1:9090"]).await;
     let client = node.client().await;
     eventually("the member takes writes", || {

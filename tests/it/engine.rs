@@ -1,4 +1,4 @@
-//! `kvstore engine`: reads the files of a stopped node, and changes nothing.
+//! Tests `kvstore engine`, which inspects the files of a stopped node without modifying them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ fn engine(args: &[&str]) -> Ended {
     run(program().arg("engine").args(args), b"")
 }
 
-/// Returns every file below `directory`: its path, size and time of change.
+/// Returns the path, size and modification time of every file below `directory`.
 fn listing(directory: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory).expect("a directory") {
@@ -147,12 +147,12 @@ async fn the_files_of_a_stopped_node_are_checked_counted_and_printed_and_stay_as
         assert!(line["write"].is_u64() && line["key"].is_string(), "{line}");
     }
 
-    assert_eq!(listing(&data), before, "looking changes nothing");
+    assert_eq!(listing(&data), before, "inspection is read-only");
     node.open().await;
     assert_eq!(served(&node.grpc_url()).len(), scanned.len());
 }
 
-/// Stores documents until the node is gone. Notes each acknowledged one, with its version.
+/// Writes documents until the node dies, and records the version of each acknowledged write.
 async fn store(url: String, writer: u32, acknowledged: &Mutex<BTreeMap<String, u64>>) {
     let Ok(mut client) = KvServiceClient::connect(url).await else { return };
     for number in 0.. {
@@ -176,7 +176,7 @@ async fn dump_after_kill_9_has_every_acknowledged_write() {
         let kill = async {
             let deadline = Instant::now() + PATIENCE;
             while acknowledged.lock().expect("no panic").len() < wanted {
-                assert!(Instant::now() < deadline, "the load does not go on");
+                assert!(Instant::now() < deadline, "the load makes no progress");
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
             node.signal("-9");
@@ -190,7 +190,7 @@ async fn dump_after_kill_9_has_every_acknowledged_write() {
         let dump = dumped(&data);
         let versions = versions(&dump);
         for (key, version) in acknowledged.into_inner().expect("no panic") {
-            // The last write to each key may have come in without an answer.
+            // A later write may have been applied without being acknowledged.
             assert!(versions.get(&key) >= Some(&version), "{key} at version {version} is lost");
         }
         let path = data.to_str().expect("text");
@@ -199,7 +199,7 @@ async fn dump_after_kill_9_has_every_acknowledged_write() {
         let stats = engine(&["stats", path, "-o", "json"]).json();
         let in_log = |engine: &Value| engine["logEntries"].as_u64() > Some(0);
         assert!(stats["engines"].as_array().expect("a list").iter().any(in_log), "{stats}");
-        assert_eq!(listing(&data), before, "looking changes nothing");
+        assert_eq!(listing(&data), before, "inspection is read-only");
 
         let node = Program::start(directory.path(), &SMALL);
         assert_eq!(served(&node.grpc), dump, "the next start finds the same");
@@ -207,7 +207,7 @@ async fn dump_after_kill_9_has_every_acknowledged_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batch_takes_a_dump_back_as_it_was() {
+async fn dump_round_trips_through_batch() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Program::start(directory.path(), &SMALL);
     let lines = br#"{"key":"a","value":{ "x": 1.0 }}
@@ -225,7 +225,7 @@ async fn batch_takes_a_dump_back_as_it_was() {
 
     let other = TestNode::start().await;
     assert_eq!(kvstore(&other, &["batch"], dump.as_bytes()).code, 0);
-    // Each node gives its own versions, and the time goes on.
+    // Ignore versions and exact TTLs, because each node assigns its own versions and time passes.
     let content = |line: &String| {
         let mut line: Value = serde_json::from_str(line).expect("an object");
         let fields = line.as_object_mut().expect("an object");
@@ -251,7 +251,7 @@ fn dump_reads_directories_of_earlier_releases() {
         for member in ["n1", "n2", "n3"] {
             let data = cluster.path().join(member);
             engine(&["verify", data.to_str().expect("text")]).done();
-            // The cluster gave other versions.
+            // Compare only keys, because the cluster assigned different versions.
             assert!(versions(&dumped(&data)).keys().eq(expected.keys()), "{release}: {member}");
         }
     }
@@ -272,7 +272,7 @@ async fn a_changed_byte_in_any_kind_of_file_is_found_with_the_files_name() {
         let victim = files.iter().find(|path| path.to_string_lossy().ends_with(kind));
         let victim = victim.unwrap_or_else(|| panic!("there is no {kind} in {files:?}"));
         let name = victim.strip_prefix(node.data()).expect("it lies there");
-        // Damage only bytes that are certainly in use: a manifest and a log end in reserved space.
+        // Corrupt only bytes that are in use, because manifests and logs end in preallocated space.
         let size = victim.metadata().expect("it is there").len();
         for place in if matches!(kind, ".manifest" | ".wal") { [9, 40] } else { [9, size - 1] } {
             let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -288,7 +288,7 @@ async fn a_changed_byte_in_any_kind_of_file_is_found_with_the_files_name() {
             assert_eq!(ended.code, 1, "{what}: {}", String::from_utf8_lossy(&ended.out));
             assert!(ended.err.contains(&*file.to_string_lossy()), "{what}: {}", ended.err);
             assert!(ended.err.contains("kvstore: CORRUPTION: "), "{what}: {}", ended.err);
-            assert_eq!(listing(scratch.path()), before, "{what}: looking changes nothing");
+            assert_eq!(listing(scratch.path()), before, "{what}: inspection is read-only");
         }
     }
     let scratch = tempfile::tempdir().expect("a temporary directory");

@@ -1,4 +1,4 @@
-//! The first minute of a user: a port in use, and options that stand for settings.
+//! Tests what a new user runs into first: a port in use, shorthand options, and joining nodes.
 
 use std::net::TcpListener;
 
@@ -58,9 +58,9 @@ fn options_of_serve_stand_for_settings() {
     }
 }
 
-/// People try one node before three, or forget a setting in one of three shells.
+/// Users often try one node before three, or forget the join setting on one of the nodes.
 #[tokio::test]
-async fn node_started_by_itself_joins_another_later() {
+async fn empty_standalone_node_can_join_a_cluster_later() {
     let [first, second] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let old = Program::start(first.path(), &["kvstore.node.id=n1"]);
     let seed = old.grpc.replace("http://", "kvstore.cluster.join=");
@@ -76,7 +76,8 @@ async fn node_started_by_itself_joins_another_later() {
         let found = new.client().await.get(get("k")).await.expect("it belongs to the cluster");
         assert_eq!(text(found.into_inner().content), "1");
     }
-    // The first node holds data. It says how to keep the data, and changes nothing.
+    // A node with data refuses to join. Its error explains how to keep the data, which is
+    // unchanged.
     let third = tempfile::tempdir().expect("a temporary directory");
     let alone = Program::start(third.path(), &["kvstore.node.id=n3"]);
     alone.client().await.put(put("own", "1")).await.expect("stored");
@@ -89,10 +90,10 @@ async fn node_started_by_itself_joins_another_later() {
 }
 
 #[test]
-fn node_that_stays_by_itself_says_why() {
+fn standalone_only_node_explains_why_it_rejects_joins() {
     for (setting, why) in [
         ("kvstore.storage.engine=memory", "keeps its data in memory"),
-        ("kvstore.raft.enabled=false", "kvstore.raft.enabled is false there"),
+        ("kvstore.raft.enabled=false", "its kvstore.raft.enabled is false"),
     ] {
         let [first, second] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
         let closed = Program::start(first.path(), &["kvstore.node.id=n1", setting]);

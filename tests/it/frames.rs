@@ -55,7 +55,7 @@ impl Frames {
             let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
             Some(Frame { kind: head[3], flags: head[4], stream, payload })
         };
-        timeout(PATIENCE, frame).await.expect("the node goes on")
+        timeout(PATIENCE, frame).await.expect("a frame arrives in time")
     }
 
     /// Waits until the node has read everything. Returns the frames received meanwhile, or the
@@ -75,7 +75,7 @@ impl Frames {
         }
     }
 
-    /// Sends `parts` until the node ends the connection. Returns what the node sent.
+    /// Sends `parts` until the node closes the connection. Returns what the node sent.
     pub(crate) async fn flood(
         self,
         parts: impl Iterator<Item = Vec<u8>> + Send + 'static,
@@ -90,7 +90,7 @@ impl Frames {
             panic!("the node took all of it");
         });
         let mut came = Vec::new();
-        // The flood ends by itself. It takes long beside other tests.
+        // The timeout is generous, because the flood is slow while other tests run.
         let ended = timeout(Duration::from_mins(3), async {
             let mut part = [0; 4096];
             while let Ok(length @ 1..) = read.read(&mut part).await {
@@ -104,7 +104,7 @@ impl Frames {
 }
 
 impl Frame {
-    /// The words of a GOAWAY.
+    /// Returns the debug data of a GOAWAY frame.
     fn reason(&self) -> String {
         String::from_utf8_lossy(&self.payload[8..]).into_owned()
     }
@@ -139,12 +139,12 @@ pub(crate) fn push_reset(bytes: &mut Vec<u8>, stream: u32) {
     push(bytes, RESET, 0, stream, &8_u32.to_be_bytes());
 }
 
-/// Lets the node send any amount on `stream`; 0 stands for the connection.
+/// Appends a large window update for `stream`; stream 0 is the connection.
 pub(crate) fn push_window(bytes: &mut Vec<u8>, stream: u32) {
     push(bytes, WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes());
 }
 
-/// A message as gRPC frames it.
+/// Encodes a message with gRPC's length prefix.
 pub(crate) fn message(message: &impl prost::Message) -> Vec<u8> {
     let mut bytes = vec![0];
     bytes.extend_from_slice(&u32::try_from(message.encoded_len()).expect("short").to_be_bytes());

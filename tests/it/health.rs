@@ -1,5 +1,5 @@
-//! `grpc.health.v1` reports readiness at once, and never delays a stop. Also tests the exit codes
-//! of a node that does not start.
+//! Tests that `grpc.health.v1` reports readiness promptly and never delays a shutdown. Also tests
+//! the exit code of a node that fails to start.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::cli::{program, run};
 use crate::node::TestNode;
 
-/// Time for a stop that has no calls to wait for.
+/// Time limit for a shutdown with no requests in flight.
 const AT_ONCE: Duration = Duration::from_secs(3);
 
 fn about(service: &str) -> HealthCheckRequest {
@@ -19,13 +19,13 @@ fn about(service: &str) -> HealthCheckRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_open_watch_tells_the_stop_and_does_not_delay_it() {
+async fn health_watch_reports_shutdown_and_does_not_delay_it() {
     let mut node = TestNode::start().await;
     let mut client = HealthClient::new(node.channel().await);
     let mut streams = Vec::new();
     for service in ["", "kvstore.v1.KvService", "kvstore.admin.v1.AdminService"] {
         let mut stream = client.watch(about(service)).await.expect("it is known").into_inner();
-        let first = stream.message().await.expect("it tells").expect("the present state");
+        let first = stream.message().await.expect("a message").expect("the present state");
         assert_eq!(first.status(), ServingStatus::Serving, "{service:?}");
         streams.push(stream);
     }
@@ -33,7 +33,7 @@ async fn an_open_watch_tells_the_stop_and_does_not_delay_it() {
     node.stop().await;
     assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
     for mut stream in streams {
-        let last = stream.message().await.expect("it tells").expect("the change");
+        let last = stream.message().await.expect("a message").expect("the change");
         assert_eq!(last.status(), ServingStatus::NotServing);
         assert!(!matches!(stream.message().await, Ok(Some(_))), "it ends");
     }
@@ -46,7 +46,7 @@ async fn a_watch_of_an_unknown_service_stays_open() {
     let unknown = client.check(about("x.Y")).await.expect_err("there is none");
     assert_eq!(unknown.code(), Code::NotFound);
     let mut stream = client.watch(about("x.Y")).await.expect("it may come").into_inner();
-    let first = stream.message().await.expect("it tells").expect("the present state");
+    let first = stream.message().await.expect("a message").expect("the present state");
     assert_eq!(first.status(), ServingStatus::ServiceUnknown);
     let silent = tokio::time::timeout(Duration::from_millis(500), stream.message()).await;
     assert!(silent.is_err(), "{silent:?}");
@@ -56,7 +56,7 @@ async fn a_watch_of_an_unknown_service_stays_open() {
 }
 
 #[test]
-fn settings_that_no_restart_mends_end_a_node_with_exit_code_4() {
+fn permanent_configuration_errors_exit_with_code_4() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let serve = |set: &str| {
         let ended = run(program().current_dir(directory.path()).args(["serve", "--set", set]), b"");

@@ -1,7 +1,7 @@
-//! `kvstore batch` reads the output of each interface of a node. Random documents go through all of
-//! them.
+//! Tests that random documents round-trip through every output format of a node and back through
+//! `kvstore batch`.
 //!
-//! `KVSTORE_TEST_SEED` repeats the documents of a failure.
+//! `KVSTORE_TEST_SEED` reproduces the documents of a failed run.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::cli::{kvstore, program, run};
 use crate::node::{TestNode, put};
 
-/// Keys that look like something else.
+/// Keys that resemble field names, paths or syntax.
 const KEYS: [&str; 14] = [
     "key",
     "value",
@@ -33,7 +33,7 @@ const KEYS: [&str; 14] = [
     "%2F",
 ];
 
-/// Documents that a reader may take for something else, or cannot read at all.
+/// Documents that a parser might misinterpret or reject.
 const DOCUMENTS: [&str; 26] = [
     "1",
     " 1",
@@ -63,7 +63,7 @@ const DOCUMENTS: [&str; 26] = [
     "\"\u{feff}\"",
 ];
 
-/// Draws a document, laid out as a program or an editor might.
+/// Generates a random document with random whitespace.
 fn document(random: &mut SmallRng, depth: u32) -> String {
     let space =
         |random: &mut SmallRng| *["", "", " ", "\n  ", "\r\n", "\t"].choose(random).expect("some");
@@ -88,7 +88,7 @@ fn document(random: &mut SmallRng, depth: u32) -> String {
     format!("{}{inner}{}", space(random), space(random))
 }
 
-/// Reads all keys of a node, with their values, and true for those that expire.
+/// Returns all keys of a node, each with its value and whether it has a TTL.
 async fn stored(node: &TestNode) -> BTreeMap<String, (Content, bool)> {
     let request = ScanRequest::default();
     let mut stream = node.client().await.scan(request).await.expect("open").into_inner();
@@ -99,7 +99,7 @@ async fn stored(node: &TestNode) -> BTreeMap<String, (Content, bool)> {
     all
 }
 
-/// Draws documents, bytes and lifetimes for many keys.
+/// Generates puts with random documents, raw values and TTLs.
 fn puts(random: &mut SmallRng) -> Vec<PutRequest> {
     let keys =
         KEYS.iter().map(ToString::to_string).chain((0..150).map(|number| format!("k/{number}")));
@@ -125,7 +125,7 @@ fn puts(random: &mut SmallRng) -> Vec<PutRequest> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn batch_restores_what_each_door_gives() {
+async fn batch_imports_the_output_of_every_interface() {
     let seed = std::env::var("KVSTORE_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(rand::random);
     println!("KVSTORE_TEST_SEED={seed}");
@@ -202,7 +202,7 @@ async fn listing_has_each_document_as_value() {
     );
     assert_eq!((&parsed[2].get("value"), &parsed[2]["text"]), (&None, &"\"\\ud800\"".into()));
 
-    // The documents are changed on their way. The change counts, not the original bytes beside it.
+    // If `value` is edited before the import, it takes precedence over the exported original text.
     let changed =
         lines.replace("\"value\":{\"colour\":\"red\"}", "\"value\":{\"colour\":\"green\"}");
     assert_ne!(changed, lines);

@@ -1,5 +1,5 @@
-//! Programs that use the library go on compiling. The benchmark of engines has the calls that it had
-//! at commit b71431e: do not adapt it to a change.
+//! Checks that programs written against the released library API still compile. The engine
+//! benchmark uses the API of release 0.1.0, so do not adapt it to an API change.
 
 #[allow(unreachable_pub, dead_code, reason = "it belongs to another package")]
 #[path = "../../benches/engines/src/contestants/contract.rs"]

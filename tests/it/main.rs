@@ -1,7 +1,7 @@
-//! The public surface, end to end: real connections to a node in this process, or to the built
-//! program.
+//! End-to-end tests of the public interfaces, over real connections to an in-process node or the
+//! built binary.
 //!
-//! `tests/README.md` maps each promise to its test.
+//! `tests/README.md` maps each guarantee to its test.
 
 mod access;
 mod alarms;

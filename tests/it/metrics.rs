@@ -12,7 +12,7 @@ async fn text(node: &TestNode) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn the_engines_figures_are_metrics_and_memory_has_none() {
+async fn lsm_engine_exports_metrics_and_memory_engine_does_not() {
     let node = TestNode::with(&SMALL).await;
     let mut client = node.client().await;
     for number in 0..200 {
@@ -54,9 +54,10 @@ async fn the_engines_figures_are_metrics_and_memory_has_none() {
     assert!(metrics.contains("kvstore_memory_usage_bytes{kind=\"cache\"}"), "{metrics}");
 }
 
-/// On a lone node this is the log of the engines, on a member of a cluster that of the groups.
+/// The WAL metrics cover the engines' log on a standalone node, and the Raft log on a cluster
+/// member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_synced_write_moves_the_metrics_of_the_log() {
+async fn synced_write_updates_the_wal_metrics() {
     for settings in [&[][..], &["kvstore.cluster.members=node1=127.0.0.1:9090"]] {
         let node = TestNode::with(settings).await;
         let mut client = node.client().await;
@@ -75,12 +76,12 @@ async fn a_synced_write_moves_the_metrics_of_the_log() {
         assert!(after.seconds > before.seconds && after.seconds < PATIENCE.as_secs_f64());
         assert_eq!(after.groups, after.syncs, "every sync has a group");
         assert!(after.writes >= before.writes + 10.0, "each of them waits for its sync");
-        assert!(after.alone > before.alone, "who is alone is a group of one");
+        assert!(after.alone > before.alone, "a single write is a group of one");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_moves_the_metrics_of_its_stages_and_is_listed() {
+async fn write_updates_stage_metrics_and_appears_in_the_slow_list() {
     let node = TestNode::start().await;
     let mut client = node.client().await;
     let stages = ["queue", "log", "majority", "apply"];
@@ -139,7 +140,7 @@ async fn a_write_moves_the_metrics_of_its_stages_and_is_listed() {
     }
 }
 
-/// The metrics of a log, read and checked as a scraper does.
+/// The WAL metrics, parsed and validated as a scraper would.
 struct Log {
     syncs: f64,
     seconds: f64,

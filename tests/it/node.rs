@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
 
-/// Longest wait of a test for an expected event.
+/// Timeout for an expected event.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) struct TestNode {
@@ -113,7 +113,7 @@ pub(crate) fn text(content: Option<get_response::Content>) -> String {
     }
 }
 
-/// Returns the reason of a refusal.
+/// Returns the error reason of a status.
 pub(crate) fn reason(status: &tonic::Status) -> String {
     let details = status.get_error_details();
     details.error_info().map_or_else(|| format!("none: {status:?}"), |info| info.reason.clone())

@@ -1,4 +1,4 @@
-//! Runs the built program as operators do: kill -9, signals, a directory in use.
+//! Tests the built binary as a process: SIGKILL, graceful stops, and the data directory lock.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -54,7 +54,7 @@ impl Program {
                 return Err(format!("{log}{}", String::from_utf8_lossy(&output.stderr)));
             }
             if let Some((grpc, http)) = ready(&line) {
-                // Read its further log, so that the pipe does not fill.
+                // Keep draining the log, so that the pipe does not fill.
                 std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
                 return Ok(Self { child, grpc, http });
             }
@@ -152,7 +152,7 @@ async fn kill_in_rounds(settings: &[&str], rounds: u64) {
         let wanted = before + 20 + round * 7 % 60;
         let deadline = Instant::now() + PATIENCE;
         while acknowledged.iter().map(|last| last.load(Ordering::SeqCst)).sum::<u64>() < wanted {
-            assert!(Instant::now() < deadline, "the load does not go on in round {round}");
+            assert!(Instant::now() < deadline, "the load makes no progress in round {round}");
             tokio::time::sleep(Duration::from_micros(200)).await;
         }
         program.signal("-9");

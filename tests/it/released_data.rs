@@ -1,6 +1,7 @@
-//! Data directories of earlier releases. This release opens them without loss.
+//! Tests that data directories of earlier releases open without data loss.
 //!
-//! `tests/fixtures/make` made them. Each node was killed with documents that were in no table yet.
+//! `tests/fixtures/make` created the fixtures. Each node was killed while it had unflushed
+//! documents.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -23,7 +24,7 @@ use crate::node::PATIENCE;
 /// The releases whose directories are kept, named by their commits.
 pub(crate) const RELEASES: [&str; 2] = ["b71431e", "1ecc62f"];
 
-/// The setting with which the nodes were made. It is fixed with the directory.
+/// The shard count of the fixtures, which cannot change after a directory is created.
 const SHARDS: &str = "kvstore.hash-ring.shards=2";
 
 /// A line of a release's `kvstore scan`.
@@ -51,7 +52,7 @@ pub(crate) fn unpacked(archive: &str) -> TempDir {
     directory
 }
 
-/// Returns the documents of a release, with the versions that a node by itself gave them.
+/// Returns a release's documents, with the versions that the standalone node assigned.
 pub(crate) fn stored(release: &str) -> BTreeMap<String, Document> {
     let lines = std::fs::read_to_string(fixture(&format!("{release}.ndjson"))).expect("a text");
     let documents = lines.lines().map(|line| {
@@ -101,7 +102,7 @@ impl Node {
         Self { child, grpc }
     }
 
-    /// Returns all documents, as soon as the node answers.
+    /// Returns all documents, retrying until the node responds.
     async fn documents(&mut self) -> BTreeMap<String, Document> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -114,7 +115,7 @@ impl Node {
         }
     }
 
-    /// Waits until the node votes in every shard, and nothing moves.
+    /// Waits until the node is a voter in every shard and no replica is moving.
     async fn holds_every_shard(&self) {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -164,7 +165,7 @@ fn free_port() -> u16 {
 }
 
 #[tokio::test]
-async fn node_of_an_earlier_release_opens_whole() {
+async fn node_of_an_earlier_release_opens_intact() {
     for release in RELEASES {
         let directory = unpacked(&format!("{release}-alone.tar.gz"));
         let id = "kvstore.node.id=alone".to_owned();
@@ -176,7 +177,7 @@ async fn node_of_an_earlier_release_opens_whole() {
     }
 }
 
-/// The first node's old data is in no log of a group, so another node gets it as files.
+/// The first node's existing data is in no Raft log, so the joining node receives it as files.
 #[tokio::test]
 async fn node_of_an_earlier_release_hands_its_data_to_another() {
     for release in RELEASES {
@@ -200,7 +201,7 @@ async fn node_of_an_earlier_release_hands_its_data_to_another() {
 }
 
 #[tokio::test]
-async fn backup_of_an_earlier_release_restores_whole() {
+async fn backup_of_an_earlier_release_restores_intact() {
     for release in RELEASES {
         let directory = unpacked(&format!("{release}-backup.tar.gz"));
         let data = directory.path().join("restored");
@@ -217,9 +218,9 @@ async fn backup_of_an_earlier_release_restores_whole() {
     }
 }
 
-/// The members also come back at other addresses, as containers do.
+/// The members also restart at new addresses, as containers do.
 #[tokio::test]
-async fn cluster_of_an_earlier_release_opens_whole_elsewhere() {
+async fn cluster_of_an_earlier_release_opens_intact_at_new_addresses() {
     for release in RELEASES {
         let directory = unpacked(&format!("{release}-cluster.tar.gz"));
         let names = ["n1", "n2", "n3"];

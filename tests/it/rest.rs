@@ -1,5 +1,5 @@
-//! REST as clients and tools use it: generated messages, files of Windows, names of codings,
-//! `Expect`, HEAD, and the descriptions of the API.
+//! Tests REST compatibility with clients and tools: generated messages, Windows text encodings,
+//! charsets, `Expect`, HEAD, and the API descriptions.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -64,7 +64,7 @@ async fn whole_numbers_are_read_in_every_form_of_json() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn text_saved_by_windows_is_the_document_that_it_is() {
+async fn windows_text_encodings_are_decoded() {
     let node = TestNode::start().await;
     let http = Client::new();
     let document = "{\r\n  \"name\": \"K\u{f6}ln \u{1f600}\"\r\n}\r\n";
@@ -97,7 +97,7 @@ async fn text_saved_by_windows_is_the_document_that_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_json_at_a_document_path_is_not_sent_there_again() {
+async fn invalid_json_error_does_not_suggest_the_same_path() {
     let node = TestNode::start().await;
     let answer = Client::new().put(node.url("/api/v1/json/k")).body("{oops").send().await;
     let answer: Value = answer.expect("an answer").json().await.expect("JSON");
@@ -108,7 +108,7 @@ async fn bad_json_at_a_document_path_is_not_sent_there_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_named_like_a_path_is_told_where_it_is() {
+async fn key_named_like_an_endpoint_gets_a_canonical_link() {
     let node = TestNode::start().await;
     let http = Client::new();
     for word in ["range", "scan", "stats", "batch", "batch-get"] {
@@ -131,7 +131,7 @@ async fn a_key_named_like_a_path_is_told_where_it_is() {
     assert!(!other.expect("an answer").headers().contains_key("link"));
 }
 
-/// Returns everything that a connection answers to `request`, which waits before it sends a body.
+/// Sends the raw `request`, and returns everything received until the connection closes.
 fn raw(node: &TestNode, request: &str) -> String {
     let address = node.url("").trim_start_matches("http://").to_owned();
     let mut stream = TcpStream::connect(address).expect("it listens");
@@ -143,7 +143,7 @@ fn raw(node: &TestNode, request: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_before_the_body_says_that_the_connection_ends() {
+async fn rejection_before_the_body_sends_connection_close() {
     let node = TestNode::start().await;
     for (line, status) in [
         ("PUT /api/v2/x", "404"),
@@ -158,7 +158,7 @@ async fn a_refusal_before_the_body_says_that_the_connection_ends() {
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{line}: {answer}");
         assert!(answer.contains("connection: close\r\n"), "{line}: {answer}");
     }
-    // The node asks for a body that it accepts, and keeps the connection.
+    // For an accepted request the node sends `100 Continue` and keeps the connection open.
     let request = "PUT /api/v1/json/k HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n1\
                    GET /api/v1/json/k HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     let answer = tokio::task::block_in_place(|| raw(&node, request));
@@ -167,14 +167,14 @@ async fn a_refusal_before_the_body_says_that_the_connection_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overload_is_told_to_a_client_that_keeps_its_body() {
+async fn overload_is_reported_before_100_continue() {
     const EXPECT: &str = "host: x\r\nexpect: 100-continue\r\ncontent-length: 9\r\n";
     let node = TestNode::with(&["kvstore.limits.in-flight-requests=1"]).await;
     let address = node.url("").trim_start_matches("http://").to_owned();
     let mut only = TcpStream::connect(address).expect("it listens");
     let request = format!("PUT /api/v1/json/slow HTTP/1.1\r\n{EXPECT}\r\n");
     only.write_all(request.as_bytes()).expect("it is open");
-    // The node asks for the body, so the request is being worked on.
+    // `100 Continue` shows that the request is in flight.
     only.read_exact(&mut [0; 25]).expect("100 Continue");
     for (line, refusal) in [
         ("PUT /api/v1/json/k HTTP/1.1", "HTTP/1.1 429 "),
@@ -190,7 +190,7 @@ async fn overload_is_told_to_a_client_that_keeps_its_body() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn head_tells_the_length_that_get_has() {
+async fn head_returns_the_content_length_of_get() {
     let node = TestNode::start().await;
     node.client().await.put(put("k", "[1, 2]")).await.expect("stored");
     let head = |path: &'static str| {
@@ -232,7 +232,7 @@ async fn counts_are_whole_numbers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_callers_do_wrong_is_no_error_of_the_service() {
+async fn client_errors_are_not_counted_as_server_errors() {
     let node = TestNode::start().await;
     let mut client = node.client().await;
     client.put(put("k", "oops")).await.expect_err("not JSON");
@@ -256,7 +256,7 @@ async fn what_callers_do_wrong_is_no_error_of_the_service() {
     assert!(metrics.contains("# TYPE kvstore_engine_log_syncs gauge"), "{metrics}");
 }
 
-/// Tools ask the server for the type of an error's details, to show them.
+/// Tools use reflection to decode and display error details.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reflection_knows_the_details_of_errors() {
     use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
@@ -304,11 +304,11 @@ async fn the_description_names_servers_tags_and_operations() {
     }) {
         assert!(tags.contains(&&operation["tags"][0]), "{path}");
     }
-    // Every described path without a name in it is served.
+    // Every documented path without parameters is served.
     for path in paths.keys().filter(|path| !path.contains('{')) {
         let request = Client::new().request(Method::GET, node.url(path));
         let status = request.timeout(Duration::from_secs(10)).send().await.expect(path).status();
-        // Where a path only takes POST, its name may be a key for GET.
+        // A GET of a POST-only path may be interpreted as a key lookup.
         let expected = match path.as_str() {
             "/api/v1/txn" | "/api/v1/delete-range" => 405,
             "/api/v1/poll" => 200,

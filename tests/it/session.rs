@@ -1,4 +1,4 @@
-//! `Session`: many operations on one stream.
+//! Tests the `Session` RPC, which multiplexes many operations on one stream.
 
 use std::collections::HashMap;
 
@@ -32,7 +32,7 @@ async fn next(answers: &mut Answers) -> Option<(u64, Answer)> {
     let answer = timeout(PATIENCE, answers.message())
         .await
         .expect("in time")
-        .expect("the session goes on")?;
+        .expect("the session is open")?;
     Some((answer.id, answer.result.expect("an answer has a result")))
 }
 
@@ -125,7 +125,7 @@ async fn thousands_in_flight_are_all_answered_after_a_half_close() {
                 .await
                 .expect("it is read");
         }
-        // Dropping the sender closes this half.
+        // Dropping the sender half-closes the stream.
     });
     let mut answered = vec![false; 5_000];
     while let Some((id, answer)) = next(&mut answers).await {
@@ -141,14 +141,15 @@ async fn thousands_in_flight_are_all_answered_after_a_half_close() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_client_that_never_reads_is_held_back_and_harms_nobody() {
+async fn client_that_never_reads_gets_backpressure_without_blocking_others() {
     let node = TestNode::with(&["kvstore.limits.session-operations=16"]).await;
     let mut client = node.client().await;
     let value = format!("\"{}\"", "x".repeat(10_000));
     client.put(put("big", value)).await.expect("stored");
     let (sender, mut answers) = open(&node).await;
     let mut sent = 0;
-    // The window and the buffers of HTTP/2 hold some operations. Then the server reads no more.
+    // The HTTP/2 window and buffers absorb some operations, and then backpressure blocks the
+    // sender.
     while timeout(
         std::time::Duration::from_millis(500),
         sender.send(operation(sent, Operation::Get(get("big")))),

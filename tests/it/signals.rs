@@ -18,7 +18,7 @@ pub(crate) fn wait_for(path: &Path, word: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_ends_by_no_signal_but_those_that_stop_it() {
+async fn only_stop_signals_terminate_a_node() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let program = Program::start(directory.path(), &[]);
     let mut client = program.client().await;
@@ -34,7 +34,7 @@ async fn a_node_ends_by_no_signal_but_those_that_stop_it() {
 }
 
 #[test]
-fn hangup_opens_the_log_anew() {
+fn sighup_reopens_the_log() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (log, old) = (directory.path().join("kv.log"), directory.path().join("kv.log.1"));
     let program = Program::start(directory.path(), &["logging.file.name=kv.log"]);
@@ -49,7 +49,7 @@ fn hangup_opens_the_log_anew() {
 }
 
 #[test]
-fn a_closed_standard_output_holds_up_nothing() {
+fn closed_stdout_does_not_block_the_node() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut child = Command::new(env!("CARGO_BIN_EXE_kvstore"))
         .args(["serve", "--port", "0", "--grpc-port", "0", "--data-dir", "d"])

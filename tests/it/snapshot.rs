@@ -1,4 +1,4 @@
-//! Reads at one moment over REST, gRPC and the command line.
+//! Tests point-in-time snapshot reads over REST, gRPC and the CLI.
 
 use kvstore::proto::v1::{Consistency, RangeRequest, ScanRequest};
 use reqwest::Client;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::cli::kvstore;
 use crate::node::{TestNode, put, reason};
 
-/// Founds the node with all shards instead of one.
+/// Bootstraps the node with all shards instead of one.
 const SPLIT: &str = "kvstore.hash-ring.split-at-start=true";
 
 async fn get(node: &TestNode, path: &str) -> (u16, Value) {
@@ -21,14 +21,14 @@ fn texts(page: &Value) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_of_one_moment_are_followed_by_its_changes() {
+async fn snapshot_pages_are_consistent_and_a_watch_resumes_after_them() {
     for settings in [&[][..], &[SPLIT]] {
         let node = TestNode::with(settings).await;
         let mut client = node.client().await;
         for key in ["a/1", "a/2", "a/3"] {
             client.put(put(key, "1")).await.expect("stored");
         }
-        // A young node begins to keep changes.
+        // Wait until the new node has started its change log.
         get(&node, "/api/v1/poll?prefixes=a/&wait=0").await;
         let first = "/api/v1/kv/range?prefix=a/&limit=2&consistency=SNAPSHOT";
         let (status, page) = get(&node, first).await;
@@ -68,7 +68,7 @@ async fn scan_of_a_snapshot_does_not_see_later_writes() {
     let scan = ScanRequest { consistency, ..ScanRequest::default() };
     let mut items = client.scan(scan).await.expect("it begins").into_inner();
     let mut count = 0;
-    while let Some(item) = items.message().await.expect("it goes on") {
+    while let Some(item) = items.message().await.expect("no error") {
         if count == 0 {
             // The rest has not been read yet.
             client.put(put("k/2999", "2")).await.expect("stored");
@@ -83,7 +83,7 @@ async fn scan_of_a_snapshot_does_not_see_later_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_of_other_moments_are_refused_by_name() {
+async fn page_tokens_without_a_live_snapshot_are_rejected() {
     let mut node = TestNode::start().await;
     let range = |page_token: &str, consistency: Consistency| RangeRequest {
         limit: Some(1),

@@ -1,4 +1,4 @@
-//! Tests stored data: the same stories on every engine, through the public API.
+//! Runs the same storage scenarios on every engine, through the public API.
 
 use kvstore::proto::v1::{DeleteRequest, PutRequest, RangeRequest, StatsRequest};
 use tonic::Code;
@@ -73,7 +73,7 @@ async fn if_version_decides_between_writers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeat_with_the_same_request_id_is_applied_once_also_after_a_restart() {
+async fn retry_with_the_same_request_id_is_applied_once_even_after_a_restart() {
     for engine in ON_DISK {
         repeats_are_applied_once(engine).await;
     }
@@ -108,7 +108,7 @@ async fn repeats_are_applied_once(engine: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_key_is_gone_within_a_second_of_its_time_although_nobody_writes() {
+async fn key_expires_on_an_idle_node() {
     for engine in ENGINES {
         let node = TestNode::with(&[engine]).await;
         let mut client = node.client().await;
@@ -204,7 +204,7 @@ async fn restarts(engine: &str) {
     assert_eq!(client.get(get("k/7")).await.expect_err("deleted").code(), Code::NotFound);
     assert_eq!(client.get(get("k/8")).await.expect("there").into_inner(), before);
     let version = client.put(put("k/8", "0")).await.expect("stored").into_inner().version;
-    assert!(version > before.version, "versions go on where they were");
+    assert!(version > before.version, "versions keep increasing");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -247,12 +247,12 @@ async fn backs_up_and_restores(engine: &str) {
     let data = &loaded.config.storage.data_dir;
     std::fs::create_dir_all(data.join("lost+found")).expect("as on a new volume");
     kvstore::server::restore(&path, &loaded.config).expect("restored");
-    // A kill before the last step leaves all shards and the mark.
+    // Simulate a kill before the last step, which leaves all shards and the recovery marker.
     for identity in ["identity.json", "identity.json.copy"] {
         std::fs::remove_file(data.join(identity)).expect("it was written");
     }
     std::fs::create_dir(data.join("recovery")).expect("the mark was removed");
-    kvstore::server::restore(&path, &loaded.config).expect("it begins anew");
+    kvstore::server::restore(&path, &loaded.config).expect("the restore starts over");
     assert!(
         kvstore::server::restore(&path, &loaded.config).is_err(),
         "the directory is not empty now"
@@ -283,8 +283,8 @@ async fn a_damaged_backup_is_refused_with_nothing_written() {
     refuses_damage(ON_DISK[0], "dump").await;
 }
 
-/// Damages the file called `file` in a backup, and checks the refusals. Every shard's part has such
-/// a file.
+/// Corrupts a backup in several ways, and checks that each restore is rejected. `file` names a file
+/// that every shard's directory has.
 async fn refuses_damage(engine: &str, file: &str) {
     use kvstore::proto::admin::CreateBackupRequest;
     let place = tempfile::tempdir().expect("a temporary directory");
@@ -307,7 +307,8 @@ async fn refuses_damage(engine: &str, file: &str) {
         assert!(error.contains(&*path.to_string_lossy()), "{what}: {error}");
         assert!(!target.exists(), "{what}: something was written");
     };
-    // Take the last of all files: a restore that writes while it checks would have written by then.
+    // Corrupt the last file, to catch a restore that starts writing before it has verified
+    // everything.
     let files = walk(&path);
     let victim = files.iter().filter(|path| path.ends_with(file)).max().expect("a shard's part");
     let whole = std::fs::read(victim).expect("readable");

@@ -1,4 +1,4 @@
-//! `Scan`: streams of any length, and callers that leave.
+//! Tests the `Scan` RPC: long streams, deadlines, and clients that disconnect.
 
 use kvstore::proto::v1::{BatchPutRequest, ScanRequest, scan_response};
 use tonic::Code;
@@ -29,7 +29,7 @@ async fn a_scan_gives_every_key_in_order_in_both_directions() {
             ScanRequest { prefix: Some("k/".to_owned()), reverse, ..ScanRequest::default() };
         let mut items = client.scan(request).await.expect("it begins").into_inner();
         let mut count = 0;
-        while let Some(item) = items.message().await.expect("it goes on") {
+        while let Some(item) = items.message().await.expect("no error") {
             let number = if reverse { 12_344 - count } else { count };
             assert_eq!(item.key, format!("k/{number:06}"));
             assert_eq!(item.content, Some(scan_response::Content::Value(number.to_string())));
@@ -40,7 +40,7 @@ async fn a_scan_gives_every_key_in_order_in_both_directions() {
     let limited = ScanRequest { limit: Some(1_001), keys_only: true, ..ScanRequest::default() };
     let mut items = client.scan(limited).await.expect("it begins").into_inner();
     let mut count = 0;
-    while let Some(item) = items.message().await.expect("it goes on") {
+    while let Some(item) = items.message().await.expect("no error") {
         assert_eq!(item.content, None);
         count += 1;
     }
@@ -66,12 +66,12 @@ async fn a_scan_over_rest_is_an_array_lines_or_events() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_caller_that_leaves_ends_its_scan_and_leaks_nothing() {
+async fn client_disconnect_ends_its_scan_without_leaks() {
     let node = filled(&["kvstore.limits.in-flight-requests=4"], 20_000).await;
     let mut client = node.client().await;
     for _ in 0..50 {
         let mut items = client.scan(ScanRequest::default()).await.expect("it begins").into_inner();
-        items.message().await.expect("it goes on").expect("a first item");
+        items.message().await.expect("no error").expect("a first item");
     }
     let url = node.url("/actuator/metrics/kvstore_inflight_requests");
     eventually("nothing is in flight", || {

@@ -1,6 +1,6 @@
-//! The built program on a terminal: its question, its colours, and the end of the terminal.
+//! Tests the binary on a terminal: confirmation prompts, colours, and hangup.
 //!
-//! `script` (util-linux) lends the terminal. Without it the tests are inconclusive.
+//! `script` (util-linux) provides the pseudo-terminal. Without it the tests are inconclusive.
 
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
@@ -28,7 +28,7 @@ fn on_terminal(arguments: &str, prepare: impl FnOnce(&mut Command)) -> Option<Ch
     }
 }
 
-/// The exit code of a command that gets `typed`, and all that its terminal shows.
+/// Types `typed` into the terminal, and returns the command's exit code and output.
 fn said(mut script: Child, typed: &str) -> (Option<i32>, String) {
     let mut keyboard = script.stdin.take().expect("a pipe");
     keyboard.write_all(typed.as_bytes()).expect("it is open");
@@ -38,7 +38,7 @@ fn said(mut script: Child, typed: &str) -> (Option<i32>, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delete_with_a_prefix_asks_first_and_heeds_the_answer() {
+async fn prefix_delete_asks_for_confirmation() {
     let node = TestNode::start().await;
     let mut client = node.client().await;
     for key in ["a/1", "a/2", "b"] {
@@ -72,7 +72,7 @@ fn errors_have_colours_unless_no_color_is_set() {
     }
 }
 
-/// Ends the node if its test fails: nobody else knows it once its terminal is gone.
+/// Kills the node if the test fails, because the node is orphaned once its terminal closes.
 struct Orphan(String);
 
 impl Orphan {
@@ -99,7 +99,7 @@ async fn node_outlives_its_terminal() {
     let Some(mut script) = on_terminal(arguments, there) else { return };
     wait_for(&log, "ready");
     let children = format!("/proc/{0}/task/{0}/children", script.id());
-    let node = Orphan(std::fs::read_to_string(children).expect("Linux tells them"));
+    let node = Orphan(std::fs::read_to_string(children).expect("procfs lists them"));
     script.kill().expect("it is ours");
     script.wait().expect("it ends");
     wait_for(&log, "SIGHUP");
@@ -107,7 +107,7 @@ async fn node_outlives_its_terminal() {
     let address = lines.split_once(" grpc=").and_then(|(_, rest)| rest.split_whitespace().next());
     let url = format!("http://{}", address.expect("it says where it listens"));
     let mut client = KvServiceClient::connect(url).await.expect("it listens");
-    client.put(put("k", "1")).await.expect("the node goes on");
+    client.put(put("k", "1")).await.expect("the node still serves");
     node.signal("-TERM");
     wait_for(&log, "stopped");
 }

@@ -1,5 +1,5 @@
-//! Secured nodes, as the programs around them meet them: HTTP clients, the command line,
-//! certificates that are exchanged, and a cluster that changes over and back.
+//! Tests TLS: HTTP clients, the CLI, certificate rotation, and enabling and disabling TLS on a
+//! running cluster.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -29,7 +29,7 @@ fn run(security: Option<&Path>, arguments: &[&str]) -> Output {
     command.output().expect("the program is built")
 }
 
-/// Makes the directories of `nodes`, all on this machine, and of the user admin.
+/// Creates security directories for `nodes` (all on localhost) and for the user admin.
 fn certificates(nodes: &[&str]) -> TempDir {
     let place = tempfile::tempdir().expect("a directory");
     let out = place.path().display().to_string();
@@ -53,7 +53,8 @@ fn secured(url: &str) -> String {
     url.replace("http://", "https://")
 }
 
-/// Asks for `url` as curl does: with the CA in `directory`, and the protocols that TLS offers.
+/// Requests `url` as curl would, trusting the CA in `directory` and offering `protocols` through
+/// ALPN.
 async fn curl(
     directory: &Path,
     url: &str,
@@ -134,7 +135,7 @@ async fn programs_reach_both_ports_over_tls() {
 async fn write(client: impl Fn() -> Client, stop: &AtomicBool) -> u64 {
     let mut count = 0;
     while !stop.load(Ordering::Relaxed) {
-        // New connections meet new certificates, and old ones go on.
+        // Reconnect regularly, because only new connections use new certificates.
         let client = client();
         for _ in 0..20 {
             let stored = client.put(put(format!("k{count}"), "1")).await;
@@ -145,7 +146,7 @@ async fn write(client: impl Fn() -> Client, stop: &AtomicBool) -> u64 {
     count
 }
 
-/// The certificate that a node shows to new connections.
+/// Returns the certificate that a node presents to new connections.
 async fn shown(endpoint: &Endpoint, admin: &Path) -> Vec<u8> {
     let security = CallerSecurity::read(admin).expect("it fits");
     let stream = connect_secured(endpoint, security.client()).await.expect("it listens");
@@ -154,7 +155,7 @@ async fn shown(endpoint: &Endpoint, admin: &Path) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_are_exchanged_without_a_failed_call() {
+async fn certificates_are_rotated_without_a_failed_call() {
     let place = certificates(&["n1"]);
     let (own, admin) = (place.path().join("n1"), place.path().join("admin"));
     let data = tempfile::tempdir().expect("a directory");
@@ -176,7 +177,7 @@ async fn certificates_are_exchanged_without_a_failed_call() {
     program.signal("-HUP");
     eventually("the new certificate", async || shown(&endpoint, &admin).await != first).await;
 
-    // A key that does not fit is never used, however often the node looks.
+    // A key that does not match the certificate is never used, however often the node reloads.
     let second = shown(&endpoint, &admin).await;
     std::fs::copy(admin.join("tls.key"), own.join("tls.key")).expect("copied");
     for _ in 0..3 {
@@ -187,7 +188,7 @@ async fn certificates_are_exchanged_without_a_failed_call() {
     assert!(load.await.expect("no write fails") > 0);
 }
 
-/// Three nodes on this machine, as programs.
+/// Three local node processes.
 struct Cluster {
     ports: Vec<u16>,
     data: Vec<TempDir>,
@@ -276,7 +277,7 @@ async fn cluster_is_secured_node_by_node_and_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "long"]
-async fn secret_and_ca_are_exchanged_while_a_cluster_runs() {
+async fn secret_and_ca_are_rotated_while_a_cluster_runs() {
     let settings = [
         "kvstore.security.dir=DIR",
         "kvstore.security.peer-certificates=true",
@@ -291,7 +292,8 @@ async fn secret_and_ca_are_exchanged_while_a_cluster_runs() {
     let made = run(Some(&admin), &token);
     assert!(made.status.success(), "{made:?}");
 
-    // A caller may have kept an operator's secret and a user's certificate from before.
+    // Keep copies of the old cluster secret and user certificate, which the rotation must
+    // invalidate.
     let kept = tempfile::tempdir().expect("a directory");
     let (operator, user) = (kept.path().join("operator"), kept.path().join("user"));
     for (from, to, file) in [
@@ -335,7 +337,8 @@ async fn secret_and_ca_are_exchanged_while_a_cluster_runs() {
                 gets_in(endpoint, &admin).await.unwrap_or_else(|why| panic!("{told}: {why}"));
             }
             if step == 2 {
-                // It meets nodes that were not restarted, with its new files.
+                // A node restarted with the new files must still connect to peers that were not
+                // restarted.
                 cluster.restart(0, &settings);
             }
         }

@@ -135,7 +135,7 @@ async fn reflection_lists_the_services_in_both_versions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_is_told_by_service() {
+async fn health_is_reported_per_service() {
     let node = TestNode::start().await;
     let mut client = HealthClient::new(node.channel().await);
     for service in ["", "kvstore.v1.KvService"] {
@@ -177,15 +177,15 @@ async fn openapi_describes_every_path_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deadline_that_has_passed_is_told_by_the_api_itself() {
+async fn expired_deadline_is_reported_and_the_node_stays_healthy() {
     let node = TestNode::start().await;
     let mut client = node.client().await;
     for _ in 0..20 {
         let mut request = tonic::Request::new(put("k", "1"));
         request.set_timeout(Duration::from_micros(1));
         if let Err(status) = client.put(request).await {
-            // The API's own answer has a reason. The transport's may come first; it has none, and
-            // means "unknown".
+            // The API's own error has a reason. The transport may time out first; its error has no
+            // reason, and means that the outcome is unknown.
             assert!(
                 matches!(
                     status.code(),
@@ -195,13 +195,13 @@ async fn a_deadline_that_has_passed_is_told_by_the_api_itself() {
             );
         }
     }
-    client.put(put("k", "2")).await.expect("the node is well");
+    client.put(put("k", "2")).await.expect("the node is healthy");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_requests_than_allowed_are_refused_and_told_when_to_come_back() {
+async fn excess_requests_are_rejected_with_retry_after() {
     let node = TestNode::with(&["kvstore.limits.in-flight-requests=1"]).await;
-    // A request whose body does not arrive takes the only place.
+    // A request with a stalled body occupies the only in-flight slot.
     let (body, mut sender) = slow_body();
     let url = node.url("/api/v1/json/slow");
     let slow = tokio::spawn(async move { Client::new().put(url).body(body).send().await });
@@ -222,7 +222,7 @@ async fn more_requests_than_allowed_are_refused_and_told_when_to_come_back() {
     assert_eq!(reqwest::get(node.url("/api/v1/kv/slow")).await.expect("an answer").status(), 200);
 }
 
-/// Waits until the node works on one request.
+/// Waits until the node has one request in flight.
 async fn a_request_runs(node: &TestNode) {
     eventually("the request runs", || async {
         let metrics = reqwest::get(node.url("/actuator/prometheus")).await.expect("an answer");
@@ -251,7 +251,7 @@ fn slow_body() -> (reqwest::Body, BodySender) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stop_waits_for_calls_that_run() {
+async fn shutdown_waits_for_in_flight_requests() {
     let mut node = TestNode::start().await;
     let (body, mut sender) = slow_body();
     let url = node.url("/api/v1/json/late");
@@ -277,9 +277,9 @@ async fn a_stop_waits_for_calls_that_run() {
     assert_eq!(reqwest::get(node.url("/api/v1/json/late")).await.expect("an answer").status(), 200);
 }
 
-/// Checks the message that ARCHITECTURE.md shows byte for byte.
+/// Pins the wire encoding of a `PutRequest`.
 #[test]
-fn a_put_request_has_the_bytes_that_the_architecture_shows() {
+fn put_request_has_the_expected_wire_encoding() {
     use prost::Message as _;
     let request = put("user/1", r#"{"name": "John"}"#);
     assert_eq!(request.encode_to_vec(), b"\x0a\x06user/1\x12\x10{\"name\": \"John\"}");

@@ -41,7 +41,7 @@ async fn impossible_operation_leaves_all_keys_as_they_were() {
         client.put(put(key, value)).await.expect("stored");
     }
     for (operation, expected, why) in [
-        (json!({"add": {"key": "text", "by": 1}}), "INVALID_VALUE", "no JSON integer"),
+        (json!({"add": {"key": "text", "by": 1}}), "INVALID_VALUE", "not a 64-bit JSON integer"),
         (json!({"add": {"key": "most", "by": 1}}), "INVALID_VALUE", "does not fit"),
         (json!({"put": {"key": "a", "value": "3"}}), "INVALID_REQUEST", "writes this key twice"),
         (json!({"put": {"key": "b", "value": "x"}}), "INVALID_JSON", "operations[1]"),
@@ -62,7 +62,7 @@ async fn impossible_operation_leaves_all_keys_as_they_were() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn repeat_with_the_same_id_counts_once() {
+async fn retry_with_the_same_id_is_applied_once() {
     let node = TestNode::start().await;
     let mut client = node.client().await;
     let count = |by: i64| -> TxnRequest {
@@ -82,7 +82,7 @@ async fn repeat_with_the_same_id_counts_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transaction_over_several_shards_is_done_whole_or_not() {
+async fn cross_shard_transaction_is_atomic() {
     let node =
         TestNode::with(&["kvstore.hash-ring.shards=8", "kvstore.hash-ring.split-at-start=true"])
             .await;
@@ -104,7 +104,7 @@ async fn transaction_over_several_shards_is_done_whole_or_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn command_tells_by_its_exit_code_if_conditions_hold() {
+async fn exit_code_reports_whether_conditions_hold() {
     let node = TestNode::start().await;
     let args =
         ["txn", "--if-absent", "lock", "--put", "lock={\"by\": \"me\"}", "--else-get", "lock"];

@@ -13,7 +13,7 @@ use tonic::Streaming;
 use crate::cli::program;
 use crate::node::{PATIENCE, TestNode, eventually, put, reason};
 
-/// Settings under which a node keeps few changes.
+/// Settings for a very small change log.
 const SHORT: [&str; 2] =
     ["kvstore.watch.history-size=1KiB", "kvstore.hash-ring.split-at-start=true"];
 
@@ -28,7 +28,7 @@ async fn watch(node: &TestNode, request: WatchRequest) -> Streaming<WatchRespons
 
 async fn next(messages: &mut Streaming<WatchResponse>) -> WatchResponse {
     let message = tokio::time::timeout(PATIENCE, messages.message()).await.expect("in time");
-    message.expect("it goes on").expect("it does not end")
+    message.expect("no error").expect("it does not end")
 }
 
 fn told(event: Event) -> String {
@@ -55,7 +55,7 @@ async fn events(messages: &mut Streaming<WatchResponse>, count: usize) -> (Vec<S
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watch_tells_each_change_and_goes_on_after_a_restart() {
+async fn watch_delivers_each_change_and_resumes_after_a_restart() {
     let mut node = TestNode::start().await;
     let mut client = node.client().await;
     let mut messages = watch(&node, below("a/", "")).await;
@@ -99,7 +99,7 @@ async fn state_comes_first_and_then_the_changes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn watcher_gets_the_state_when_changes_have_gone() {
+async fn watcher_is_reset_when_its_token_has_expired() {
     let node = TestNode::with(&SHORT).await;
     let mut client = node.client().await;
     let token = next(&mut watch(&node, below("a/", "")).await).await.token;
@@ -130,7 +130,7 @@ async fn watcher_gets_the_state_when_changes_have_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watcher_that_reads_nothing_holds_up_nobody() {
+async fn slow_watcher_blocks_no_other_client() {
     let node = TestNode::start().await;
     let mut client = node.client().await;
     let mut slow = watch(&node, below("", "")).await;
@@ -196,7 +196,7 @@ async fn browsers_and_curl_watch_and_poll_over_rest() {
         assert_eq!(answer.headers()["content-type"], kind);
         assert_eq!(answer.headers()["x-accel-buffering"], "no");
         let piece = tokio::time::timeout(PATIENCE, answer.chunk()).await;
-        let piece = piece.expect("in time").expect("it goes on").expect("it does not end");
+        let piece = piece.expect("in time").expect("no error").expect("it does not end");
         let text = String::from_utf8(piece.to_vec()).expect("text");
         let line = text.lines().find_map(|line| line.strip_prefix("data: ")).unwrap_or(&text);
         let message: Value = serde_json::from_str(line.trim()).expect("JSON");
@@ -207,14 +207,14 @@ async fn browsers_and_curl_watch_and_poll_over_rest() {
 }
 
 #[tokio::test]
-async fn browser_that_asks_for_the_state_forgets_its_keys_first() {
+async fn event_stream_with_initial_state_starts_with_a_reset() {
     let node = TestNode::start().await;
     node.client().await.put(put("a/1", "1")).await.expect("stored");
     let request = reqwest::Client::new().get(node.url("/api/v1/watch?prefixes=a/&state=true"));
     let mut answer = request.header("accept", "text/event-stream").send().await.expect("an answer");
     let mut text = String::new();
     while !text.contains("id: ") {
-        let piece = answer.chunk().await.expect("it goes on").expect("it does not end");
+        let piece = answer.chunk().await.expect("no error").expect("it does not end");
         text.push_str(str::from_utf8(&piece).expect("text"));
     }
     let mut messages = text.lines().filter_map(|line| line.strip_prefix("data: "));
@@ -250,7 +250,7 @@ async fn command_prints_changes_and_ends_with_its_node() {
     let change = line();
     assert_eq!((&change["kind"], &change["value"]), (&json!("put"), &json!(2)));
     drop(client);
-    // Open watches do not hold up the stop.
+    // Open watches do not delay the shutdown.
     tokio::time::timeout(PATIENCE / 2, node.stop()).await.expect("it stops soon");
     let ended = tokio::task::spawn_blocking(move || child.wait());
     let ended = tokio::time::timeout(Duration::from_mins(1), ended).await.expect("it gives up");
@@ -263,7 +263,7 @@ async fn events_of_an_open_node_are_counted() {
     let mut client = node.client().await;
     let mut watch = client.watch(below("a/", "")).await.expect("it begins").into_inner();
     client.put(put("a/1", "1")).await.expect("stored");
-    while watch.message().await.expect("it goes on").expect("a message").events.is_empty() {}
+    while watch.message().await.expect("no error").expect("a message").events.is_empty() {}
     let metrics = reqwest::get(node.url("/actuator/prometheus")).await.expect("it answers");
     assert!(metrics.text().await.expect("text").contains("\nkvstore_watch_events_total 1\n"));
 }

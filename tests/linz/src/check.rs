@@ -1,4 +1,5 @@
-//! Judges a history. Each key is planned and searched by itself.
+//! Checks a history for linearizability. Linearizability is compositional, so each key is planned
+//! and searched independently.
 
 use std::fmt;
 
@@ -7,19 +8,18 @@ use crate::history::History;
 use crate::plan::{Contradiction, Forgotten, plan};
 use crate::search::{Found, search};
 
-/// Default limit of the states that the search for one key goes through before it gives up. A state
-/// takes about 100 bytes.
+/// Default limit on the states that the search visits per key. A state takes about 100 bytes.
 pub const STATES_MAX: usize = 1_000_000;
 
 /// The verdict on a history.
 #[derive(Debug)]
 #[must_use]
 pub enum Verdict {
-    /// One register for each key explains the history.
+    /// Every key behaves like a linearizable register.
     Linearizable,
-    /// One register cannot explain the operations of some key.
+    /// The operations on some key are not linearizable.
     Violation(Box<Violation>),
-    /// A search gave up, and no violation was found. This is not a pass.
+    /// A search hit the state limit, and no violation was found. This is not a pass.
     Inconclusive(Inconclusive),
 }
 
@@ -34,14 +34,14 @@ impl Verdict {
     }
 }
 
-/// A search that gave up.
+/// A search that hit the state limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inconclusive {
     /// The key.
     pub key: String,
-    /// Its operations.
+    /// The number of operations on the key.
     pub operations: usize,
-    /// The states that the search may go through.
+    /// The state limit.
     pub states_max: usize,
 }
 
@@ -55,8 +55,8 @@ impl fmt::Display for Inconclusive {
     }
 }
 
-/// Checks every key, with at most `states_max` states each. A violation of any key counts more than
-/// a search that gave up.
+/// Checks every key, visiting at most `states_max` states for each. A violation on any key takes
+/// precedence over an inconclusive search.
 pub fn check(history: &History, states_max: usize) -> Verdict {
     let mut verdict = Verdict::Linearizable;
     for (key, operations) in history.keys() {

@@ -1,9 +1,9 @@
-//! Makes a violation readable: of thousands of operations, it keeps the few that contradict each
-//! other.
+//! Shrinks a violation from thousands of operations to the few that contradict each other, in the
+//! style of delta debugging.
 //!
-//! An answer that the contradiction does not need is forgotten (`plan`). A history with forgotten
-//! answers allows more. If it still contradicts itself, the reason is smaller. Answers are
-//! forgotten until each one that is left is needed.
+//! Shrinking "forgets" responses (see `plan`), which only makes a history more permissive. If the
+//! history is still not linearizable, those responses were not needed. This repeats until every
+//! remaining response is needed.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ use crate::history::{Action, Answer, Operation, Outcome};
 use crate::plan::{Forgotten, plan};
 use crate::search::{Found, search};
 
-/// Most searches for shrinking one violation. After them the result is correct, only longer.
+/// Maximum number of searches per violation. At the limit the result is correct, but not minimal.
 const SEARCHES_MAX: usize = 2_000;
 
-/// Most states of each of these searches.
+/// State limit for each of these searches.
 const STATES_MAX: usize = 100_000;
 
 /// A key whose operations contradict each other.
@@ -56,7 +56,7 @@ impl fmt::Display for Violation {
 /// Returns the violation for a key without a valid order.
 pub(crate) fn no_order(key: String, operations: &[Operation]) -> Violation {
     let needed = shrink(operations);
-    // A reader who sees a value or version also needs the write that made it.
+    // Also include the writes that produced the values and versions mentioned, to help the reader.
     let is_meant = |write: &Operation| {
         let Action::Put { value, .. } = write.action else { return false };
         needed.iter().map(|index| &operations[*index]).any(|operation| {
@@ -73,7 +73,7 @@ pub(crate) fn no_order(key: String, operations: &[Operation]) -> Violation {
     Violation::new(key, "no order explains these operations", operations, chosen)
 }
 
-/// Returns the operations whose answers are needed.
+/// Returns the indexes of the operations whose responses the violation depends on.
 fn shrink(operations: &[Operation]) -> Vec<usize> {
     let answered = |index: &usize| matches!(operations[*index].outcome, Outcome::Ok(_));
     let mut kept: Vec<usize> = (0..operations.len()).filter(answered).collect();
@@ -89,7 +89,7 @@ fn shrink(operations: &[Operation]) -> Vec<usize> {
             && plan(operations, &forgotten)
                 .is_ok_and(|plan| search(&plan, STATES_MAX) == Found::None)
     };
-    // Keep the answers that came before the contradiction was complete.
+    // Binary search for the shortest prefix of responses that contains the violation.
     kept.sort_unstable_by_key(|index| operations[*index].returned);
     let (mut fine, mut broken) = (0, kept.len());
     while fine + 1 < broken {

@@ -1,17 +1,16 @@
-//! Records the operations of clients and their answers.
+//! Records the clients' operations and their outcomes.
 //!
-//! Real time is the order of the calls to [`History::call`] and [`History::returns`]. A client
-//! calls `call` before it sends, and `returns` after it has the answer. The times in the arguments
-//! are only for readers of a violation.
+//! Real-time order is the order of the calls to [`History::call`] and [`History::returns`]. A
+//! client calls `call` before it sends a request, and `returns` after it receives the response. The
+//! timestamp arguments are only used in reports.
 //!
-//! A history has room for a fixed number of operations. When it is full, `call` returns `None`, and
-//! the load ends.
+//! A history has a fixed capacity. When it is full, `call` returns `None` and the workload stops.
 
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The value of a Put. No two Puts of one key have the same.
+/// The value of a Put. It must be unique per key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Value(pub u64);
 
@@ -44,7 +43,7 @@ impl Action {
         Self::Put { value, if_version: None }
     }
 
-    /// Returns a Put on a condition.
+    /// Returns a conditional Put.
     pub const fn put_if(value: Value, version: Version) -> Self {
         Self::Put { value, if_version: Some(version) }
     }
@@ -54,7 +53,7 @@ impl Action {
         Self::Delete { if_version: None }
     }
 
-    /// Returns a Delete on a condition.
+    /// Returns a conditional Delete.
     pub const fn delete_if(version: Version) -> Self {
         Self::Delete { if_version: Some(version) }
     }
@@ -68,7 +67,7 @@ impl Action {
     }
 }
 
-/// The answer to a client.
+/// The response to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
     /// To a Get: the key's value and version.
@@ -83,10 +82,10 @@ pub enum Answer {
     Mismatch,
 }
 
-/// The end of an operation.
+/// The outcome of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// The operation was answered.
+    /// The client received a response.
     Ok(Answer),
     /// The operation was certainly not applied, and never will be.
     Failed,
@@ -97,34 +96,34 @@ pub enum Outcome {
 /// One operation of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operation {
-    /// The client, for readers.
+    /// The client id, for reports.
     pub client: u32,
-    /// Its request.
+    /// The request.
     pub action: Action,
-    /// Its end. Unknown until it has returned.
+    /// The outcome, which is `Unknown` until the operation returns.
     pub outcome: Outcome,
     /// Position of the call among all calls and returns.
     pub called: u64,
     /// Position of the return. `u64::MAX`: it has not returned.
     pub returned: u64,
-    /// The caller's time of the call, for readers.
+    /// Timestamp of the call, for reports.
     pub called_at: u64,
-    /// The caller's time of the return, for readers.
+    /// Timestamp of the return, for reports.
     pub returned_at: u64,
 }
 
-/// An operation that is going on.
+/// An operation in flight.
 #[derive(Debug)]
-#[must_use = "what does not return counts as unknown"]
+#[must_use = "an operation that never returns has an unknown outcome"]
 pub struct Call {
     key: usize,
     operation: usize,
 }
 
-/// The numbers of operations by their end.
+/// Operation counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Answered.
+    /// Completed with a response.
     pub ok: usize,
     /// Certainly not applied.
     pub failed: usize,
@@ -143,21 +142,21 @@ pub struct History {
 struct Records {
     /// Calls and returns so far.
     events: u64,
-    /// Number of operations that still fit.
+    /// Remaining capacity, in operations.
     room: usize,
     names: HashMap<String, usize>,
     keys: Vec<(String, Vec<Operation>)>,
 }
 
 impl History {
-    /// Creates an empty history with room for `operations_max` operations.
+    /// Creates an empty history with a capacity of `operations_max` operations.
     pub fn new(operations_max: usize) -> Self {
         let records =
             Records { events: 0, room: operations_max, names: HashMap::new(), keys: Vec::new() };
         Self { records: Mutex::new(records) }
     }
 
-    /// Records the begin of an operation. `None` if the history is full.
+    /// Records the invocation of an operation. Returns `None` if the history is full.
     pub fn call(&self, client: u32, key: &str, action: Action, at: u64) -> Option<Call> {
         let mut records = self.records();
         records.room = records.room.checked_sub(1)?;
@@ -176,13 +175,13 @@ impl History {
         Some(Call { key, operation: operations.len() - 1 })
     }
 
-    /// Records the end of an operation.
+    /// Records the outcome of an operation.
     pub fn returns(&self, call: Call, outcome: Outcome, at: u64) {
         let mut records = self.records();
         let returned = records.next();
         let operation = &mut records.keys[call.key].1[call.operation];
         let fits = fits(operation.action, outcome);
-        assert!(fits, "{outcome:?} is no way for {:?} to end", operation.action);
+        assert!(fits, "{outcome:?} is not a valid outcome of {:?}", operation.action);
         operation.outcome = outcome;
         operation.returned = returned;
         operation.returned_at = at;
@@ -194,7 +193,7 @@ impl History {
         self.records().keys.clone()
     }
 
-    /// Counts the operations by their end.
+    /// Counts the operations by outcome.
     pub fn counts(&self) -> Counts {
         let mut counts = Counts::default();
         for operation in self.records().keys.iter().flat_map(|(_, operations)| operations) {
@@ -208,7 +207,7 @@ impl History {
     }
 
     fn records(&self) -> MutexGuard<'_, Records> {
-        // A recorder that panicked left nothing half done.
+        // Ignore poisoning, because a panic cannot leave the records inconsistent.
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,5 @@
-//! The oracle: checks if one register for each key ([`check()`]) explains the answers that clients
-//! got ([`History`]).
+//! A linearizability checker: [`check()`] verifies a [`History`] of client operations against a
+//! model with one versioned register per key.
 //!
 //! [`lists`] checks transactions over several keys.
 //!
@@ -9,22 +9,22 @@
 //! use linz::{Action, Answer, History, Outcome, STATES_MAX, Value, Verdict, Version, check};
 //!
 //! let history = History::new(1000);
-//! let put = history.call(1, "k", Action::put(Value(7)), 0).expect("there is room");
+//! let put = history.call(1, "k", Action::put(Value(7)), 0).expect("history not full");
 //! history.returns(put, Outcome::Ok(Answer::Stored(Version(1))), 10);
-//! let get = history.call(2, "k", Action::Get, 20).expect("there is room");
+//! let get = history.call(2, "k", Action::Get, 20).expect("history not full");
 //! history.returns(get, Outcome::Ok(Answer::Found(Value(7), Version(1))), 30);
 //! assert!(matches!(check(&history, STATES_MAX), Verdict::Linearizable));
 //! ```
 //!
 //! # Rules
 //!
-//! Each key is a register by itself. It is absent at first, and holds a value and its version.
+//! Each key is a separate register. It is absent at first, and holds a value and its version.
 //! There must be an order of the operations that respects real time: an operation that returned
-//! before another was called comes first. In this order every answer must be right:
+//! before another was called comes first. In this order every response must be valid:
 //!
 //! * a Get finds the value of the last write before it, with the version of that write;
 //! * versions of a key grow in that order, from 1 on;
-//! * a condition on the version holds exactly where the answer says so;
+//! * a condition on the version holds exactly when the response reports that it did;
 //! * an operation that ended as [`Outcome::Failed`] is not in the order;
 //! * a write that ended as [`Outcome::Unknown`], or did not end, is in the order at most once. It
 //!   may be anywhere after its call, even after the end of the history.

@@ -1,17 +1,17 @@
 //! Checks that transactions on lists are strictly serializable, as Elle's list-append does.
 //!
-//! Each key holds a list, and each element is appended once. So the longest read of a key tells
-//! the order of its writes. These edges say that one transaction comes before another:
+//! Each key holds a list, and each element is appended once, so the longest read of a key reveals
+//! the order of its writes. The dependency graph has these edges:
 //!
 //! | edge | from | to |
 //! |---|---|---|
-//! | write, write | the writer of an element | the writer of the next one |
-//! | write, read | the writer of a list's last element | the reader of that list |
-//! | read, write | the reader of a list | the writer of an element that the list lacks |
-//! | real time | a transaction that was answered | one that began later |
+//! | write-write | the writer of an element | the writer of the next element |
+//! | write-read | the writer of a list's last element | the reader of that list |
+//! | read-write | the reader of a list | the writer of an element that the list lacks |
+//! | real time | a transaction that completed | a transaction that began later |
 //!
-//! The history is right if the graph has no cycle. A read shows the list from before the appends of
-//! its own transaction. A plain get is a transaction with one read.
+//! The history is valid if the graph is acyclic. A read does not include its own transaction's
+//! appends. A plain get is a transaction with one read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -19,11 +19,11 @@ use std::sync::{Mutex, MutexGuard};
 /// A key and the list that it held.
 pub type Read = (String, Vec<u64>);
 
-/// The transactions of all clients. The order of the calls is the real time.
+/// The transactions of all clients. The order of the method calls defines real time.
 #[derive(Debug, Default)]
 pub struct Lists(Mutex<Vec<Transaction>>);
 
-/// A transaction that has begun. Its outcome is unknown unless it is given back.
+/// A transaction in flight. Its outcome is unknown until it is passed to `done` or `failed`.
 #[derive(Debug)]
 pub struct Begun(usize);
 
@@ -39,44 +39,44 @@ pub struct Transaction {
 enum Ending {
     Unknown,
     Failed,
-    /// It was answered before the transaction with this number began.
+    /// Committed before the transaction with this index began.
     Before(usize),
 }
 
 /// The reason why no serial order explains a history.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Anomaly {
-    /// Two reads of a key differ, and neither continues the other.
+    /// Two reads of a key differ, and neither is a prefix of the other.
     Forked(Read, Vec<u64>),
     /// A list has an element twice.
     Repeated(String, u64),
-    /// A list has an element that nobody appended, or whose transaction failed.
+    /// A list has an element that was never appended, or whose transaction failed.
     Unwritten(String, u64),
     /// Each of these transactions comes before the next, and the last before the first.
     Cycle(Vec<Transaction>),
 }
 
 impl Lists {
-    /// Notes that a transaction is about to be sent.
+    /// Records that a transaction is about to be sent.
     pub fn begin(&self, appends: Vec<(String, u64)>) -> Begun {
         let mut all = self.all();
         all.push(Transaction { appends, reads: Vec::new(), ending: Ending::Unknown });
         Begun(all.len() - 1)
     }
 
-    /// Notes that a transaction was done, and has seen `reads`.
+    /// Records that a transaction committed and observed `reads`.
     pub fn done(&self, begun: Begun, reads: Vec<Read>) {
         let mut all = self.all();
         all[begun.0].ending = Ending::Before(all.len());
         all[begun.0].reads = reads;
     }
 
-    /// Notes that a transaction was certainly not applied.
+    /// Records that a transaction was definitely not applied.
     pub fn failed(&self, begun: Begun) {
         self.all()[begun.0].ending = Ending::Failed;
     }
 
-    /// Returns the number of transactions that were done and have appended something.
+    /// Returns the number of committed transactions that appended something.
     pub fn appended(&self) -> usize {
         let counts =
             |it: &&Transaction| matches!(it.ending, Ending::Before(_)) && !it.appends.is_empty();
@@ -148,7 +148,7 @@ impl Uses<'_> {
     }
 }
 
-/// The successors of each node. Transactions come first, then the moments at which they began.
+/// Adjacency lists. The nodes are the transactions, followed by their start times.
 struct Graph(Vec<Vec<usize>>);
 
 impl Graph {
@@ -171,7 +171,7 @@ impl Graph {
         }
     }
 
-    /// Searches depth first, and follows each edge once.
+    /// Finds a cycle by depth-first search, following each edge once.
     fn cycle(mut self) -> Option<Vec<usize>> {
         for start in 0..self.0.len() {
             let (mut path, mut on_path) = (vec![start], BTreeSet::from([start]));
@@ -199,7 +199,7 @@ mod tests {
     /// Appends, and reads. `None`: the outcome is unknown.
     type Step<'a> = (&'a [(&'a str, u64)], Option<&'a [(&'a str, &'a [u64])]>);
 
-    /// Checks rounds that follow each other. The transactions of a round overlap.
+    /// Checks a sequence of rounds. The transactions within a round are concurrent.
     fn check(rounds: &[&[Step<'_>]]) -> Result<(), Anomaly> {
         let lists = Lists::default();
         for round in rounds {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_transaction_is_applied_whole_or_never() {
+    fn transaction_with_unknown_outcome_is_atomic() {
         let unknown: Step<'_> = (&[("a", 1), ("b", 1)], None);
         let none: Step<'_> = (&[], Some(&[("a", &[]), ("b", &[])]));
         let both: Step<'_> = (&[], Some(&[("a", &[1]), ("b", &[1])]));

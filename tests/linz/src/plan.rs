@@ -1,19 +1,18 @@
-//! Turns the operations of a key into the rules for an order of them.
+//! Turns the operations on a key into constraints on their linearization order.
 //!
-//! Unique values and growing versions make the search small. Every read value identifies its write
-//! and that write's version. The plan holds the rest:
+//! Unique values and increasing versions keep the search small, because every value read identifies
+//! its write and that write's version. The plan has two parts:
 //!
-//! * [`Step`]s are certainly in the order: answered operations, and writes of unknown outcome whose
-//!   value was read. Each Put among them has a known version, and the versions give the order among
-//!   the Puts.
+//! * [`Step`]s must be in the order: completed operations, and writes of unknown outcome whose
+//!   value was read. Each Put among them has a known version, and the versions order the Puts.
 //! * [`Optional`] writes have an unknown outcome, and their value was never read. Only the number
-//!   of applied ones matters, so they are counted by kind.
+//!   that were applied matters, so they are counted by kind.
 //!
-//! To find the few operations that contradict each other, the caller makes the plan forget answers
-//! ([`Forgotten`]). A forgotten read does not exist. A forgotten write may have been applied
-//! between its call and its return.
+//! To shrink a violation, the caller can have the plan ignore responses ([`Forgotten`]). A
+//! forgotten read is dropped. A forgotten write may have been applied between its call and its
+//! return.
 //!
-//! The plan itself finds contradictions that need no search, and names them.
+//! Planning also reports the contradictions that can be detected without a search.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -26,14 +25,14 @@ pub(crate) enum Condition {
     None,
     /// The key is absent.
     Absent,
-    /// The key has this version, which some answer contains.
+    /// The key has this version, which appears in some response.
     Version(Version),
-    /// The key has a version that no answer contains. Only a write whose value was never read can
-    /// have it.
+    /// The key has a version that appears in no response. Only a write whose value was never read
+    /// can have produced it.
     Untold,
 }
 
-/// The needs and the effect of a step.
+/// The precondition and effect of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// Read this version, or found the key absent.
@@ -60,28 +59,28 @@ pub(crate) struct Step {
 pub(crate) struct Optional {
     /// Puts without condition.
     pub(crate) puts: Vec<u64>,
-    /// Puts where the key is absent.
+    /// Puts that require the key to be absent.
     pub(crate) creates: Vec<u64>,
     /// Deletes without condition.
     pub(crate) deletes: Vec<u64>,
-    /// Deletes that require a version that no answer contains.
+    /// Deletes that require a version that appears in no response.
     pub(crate) guesses: Vec<u64>,
-    /// The first Put that requires a version. One is enough, because the version does not return
-    /// after it.
+    /// The first Put that requires each version. One is enough, because a replaced version never
+    /// recurs.
     pub(crate) replaces: HashMap<Version, u64>,
     /// The first Delete that requires a version.
     pub(crate) removes: HashMap<Version, u64>,
-    /// Puts whose answer is forgotten.
+    /// Puts whose response is ignored.
     pub(crate) forgotten_puts: Windows,
-    /// Deletes whose answer is forgotten.
+    /// Deletes whose response is ignored.
     pub(crate) forgotten_deletes: Windows,
 }
 
-/// Calls and returns of writes that may have been applied in between. They are not counted, because
-/// each may explain many answers.
+/// The call-to-return intervals of writes that may have been applied. They are not counted, because
+/// each may explain many responses.
 #[derive(Debug, Default)]
 pub(crate) struct Windows {
-    /// Each call, with the latest return of it and the calls before it.
+    /// Each call, with the latest return among this write and all earlier ones.
     windows: Vec<(u64, u64)>,
 }
 
@@ -99,10 +98,10 @@ impl Windows {
     }
 }
 
-/// The operations, by index, whose answers are ignored.
+/// Indexes of the operations whose responses are ignored.
 pub(crate) type Forgotten = HashSet<usize>;
 
-/// The rules for an order of a key's operations.
+/// The constraints on the order of a key's operations.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
@@ -120,7 +119,7 @@ pub(crate) struct Contradiction {
 struct Write {
     /// The operation that stored it.
     operation: usize,
-    /// Its version, and the operation whose answer has it.
+    /// The value's version, and the operation whose response contains that version.
     version: Option<(Version, usize)>,
     /// The first return of a Get that found it.
     read_by: Option<u64>,
@@ -166,7 +165,7 @@ pub(crate) fn plan(operations: &[Operation], forgotten: &Forgotten) -> Result<Pl
     Ok(plan)
 }
 
-/// Returns the effect that an answer proves, or why the answer is impossible.
+/// Returns the effect that a response implies, or why the response is impossible.
 fn effect(answer: Answer, condition: Condition) -> Result<Effect, &'static str> {
     Ok(match (answer, condition) {
         (Answer::Found(_, version), _) => Effect::Saw(Some(version)),
@@ -236,7 +235,7 @@ fn writes(
     Ok(writes)
 }
 
-/// Returns the versions that answers contain.
+/// Returns the versions that appear in responses. Fails if a version is 0 or is used twice.
 fn told(writes: &BTreeMap<Value, Write>) -> Result<HashSet<Version>, Contradiction> {
     let mut told: HashMap<Version, (usize, usize)> = HashMap::new();
     for write in writes.values() {
@@ -255,7 +254,7 @@ fn told(writes: &BTreeMap<Value, Write>) -> Result<HashSet<Version>, Contradicti
     Ok(told.into_keys().collect())
 }
 
-/// Returns the version and the latest possible moment of a write that was read.
+/// Returns the version and the latest possible linearization point of a write that was read.
 fn observed(operation: &Operation, writes: &BTreeMap<Value, Write>) -> Option<(Version, u64)> {
     let Action::Put { value, .. } = operation.action else { return None };
     let write = &writes[&value];
@@ -263,8 +262,7 @@ fn observed(operation: &Operation, writes: &BTreeMap<Value, Write>) -> Option<(V
 }
 
 impl Optional {
-    /// Adds a write whose answer is forgotten. Answered operations that changed nothing are
-    /// dropped.
+    /// Adds a write whose response is ignored. Operations that changed nothing are dropped.
     fn forget(&mut self, operation: &Operation) {
         let (called, returned) = (operation.called, operation.returned);
         match operation.outcome {

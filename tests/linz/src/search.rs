@@ -1,17 +1,18 @@
-//! Searches for an order of a key's steps: Wing and Gong's search with Lowe's memory of states
-//! ("Testing for linearizability", 2017).
+//! Searches for a linearization of a key's steps: Wing and Gong's algorithm with Lowe's state
+//! memoization ("Testing for linearizability", 2017).
 //!
 //! The search takes steps one by one. A step may come next if it was called before any remaining
-//! step returned. Trying them all is exponential in the number of clients, so:
+//! step returned. Trying all candidates is exponential in the number of clients, so the search
+//! prunes:
 //!
-//! * A step that only reads (Get, mismatch, nothing to remove) and fits the present state is taken
-//!   at once. It hinders nothing.
-//! * Only the Put with the next version may come.
-//! * An optional write comes only right before a waiting step that needs it. An earlier place would
-//!   have the same effect, and without need it can be left out. Only the number of each kind
-//!   matters.
-//! * Each state is entered once. It consists of the taken steps, the register, and the numbers of
-//!   used optional writes.
+//! * A read-only step (a Get, a mismatch, a Delete of an absent key) that matches the current state
+//!   is taken immediately, because it cannot block another step.
+//! * Of the Puts, only the one with the next version is a candidate.
+//! * An optional write is placed only right before a pending step that needs it. An earlier
+//!   position would have the same effect, and an unneeded write can be omitted. Only the number of
+//!   each kind matters.
+//! * Each state is visited once. A state consists of the taken steps, the register, and the counts
+//!   of optional writes used.
 //!
 //! The search then only has to place Deletes and optional writes.
 
@@ -63,10 +64,10 @@ struct Move {
     step: Option<usize>,
 }
 
-/// The states that were entered: `(state, first word that is not full, words from there on)`.
+/// The visited states: `(state, index of the first non-full bitset word, remaining words)`.
 type Seen = HashSet<(State, usize, Box<[u64]>)>;
 
-/// A point to which the search can return.
+/// A backtracking point.
 struct Frame {
     state: State,
     /// The number of steps taken.
@@ -110,9 +111,9 @@ pub(crate) fn search(plan: &Plan, states_max: usize) -> Found {
 struct Search<'a> {
     plan: &'a Plan,
     state: State,
-    /// The steps in the order in which they were taken, each with the latest call of it and those
-    /// before it. Steps that found an absent key or a mismatch do not count. They may as well come
-    /// later, when the key is absent again.
+    /// The taken steps in order, each with the latest call time up to that step. Steps that found
+    /// an absent key or a mismatch do not advance this time, because they could also come later,
+    /// when the key is absent again.
     order: Vec<(usize, u64)>,
     taken: Bits,
     left: Events,
@@ -168,7 +169,7 @@ impl<'a> Search<'a> {
         self.state = state;
     }
 
-    /// Takes every step that only reads and fits the present state.
+    /// Takes every read-only step that matches the current state.
     fn look(&mut self) {
         let (steps, register) = (&self.plan.steps, self.state.register);
         loop {
@@ -223,12 +224,11 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The states of the register that would help the steps that do not fit yet.
+/// The register states that would unblock pending steps.
 #[derive(Debug, Clone, Copy, Default)]
 struct Wanted {
     absent: bool,
-    /// A version that was never read. Also set where any other version than the present one would
-    /// help.
+    /// A version that was never read. Also set if any version other than the current one would do.
     unread: bool,
 }
 
@@ -381,9 +381,9 @@ impl Bits {
     }
 }
 
-/// Calls and returns of the remaining steps, in order. A doubly linked list over 0 (before the
-/// first event), `2 * step + 1` (its call) and `2 * step + 2` (its return). Steps return in the
-/// opposite order of their removal.
+/// Calls and returns of the remaining steps, in order. A doubly linked list over 0 (the sentinel),
+/// `2 * step + 1` (a step's call) and `2 * step + 2` (its return). Steps must be restored in
+/// reverse order of removal.
 struct Events {
     next: Vec<usize>,
     previous: Vec<usize>,

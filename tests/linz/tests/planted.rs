@@ -1,9 +1,9 @@
-//! Histories with a known verdict. They show how each fault of a replicated store looks to its
-//! clients, and correct histories that look like faults.
+//! Handwritten histories with a known verdict. They show how each fault of a replicated store
+//! appears to clients, and include correct histories that resemble faults.
 //!
-//! A history is a drawing. Each operation has a line, and time goes from left to right. `[` is the
-//! call and `]` the return. `put 1 = 5` stores the value 1 and gets version 5, and `get = 1@5`
-//! finds it. `?` in place of `]` is an unknown outcome.
+//! A history is a timing diagram with one line per client, and time runs from left to right. `[` is
+//! the call and `]` the return. `put 1 = 5` stores the value 1 and gets version 5, and `get = 1@5`
+//! reads it. `?` in place of `]` is an unknown outcome.
 
 use linz::{
     Action, Answer, Call, Counts, History, Outcome, STATES_MAX, Value, Verdict, Version, check,
@@ -22,7 +22,7 @@ fn one_client_reads_what_it_wrote() {
 }
 
 #[test]
-fn a_read_beside_a_write_may_see_either() {
+fn read_concurrent_with_a_write_may_see_either_value() {
     fine(&["[put 1 = 5]            [get = 1@5]", "   [get = missing]"]);
     fine(&["[put 1 = 5            ]", "   [get = 1@5] [get = 1@5]"]);
     wrong(
@@ -178,7 +178,7 @@ fn a_version_that_was_given_out_twice_is_found() {
 }
 
 #[test]
-fn a_condition_that_was_met_twice_is_found() {
+fn two_successful_writes_on_the_same_condition_are_detected() {
     wrong(
         "no order explains",
         &["[put 1 = 5]", "            [put 2 if 5 = 6]", "            [put 3 if 5 = 7]"],
@@ -234,7 +234,7 @@ fn a_delete_on_a_condition_removes_only_that_version() {
 }
 
 #[test]
-fn writes_of_unknown_outcome_explain_only_so_much() {
+fn write_of_unknown_outcome_takes_effect_at_most_once_and_after_its_call() {
     // Each Delete removes the value of an unread write, but there is only one such write.
     fine(&["[put 1 ? [delete = yes]"]);
     wrong(
@@ -276,14 +276,14 @@ fn writes_of_unknown_outcome_explain_only_so_much() {
 }
 
 #[test]
-fn each_key_is_by_itself() {
+fn keys_are_checked_independently() {
     let history = History::new(10);
-    let put = history.call(1, "a", Action::put(Value(1)), 0).expect("there is room");
+    let put = history.call(1, "a", Action::put(Value(1)), 0).expect("history not full");
     history.returns(put, Outcome::Ok(Answer::Stored(Version(1))), 1);
-    let get = history.call(1, "b", Action::Get, 2).expect("there is room");
+    let get = history.call(1, "b", Action::Get, 2).expect("history not full");
     history.returns(get, Outcome::Ok(Answer::Missing), 3);
     assert!(matches!(check(&history, STATES_MAX), Verdict::Linearizable));
-    let get = history.call(1, "a", Action::Get, 2).expect("there is room");
+    let get = history.call(1, "a", Action::Get, 2).expect("history not full");
     history.returns(get, Outcome::Ok(Answer::Missing), 3);
     let Verdict::Violation(violation) = check(&history, STATES_MAX) else { panic!("it is lost") };
     assert_eq!(violation.key, "a");
@@ -301,9 +301,9 @@ fn a_search_that_gives_up_is_inconclusive_and_no_pass() {
 }
 
 #[test]
-fn a_violation_counts_more_than_a_search_that_gave_up() {
+fn violation_takes_precedence_over_an_inconclusive_search() {
     let history = drawn(&["[put 1 = 5]", "[put 2 = 6]", "[delete = yes]", "[get = 2@6]"]);
-    let get = history.call(1, "other", Action::Get, 0).expect("there is room");
+    let get = history.call(1, "other", Action::Get, 0).expect("history not full");
     history.returns(get, Outcome::Ok(Answer::Found(Value(1), Version(1))), 0);
     assert!(matches!(check(&history, 1), Verdict::Violation(_)));
 }
@@ -312,15 +312,15 @@ fn a_violation_counts_more_than_a_search_that_gave_up() {
 fn a_full_history_takes_no_more() {
     let history = History::new(2);
     let call = |action| history.call(1, "k", action, 0);
-    let put = call(Action::put(Value(1))).expect("there is room");
-    let _never_returns = call(Action::put(Value(2))).expect("there is room");
+    let put = call(Action::put(Value(1))).expect("history not full");
+    let _never_returns = call(Action::put(Value(2))).expect("history not full");
     assert!(call(Action::Get).is_none());
     history.returns(put, Outcome::Failed, 0);
     assert_eq!(history.counts(), Counts { ok: 0, failed: 1, unknown: 1 });
 }
 
 #[test]
-fn a_violation_tells_only_what_is_needed() {
+fn violation_lists_only_the_necessary_operations() {
     // The first Delete explains nothing after the second Put.
     wrong(
         "no order explains",
@@ -330,7 +330,7 @@ fn a_violation_tells_only_what_is_needed() {
 }
 
 #[test]
-fn a_violation_reads_like_a_story() {
+fn violation_prints_operations_in_call_order() {
     let history = drawn(&["[put 1 = 5] [put 2 = 6] [get = 1@5]"]);
     let Verdict::Violation(violation) = check(&history, STATES_MAX) else { panic!("it is stale") };
     assert_eq!(

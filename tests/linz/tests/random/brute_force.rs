@@ -1,19 +1,19 @@
-//! Decides if a history of one key is linearizable by trying every order of its operations. This is
-//! slow, and too simple to be wrong. It shares only the types with the checker.
+//! A brute-force linearizability check for one key, which tries every order of the operations. It
+//! is slow but simple, and serves as the reference. It shares only types with the real checker.
 
 use std::collections::HashMap;
 
 use linz::{Action, Answer, Operation, Outcome, Value, Version};
 
-/// The content of a key: value and version. The version is `None` if no answer contains it.
+/// A key's value and version. The version is `None` if it appears in no response.
 type Content = Option<(Value, Option<Version>)>;
 
 struct Oracle<'a> {
     operations: &'a [Operation],
-    /// The operations whose answers are ignored. A forgotten write may have been applied between
-    /// its call and its return. A forgotten read does not exist.
+    /// The operations whose responses are ignored. A forgotten write may have been applied between
+    /// its call and its return. A forgotten read is dropped.
     forgotten: &'a [bool],
-    /// The versions of values, as far as answers contain them.
+    /// The version of each value, where a response reveals it.
     told: HashMap<Value, Version>,
 }
 
@@ -88,7 +88,7 @@ impl Oracle<'_> {
         false
     }
 
-    /// Returns the content of the key after an operation, if the operation's answer is right.
+    /// Returns the key's content after an operation, or `None` if the response is impossible here.
     fn after(&self, index: usize, content: Content, newest: Version) -> Option<(Content, Version)> {
         let Operation { action, mut outcome, .. } = self.operations[index];
         if self.forgotten[index] {

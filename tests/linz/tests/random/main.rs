@@ -1,8 +1,8 @@
-//! Random histories. Those of a correct register always pass. Those that a search by brute force
-//! rejects are always found. Faults that are built into the register are found among thousands of
+//! Property tests with random histories. Histories of a correct register must pass, verdicts must
+//! match the brute-force checker, and injected faults must be detected among thousands of
 //! operations.
 //!
-//! A list of bytes decides a history, one byte for each choice, so that proptest can shrink it.
+//! A history is generated from a list of bytes, one per choice, so that proptest can shrink it.
 
 mod brute_force;
 mod register;
@@ -12,7 +12,7 @@ use proptest::prelude::*;
 
 use crate::register::{Decisions, Fault, Shape};
 
-/// Few operations, so that brute force ends.
+/// Few enough operations for the brute-force checker.
 const SMALL: Shape = Shape { clients: 3, keys: 1, operations: 8, calm: false };
 
 /// Runs more cases than proptest does by default, because they are cheap. `PROPTEST_CASES` sets
@@ -29,14 +29,14 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn what_a_right_register_answers_passes(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
+    fn histories_of_a_correct_register_pass(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
         let shape = Shape { clients: 6, keys: 2, operations: 60, calm: false };
         let (history, _) = register::run(shape, &mut Decisions::new(&bytes), Fault::None);
-        check(&history, STATES_MAX).expect_linearizable("a right register");
+        check(&history, STATES_MAX).expect_linearizable("a correct register");
     }
 
     #[test]
-    fn what_was_changed_passes_or_fails_as_brute_force_says(
+    fn verdict_on_mutated_history_matches_brute_force(
         bytes in proptest::collection::vec(any::<u8>(), 0..100),
         change in any::<[u8; 3]>(),
     ) {
@@ -49,7 +49,7 @@ proptest! {
     }
 
     #[test]
-    fn faults_are_seen_as_brute_force_sees_them(
+    fn verdict_on_faulty_register_matches_brute_force(
         bytes in proptest::collection::vec(any::<u8>(), 0..100),
         fault in proptest::sample::select(Fault::ALL.to_vec()),
     ) {
@@ -61,7 +61,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_told_of_a_violation_is_one(
+    fn shrunk_violation_is_still_a_violation(
         bytes in proptest::collection::vec(any::<u8>(), 0..100),
         fault in proptest::sample::select(Fault::ALL.to_vec()),
     ) {
@@ -79,7 +79,7 @@ proptest! {
 const LARGE: Shape = Shape { clients: 8, keys: 20, operations: 20_000, calm: true };
 
 #[test]
-fn large_histories_of_a_right_register_pass() {
+fn large_histories_of_a_correct_register_pass() {
     for seed in 0..4 {
         let (history, _) = register::run(LARGE, &mut Decisions::seeded(seed), Fault::None);
         check(&history, STATES_MAX).expect_linearizable(&format!("seed {seed}"));
@@ -95,7 +95,7 @@ fn one_busy_key_passes() {
 
 /// Half of the operations fail or have an unknown outcome.
 #[test]
-fn a_stormy_history_is_not_inconclusive() {
+fn history_with_many_unknown_outcomes_is_conclusive() {
     let shape = Shape { keys: 10, calm: false, ..LARGE };
     let (history, _) = register::run(shape, &mut Decisions::seeded(3), Fault::None);
     println!("{:?}", history.counts());
@@ -103,7 +103,7 @@ fn a_stormy_history_is_not_inconclusive() {
 }
 
 #[test]
-fn every_fault_is_found_in_a_large_history_and_told_in_a_few_lines() {
+fn every_fault_is_detected_in_a_large_history_and_reported_briefly() {
     for fault in Fault::ALL {
         for seed in 0..3 {
             let (history, faults) = register::run(LARGE, &mut Decisions::seeded(seed), fault);

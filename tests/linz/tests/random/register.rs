@@ -18,15 +18,15 @@ pub(crate) struct Shape {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,
-    /// Answers a Get with the value before the last write.
+    /// Returns the previous value to a Get.
     StaleRead,
-    /// Forgets a write that it acknowledges.
+    /// Loses an acknowledged write.
     LostWrite,
     /// Applies a write that it reports as failed.
     FailedIsApplied,
     /// Applies a write twice, the second time later.
     AppliedTwice,
-    /// Gives out a version that is not above all others.
+    /// Assigns a version that is lower than an earlier one.
     VersionGoesBack,
     /// Ignores the condition of a write.
     ConditionIgnored,
@@ -86,7 +86,7 @@ struct Client {
 struct World<'a, 'b> {
     decisions: &'a mut Decisions<'b>,
     keys: Vec<Register>,
-    /// Writes that are given up and may still be applied.
+    /// Writes of unknown outcome that may still be applied.
     late: Vec<(usize, Action)>,
     versions: u64,
     fault: Fault,
@@ -113,7 +113,8 @@ pub(crate) fn run(shape: Shape, decisions: &mut Decisions<'_>, fault: Fault) -> 
             let (key, action) = world.late.swap_remove(world.decisions.below(world.late.len()));
             world.apply(key, action);
         }
-        // Choose among the clients that can go on. Without further decisions the first one does.
+        // Choose among the clients that can make progress. Once the bytes run out, choose the
+        // first.
         let start = world.decisions.below(clients.len());
         let can_go_on = |at: &usize| clients[*at].is_some() || begun < shape.operations;
         let Some(number) =
@@ -222,7 +223,7 @@ impl World<'_, '_> {
         answer
     }
 
-    /// True if the fault happens at this place, where it makes a difference.
+    /// Decides whether to inject `fault` now. `here` is true if the fault would have an effect.
     fn misbehaves(&mut self, fault: Fault, here: bool) -> bool {
         let happens = self.fault == fault && here && self.decisions.one_in(4);
         self.faults += usize::from(happens);
