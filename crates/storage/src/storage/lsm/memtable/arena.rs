@@ -1,12 +1,13 @@
-//! The memory of a memtable: given out from the front of large chunks, never moved, given back all
-//! at once.
+//! The memtable's bump allocator. Allocations come from large chunks, never move, and are all freed
+//! together.
 //!
-//! Each piece has a [`ArenaOffset`] of 32 bits, half of what a pointer takes. Each chunk is twice as
-//! large as the one before, so the place alone gives the chunk and the offset in it.
+//! Each allocation is addressed by a 32-bit [`ArenaOffset`], half the size of a pointer. Each chunk
+//! is twice as large as the previous chunk, so the offset alone determines the chunk and the
+//! position within it.
 //!
-//! A search in a large list jumps from page to page. Chunks of 2 MiB and more are mapped so that
-//! the kernel may use pages of that size. That spares most of those jumps a miss of the TLB. Only
-//! pages that were touched take memory.
+//! A search in a large skiplist touches many different pages. Chunks of 2 MiB and more are
+//! therefore mapped with transparent huge pages, which avoids most TLB misses. Only pages that have
+//! been touched consume memory.
 
 #![expect(unsafe_code, reason = "a raw pointer into memory that the arena owns, and a mapping")]
 
@@ -17,21 +18,21 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
-/// Pieces begin and end with a word.
+/// Allocations are aligned to, and rounded up to, this size.
 const WORD_BYTES: usize = size_of::<u64>();
 
-/// Words of the first chunk: 256 KiB. Few in tests, so that chunks end all the time.
+/// Size of the first chunk in words (256 KiB). Small in tests, to exercise chunk boundaries.
 const CHUNK_WORDS_MIN: u64 = if cfg!(test) { 64 } else { 32 << 10 };
 
-/// Number of chunks that places can lead to.
+/// Number of chunks that a 32-bit offset can address.
 const CHUNKS: usize = (u32::BITS - CHUNK_WORDS_MIN.ilog2()) as usize;
 
-/// The beginning of a piece in an arena, in words of eight bytes.
+/// The start of an allocation in an arena, in 8-byte words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ArenaOffset(NonZeroU32);
 
 impl ArenaOffset {
-    /// Returns the place with the given number; no place has zero.
+    /// Converts a raw number to an offset. Returns `None` for zero, which is never a valid offset.
     pub(super) const fn new(number: u32) -> Option<Self> {
         match NonZeroU32::new(number) {
             Some(number) => Some(Self(number)),
@@ -39,23 +40,22 @@ impl ArenaOffset {
         }
     }
 
-    /// Returns the approximate number of the last place in an arena that has given out `bytes`
-    /// bytes.
+    /// Estimates the highest raw offset in an arena that has allocated `bytes` bytes.
     pub(super) const fn number_after(bytes: usize) -> u64 {
         (bytes / WORD_BYTES) as u64
     }
 
-    /// Returns the number of the place, which is larger for later pieces.
+    /// Returns the raw offset. Later allocations have larger offsets.
     pub(super) const fn number(self) -> u32 {
         self.0.get()
     }
 }
 
-/// See the [module](self).
+/// A thread-safe bump allocator whose memory is freed when the arena is dropped.
 #[derive(Debug)]
 pub(super) struct Arena {
     chunks: [OnceLock<Chunk>; CHUNKS],
-    /// Where the next place may be, in words.
+    /// The first unallocated word.
     next: AtomicU64,
     used_bytes: AtomicUsize,
 }
@@ -69,17 +69,17 @@ impl Arena {
         }
     }
 
-    /// Returns `bytes` of memory that no other caller has. It is aligned to eight bytes, and valid
-    /// as long as the arena is. Its content is unspecified but initialised.
+    /// Allocates `bytes` bytes for the caller's exclusive use. The memory is 8-byte aligned and
+    /// lives as long as the arena. Its content is unspecified but initialised.
     ///
     /// # Panics
     ///
-    /// After some 30 GiB; a memtable is sealed long before.
+    /// Panics after about 30 GiB have been allocated. A memtable is sealed long before that.
     pub(super) fn allocate(&self, bytes: usize) -> ArenaOffset {
         let words = bytes.div_ceil(WORD_BYTES);
         self.used_bytes.fetch_add(words * WORD_BYTES, Ordering::Relaxed);
         let end = |next| with_room(next, words as u64) + words as u64;
-        // The thread that moves this number on owns the memory between.
+        // The thread that advances `next` owns the memory between the old and the new value.
         let (Ok(next) | Err(next)) =
             self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(end(next)));
         let start = with_room(next, words as u64);
@@ -90,21 +90,21 @@ impl Arena {
         place
     }
 
-    /// Returns the memory at a place of this arena.
+    /// Resolves an offset allocated from this arena to a pointer.
     #[inline]
     pub(super) fn at(&self, place: ArenaOffset) -> *mut u8 {
         let (chunk, offset) = locate(u64::from(place.number()));
-        let start = self.chunks[chunk].get().expect("a place is in a chunk that there is").start;
+        let start = self.chunks[chunk].get().expect("an allocated offset lies in an initialised chunk").start;
         // SAFETY: `locate` gives an offset within the chunk.
         unsafe { start.as_ptr().add(offset).cast() }
     }
 
-    /// Returns the bytes that were given out.
+    /// Returns the number of bytes allocated so far.
     pub(super) fn used_bytes(&self) -> usize {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns about the memory that the arena takes, in whole pages.
+    /// Estimates the arena's resident memory, rounded up to whole pages.
     pub(super) fn bytes(&self) -> usize {
         let used = self.used_bytes();
         let page = if used < HUGE_PAGE_BYTES { HUGE_PAGE_BYTES / 8 } else { HUGE_PAGE_BYTES };
@@ -116,7 +116,7 @@ const fn chunk_words(chunk: usize) -> u64 {
     CHUNK_WORDS_MIN << chunk
 }
 
-/// Returns the chunk that has this word, and its offset there.
+/// Returns the index of the chunk that contains `word`, and the word's offset within that chunk.
 #[inline]
 #[expect(clippy::cast_possible_truncation, reason = "offsets in memory")]
 const fn locate(word: u64) -> (usize, usize) {
@@ -125,7 +125,8 @@ const fn locate(word: u64) -> (usize, usize) {
     (chunk, (word - chunk_words(chunk)) as usize)
 }
 
-/// Returns the first word, from `next` on, with `words` words left in its chunk.
+/// Returns the first word at or after `next` where `words` words fit without crossing a chunk
+/// boundary.
 const fn with_room(next: u64, words: u64) -> u64 {
     let mut start = next;
     loop {
@@ -156,7 +157,8 @@ enum Memory {
     Mapped(Mapping),
 }
 
-// SAFETY: a chunk only hands out the address of memory that moves with it.
+// SAFETY: a chunk only exposes the address of memory that it owns, and ownership moves with the
+// chunk.
 unsafe impl Send for Chunk {}
 // SAFETY: as above.
 unsafe impl Sync for Chunk {}
@@ -176,21 +178,20 @@ impl Chunk {
     }
 }
 
-/// Anonymous memory, unmapped when it is dropped.
+/// An anonymous memory mapping, unmapped on drop.
 #[derive(Debug)]
 struct Mapping {
     address: NonNull<u8>,
     bytes: usize,
-    /// The first border of a huge page in the mapping.
+    /// The first huge page boundary in the mapping.
     start: NonNull<u64>,
 }
 
 impl Mapping {
-    /// Maps at least `wanted` zeroed bytes from `start` on.
+    /// Maps zeroed memory with at least `wanted` bytes available after `start`.
     fn new(wanted: usize) -> rustix::io::Result<Self> {
         let bytes = wanted.next_multiple_of(HUGE_PAGE_BYTES) + HUGE_PAGE_BYTES;
-        // SAFETY: a new mapping at a place that the kernel chooses touches no memory that is in
-        // use.
+        // SAFETY: the kernel chooses the address, so the new mapping cannot overlap memory in use.
         let address = unsafe {
             mmap_anonymous(
                 ptr::null_mut(),
@@ -201,11 +202,11 @@ impl Mapping {
         };
         let address = NonNull::new(address.cast::<u8>()).ok_or(rustix::io::Errno::NOMEM)?;
         let skip = address.align_offset(HUGE_PAGE_BYTES);
-        // SAFETY: the mapping has one huge page more than is wanted, so that the next border lies
-        // in it.
+        // SAFETY: the mapping is one huge page larger than requested, so the next boundary lies
+        // inside it.
         let start = unsafe { address.add(skip) };
-        // SAFETY: the range lies in the mapping, and the advice changes no content. A kernel that
-        // does not take it uses small pages.
+        // SAFETY: the range lies inside the mapping, and the advice does not change its content. If
+        // the kernel rejects the advice, it uses small pages.
         let _ = unsafe {
             madvise(start.as_ptr().cast(), bytes - HUGE_PAGE_BYTES, Advice::LinuxHugepage)
         };
@@ -215,7 +216,8 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: `new` has mapped it, and all users of pointers into it have let the arena go.
+        // SAFETY: `new` created this mapping, and every user of a pointer into it has released the
+        // arena.
         let _ = unsafe { munmap(self.address.as_ptr().cast(), self.bytes) };
     }
 }

@@ -1,12 +1,12 @@
-//! A cursor over a memtable, forwards and backwards, within bounds. It shows every entry, published
-//! or not, or what a read at one seqno sees: the newest version of each key.
+//! A bidirectional, bounded cursor over a memtable.
 //!
-//! Scans use the latter, flushes the former. The cursor has the entries of one leaf at a time, in
-//! order, as they were when it came there. Entries that are inserted meanwhile are newer than those
-//! that it may see.
+//! For flushes, the cursor yields every entry, published or not. For scans, it yields only the
+//! newest version of each key that is visible at a given seqno. The cursor holds a sorted copy of
+//! one leaf at a time. Missing later insertions into that leaf is harmless, because they are too
+//! new to be visible to the cursor.
 //!
-//! A key that is written again and again has thousands of versions in one memtable. The cursor
-//! steps over a few of them one by one. Then it searches the list for the entry behind them.
+//! A hot key can have thousands of versions in one memtable. The cursor steps over the first few,
+//! and then seeks past the rest in the skiplist.
 
 use std::ops::Deref;
 
@@ -18,50 +18,52 @@ use super::node::EntryNode;
 use crate::storage::lsm::key::{InternalEntry, Ordinal};
 use crate::storage::{KeyRange, Seqno};
 
-/// Versions of a key that are stepped over one by one before the list is searched.
+/// Number of versions of a key to step over before falling back to a seek.
 const VERSION_STEPS: usize = 8;
 
-/// See the [module](self). `T` is `Arc<Memtable>` or a reference.
+/// Iterates over a key range of a memtable in either direction. `T` is `Arc<Memtable>` or a
+/// reference.
 #[derive(Debug)]
 pub(in crate::storage::lsm) struct MemtableCursor<T> {
     memtable: T,
     lower: Vec<u8>,
     upper: Option<Vec<u8>>,
-    /// The seqno of the read whose view is shown; `None` shows every version.
+    /// The seqno to read at. `None` yields every version.
     at: Option<Seqno>,
     run: Run,
     /// The position in `run`.
     position: usize,
-    /// The place of the current entry, if the cursor stands on one.
+    /// The arena offset of the current entry, or `None` if the cursor is unpositioned.
     place: Option<ArenaOffset>,
 }
 
 impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
-    /// Covers all entries of the keys of `range`. The cursor stands on no entry yet.
+    /// Creates an unpositioned cursor over all entries whose keys are in `range`.
     pub(in crate::storage::lsm) fn new(memtable: T, range: KeyRange<'_>) -> Self {
         let upper = range.end.map(|end| end.max(range.start).to_vec());
         let lower = range.start.to_vec();
         Self { memtable, lower, upper, at: None, run: Run::default(), position: 0, place: None }
     }
 
-    /// Shows only the newest entry of each key that a read at `at` sees; `None` shows all entries.
+    /// Restricts the cursor to the newest version of each key visible at `at`. `None` yields all
+    /// entries.
     pub(in crate::storage::lsm) fn seen_at(self, at: Option<Seqno>) -> Self {
         Self { at, ..self }
     }
 
-    /// Returns the entry that the cursor stands on.
+    /// Returns the current entry.
     #[inline]
     pub(in crate::storage::lsm) fn entry(&self) -> Option<InternalEntry<'_>> {
         self.place.map(|place| self.node(place).entry())
     }
 
-    /// Returns the user key of that entry.
+    /// Returns the user key of the current entry.
     #[inline]
     pub(in crate::storage::lsm) fn key(&self) -> Option<&[u8]> {
         self.place.map(|place| self.node(place).key())
     }
 
-    /// Returns the key and the ordinal of that entry.
+    /// Returns the user key and ordinal of the current entry.
     #[inline]
     pub(in crate::storage::lsm) fn internal_key(&self) -> Option<(&[u8], Ordinal)> {
         let node = self.node(self.place?);
@@ -95,18 +97,18 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
         self.stand_forward(Some(place))
     }
 
-    /// Moves to the entry before.
+    /// Moves to the previous entry.
     pub(in crate::storage::lsm) fn prev(&mut self) -> bool {
         let Some(place) = self.place else { return false };
         self.stand_back(Some(place))
     }
 
-    /// Stands on the first entry, from the position on, that is seen and has another key than
-    /// `passed`.
+    /// Moves to the first visible entry at or after the current position, skipping versions of the
+    /// key of the entry `passed`.
     #[inline]
     fn stand_forward(&mut self, passed: Option<ArenaOffset>) -> bool {
         self.place = self.after();
-        // A passed entry is right before the position.
+        // The entry `passed`, if any, immediately precedes the current position.
         let is_passed =
             |place| !self.run.begins_key(self.position) && self.is_passed(place, passed);
         if let (Some(place), Some(at)) = (self.place, self.at)
@@ -122,7 +124,8 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
         self.place.is_some()
     }
 
-    /// Goes on as [`Self::stand_forward`] does, from an entry that is not the wanted one.
+    /// Slow path of forward positioning: skips entries that are too new or are older versions
+    /// of the previous key.
     #[cold]
     fn step_over(&mut self, passed: Option<ArenaOffset>, at: Seqno) {
         for steps in 1.. {
@@ -140,12 +143,13 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
         }
     }
 
-    /// Stands on the last entry before the position that is seen and has another key than `passed`.
+    /// Moves to the last visible entry before the current position, skipping versions of the key of
+    /// the entry `passed`.
     fn stand_back(&mut self, mut passed: Option<ArenaOffset>) -> bool {
         self.place = self.before();
         let mut steps = 0;
         while let (Some(place), Some(at)) = (self.place, self.at) {
-            // A step back comes to the oldest version of a key first.
+            // Reverse iteration reaches the oldest version of a key first.
             let is_passed = self.is_passed(place, passed);
             if !is_passed && self.node(place).ordinal().seqno() <= at {
                 self.stand_on_newest_seen(place, at);
@@ -166,7 +170,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
         self.place.is_some()
     }
 
-    /// Moves from `oldest`, the oldest version of a key, to the newest that a read at `at` sees.
+    /// Moves from `oldest`, the oldest version of a key, to the newest version visible at `at`.
     fn stand_on_newest_seen(&mut self, oldest: ArenaOffset, at: Seqno) {
         let before = self.position.checked_sub(1).map(|before| self.run.place(before));
         if before.is_none_or(|before| self.is_passed(before, Some(oldest))) {
@@ -175,19 +179,20 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
         }
     }
 
-    /// True if the entry at `place` has the key that was passed.
+    /// True if the given entry has the same user key as the entry `passed`.
     #[inline]
     fn is_passed(&self, place: ArenaOffset, passed: Option<ArenaOffset>) -> bool {
         passed.is_some_and(|passed| self.node(passed).key() == self.node(place).key())
     }
 
-    /// Moves to the position of `ordinal` among the versions of the key at `place`.
+    /// Seeks to `ordinal` among the versions of the given entry's key.
     fn seek(&mut self, place: ArenaOffset, ordinal: Ordinal) {
         let Self { memtable, run, .. } = self;
         self.position = memtable.list.seek(run, memtable.list.node(place).key(), ordinal);
     }
 
-    /// Returns the entry at the position, or the first of the next run if this one ends there.
+    /// Returns the entry at the current position, advancing to the next leaf if this leaf is
+    /// exhausted.
     #[inline]
     fn after(&mut self) -> Option<ArenaOffset> {
         if self.position >= self.run.len() {

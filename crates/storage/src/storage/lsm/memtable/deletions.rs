@@ -1,9 +1,10 @@
-//! The range deletions of a memtable: added one by one, and read without a lock.
+//! A memtable's range deletions (range tombstones), added one at a time and read without locking.
 //!
-//! They are kept in **runs**. Each run is cut into fragments like those of a table, and is at least
-//! twice as long as the next. A new deletion is a run of one, which swallows the runs that are not
-//! longer. So a reader asks only a few runs, and each deletion is cut into fragments only a few
-//! times.
+//! Deletions are grouped into **runs** that merge like the digits of a binary counter. Each run is
+//! fragmented into non-overlapping ranges, as in an SSTable, and is at least twice as long as the
+//! next run. A new deletion starts as a run of length one and absorbs every run that is no longer
+//! than itself. A reader therefore searches only O(log n) runs, and each deletion is refragmented
+//! only O(log n) times.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,23 +14,23 @@ use arc_swap::ArcSwap;
 use crate::storage::Seqno;
 use crate::storage::lsm::table::RangeDeletions;
 
-/// One deletion: start, end, seqno.
+/// A range deletion: start key, end key and seqno.
 pub(in crate::storage::lsm) type Deletion = (Vec<u8>, Vec<u8>, Seqno);
 
-/// Some deletions, and the fragments that they cover.
+/// A group of range deletions and their non-overlapping fragments.
 #[derive(Debug)]
 pub(in crate::storage::lsm) struct Run {
     pub(in crate::storage::lsm) deletions: Vec<Deletion>,
     pub(in crate::storage::lsm) fragments: RangeDeletions,
 }
 
-/// The runs at one moment.
+/// An immutable snapshot of the runs.
 pub(in crate::storage::lsm) type Runs = Arc<Vec<Arc<Run>>>;
 
-/// See the [module](self).
+/// The range deletions of one memtable, as a copy-on-write list of runs.
 #[derive(Debug)]
 pub(super) struct Deletions {
-    /// False while there are no runs, which spares readers a look at them.
+    /// False while there are no runs, so that readers can skip loading `runs`.
     any: AtomicBool,
     runs: ArcSwap<Vec<Arc<Run>>>,
 }
@@ -39,7 +40,7 @@ impl Deletions {
         Self { any: AtomicBool::new(false), runs: ArcSwap::default() }
     }
 
-    /// Adds the deletion of all keys from `start` to before `end`. One writer at a time.
+    /// Adds a deletion of the keys in `start..end`. Calls must not be concurrent.
     pub(super) fn add(&self, start: &[u8], end: &[u8], seqno: Seqno) {
         let mut runs = Vec::clone(&self.runs.load());
         let mut deletions = vec![(start.to_vec(), end.to_vec(), seqno)];
@@ -49,11 +50,11 @@ impl Deletions {
         let fragments = RangeDeletions::fragment(&deletions);
         runs.push(Arc::new(Run { deletions, fragments }));
         self.runs.store(Arc::new(runs));
-        // Published with the batch.
+        // Relaxed is enough, because publishing the batch makes this store visible.
         self.any.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the newest deletion that covers `key` and that a read at `at` sees.
+    /// Returns the seqno of the newest deletion that covers `key` and is visible at `at`.
     #[inline]
     pub(super) fn newest_covering(&self, key: &[u8], at: Seqno) -> Option<Seqno> {
         if !self.any.load(Ordering::Relaxed) {
@@ -63,12 +64,12 @@ impl Deletions {
         runs.iter().filter_map(|run| run.fragments.newest_covering(key, at)).max()
     }
 
-    /// Returns the present runs.
+    /// Returns a snapshot of the current runs.
     pub(super) fn runs(&self) -> Runs {
         self.runs.load_full()
     }
 
-    /// Returns the memory that the deletions take, in bytes.
+    /// Returns the memory usage of the deletions, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let run = |run: &Arc<Run>| {
             let deletions =

@@ -1,25 +1,27 @@
-//! Heads of keys: numbers that decide most comparisons. Heads that differ are ordered like their
-//! keys.
+//! Key heads (abbreviated keys): 64-bit integers that decide most comparisons without loading the
+//! key. If two heads differ, they are ordered like their keys.
 //!
-//! The first bit of a head tells reserved keys from the others. Most keys of one kind have the same
-//! beginning, which they share with the memtable before. The other 63 bits follow that beginning.
-//! A key with another beginning has the least or the greatest head of its kind.
+//! The top bit of a head distinguishes reserved keys from ordinary keys. Most keys of each kind
+//! share a prefix, which is estimated from the previous memtable. The remaining 63 bits are the key
+//! bits that follow this prefix. A key without the prefix gets the minimum or maximum head of its
+//! kind.
 
 use crate::storage::RESERVED_PREFIX;
 use crate::storage::lsm::key::common_prefix;
 
-/// Fewest keys of a kind that tell its common beginning.
+/// Minimum number of sampled keys of a kind needed to estimate their common prefix.
 const KEYS_MIN: usize = 8;
 
-/// See the [module](self).
+/// Computes key heads, skipping the prefix that most keys share.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Heads {
-    /// The beginning of reserved keys, and that of the others.
+    /// The common prefix of reserved keys, and the common prefix of ordinary keys.
     shared: [Box<[u8]>; 2],
 }
 
 impl Heads {
-    /// Leaves out the common beginning of the middle half of each kind. `sample` is in order.
+    /// Chooses, for each kind of key, the prefix shared by the middle half of the sampled keys.
+    /// `sample` must be sorted.
     pub(super) fn suited_to(sample: &[&[u8]]) -> Self {
         let (reserved, others) = sample.split_at(sample.partition_point(|key| !is_other(key)));
         let shared = [reserved, others].map(|keys| {
@@ -45,13 +47,13 @@ impl Heads {
     }
 }
 
-/// True if the key comes after all reserved keys.
+/// True if the key sorts after all reserved keys.
 #[inline]
 fn is_other(key: &[u8]) -> bool {
     key.first().is_some_and(|first| *first > RESERVED_PREFIX)
 }
 
-/// Returns the first eight bytes of a key as a number of the same order.
+/// Returns the first eight bytes of a key as an order-preserving integer.
 #[inline]
 fn prefix_of(key: &[u8]) -> u64 {
     if let Some(head) = key.first_chunk() {
@@ -67,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heads_of_two_kinds_tell_long_keys_apart_in_order() {
+    fn heads_order_long_reserved_and_ordinary_keys() {
         let family = |name: &'static str| (10..90).map(move |n| format!("{name}/00000000/{n}"));
         let keys: Vec<_> = family("\0history").chain(family("document")).collect();
         let mut keys: Vec<_> = keys.iter().map(String::as_bytes).collect();

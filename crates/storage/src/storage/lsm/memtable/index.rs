@@ -1,39 +1,38 @@
-//! The places of the newest entries: a hash table beside the list, with one entry for each key. It
-//! makes a point read cost two loads from memory, not one for each step through the list. A miss
-//! costs one.
+//! A hash index from each key to its newest entry in the skiplist. A point read costs two memory
+//! loads instead of one per skiplist step, and a miss costs one load.
 //!
-//! Open addressing, linear probing, at most three quarters full. A **slot** has 32 bits: the place
-//! of a node, and above it the **tag**. The tag has as many bits of the key's hash as there is room
-//! for. So a probe rarely follows a wrong place. A key stays in its slot, where a newer entry
-//! replaces the older one.
+//! The table uses open addressing with linear probing and a maximum load factor of 3/4. A **slot**
+//! has 32 bits: a node's arena offset in the low bits, and a **tag** of key hash bits in the rest,
+//! so that a probe rarely loads the wrong node. A key keeps its slot, and a newer entry overwrites
+//! the older entry's offset.
 //!
-//! The table begins small, because a node has many engines and most may be idle. When it is full,
-//! the next, larger **generation** takes its place. The part of the memtable that is used by then
-//! tells how many keys there will be. So it tells how large the last generation has to be. Each
-//! generation has about four times the slots of the one before, and the last one has as many as are
-//! needed.
+//! The table starts small, because a server has many engines and most may be idle. When the table
+//! is full, a larger **generation** replaces it. The final key count, and thus the size of the last
+//! generation, is extrapolated from the fraction of the memtable used so far. Each generation has
+//! about four times the slots of its predecessor, and the last has as many as are needed.
 //!
-//! No write waits until all keys have **moved**: each moves a few, and is done long before the new
-//! generation is full. Until then, a key that is not in the new generation has its slot in the old
-//! one. Moved keys stay in the old one as well, for readers there, until the memtable goes.
+//! Rehashing is incremental, so that no write stalls: each write migrates a few keys, and migration
+//! ends long before the new generation is full. Until then, a key that is not in the new generation
+//! uses its slot in the old generation. Migrated keys also stay in the old generation until the
+//! memtable is dropped, for readers that still use it.
 //!
-//! # Readers beside the writer
+//! # Concurrent readers
 //!
-//! The writer links a node into the list, then stores it here (release), then publishes the entry.
-//! A reader that may see an entry has loaded a moment that was published later. So it finds the
-//! entry of its key here, or a newer one. The switch to a new generation comes before the first
-//! entry that only this one has is published.
+//! The writer links a node into the skiplist, stores its offset here (release), and then publishes
+//! the entry. If an entry is visible to a reader, the reader has loaded a read point that was
+//! published after that store, so it finds that entry or a newer version here. The switch to a new
+//! generation happens before any entry that exists only in that generation is published.
 //!
-//! A reader that looks into the new generation first, and then into the old one, misses nothing. A
-//! key that moves in between is still in the old one, with the entry that it had then. A newer
-//! entry is published later.
+//! A reader that checks the new generation and then the old generation misses nothing. A key that
+//! migrates between the two checks is still in the old generation, with its entry as of the
+//! migration, and any newer entry is published later.
 //!
 //! # Bounds
 //!
-//! A probe ends after [`PROBES_MAX`] slots, even for keys that were made up to collide. A key that
-//! finds no slot among them makes the table grow. If that does not help either, the key is left
-//! out, and the table is **partial** from then on. A key that is missing in a partial table proves
-//! nothing, so the list has to be asked.
+//! A probe stops after [`PROBES_MAX`] slots, even for keys crafted to collide. If a key finds no
+//! slot within that limit, the table grows. If growing does not help, the key is omitted and the
+//! table is marked **partial**. A miss in a partial table is inconclusive, so the caller must
+//! search the skiplist.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
@@ -42,32 +41,33 @@ use super::arena::ArenaOffset;
 use crate::storage::lsm::key::KeyHash;
 use crate::util::interleave;
 
-/// Slots of the first generation. Few in tests, so that others follow soon.
+/// Number of slots in the first generation. Small in tests, to exercise growth.
 const SLOTS_MIN: usize = if cfg!(test) { 8 } else { 64 };
 
-/// Each generation but the last has about this many times the slots of the one before.
+/// Approximate growth factor between generations, except for the last.
 const GROWTH: usize = 4;
 
-/// Number of generations, more than any memtable needs. Each has twice the slots of the one before,
-/// or more bits for places.
+/// Maximum number of generations, more than any memtable needs. Each generation has at least twice
+/// the slots of its predecessor, or more offset bits.
 const GENERATIONS: usize = 40;
 
-/// Slots that one lookup may look at. At three quarters full, runs of a few hundred come by chance.
-/// Few in tests, so that too long runs come often.
+/// Maximum number of slots that one lookup probes. At a load factor of 3/4, clusters of a few
+/// hundred slots occur by chance. Small in tests, so that the limit is often exceeded.
 const PROBES_MAX: usize = if cfg!(test) { 8 } else { 1024 };
 
-/// Least number of bits of a slot that are for places: 128 MiB. Few in tests, so that they do not
-/// suffice.
+/// Minimum number of offset bits in a slot, enough to address 128 MiB. Small in tests, so that
+/// offsets outgrow them.
 const PLACE_BITS_MIN: u32 = if cfg!(test) { 8 } else { 24 };
 
-/// A table with fewer keys than one in this many slots does not grow.
+/// The table does not grow if fewer than 1/SPARSE of its slots are occupied.
 const SPARSE: usize = 16;
 
-/// Slots whose keys one write moves. Two would do: a new generation takes at least as many writes
-/// to fill up as the old one has keys. Few in tests, so that a move takes long.
+/// Number of old slots that each write migrates. Two would be enough, because filling a new
+/// generation takes at least as many writes as the old generation has keys. Small in tests, to
+/// prolong migration.
 const MOVED_MAX: usize = if cfg!(test) { 4 } else { 64 };
 
-/// A place and a tag; zero if it is free.
+/// An arena offset and a hash tag, or zero if the slot is free.
 type Slot = AtomicU32;
 
 /// The result of a lookup.
@@ -77,37 +77,37 @@ pub(super) enum IndexLookup {
     At(ArenaOffset),
     /// The key has no entry.
     Nothing,
-    /// Only the list can tell.
+    /// The index is inconclusive, and the caller must search the skiplist.
     Unknown,
 }
 
-/// See the [module](self). One writer at a time.
+/// An incrementally resized hash table from keys to their newest entries. Supports one writer and
+/// any number of lock-free readers.
 #[derive(Debug)]
 pub(super) struct Index {
-    /// About the last place that the memtable will give.
+    /// Estimated highest arena offset of the full memtable.
     last_place: u64,
     generations: [OnceLock<Generation>; GENERATIONS],
-    // Written by the one writer.
-    /// Twice the number of the generation in use, plus one while keys move there from the one
-    /// before.
+    // Only the writer modifies the fields below.
+    /// Twice the index of the current generation, plus one while keys are migrating into it.
     state: AtomicUsize,
-    /// Slots of the generation before that have moved.
+    /// Number of slots of the previous generation that have been migrated.
     moved: AtomicUsize,
     keys: AtomicUsize,
     bytes: AtomicUsize,
-    /// True if a key was left out.
+    /// True if any key was omitted from the index.
     partial: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Generation {
     slots: Box<[Slot]>,
-    /// The lower bits of a slot, which hold a place.
+    /// Selects the low bits of a slot, which hold the arena offset.
     place_mask: u32,
 }
 
 impl Index {
-    /// Makes the index of a memtable whose arena is full at about `last_place`.
+    /// Creates the index for a memtable whose arena is full at approximately the given offset.
     pub(super) fn new(last_place: u64) -> Self {
         Self {
             last_place,
@@ -120,10 +120,10 @@ impl Index {
         }
     }
 
-    /// Finds the newest entry of the key with this hash for which `is_key` holds.
+    /// Finds the newest entry of a key. `is_key` checks whether a candidate entry has that key.
     #[inline]
     pub(super) fn find(&self, hash: KeyHash, is_key: impl Fn(ArenaOffset) -> bool) -> IndexLookup {
-        // Acquire: the content of the generation comes with it.
+        // Acquire makes the generation's content visible.
         let state = self.state.load(Ordering::Acquire);
         let Some(generation) = self.generations[state / 2].get() else {
             return IndexLookup::Nothing;
@@ -150,11 +150,11 @@ impl Index {
         }
     }
 
-    /// Returns the result for a key that is not here.
+    /// Returns the result for a key that is not in the index.
     #[inline]
     fn nothing(&self) -> IndexLookup {
-        // A reader that may see a left-out entry has loaded a moment that was published after this
-        // was set.
+        // Relaxed is enough: if an omitted entry is visible to a reader, the reader has loaded a
+        // read point that was published after this flag was set.
         if self.partial.load(Ordering::Relaxed) {
             IndexLookup::Unknown
         } else {
@@ -162,8 +162,9 @@ impl Index {
         }
     }
 
-    /// Makes the entry at `place` the newest of its key, for which `is_key` holds. Returns the
-    /// entry that was the newest before. `hash_of` returns the hash of the key at a place.
+    /// Records the given entry as the newest version of its key, and returns the previously newest
+    /// entry. `is_key` checks whether an entry has the same key, and `hash_of` returns the hash of
+    /// an entry's key.
     pub(super) fn insert(
         &self,
         place: ArenaOffset,
@@ -186,7 +187,7 @@ impl Index {
         }
         let keys = self.keys.load(Ordering::Relaxed);
         let put = generation.put(place, hash, &is_key).or_else(|ProbeLimitExceeded| {
-            // Keys that were made up to collide shall not cost more memory than others.
+            // Do not let keys crafted to collide inflate memory usage.
             if keys * SPARSE < generation.slots.len() {
                 return Err(ProbeLimitExceeded);
             }
@@ -200,13 +201,13 @@ impl Index {
         put.ok().flatten()
     }
 
-    /// Returns the memory that the index takes, in bytes.
+    /// Returns the memory usage of the index, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the generation in use. Makes another one first if it is full or has too few bits for
-    /// `place`.
+    /// Returns the current generation, growing first if it is full or has too few bits for the
+    /// given offset.
     fn with_room(
         &self,
         place: ArenaOffset,
@@ -223,8 +224,8 @@ impl Index {
         }
     }
 
-    /// Switches to the next generation, to which the keys of the last one will move. `place` is the
-    /// newest.
+    /// Switches to the next generation and starts migrating keys into it. The given offset is that
+    /// of the newest entry.
     fn grow(&self, place: ArenaOffset, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> &Generation {
         while self.move_some(&hash_of).is_some() {}
         let current = self.state.load(Ordering::Relaxed) / 2;
@@ -233,12 +234,13 @@ impl Index {
         };
         let larger = self.make(current + 1, self.next_slots(old.slots.len(), place), place);
         self.moved.store(0, Ordering::Relaxed);
-        // Release: the generation comes with it, and the content of the one before.
+        // Release publishes the new generation and the content of the previous generation.
         self.state.store((current + 1) * 2 + 1, Ordering::Release);
         larger
     }
 
-    /// Moves a few keys to the generation in use. Returns the old generation if it has others left.
+    /// Migrates a few keys into the current generation. Returns the old generation if migration is
+    /// still incomplete.
     #[inline]
     fn move_some(&self, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> Option<&Generation> {
         let state = self.state.load(Ordering::Relaxed);
@@ -250,8 +252,7 @@ impl Index {
         let (moved, rest) = old.slots.split_at(self.moved.load(Ordering::Relaxed));
         let next = &rest[..rest.len().min(MOVED_MAX)];
         let places = next.iter().filter_map(|slot| old.place(slot.load(Ordering::Relaxed)));
-        // All hashes are computed first, so that the loads of many nodes are under way at the same
-        // time.
+        // Compute all hashes first, so that the cache misses for the nodes overlap.
         let hashed: Vec<_> = places.map(|place| (place, hash_of(place))).collect();
         for (place, hash) in hashed {
             if new.put(place, hash, |_| false).is_err() {
@@ -263,14 +264,14 @@ impl Index {
             self.moved.store(moved.len() + next.len(), Ordering::Relaxed);
             return Some(old);
         }
-        // Release: all moved keys come with it, and whether some were left out.
+        // Release publishes all migrated keys and the `partial` flag.
         self.state.store(state - 1, Ordering::Release);
         None
     }
 
-    /// Returns how many slots follow on `slots`, at least twice as many. The last generation has
-    /// seven slots for five keys of a full memtable. This assumes that later keys are like those up
-    /// to `place`.
+    /// Returns the size of the next generation, at least twice `slots`. The last generation has
+    /// seven slots for every five keys of a full memtable, assuming that future entries resemble
+    /// those inserted so far.
     fn next_slots(&self, slots: usize, place: ArenaOffset) -> usize {
         let keys = self.keys.load(Ordering::Relaxed) as u64 + 1;
         let full = keys * self.last_place / u64::from(place.number());
@@ -284,7 +285,8 @@ impl Index {
     fn make(&self, generation: usize, slots: usize, place: ArenaOffset) -> &Generation {
         self.generations[generation].get_or_init(|| {
             self.bytes.fetch_add(slots * size_of::<Slot>(), Ordering::Relaxed);
-            // Twice as many places as expected, so that the last few need no new generation.
+            // Allow for twice the expected offset, so that a slight overshoot does not force a new
+            // generation.
             let places = self.last_place.max(u64::from(place.number())) * 2;
             let place_bits = places.next_power_of_two().ilog2().clamp(PLACE_BITS_MIN, u32::BITS);
             Generation {
@@ -295,12 +297,12 @@ impl Index {
     }
 }
 
-/// The error of a probe: no slot in reach has the key, and none of them is free.
+/// No slot within the probe limit holds the key or is free.
 #[derive(Debug, Clone, Copy)]
 struct ProbeLimitExceeded;
 
 impl Generation {
-    /// Finds the newest entry of the key with this hash for which `is_key` holds.
+    /// Finds the newest entry of a key. `is_key` checks whether a candidate entry has that key.
     #[inline]
     fn find(&self, hash: KeyHash, is_key: impl Fn(ArenaOffset) -> bool) -> IndexLookup {
         match self.slot(hash, is_key) {
@@ -310,7 +312,8 @@ impl Generation {
         }
     }
 
-    /// Puts `place` into the slot of its key, or a free one. Returns the place that was there.
+    /// Stores an entry's offset in its key's slot, or in a free slot. Returns the offset it
+    /// replaced.
     fn put(
         &self,
         place: ArenaOffset,
@@ -318,12 +321,12 @@ impl Generation {
         is_key: impl Fn(ArenaOffset) -> bool,
     ) -> Result<Option<ArenaOffset>, ProbeLimitExceeded> {
         let (slot, before) = self.slot(hash, is_key)?;
-        // Release: a reader that loads it sees the node as it was written.
+        // Release ensures that a reader that loads the slot sees the fully written node.
         slot.store(self.tag(hash) | place.number(), Ordering::Release);
         Ok(before)
     }
 
-    /// Returns the slot of a key and the place in it, or the free slot that the key would get.
+    /// Returns the key's slot and the offset it holds, or the free slot where the key belongs.
     #[inline]
     fn slot(
         &self,
@@ -331,7 +334,7 @@ impl Generation {
         is_key: impl Fn(ArenaOffset) -> bool,
     ) -> Result<(&Slot, Option<ArenaOffset>), ProbeLimitExceeded> {
         let slot = self.probe(hash).find_map(|slot| {
-            // Acquire: the node comes with its place.
+            // Acquire makes the node at that offset visible.
             let held = slot.load(Ordering::Acquire);
             let Some(place) = self.place(held) else { return Some((slot, None)) };
             (self.is_tagged(held, hash) && is_key(place)).then_some((slot, Some(place)))
@@ -339,11 +342,11 @@ impl Generation {
         slot.ok_or(ProbeLimitExceeded)
     }
 
-    /// Returns the slots in which a key may be, the most likely one first.
+    /// Returns the probe sequence for a hash.
     #[inline]
     fn probe(&self, hash: KeyHash) -> impl Iterator<Item = &Slot> {
         let slots = &self.slots;
-        // The upper half of the hash as a fraction of the slots; the tag is of the lower half.
+        // Scale the upper half of the hash to the slot count. The tag uses the lower half.
         let first = (((hash.0 >> u32::BITS) * slots.len() as u64) >> u32::BITS) as usize;
         let (before, from) = slots.split_at(first);
         from.iter().chain(before).take(PROBES_MAX)

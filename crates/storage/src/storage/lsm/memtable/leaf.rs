@@ -1,9 +1,10 @@
-//! The entries of a leaf of the list: up to [`ENTRIES_MAX`], kept in the order in which they came.
+//! The contents of a skiplist leaf: up to [`ENTRIES_MAX`] entries, stored in insertion order and
+//! sorted lazily.
 //!
-//! The writer appends an entry by writing its slot, and then the length (release). So a reader that
-//! loads the length (acquire) sees all slots below it, while more are appended. Only a walk through
-//! the entries sorts them. It leaves their [`Order`] behind, so the next walk sorts only new
-//! entries.
+//! The writer appends an entry by filling its slot and then storing the length (release). A reader
+//! that loads the length (acquire) therefore sees all slots below it, even during concurrent
+//! appends. Entries are sorted only when they are iterated. The resulting [`Order`] is cached, so
+//! that the next iteration sorts only new entries.
 
 #![expect(unsafe_code, reason = "slots and nodes lie in an arena")]
 
@@ -14,17 +15,17 @@ use super::arena::{Arena, ArenaOffset};
 use super::node::EntryNode;
 use crate::storage::lsm::key::Ordinal;
 
-/// Few in tests, so that leaves are split all the time.
+/// Capacity of a leaf. Small in tests, to exercise leaf splits.
 pub(super) const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 64 };
 
-/// The place of a node, and the head of its key, which decides most comparisons.
+/// A node's arena offset and its key head, which decides most comparisons.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
     pub(super) head: u64,
     pub(super) place: ArenaOffset,
 }
 
-/// The position that a search in a list looks for.
+/// The internal key that a skiplist search looks for.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) head: u64,
@@ -32,12 +33,12 @@ pub(super) struct Target<'a> {
     pub(super) ordinal: Ordinal,
 }
 
-/// In all these methods, `arena` is that of the list which has the entry.
+/// In all these methods, `arena` must belong to the list that contains the entry.
 impl Entry {
     #[inline]
     pub(super) fn node<'a>(&self, arena: &'a Arena) -> EntryNode<'a> {
-        // SAFETY: an entry is made of the place of a node. Its reader has loaded the length, or the
-        // leaf, that was stored after that node.
+        // SAFETY: an entry always holds the offset of a node. The reader obtained the entry through
+        // a length or leaf pointer that was stored after the node was written.
         unsafe { EntryNode::at(arena, self.place) }
     }
 
@@ -51,7 +52,7 @@ impl Entry {
         self.compare(target, arena).is_lt()
     }
 
-    /// Orders entries as their keys. Loads the nodes only if the heads are equal.
+    /// Compares entries by internal key. Loads the nodes only if the heads are equal.
     #[inline]
     pub(super) fn order(&self, other: &Self, arena: &Arena) -> Ordering {
         self.head.cmp(&other.head).then_with(|| self.compare(&other.target(arena), arena))
@@ -66,7 +67,8 @@ impl Entry {
     }
 }
 
-/// See the [module](self). One writer at a time changes them.
+/// The append-only entry array of a leaf, with its cached sort order. Only one writer may modify it
+/// at a time.
 #[repr(C)]
 pub(super) struct Slots {
     length: AtomicU32,
@@ -74,10 +76,11 @@ pub(super) struct Slots {
     entries: [Slot; ENTRIES_MAX],
 }
 
-/// The numbers of the first slots, in the order of their entries. Readers write it, and never wait.
+/// The cached sort order of the first `known` slots, as slot indexes. Readers update it without
+/// ever blocking.
 ///
-/// `known` works as a sequence lock: it only grows, and is [`CHANGING`] in between. So a reader
-/// that finds the same value before and after has read whole numbers of one order.
+/// `known` acts as a seqlock: it only grows, and is [`CHANGING`] during an update. A reader that
+/// sees the same value before and after copying has therefore read a consistent order.
 #[repr(C)]
 struct Order {
     known: AtomicU8,
@@ -87,7 +90,8 @@ struct Order {
 const CHANGING: u8 = u8::MAX;
 
 impl Order {
-    /// Copies the order of at most `length` slots into `numbers`. Returns how many it has.
+    /// Copies the cached order into `numbers` and returns how many slots it covers. Returns 0 if
+    /// the order changed concurrently or covers more than `length` slots.
     fn read(&self, numbers: &mut [u8; ENTRIES_MAX], length: u8) -> u8 {
         let known = self.known.load(Memory::Acquire);
         *numbers = self.numbers.each_ref().map(|number| number.load(Memory::Relaxed));
@@ -95,7 +99,8 @@ impl Order {
         if known <= length && self.known.load(Memory::Relaxed) == known { known } else { 0 }
     }
 
-    /// Replaces the order of `known` slots by that of more, unless another thread was first.
+    /// Extends the cached order from `known` to `length` slots, unless another thread changed it
+    /// first.
     fn extend(&self, known: u8, numbers: &[u8], length: u8) {
         if self.known.compare_exchange(known, CHANGING, Memory::Acquire, Memory::Relaxed).is_ok() {
             fence(Memory::Release);
@@ -107,17 +112,17 @@ impl Order {
     }
 }
 
-/// An [`Entry`] that is written while others are read, in twelve bytes: the upper half of its head,
-/// the lower half, its place.
+/// An [`Entry`] stored as three atomics (12 bytes), so that it can be written while other slots are
+/// read: the upper half of the head, the lower half, and the arena offset.
 type Slot = [AtomicU32; 3];
 
 impl Slots {
-    /// Makes empty slots.
+    /// Allocates an empty slot array in `arena`.
     pub(super) fn new(arena: &Arena) -> *mut Self {
         #[expect(clippy::cast_ptr_alignment, reason = "the arena aligns to eight bytes")]
         let slots = arena.at(arena.allocate(size_of::<Self>())).cast::<Self>();
-        // SAFETY: the arena gave out as many bytes, initialised, to no other caller, and any bytes
-        // are legal numbers.
+        // SAFETY: the arena allocated enough initialised bytes for our exclusive use, and any bit
+        // pattern is valid for these integer fields.
         unsafe { (*slots).replace(&[]) };
         slots
     }
@@ -126,7 +131,7 @@ impl Slots {
         self.length() == ENTRIES_MAX
     }
 
-    /// Appends an entry; there is room for it.
+    /// Appends an entry. The leaf must not be full.
     pub(super) fn push(&self, entry: Entry) {
         let length = self.length.load(Memory::Relaxed);
         let [upper, lower, place] = &self.entries[length as usize];
@@ -137,7 +142,7 @@ impl Slots {
         self.length.store(length + 1, Memory::Release);
     }
 
-    /// Replaces all entries by these, which are in order. No other thread may be reading.
+    /// Replaces the contents with `entries`, which must be sorted. No other thread may be reading.
     pub(super) fn replace(&self, entries: &[Entry]) {
         self.length.store(0, Memory::Relaxed);
         self.order.known.store(0, Memory::Relaxed);
@@ -148,7 +153,7 @@ impl Slots {
         }
     }
 
-    /// Copies the present entries into `entries`, in order. `arena` is that of their list.
+    /// Copies the current entries into `entries`, sorted. `arena` must belong to the same list.
     pub(super) fn sort_into(&self, entries: &mut Vec<Entry>, arena: &Arena) {
         let entry = |number: &u8| {
             let slot = &self.entries[usize::from(*number)];
@@ -156,7 +161,7 @@ impl Slots {
             let head = u64::from(upper) << u32::BITS | u64::from(lower);
             Entry {
                 head,
-                place: ArenaOffset::new(place).expect("a slot below the length has a place"),
+                place: ArenaOffset::new(place).expect("a slot below the length holds an offset"),
             }
         };
         let length = u8::try_from(self.length()).expect("a leaf has few entries");
@@ -184,7 +189,7 @@ impl Slots {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "cut on purpose")]
+#[expect(clippy::cast_possible_truncation, reason = "truncation is intended")]
 const fn halves(number: u64) -> [u32; 2] {
     [(number >> u32::BITS) as u32, number as u32]
 }

@@ -1,39 +1,41 @@
-//! The entries of a memtable in the order of internal keys. One writer at a time, any number of
-//! readers, and no lock for readers.
+//! An unrolled skiplist that keeps a memtable's entries in internal key order. It supports one
+//! writer at a time and any number of lock-free readers.
 //!
-//! A skiplist of **leaves**. Each leaf holds a few dozen entries. They lie between its **fence**,
-//! which was its first entry when it was made, and the fence of the next leaf. In a large list,
-//! neither steps nor comparisons cost the time, but loads of memory that is in no cache. There are
-//! so few leaves that most steps find theirs in a cache. An entry is put into its leaf without a
-//! look at the others there ([`Slots`]).
+//! Unlike a classic skiplist, it links **leaves** of a few dozen entries each. A leaf covers the
+//! range from its **fence** (its first entry when it was created) to the next leaf's fence. In a
+//! large skiplist, cache misses cost more than steps or comparisons, and leaves are few enough that
+//! most steps hit the CPU cache. An insertion appends to its leaf without reading the other entries
+//! there (see [`Slots`]).
 //!
-//! | leaf | bytes | |
+//! | leaf field | bytes | content |
 //! |---|---|---|
-//! | slots | 8 | where its entries are |
-//! | fence | 16 | head and place of its first entry |
-//! | tower | 16 x height | at each level the next leaf, and the head of its fence |
+//! | slots | 8 | pointer to the leaf's entries |
+//! | fence | 16 | head and arena offset of the first entry |
+//! | tower | 16 x height | per level, the next leaf and the head of that leaf's fence |
 //!
-//! A **head** is eight bytes of a key as a number, and decides most comparisons. Heads leave out
-//! the common beginning of most keys ([`Heads`]). The head of the next fence stands beside the
-//! pointer to it. So a search loads the next leaf only for a step to it, not to go down a level.
+//! A **head** is eight bytes of a key as an integer, and decides most comparisons. Heads skip the
+//! prefix that most keys share (see [`Heads`]). Each link stores the next fence's head alongside
+//! the pointer, so a search loads the next leaf only to advance to it, and not to decide to descend
+//! a level.
 //!
-//! # Readers beside the writer
+//! # Concurrent readers
 //!
-//! A leaf is linked from level 0 upwards, with release stores, so that a reader always finds a
-//! whole leaf. No leaf is ever unlinked. A full leaf is **split**. First a new leaf with the upper
-//! half is linked behind it. Then its own slots are exchanged for others that have the lower half.
+//! A leaf is linked from level 0 upwards with release stores, so readers always see a fully
+//! initialised leaf. Leaves are never unlinked. A full leaf is **split** in two steps: a new leaf
+//! with the upper half is linked after it, and then its slot array is swapped for an array with the
+//! lower half.
 //!
-//! A reader of a leaf loads its slots first, and then the next fence. It leaves out the entries
-//! that are not before that fence. So it finds each entry that was there when it came exactly once,
-//! in this leaf or in later ones:
+//! A reader loads a leaf's slots first and the next fence second, and discards entries at or after
+//! that fence. It therefore finds every entry that existed when it arrived exactly once, in this
+//! leaf or a later leaf:
 //!
-//! | slots | next leaf | |
+//! | slots loaded | next leaf loaded | result |
 //! |---|---|---|
-//! | the old ones | the one from before the split | has the upper half too, and goes on behind it |
-//! | the old ones | the new one | leaves the upper half out, and finds it there |
-//! | those with the lower half | the new one | |
+//! | old | from before the split | reads both halves here, and continues after the upper half |
+//! | old | new | discards the upper half, and finds it in the new leaf |
+//! | lower half only | new | finds the upper half in the new leaf |
 //!
-//! The old slots are used again when no thread reads any ([`List::readers`]).
+//! Old slot arrays are reused once no thread is reading any slots (see [`List::readers`]).
 
 #![expect(
     unsafe_code,
@@ -55,14 +57,14 @@ use super::node::EntryNode;
 use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
 use crate::util::interleave;
 
-/// Levels of the list. Each level has a quarter of the leaves of the one below, so this suffices
-/// for a million.
+/// Number of skiplist levels. Each level has a quarter of the leaves of the level below, so this is
+/// enough for a million leaves.
 const HEIGHT_MAX: usize = 10;
 
-/// One leaf in this many reaches the next level; a power of two.
+/// A leaf is promoted to the next level with probability 1/BRANCHING. Must be a power of two.
 const BRANCHING: u64 = 4;
 
-/// Fences that suffice to find the common beginnings of most keys.
+/// Number of fences to sample when estimating common key prefixes.
 const SAMPLE_FENCES: usize = 64;
 
 #[repr(C)]
@@ -73,18 +75,18 @@ struct Header {
 
 /// One level of a tower.
 ///
-/// The writer stores `next`, then `head`; readers load them in the other order. So a reader may
-/// find the head of a fence beside a newer leaf, which lies before it. It never finds a newer head
-/// beside an older leaf.
+/// The writer stores `next` and then `head`, and readers load them in the opposite order. A reader
+/// may therefore pair an old head with a newer leaf, which sorts before that head's fence, but
+/// never a newer head with an older leaf.
 #[repr(C)]
 struct Link {
     next: AtomicPtr<Header>,
-    /// The head of the fence of `next`; the largest number if there is none.
+    /// The head of the fence of `next`, or `u64::MAX` if there is no next leaf.
     head: AtomicU64,
 }
 
 impl Link {
-    /// Makes a link that no leaf follows.
+    /// Creates a link with no successor.
     const fn end() -> Self {
         Self { next: AtomicPtr::new(ptr::null_mut()), head: AtomicU64::new(u64::MAX) }
     }
@@ -96,23 +98,23 @@ impl Link {
     }
 }
 
-/// A leaf of a list, alive as long as the list.
+/// A pointer to a leaf, valid as long as the list.
 #[derive(Debug, Clone, Copy)]
 struct Leaf(*const Header);
 
-// SAFETY: what a leaf leads to never changes or is atomic.
+// SAFETY: all data reachable from a leaf is immutable or atomic.
 unsafe impl Send for Leaf {}
 // SAFETY: as above.
 unsafe impl Sync for Leaf {}
 
-/// See the [module](self).
+/// The skiplist, together with its arena and the hash index for point reads.
 pub(super) struct List {
     heads: Heads,
     /// The slots of the first leaf, which has no fence; null while the list is empty.
     first: AtomicPtr<Slots>,
     /// The tower of the first leaf.
     start: [Link; HEIGHT_MAX],
-    /// Number of threads that read slots at this moment.
+    /// Number of threads currently reading slots. Retired slots are reused only when this is zero.
     readers: AtomicUsize,
     index: Index,
     arena: Arena,
@@ -120,23 +122,24 @@ pub(super) struct List {
 }
 
 struct Writer {
-    /// At each level, the last leaf whose fence is before the entry inserted last; `None` is the
-    /// first leaf. The next insertion begins there, so entries that come in order cost one
+    /// For each level, the last leaf whose fence precedes the most recently inserted entry (`None`
+    /// is the first leaf). The next insertion starts there, so sequential inserts cost one
     /// comparison.
     splice: [Option<Leaf>; HEIGHT_MAX],
-    /// The first byte of that entry's key, and the splice of the last key with another one. So keys
-    /// that come in order stay cheap between keys of another kind.
+    /// The first key byte of the most recent insertion. `other_splice` is the splice of the last
+    /// key with a different first byte, which keeps sequential inserts cheap when they are
+    /// interleaved with another kind of key.
     first_byte: Option<u8>,
     other_splice: [Option<Leaf>; HEIGHT_MAX],
     random: u64,
-    /// Slots that were taken from their leaf. Those in `retired` may still have readers, those in
-    /// `free` have none.
+    /// Slot arrays that splits have detached from their leaves. Arrays in `retired` may still have
+    /// readers, and arrays in `free` have none.
     retired: Vec<*mut Slots>,
     free: Vec<*mut Slots>,
 }
 
-/// The entries of one leaf, in order, as they were at one moment. A whole walk uses one run, to
-/// reuse its memory.
+/// A sorted snapshot of one leaf's entries. An iteration reuses a single `Run` to avoid
+/// allocations.
 #[derive(Debug, Default)]
 pub(super) struct Run {
     entries: Vec<Entry>,
@@ -147,26 +150,26 @@ pub(super) struct Run {
 /// The result of an insertion.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct InsertResult<'a> {
-    /// Memory that the list has taken from the allocator, in bytes.
+    /// Total memory that the list has allocated, in bytes.
     pub(super) allocated_bytes: usize,
-    /// The part of it that is in use, in bytes.
+    /// The part of the allocated memory that is in use, in bytes.
     pub(super) used_bytes: usize,
-    /// The entry of the same key that was the newest before, if the index knows it. Counts that
-    /// rest on it are estimates.
+    /// The previously newest version of the key. The index may be partial and miss that version, so
+    /// statistics derived from this field are estimates.
     pub(super) replaced: Option<InternalEntry<'a>>,
 }
 
-// SAFETY: the pointers lead into the arena, which lives as long as the writer.
+// SAFETY: the pointers point into the arena, which lives as long as the writer.
 unsafe impl Send for Writer {}
 
 impl Leaf {
-    /// Writes a leaf that begins with `fence` into the memory of `arena`. It is not linked yet.
+    /// Allocates a leaf that starts at `fence` in `arena`. The leaf is not linked yet.
     fn new(arena: &Arena, fence: Entry, slots: *mut Slots, height: usize) -> Self {
         let bytes = size_of::<Header>() + height * size_of::<Link>();
         #[expect(clippy::cast_ptr_alignment, reason = "the arena aligns to eight bytes")]
         let leaf = arena.at(arena.allocate(bytes)).cast::<Header>();
-        // SAFETY: the arena gave out enough bytes for header and tower, aligned for them, to no
-        // other caller.
+        // SAFETY: the arena allocated enough suitably aligned bytes for the header and tower, for
+        // our exclusive use.
         unsafe {
             leaf.write(Header { slots: AtomicPtr::new(slots), fence });
             let tower = leaf.add(1).cast::<Link>();
@@ -183,13 +186,14 @@ impl Run {
         self.entries.len()
     }
 
-    /// True if the heads show that the entry at `position` has another key than the one before.
+    /// True if the heads alone prove that the entry at `position` has a different key than the
+    /// previous entry.
     #[inline]
     pub(super) fn begins_key(&self, position: usize) -> bool {
         position > 0 && self.entries[position - 1].head != self.entries[position].head
     }
 
-    /// The entry at `position`, which is below the length.
+    /// Returns the arena offset of the entry at `position`, which must be in bounds.
     #[inline]
     pub(super) fn place(&self, position: usize) -> ArenaOffset {
         self.entries[position].place
@@ -197,7 +201,7 @@ impl Run {
 }
 
 impl List {
-    /// Makes an empty list with the given heads, which will be full at `full_bytes`.
+    /// Creates an empty list that uses `heads` and is expected to grow to `full_bytes`.
     pub(super) fn new(heads: Heads, full_bytes: usize) -> Self {
         let writer = Writer {
             splice: [None; HEIGHT_MAX],
@@ -218,8 +222,8 @@ impl List {
         }
     }
 
-    /// Inserts an entry. The list must have no entry of the same key with the same or a later
-    /// seqno. `hash` is that of the key.
+    /// Inserts an entry. The list must not contain the same key with an equal or higher seqno.
+    /// `hash` is the hash of the key.
     pub(super) fn insert(&self, entry: &InternalEntry<'_>, hash: KeyHash) -> InsertResult<'_> {
         let mut writer = self.writer.lock();
         let writer = &mut *writer;
@@ -241,8 +245,8 @@ impl List {
         }
     }
 
-    /// Puts an entry into the leaf that the splice ends with, or into a new one behind it if that
-    /// is full.
+    /// Adds an entry to the splice's level-0 leaf. If that leaf is full, splits it or starts a new
+    /// leaf after it.
     fn put(&self, writer: &mut Writer, entry: Entry, target: &Target<'_>) {
         let leaf = writer.splice[0];
         let Some(slots) = self.slots(leaf) else {
@@ -257,28 +261,30 @@ impl List {
         let mut entries = Vec::with_capacity(ENTRIES_MAX);
         slots.sort_into(&mut entries, &self.arena);
         if entries[ENTRIES_MAX - 1].is_before(target, &self.arena) {
-            // Entries that come in order end here: the leaf stays full.
+            // Sequential insert: start a new leaf and leave this leaf full instead of splitting it.
             self.link_leaf(writer, &[entry], true);
             return;
         }
         let (lower, upper) = entries.split_at(ENTRIES_MAX / 2);
         let is_upper = upper[0].is_before(target, &self.arena);
-        // The entry is pushed later, so that the new leaf changes nothing for its readers.
+        // Push the entry only after the split, so that linking the new leaf does not change the set
+        // of entries that readers see.
         let upper = self.link_leaf(writer, upper, is_upper);
         let lower = writer.take_slots(self, lower);
         interleave::at("memtable");
-        // SeqCst: in one order with the accesses in `take_slots` and `reading`.
+        // SeqCst, because this swap must be totally ordered with the accesses in `take_slots` and
+        // `reading`.
         let old = self.slots_of(leaf).swap(lower, Memory::SeqCst);
         writer.retired.push(old);
-        // SAFETY: both were made by `take_slots` in the arena of this list.
+        // SAFETY: `take_slots` allocated both slot arrays in this list's arena.
         unsafe { &*if is_upper { upper } else { lower } }.push(entry);
     }
 
-    /// Links a new leaf with these entries behind the one that the splice ends with. If `follow` is
-    /// set, the splice ends with the new leaf afterwards.
+    /// Links a new leaf containing `entries` after the splice's level-0 leaf. If `follow` is set,
+    /// advances the splice to the new leaf.
     fn link_leaf(&self, writer: &mut Writer, entries: &[Entry], follow: bool) -> *mut Slots {
         let fence = entries[0];
-        // The new leaf may lie between the leaves of the other splice.
+        // Reset the other splice, because the new leaf may fall between its leaves.
         writer.other_splice = [None; HEIGHT_MAX];
         let slots = writer.take_slots(self, entries);
         let height = writer.random_height();
@@ -288,10 +294,10 @@ impl List {
             let link = self.link(Some(leaf), level);
             link.next.store(before.next.load(Memory::Relaxed), Memory::Relaxed);
             link.head.store(before.head.load(Memory::Relaxed), Memory::Relaxed);
-            // Release: a reader that loads this link sees the leaf as it was written.
+            // Release ensures that a reader that loads this link sees the fully written leaf.
             before.next.store(leaf.0.cast_mut(), Memory::Release);
             interleave::at("memtable");
-            // Release: a reader that loads the head sees the pointer, or a later one.
+            // Release ensures that a reader that loads the head sees this pointer or a later one.
             before.head.store(fence.head, Memory::Release);
             if follow {
                 writer.splice[level] = Some(leaf);
@@ -300,7 +306,7 @@ impl List {
         slots
     }
 
-    /// Returns the first node of `key` at or after `ordinal`. `hash` is that of the key.
+    /// Returns the first node of `key` at or after `ordinal`. `hash` is the hash of the key.
     #[inline]
     pub(super) fn find(
         &self,
@@ -331,15 +337,15 @@ impl List {
         (node.key() == key).then_some(node)
     }
 
-    /// Makes `run` the one with the last entry before (`key`, `ordinal`), if there is any. Returns
-    /// the position behind that entry.
+    /// Loads into `run` the leaf containing the last entry before (`key`, `ordinal`), if there is
+    /// such an entry. Returns the position just after that entry.
     pub(super) fn seek(&self, run: &mut Run, key: &[u8], ordinal: Ordinal) -> usize {
         let target = self.target(key, ordinal);
         self.seek_run(run, &target);
         run.entries.partition_point(|entry| entry.is_before(&target, &self.arena))
     }
 
-    /// Makes `run` the last one of the list.
+    /// Loads the last leaf into `run`.
     pub(super) fn seek_last_run(&self, run: &mut Run) {
         let mut last = None;
         for level in (0..HEIGHT_MAX).rev() {
@@ -350,21 +356,22 @@ impl List {
         self.read(run, last, |_| true);
     }
 
-    /// Moves `run` to the next one, which is not empty. Returns false if there is none.
+    /// Loads the next leaf, which is never empty, into `run`. Returns false at the end of the list.
     pub(super) fn next_run(&self, run: &mut Run) -> bool {
         let Some(next) = run.next else { return false };
         self.read(run, Some(next), |_| false);
         true
     }
 
-    /// Moves `run` to the one before, which is not empty. Returns false if there is none.
+    /// Loads the previous leaf, which is never empty, into `run`. Returns false at the start of the
+    /// list.
     pub(super) fn previous_run(&self, run: &mut Run) -> bool {
         let Some(leaf) = run.leaf else { return false };
         self.seek_run(run, &self.fence(leaf).target(&self.arena));
         true
     }
 
-    /// Returns heads that suit keys like those in this list.
+    /// Samples this list's keys to choose the head prefixes for the next memtable.
     pub(super) fn suited_heads(&self) -> Heads {
         let mut sample = Vec::new();
         for level in (0..HEIGHT_MAX).rev() {
@@ -379,10 +386,10 @@ impl List {
         Heads::suited_to(&sample)
     }
 
-    /// Returns the node at a place of this list.
+    /// Returns the node at an offset in this list's arena.
     #[inline]
     pub(super) fn node(&self, place: ArenaOffset) -> EntryNode<'_> {
-        // SAFETY: the caller has found the place in this list, or got it from `insert`.
+        // SAFETY: the caller found the offset in this list, or got it from `insert`.
         unsafe { EntryNode::at(&self.arena, place) }
     }
 
@@ -391,17 +398,18 @@ impl List {
         Target { head: self.heads.of(key), key, ordinal }
     }
 
-    /// Makes `run` that of the last leaf whose fence is before the target.
+    /// Loads into `run` the last leaf whose fence precedes the target.
     fn seek_run(&self, run: &mut Run, target: &Target<'_>) {
         let mut leaf = None;
         for level in (0..HEIGHT_MAX).rev() {
             leaf = self.before_on(level, leaf, target);
         }
-        // Leaves that were linked meanwhile may come before the target as well.
+        // Concurrently linked leaves may also precede the target.
         self.read(run, leaf, |fence| fence.is_before(target, &self.arena));
     }
 
-    /// Reads a leaf into `run`. Goes on to the next leaf as long as `skips` holds for its fence.
+    /// Loads a leaf into `run`, advancing to the next leaf while `skips` returns true for that
+    /// leaf's fence.
     fn read(&self, run: &mut Run, leaf: Option<Leaf>, skips: impl Fn(&Entry) -> bool) {
         let Run { entries, leaf: at, next } = run;
         *at = leaf;
@@ -414,7 +422,7 @@ impl List {
                     None => entries.clear(),
                 }
             });
-            // Loaded after the slots, see the module.
+            // Load the next leaf after the slots, so that a concurrent split cannot hide entries.
             *next = self.link(*at, 0).next();
             let Some(fence) = next.map(|next| self.fence(next)) else { return };
             if !skips(fence) {
@@ -427,7 +435,7 @@ impl List {
         }
     }
 
-    /// Keeps the slots that `read` finds from being used again meanwhile.
+    /// Runs `read` while preventing the writer from reusing retired slot arrays.
     fn reading<T>(&self, read: impl FnOnce() -> T) -> T {
         self.readers.fetch_add(1, Memory::SeqCst);
         interleave::at("memtable");
@@ -440,8 +448,8 @@ impl List {
     fn link(&self, leaf: Option<Leaf>, level: usize) -> &Link {
         match leaf {
             None => &self.start[level],
-            // SAFETY: the leaf is one of this list and lives as long as `self`. Its tower is at
-            // least as high as the level that it was reached at.
+            // SAFETY: the leaf belongs to this list and lives as long as `self`. Its tower is at
+            // least as high as the level at which it was reached.
             Some(leaf) => unsafe { &*leaf.0.add(1).cast::<Link>().add(level) },
         }
     }
@@ -449,8 +457,8 @@ impl List {
     #[inline]
     #[expect(clippy::unused_self, reason = "its memory lives as long as this borrow")]
     fn fence(&self, leaf: Leaf) -> &Entry {
-        // SAFETY: the leaf is one of this list and lives as long as `self`; its fence never
-        // changes.
+        // SAFETY: the leaf belongs to this list and lives as long as `self`, and its fence is
+        // immutable.
         unsafe { &(*leaf.0).fence }
     }
 
@@ -458,24 +466,25 @@ impl List {
     fn slots_of(&self, leaf: Option<Leaf>) -> &AtomicPtr<Slots> {
         match leaf {
             None => &self.first,
-            // SAFETY: the leaf is one of this list and lives as long as `self`.
+            // SAFETY: the leaf belongs to this list and lives as long as `self`.
             Some(leaf) => unsafe { &(*leaf.0).slots },
         }
     }
 
-    /// Returns the present slots of a leaf; `None` if the list is empty. For the writer, or while
-    /// [`reading`](Self::reading).
+    /// Returns a leaf's current slots, or `None` if the list is empty. Call this only from the
+    /// writer or inside [`reading`](Self::reading).
     #[inline]
     fn slots(&self, leaf: Option<Leaf>) -> Option<&Slots> {
         let slots = self.slots_of(leaf).load(Memory::SeqCst);
-        // SAFETY: slots lie in the arena of this list, and are not used again while a thread reads.
+        // SAFETY: the slots live in this list's arena and are not reused while any thread is
+        // reading.
         unsafe { slots.as_ref() }
     }
 
-    /// Returns the leaf behind `link` if its fence comes before the target.
+    /// Returns the leaf that `link` points to if its fence precedes the target.
     #[inline]
     fn step(&self, link: &Link, target: &Target<'_>) -> Option<Leaf> {
-        // Loaded before `next`, see `Link`.
+        // `head` must be loaded before `next`, as explained on `Link`.
         match link.head.load(Memory::Acquire).cmp(&target.head) {
             Ordering::Less => link.next(),
             Ordering::Equal => {
@@ -485,7 +494,7 @@ impl List {
         }
     }
 
-    /// Returns the last leaf of a level, from `before` on, whose fence is before the target.
+    /// Starting at `before`, returns the last leaf on `level` whose fence precedes the target.
     #[inline]
     fn before_on(
         &self,
@@ -499,9 +508,9 @@ impl List {
         before
     }
 
-    /// Makes the splice bracket the target. If it does so at one level, it does so at all levels
-    /// above. The leaves of the splice are in order from the top down, and their successors in the
-    /// reverse order.
+    /// Updates the splice to bracket the target at every level. If one level brackets the target,
+    /// so do all higher levels, because the splice's leaves ascend from the top level down while
+    /// their successors descend.
     fn find_splice(&self, splice: &mut [Option<Leaf>; HEIGHT_MAX], target: &Target<'_>) {
         let brackets = |level: usize, before: Option<Leaf>| {
             before.is_none_or(|leaf| self.fence(leaf).is_before(target, &self.arena))
@@ -520,10 +529,10 @@ impl List {
 }
 
 impl Writer {
-    /// Returns slots with these entries that no other thread knows yet.
+    /// Returns a slot array containing `entries` that no other thread can access yet.
     fn take_slots(&mut self, list: &List, entries: &[Entry]) -> *mut Slots {
-        // Without readers, retired slots are free: a reader that begins later finds them in no
-        // leaf.
+        // With no active readers, retired arrays can be reused, because later readers cannot reach
+        // them from any leaf.
         if self.free.is_empty()
             && !self.retired.is_empty()
             && list.readers.load(Memory::SeqCst) == 0
@@ -531,13 +540,13 @@ impl Writer {
             self.free.append(&mut self.retired);
         }
         let slots = self.free.pop().unwrap_or_else(|| Slots::new(&list.arena));
-        // SAFETY: they lie in the arena, and no other thread has them.
+        // SAFETY: the slots live in the arena, and no other thread can access them.
         unsafe { (*slots).replace(entries) };
         slots
     }
 
     fn random_height(&mut self) -> usize {
-        // Xorshift: any bits will do, and a list repeats itself from run to run.
+        // Xorshift is random enough here, and makes the list's shape reproducible.
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;

@@ -1,15 +1,15 @@
-//! A memtable: the newest writes of an engine, in memory, in the order of internal keys.
+//! The memtable: an engine's most recent writes, held in memory in internal key order.
 //!
-//! One writer at a time (the engine's lock of writers), any number of readers without a lock.
-//! Readers may see what [`Memtable::moment`] covers: the seqno and the clock of the newest batch
-//! that was **published**, as one pair. The pair belongs to the memtable and not to the engine. So
-//! a reader of a memtable that was sealed meanwhile reads the moment of its last batch. It never
-//! reads a clock whose batch lies in the next memtable.
+//! It supports one writer at a time (under the engine's write lock) and any number of lock-free
+//! readers. Readers see entries up to the current **read point**: the seqno and clock of the newest
+//! **published** batch, read atomically as a pair. This read point belongs to the memtable rather
+//! than the engine, so a reader of a concurrently sealed memtable gets the read point of its last
+//! batch, and never a clock from a batch in the next memtable.
 //!
 //! Invariants:
 //! * No two entries have the same key and seqno.
-//! * Entries of a batch are inserted before the batch is published; those above the published seqno
-//!   are not read.
+//! * A batch's entries are inserted before the batch is published. Reads ignore entries above the
+//!   published seqno.
 
 mod arena;
 mod cursor;
@@ -35,33 +35,32 @@ use crate::storage::{Operation, RESERVED_PREFIX, Seqno, WriteBatch};
 use crate::util::interleave;
 use crate::util::time::Timestamp;
 
-/// Bytes that an entry takes beside its key and value: header, place in a leaf, and what is lost
-/// between them.
+/// Per-entry overhead in addition to the key and value: node header, leaf slot and padding.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
-/// Figures of a memtable.
+/// Memtable statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     /// Entries of all kinds.
     pub(super) entries: u64,
     /// Range deletions.
     pub(super) range_deletions: u64,
-    /// Keys whose newest entry is a value, without reserved ones.
+    /// Non-reserved keys whose newest entry is a value.
     pub(super) keys: u64,
-    /// Bytes of these keys and their values.
+    /// Total size of those keys and their values.
     pub(super) key_value_bytes: u64,
-    /// Keys that were deleted without having had a value here, without reserved ones. They may hide
-    /// keys elsewhere.
+    /// Non-reserved keys that were deleted without having had a value in this memtable. Their
+    /// tombstones may shadow keys in older memtables or SSTables.
     pub(super) deletions: u64,
 }
 
-/// See the [module](self).
+/// An in-memory, multi-version write buffer: a skiplist of point entries plus range deletions.
 #[derive(Debug)]
 pub(super) struct Memtable {
     full_bytes: usize,
     list: List,
     deletions: Deletions,
-    // Written by the one writer.
+    // Only the writer modifies the fields below.
     bytes: AtomicUsize,
     used_bytes: AtomicUsize,
     cold_bytes: AtomicUsize,
@@ -69,20 +68,20 @@ pub(super) struct Memtable {
     /// Earliest expiry, and the latest plus one; `u64::MAX` and 0 when nothing expires.
     earliest_expiry: AtomicU64,
     latest_expiry: AtomicU64,
-    /// Odd while `seqno` and `clock` change.
+    /// Seqlock counter, odd while `seqno` and `clock` are being updated.
     turn: AtomicU64,
     seqno: AtomicU64,
     clock: AtomicU64,
 }
 
 impl Memtable {
-    /// Makes an empty memtable that goes on after `moment`. It is to be sealed when it uses
-    /// `full_bytes`.
+    /// Creates an empty memtable that starts at the given read point. It should be sealed once it
+    /// uses `full_bytes`.
     pub(super) fn new(moment: ReadPoint, full_bytes: usize) -> Self {
         Self::with_heads(moment, Heads::default(), full_bytes)
     }
 
-    /// Makes an empty memtable that goes on after this one, and expects keys like those in it.
+    /// Creates this memtable's empty successor, tuned for similar keys.
     pub(super) fn next(&self) -> Self {
         Self::with_heads(self.moment(), self.list.suited_heads(), self.full_bytes)
     }
@@ -104,9 +103,9 @@ impl Memtable {
         }
     }
 
-    /// Inserts the operations of a batch, and publishes them with the batch's clock. The first of
-    /// them gets the seqno `first`. One caller at a time. Returns the moment after the batch, which
-    /// takes one seqno even without operations.
+    /// Inserts a batch's operations, numbered from seqno `first`, and publishes them with the
+    /// batch's clock. Returns the read point after the batch. An empty batch still consumes one
+    /// seqno. Calls must not be concurrent.
     pub(super) fn apply(&self, first: Seqno, batch: &WriteBatch) -> ReadPoint {
         let mut seqno = first;
         for operation in batch.operations() {
@@ -126,7 +125,7 @@ impl Memtable {
         moment
     }
 
-    /// Returns the newest published moment.
+    /// Returns the newest published read point.
     #[inline]
     pub(super) fn moment(&self) -> ReadPoint {
         for spins in 0u32.. {
@@ -135,23 +134,22 @@ impl Memtable {
             let seqno = self.seqno.load(Ordering::Relaxed);
             interleave::at("memtable");
             let clock = self.clock.load(Ordering::Relaxed);
-            // The loads above stay above.
+            // Keep the loads above from being reordered after the check below.
             fence(Ordering::Acquire);
             if before.is_multiple_of(2) && self.turn.load(Ordering::Relaxed) == before {
                 return ReadPoint { seqno: Seqno(seqno), clock: Timestamp::from_millis(clock) };
             }
-            // The writer is between two stores. This takes longer only if it lost its processor
-            // there.
+            // The writer is in the middle of an update, which takes long only if it was preempted.
             if spins > 64 {
                 std::thread::yield_now();
             }
             std::hint::spin_loop();
         }
-        unreachable!("a writer publishes sooner")
+        unreachable!("the writer finishes publishing long before the spin count overflows")
     }
 
-    /// Hands `visit` the newest entry of `key` that a read at `at` sees, whatever its kind. Returns
-    /// false if there is none. Range deletions are not applied.
+    /// Calls `visit` with the newest entry of `key` visible at `at`, which may be a tombstone.
+    /// Returns false if there is no such entry. Does not apply range deletions.
     #[inline]
     pub(super) fn get(
         &self,
@@ -165,13 +163,13 @@ impl Memtable {
         true
     }
 
-    /// Returns the newest range deletion that covers `key` and that a read at `at` sees.
+    /// Returns the seqno of the newest range deletion that covers `key` and is visible at `at`.
     #[inline]
     pub(super) fn newest_covering(&self, key: &[u8], at: Seqno) -> Option<Seqno> {
         self.deletions.newest_covering(key, at)
     }
 
-    /// Returns the present range deletions.
+    /// Returns a snapshot of the current range deletions.
     pub(super) fn range_deletions(&self) -> Runs {
         self.deletions.runs()
     }
@@ -182,7 +180,7 @@ impl Memtable {
         counts.entries == 0 && counts.range_deletions == 0
     }
 
-    /// Returns the memory that it takes, in bytes.
+    /// Returns the allocated memory, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -197,13 +195,13 @@ impl Memtable {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns about how many bytes its cold entries take: those that were replaced, and those of
-    /// reserved keys beside other keys. Reads gain little from having them in memory.
+    /// Estimates the size of cold entries: overwritten versions, and reserved keys in a memtable
+    /// that also has ordinary keys. Reads gain little from keeping cold entries in memory.
     pub(super) fn cold_bytes(&self) -> usize {
         self.cold_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the present figures.
+    /// Returns the current statistics.
     pub(super) fn counts(&self) -> Counts {
         let [entries, range_deletions, keys, key_value_bytes, deletions] =
             self.counts.each_ref().map(|count| count.load(Ordering::Relaxed));
@@ -223,7 +221,8 @@ impl Memtable {
         self.note_bytes(allocated_bytes, used_bytes);
         let is_reserved = entry.key.first() == Some(&RESERVED_PREFIX);
         let [entries, _, keys, ..] = &self.counts;
-        // Some callers have reserved keys only: big-endian numbers begin with a zero.
+        // Reserved keys count as cold only if there are ordinary keys too, because some callers use
+        // only keys in the reserved range (big-endian numbers start with a zero byte).
         let is_bookkeeping = is_reserved && keys.load(Ordering::Relaxed) > 0;
         if let Some(cold) = if is_bookkeeping { Some(entry) } else { replaced.as_ref() } {
             let bytes = cold.key.len() + cold.value.len() + ENTRY_OVERHEAD_BYTES;
@@ -276,7 +275,7 @@ impl Memtable {
     fn publish(&self, moment: ReadPoint) {
         let turn = self.turn.load(Ordering::Relaxed);
         self.turn.store(turn + 1, Ordering::Relaxed);
-        // The stores below stay below.
+        // Keep the stores below from being reordered before the store above.
         fence(Ordering::Release);
         interleave::at("memtable");
         self.seqno.store(moment.seqno.0, Ordering::Relaxed);

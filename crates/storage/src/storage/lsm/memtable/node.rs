@@ -1,13 +1,13 @@
-//! One entry in the memory of a memtable. It never changes and never moves.
+//! The layout of one entry in a memtable's arena. A node is immutable and never moves.
 //!
-//! | node | bytes | |
+//! | field | bytes | notes |
 //! |---|---|---|
 //! | ordinal | 8 | |
-//! | length of the key | 2 | |
-//! | length of the value | 2 | 65535: see below |
+//! | key length | 2 | |
+//! | value length | 2 | 65535 means that the extended length is present |
 //! | key | * | |
-//! | length of the value | 4 | only when the one above has no room for it |
-//! | expiry | 8 | milliseconds; only of a PutTtl |
+//! | extended value length | 4 | only if the length does not fit the 2-byte field |
+//! | expiry | 8 | milliseconds; only for a PutTtl |
 //! | value | * | |
 
 #![expect(unsafe_code, reason = "a pointer to a header that key and value follow")]
@@ -19,7 +19,7 @@ use super::arena::{Arena, ArenaOffset};
 use crate::storage::lsm::key::{InternalEntry, Kind, Ordinal};
 use crate::util::time::Timestamp;
 
-/// Packed, because eight bytes in twelve would take sixteen.
+/// Packed, because 8-byte alignment would pad these 12 bytes to 16.
 #[repr(C, packed(4))]
 struct Header {
     ordinal: u64,
@@ -27,10 +27,10 @@ struct Header {
     value_bytes: u16,
 }
 
-/// Marks a value whose length stands behind the key.
+/// Marks a value whose 4-byte length follows the key.
 const LONG: u16 = u16::MAX;
 
-/// A node of a memtable, read in its arena.
+/// A reference to a node in a memtable's arena.
 #[derive(Clone, Copy)]
 pub(super) struct EntryNode<'a> {
     header: *const Header,
@@ -57,11 +57,11 @@ impl<'a> EntryNode<'a> {
             value,
         ];
         let bytes = parts.iter().map(|part| part.len()).sum::<usize>();
-        let place = arena.allocate(size_of::<Header>() + bytes);
+        let offset = arena.allocate(size_of::<Header>() + bytes);
         #[expect(clippy::cast_ptr_alignment, reason = "the arena aligns to eight bytes")]
-        let start = arena.at(place).cast::<Header>();
-        // SAFETY: the arena gave out enough bytes for the header and all parts, aligned for the
-        // header, to no other caller.
+        let start = arena.at(offset).cast::<Header>();
+        // SAFETY: the arena allocated enough bytes for the header and all parts, aligned for the
+        // header, for our exclusive use.
         unsafe {
             start.write(header);
             let mut rest = start.add(1).cast::<u8>();
@@ -70,18 +70,18 @@ impl<'a> EntryNode<'a> {
                 rest = rest.add(part.len());
             }
         }
-        place
+        offset
     }
 
-    /// Returns the node at a place in `arena`.
+    /// Returns the node at `offset` in `arena`.
     ///
     /// # Safety
     ///
-    /// [`write`](Self::write) has returned `place` for the same arena. The place has come here from
-    /// there by a release and an acquire.
+    /// [`write`](Self::write) must have returned `offset` for the same arena, and the offset must
+    /// have reached this thread through a release/acquire pair.
     #[inline]
-    pub(super) unsafe fn at(arena: &'a Arena, place: ArenaOffset) -> Self {
-        Self { header: arena.at(place).cast(), arena: PhantomData }
+    pub(super) unsafe fn at(arena: &'a Arena, offset: ArenaOffset) -> Self {
+        Self { header: arena.at(offset).cast(), arena: PhantomData }
     }
 
     #[inline]
@@ -91,7 +91,7 @@ impl<'a> EntryNode<'a> {
 
     #[inline]
     pub(super) fn key(self) -> &'a [u8] {
-        // SAFETY: as many bytes of the key follow the header. No thread writes to them, and they
+        // SAFETY: `key_bytes` bytes of key follow the header. No thread writes to them, and they
         // live as long as the arena.
         unsafe {
             slice::from_raw_parts(self.header.add(1).cast(), usize::from(self.header().key_bytes))
@@ -101,11 +101,11 @@ impl<'a> EntryNode<'a> {
     #[inline]
     pub(super) fn entry(self) -> InternalEntry<'a> {
         let ordinal = self.ordinal();
-        let kind = ordinal.kind().expect("a node is made of an entry");
+        let kind = ordinal.kind().expect("a node was written from an entry with a valid kind");
         let key = self.key();
-        // SAFETY: the length and the expiry, if the header says that there are any, and the value
-        // lie behind the key. They are in the same allocation, so what holds for the key holds for
-        // them.
+        // SAFETY: the key is followed by the extended length and the expiry (if the header
+        // indicates them) and then the value. They are in the key's allocation, so they are equally
+        // immutable and long-lived.
         let (expires_at, value) = unsafe {
             let mut rest = self.header.add(1).cast::<u8>().add(key.len());
             let mut value_bytes = usize::from(self.header().value_bytes);
@@ -125,7 +125,7 @@ impl<'a> EntryNode<'a> {
 
     #[inline]
     fn header(self) -> &'a Header {
-        // SAFETY: the header was written before the place was handed out, and never changes.
+        // SAFETY: the header was written before the offset was returned, and is immutable.
         unsafe { &*self.header }
     }
 }

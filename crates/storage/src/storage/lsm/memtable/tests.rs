@@ -1,4 +1,5 @@
-//! A memtable against a plain sorted list, and readers beside a writer.
+//! Tests the memtable against a sorted-map model, and with readers running concurrently with a
+//! writer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use super::*;
 use crate::storage::KeyRange;
 use crate::storage::lsm::key::SEQNO_MAX;
 
-/// Some tests put in less than this, others more.
+/// Some tests stay below this size, and others exceed it.
 const FULL_BYTES: usize = 64 << 10;
 
 fn empty() -> Memtable {
@@ -25,8 +26,7 @@ fn put(key: &[u8], value: &[u8]) -> WriteBatch {
     batch
 }
 
-/// Returns the value of the newest put of `key` at `at`. Returns `None` without an entry, or if
-/// that is no put.
+/// Returns the value of `key` visible at `at`, or `None` if the key is absent or deleted.
 fn value(memtable: &Memtable, key: &[u8], at: u64) -> Option<Vec<u8>> {
     let mut found = None;
     memtable.get(key, KeyHash::of(key), Seqno(at), |entry| {
@@ -49,7 +49,7 @@ fn read_sees_the_newest_version_up_to_its_seqno() {
 }
 
 #[test]
-fn moment_moves_with_whole_batches_and_the_clock_never_back() {
+fn read_point_advances_per_batch_and_the_clock_is_monotonic() {
     let at = Timestamp::from_millis;
     let start = ReadPoint { seqno: Seqno(7), clock: at(50) };
     let memtable = Memtable::new(start, FULL_BYTES);
@@ -88,7 +88,7 @@ fn range_deletions_cover_by_seqno_however_many_there_are() {
 }
 
 #[test]
-fn expiries_and_bytes_are_noted() {
+fn expiries_and_memory_usage_are_tracked() {
     let memtable = empty();
     assert_eq!(memtable.expiries(), None);
     let at = Timestamp::from_millis;
@@ -106,14 +106,14 @@ fn expiries_and_bytes_are_noted() {
 }
 
 #[test]
-fn keys_of_the_largest_size_are_taken() {
+fn maximum_size_keys_are_accepted() {
     let memtable = empty();
     let key = vec![0xff; crate::storage::KEY_BYTES_MAX];
     memtable.apply(Seqno(1), &put(&key, b"v"));
     assert_eq!(value(&memtable, &key, 1).as_deref(), Some(&b"v"[..]));
 }
 
-/// Lengths up to 65534 are written in two bytes.
+/// Lengths up to 65534 fit the 2-byte field, and longer values use the extended length.
 #[test]
 fn values_of_any_length_are_kept_with_their_expiry() {
     let memtable = empty();
@@ -150,7 +150,7 @@ fn walked_at(
     let mut found = Vec::new();
     let mut there = if forward { cursor.seek_to_first() } else { cursor.seek_to_last() };
     while there {
-        let entry = cursor.entry().expect("it stands on one");
+        let entry = cursor.entry().expect("the cursor is positioned");
         found.push((entry.key.to_vec(), entry.seqno.0, entry.value.to_vec()));
         there = if forward { cursor.next() } else { cursor.prev() };
     }
@@ -178,7 +178,7 @@ proptest! {
         }
         let memtable = empty();
         memtable.apply(Seqno(0), &before);
-        // It expects keys that begin with `aa`, when there were enough of them.
+        // If enough keys were inserted, the successor expects the common prefix `aa`.
         let memtable = memtable.next();
         let mut model = BTreeMap::new();
         for (seqno, key) in (1u64..).zip(&keys) {
@@ -227,16 +227,15 @@ fn every_version_of_many_keys_is_found() {
     }
 }
 
-/// Runs of slots that are too long for a probe come by chance, and more often the more keys there
-/// are.
+/// Clusters longer than the probe limit occur by chance, and more often as the key count grows.
 #[test]
-fn no_key_is_lost_while_the_table_of_hashes_grows() {
+fn no_key_is_lost_while_the_hash_index_grows() {
     let keys = if cfg!(miri) { 300u32 } else { 60_000 };
     let memtable = empty();
     for number in 0..keys {
         let key = format!("user{number:08}");
         memtable.apply(Seqno(u64::from(number) + 1), &put(key.as_bytes(), &number.to_le_bytes()));
-        // Reads the last key at once, and older ones now and then, while the table grows.
+        // Read the newest key and some older keys while the index grows.
         for earlier in [number, number / 2, number / 7] {
             let key = format!("user{earlier:08}");
             let found = value(&memtable, key.as_bytes(), SEQNO_MAX.0);
@@ -251,10 +250,10 @@ fn no_key_is_lost_while_the_table_of_hashes_grows() {
     }
 }
 
-/// A batch writes the same value under two keys and moves the clock to it: readers must find all
-/// three equal.
+/// Each batch writes the same number to several keys and advances the clock to that number. Readers
+/// must always see the values and the clock agree.
 #[test]
-fn readers_see_only_whole_batches_while_one_writes() {
+fn concurrent_readers_see_batches_atomically() {
     let batches: u64 = if cfg!(miri) { 60 } else { 20_000 };
     let memtable = Arc::new(Memtable::new(ReadPoint::default(), FULL_BYTES));
     let finished = AtomicBool::new(false);
@@ -296,7 +295,7 @@ fn readers_see_only_whole_batches_while_one_writes() {
     assert_eq!(walked.len() as u64, batches * 3);
 }
 
-/// Orders of the threads, tried one by one. Miri cannot change stacks.
+/// Explores thread interleavings with shuttle. Skipped under Miri, which cannot switch stacks.
 #[cfg(not(miri))]
 #[test]
 fn published_seqno_and_clock_are_seen_as_one_pair() {
@@ -332,11 +331,11 @@ fn published_seqno_and_clock_are_seen_as_one_pair() {
     });
 }
 
-/// Orders of the threads, tried one by one. Miri cannot change stacks.
+/// Explores thread interleavings with shuttle. Skipped under Miri, which cannot switch stacks.
 #[cfg(not(miri))]
 #[test]
-fn key_is_found_at_any_point_of_its_move_to_a_larger_table() {
-    /// Returns the key of the write with this number: a new one, or one from before.
+fn keys_are_found_at_every_step_of_a_rehash() {
+    /// Returns the key of the given write, which is either new or was written earlier.
     fn key(number: u64) -> [u8; 8] {
         (1 + number * 31 % (number / 2 + 1)).to_le_bytes()
     }
@@ -367,8 +366,9 @@ fn key_is_found_at_any_point_of_its_move_to_a_larger_table() {
     });
 }
 
-/// A writer that puts `keys` keys again and again in a scattered order. The number of each put is
-/// its seqno and its value. A walk beside it must find the last put of each key, once and in order.
+/// A writer that repeatedly overwrites `keys` keys in scattered order. Each put uses its number as
+/// seqno and value. A concurrent scan must return the latest put of each key, exactly once and in
+/// order.
 struct Scattered {
     memtable: Memtable,
     keys: u64,
@@ -394,7 +394,7 @@ impl Scattered {
 }
 
 #[test]
-fn a_walk_beside_a_writer_finds_each_key_once() {
+fn scan_during_concurrent_writes_finds_each_key_once() {
     let (keys, puts) = if cfg!(miri) { (10, 30) } else { (1_000, 20_000) };
     let scattered = Scattered { memtable: empty(), keys };
     let finished = AtomicBool::new(false);
@@ -413,10 +413,10 @@ fn a_walk_beside_a_writer_finds_each_key_once() {
     });
 }
 
-/// Orders of the threads, tried one by one. Miri cannot change stacks.
+/// Explores thread interleavings with shuttle. Skipped under Miri, which cannot switch stacks.
 #[cfg(not(miri))]
 #[test]
-fn walk_finds_each_key_once_at_any_point_of_a_write() {
+fn scan_finds_each_key_once_in_every_interleaving_with_a_write() {
     interleave::explore("memtable", 2_000, || {
         let scattered = Arc::new(Scattered { memtable: empty(), keys: 11 });
         (1..=7).for_each(|number| scattered.put(number));
