@@ -1,31 +1,31 @@
-//! A data block in memory: entries that are found and read without any state, forwards, backwards
-//! or at random.
+//! The SSTable data block format and its reader. Entries support stateless random access, so a
+//! block can be searched and iterated in either direction.
 //!
-//! | part | bytes | |
+//! | part | bytes | content |
 //! |---|---|---|
-//! | values | `values_bytes` | for each entry: the expiry (8, only of a PutTtl), the value |
-//! | keys | `keys_bytes` | for each bundle of `1 << bundle_shift` entries: the prefix they share, then each one's suffix |
+//! | values | `values_bytes` | per entry: the expiry (8 bytes, only for a PutTtl), then the value |
+//! | keys | `keys_bytes` | per bundle of `1 << bundle_shift` entries: the shared prefix, then each entry's suffix |
 //! | ordinals | n x `ordinal_width` | packed ordinal minus `base` |
-//! | key ends | (n + bundles) x `offset_width` | where each prefix and suffix ends within keys |
-//! | value ends | n x `offset_width` | where each value ends within values |
+//! | key ends | (n + bundles) x `offset_width` | end offset of each prefix and suffix within keys |
+//! | value ends | n x `offset_width` | end offset of each value within values |
 //! | fingerprints | n or 0 | one byte of each key's hash |
 //! | trailer | 24 | base u64, n u32, `values_bytes` u32, `keys_bytes` u32, `bundle_shift` u8, `offset_width` u8 (2, 4), `ordinal_width` u8 (0, 1, 2, 4, 8), flags u8 (1: fingerprints) |
 //!
-//! Example: `k1`=`x` at seqno 5 and `k2` deleted at 6, without fingerprints, is values `x`, keys
-//! `k` `1` `2`, ordinals (base `0x501`) `0000` `0201`, key ends 1 2 3, value ends 1 1, trailer.
+//! For example, a block without fingerprints that holds `k1`=`x` at seqno 5 and a deletion of `k2`
+//! at seqno 6 consists of values `x`, keys `k` `1` `2`, ordinals (base `0x501`) `0000` `0201`, key
+//! ends 1 2 3, value ends 1 1, and the trailer.
 //!
-//! Each key is relative to its bundle and not to the key before, so any entry is two slices away.
-//! Keys stand apart from values, so a search reads no value. Everything that a search reads lies
-//! together at the end, mostly in one page. In a cache of many blocks, each page costs a miss of
-//! the TLB.
+//! Keys are prefix-compressed against their bundle rather than the previous key, so any key can be
+//! read as two slices. Keys are stored separately from values, so a search reads no values.
+//! Everything a search needs is contiguous at the end of the block, usually in one page, which
+//! matters because in a large block cache each page touched costs a TLB miss.
 //!
-//! A **fingerprint** names one entry, and is compared eight entries at a time. RocksDB's data block
-//! hash index is a hash table of bundles, and names 16 entries. With 1.25 slots for each key, more
-//! than half of all keys find another bundle in their slot. These are left to binary search.
+//! A **fingerprint** identifies a single entry, and eight fingerprints are compared at a time. By
+//! contrast, RocksDB's data block hash index maps a key to a group of 16 entries. With 1.25 slots
+//! per key, more than half of its keys collide with another group and fall back to binary search.
 //!
-//! [`DataBlock::parse`] checks the whole structure once, so that nothing afterwards can leave the
-//! block, whatever the bytes. It does not check the order of keys;
-//! [`Table::verify`](super::Table::verify) does.
+//! [`DataBlock::parse`] validates the structure once, so that later accesses stay in bounds for any
+//! input. It does not check key order, which is left to [`Table::verify`](super::Table::verify).
 
 use std::cmp::Ordering;
 
@@ -34,17 +34,17 @@ use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind, Ordinal};
 use crate::util::coding::Cursor;
 use crate::util::time::Timestamp;
 
-/// Bytes of the trailer.
+/// Size of the trailer.
 pub(crate) const TRAILER_BYTES: usize = 24;
 
-/// Bytes of an expiry before its value.
+/// Size of the expiry that precedes a PutTtl value.
 pub(crate) const EXPIRY_BYTES: usize = 8;
 
 /// Flag: the block has fingerprints.
 pub(crate) const MASK_FINGERPRINTS: u8 = 1;
 
-/// The byte of a key's hash that a block keeps. Filters use other bits the same way: multiplied
-/// first.
+/// Returns the byte of a key's hash that a block stores. The Bloom filter multiplies the hash
+/// first, so it tests different bits.
 pub(crate) const fn fingerprint(hash: KeyHash) -> u8 {
     hash.0.to_le_bytes()[0]
 }
@@ -52,21 +52,21 @@ pub(crate) const fn fingerprint(hash: KeyHash) -> u8 {
 /// The result of a point lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BlockLookup {
-    /// The newest entry of the key that the read sees is this one.
+    /// The index of the key's newest visible entry.
     At(usize),
-    /// The read sees no entry of the key, here or in the next block.
+    /// The key has no visible entry in this block or the next.
     Nothing,
-    /// The block ends with entries of the key that are too new for the read; older ones may follow
-    /// in the next block.
+    /// The block ends with versions of the key that are too new for the read. Older versions may
+    /// follow in the next block.
     Beyond,
 }
 
-/// A checked data block.
+/// A validated data block.
 #[derive(Debug)]
 pub(crate) struct DataBlock {
     bytes: Vec<u8>,
     base: u64,
-    // Narrow, so that all of it lies in one or two cache lines.
+    // The fields are narrow so that the struct fits in one or two cache lines.
     len: u32,
     keys: u32,
     ordinals: u32,
@@ -80,9 +80,9 @@ pub(crate) struct DataBlock {
 }
 
 impl DataBlock {
-    /// Takes a payload, after checking that it is what the module's table says. Allocates nothing.
+    /// Validates the layout of a payload and takes ownership of it. Does not allocate.
     pub(crate) fn parse(bytes: Vec<u8>) -> Result<Self, TableCorruption> {
-        let block = Self::parse_trailer(bytes).ok_or("the parts of a data block do not add up")?;
+        let block = Self::parse_trailer(bytes).ok_or("data block trailer is invalid or does not match its size")?;
         block.check_offsets()?;
         Ok(block)
     }
@@ -132,8 +132,8 @@ impl DataBlock {
         })
     }
 
-    /// Checks all that accessors rely on: ends that grow up to the end of their part, kinds that
-    /// exist, room for expiries.
+    /// Checks the invariants that accessors rely on: end offsets never decrease and finish at the
+    /// end of their part, kinds are valid, and PutTtl values are long enough for an expiry.
     fn check_offsets(&self) -> Result<(), TableCorruption> {
         let [keys, ordinals, key_ends, value_ends, fingerprints] =
             [self.keys, self.ordinals, self.key_ends, self.value_ends, self.fingerprints]
@@ -143,8 +143,8 @@ impl DataBlock {
         self.check_kinds()
     }
 
-    /// Checks that the numbers in `ends` never fall, and that the last one is `end`. `part` names
-    /// the pieces that end there.
+    /// Checks that the offsets in `ends` never decrease and that the last equals `end`. `part`
+    /// names the items in error messages.
     fn check_ends(&self, part: &str, ends: &[u8], end: usize) -> Result<(), TableCorruption> {
         let last = if self.wide {
             last_of_rising(ends.as_chunks().0.iter().map(|end| u32::from_le_bytes(*end)))
@@ -153,7 +153,7 @@ impl DataBlock {
         };
         match last {
             Ok(last) if last as usize == end => Ok(()),
-            Ok(_) => Err(format!("the last {part} of a data block ends elsewhere than it says")),
+            Ok(_) => Err(format!("the last {part} of a data block does not end at its section's end")),
             Err(index) => Err(format!("{part} {index} of a data block ends before it begins")),
         }
     }
@@ -161,13 +161,13 @@ impl DataBlock {
     fn check_kinds(&self) -> Result<(), TableCorruption> {
         for index in 0..self.len() {
             match self.checked_ordinal(index).and_then(Ordinal::kind) {
-                // All ordinals are the same, so no other kind follows.
+                // All ordinals are equal, so all remaining entries have this kind.
                 Some(Kind::Put | Kind::Delete) if self.ordinal_width == 0 => break,
                 Some(Kind::Put | Kind::Delete) => {}
                 Some(Kind::PutTtl) if self.stored(index).len() >= EXPIRY_BYTES => {}
                 Some(Kind::PutTtl) => {
                     return Err(format!(
-                        "value {index} of a data block has no room for its expiry"
+                        "value {index} of a data block is too short for its expiry"
                     ));
                 }
                 Some(Kind::RangeDelete) | None => {
@@ -183,17 +183,17 @@ impl DataBlock {
         self.len as usize
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the memory usage, in bytes.
     pub(crate) const fn memory_bytes(&self) -> usize {
         self.bytes.capacity() + size_of::<Self>()
     }
 
-    /// The bundle that entry `index` is in.
+    /// Returns the index of the bundle that contains entry `index`.
     pub(crate) const fn bundle(&self, index: usize) -> usize {
         index >> self.bundle_shift
     }
 
-    /// Returns the key of entry `index` in two parts: the prefix of its bundle, and the rest.
+    /// Returns the key of entry `index` as its bundle's prefix and its own suffix.
     #[inline]
     pub(crate) fn key(&self, index: usize) -> (&[u8], &[u8]) {
         (self.prefix(self.bundle(index)), self.suffix(index))
@@ -211,13 +211,13 @@ impl DataBlock {
         self.key_piece(self.piece(index))
     }
 
-    /// The order among entries of the same key.
+    /// Returns the ordinal of entry `index`, which orders the versions of a key.
     #[inline]
     pub(crate) fn ordinal(&self, index: usize) -> Ordinal {
         Ordinal::from_packed(self.base.wrapping_add(self.ordinal_delta(index)))
     }
 
-    /// Entry `index`, whose key the caller has put together.
+    /// Returns entry `index`. The caller passes the entry's reassembled key.
     #[inline]
     pub(crate) fn entry<'a>(&'a self, index: usize, key: &'a [u8]) -> InternalEntry<'a> {
         let ordinal = self.ordinal(index);
@@ -225,7 +225,7 @@ impl DataBlock {
         let stored = self.stored(index);
         let (expires_at, value) = if kind == Kind::PutTtl {
             let (expiry, value) =
-                stored.split_first_chunk().expect("room for expiries was checked as well");
+                stored.split_first_chunk().expect("expiry lengths were checked when the block was read");
             (Some(Timestamp::from_millis(u64::from_le_bytes(*expiry))), value)
         } else {
             (None, stored)
@@ -233,15 +233,14 @@ impl DataBlock {
         InternalEntry { key, seqno: ordinal.seqno(), kind, expires_at, value }
     }
 
-    /// Returns the stored bytes of entry `index` beside its key: the value, and before it the
-    /// expiry if it has one.
+    /// Returns the stored value of entry `index`, preceded by its expiry if it has one.
     #[inline]
     fn stored(&self, index: usize) -> &[u8] {
         let start = if index == 0 { 0 } else { self.offset(self.value_ends, index - 1) };
         &self.bytes[start..self.offset(self.value_ends, index)]
     }
 
-    /// Finds the entry that a read of `key` at the seqno of `target` (an [`Ordinal::seek`]) sees.
+    /// Finds the newest version of `key` that is visible at `target` (an [`Ordinal::seek`]).
     #[inline]
     pub(crate) fn find(&self, key: &[u8], hash: KeyHash, target: Ordinal) -> BlockLookup {
         let index = if self.fingerprinted {
@@ -271,8 +270,8 @@ impl DataBlock {
             partition(0, bundles, |bundle| self.compare(first(bundle), key, target).is_lt());
         let Some(bundle) = after.checked_sub(1) else { return 0 };
         let end = first(after).min(self.len());
-        // The bundle begins before the target. If its prefix is no prefix of the key, all of it
-        // does.
+        // The bundle starts before the target. If the key lacks the bundle's prefix, the entire
+        // bundle sorts before the target.
         let Some(rest) = key.strip_prefix(self.prefix(bundle)) else { return end };
         partition(first(bundle) + 1, end, |index| {
             self.suffix(index).cmp(rest).then_with(|| self.ordinal(index).cmp(&target)).is_lt()
@@ -289,7 +288,7 @@ impl DataBlock {
         let (prefix, suffix) = self.key(index);
         match key.split_at_checked(prefix.len()) {
             Some((head, tail)) => prefix.cmp(head).then_with(|| suffix.cmp(tail)),
-            // A prefix that goes on where the key ends is greater; so is the whole.
+            // The key is shorter than the prefix, so the prefix alone decides the comparison.
             None => prefix.cmp(key),
         }
     }
@@ -367,8 +366,8 @@ impl DataBlock {
     }
 }
 
-/// Returns the last of some numbers, or 0 if there are none. The error is the index of the first
-/// number that is less than the one before it.
+/// Returns the last number of a non-decreasing sequence, or 0 if it is empty. Fails with the index
+/// of the first number that is less than its predecessor.
 #[inline]
 fn last_of_rising(numbers: impl Iterator<Item = u32>) -> Result<u32, usize> {
     let mut last = 0;
@@ -381,12 +380,12 @@ fn last_of_rising(numbers: impl Iterator<Item = u32>) -> Result<u32, usize> {
     Ok(last)
 }
 
-/// Returns a word with the high bit set in each byte where `word` has `byte`.
+/// Returns a mask with the high bit set in each byte of `word` that equals `byte`.
 #[inline]
 const fn bytes_equal(word: u64, byte: u8) -> u64 {
     const LOW: u64 = 0x7f7f_7f7f_7f7f_7f7f;
     let difference = word ^ (byte as u64 * 0x0101_0101_0101_0101);
-    // Carries stay within a byte, so that no neighbour of an equal byte is taken for one.
+    // Carries cannot cross byte boundaries, so the neighbours of a match are never false positives.
     !(((difference & LOW) + LOW) | difference | LOW)
 }
 
@@ -419,16 +418,16 @@ mod tests {
         for entry in entries {
             bound = builder.size_with(entry);
             builder.add(entry, KeyHash::of(entry.key));
-            assert_eq!(builder.size_bytes(), bound, "the size was foretold");
+            assert_eq!(builder.size_bytes(), bound, "size_with predicted the size");
         }
         let mut payload = Vec::new();
         builder.finish(&mut payload);
-        assert_eq!(payload.len(), bound, "the size was foretold");
+        assert_eq!(payload.len(), bound, "size_with predicted the size");
         payload
     }
 
     #[test]
-    fn the_example_of_the_module_has_these_bytes() {
+    fn documented_example_encodes_to_the_expected_bytes() {
         let entries = [
             InternalEntry::put(b"k1", Seqno(5), b"x", None),
             InternalEntry::delete(b"k2", Seqno(6)),
@@ -442,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_bytes_are_marked_and_no_others() {
+    fn bytes_equal_marks_exactly_the_matching_bytes() {
         for byte in [0u8, 1, 0x7f, 0x80, 0x81, 0xff] {
             for other in 0..=255u8 {
                 let word = u64::from_le_bytes([byte, other, byte ^ 1, byte, other, 0, 255, byte]);
@@ -498,7 +497,7 @@ mod tests {
             rows in arbitrary_rows(), shift in 0..=7usize, fingerprints: bool, probes: Vec<(usize, u64)>,
         ) {
             let entries = entries(&rows);
-            let block = DataBlock::parse(build(&entries, 1 << shift, fingerprints)).expect("sound");
+            let block = DataBlock::parse(build(&entries, 1 << shift, fingerprints)).expect("valid");
             prop_assert_eq!(block.len(), entries.len());
             for (index, entry) in entries.iter().enumerate() {
                 let (prefix, suffix) = block.key(index);
@@ -525,16 +524,16 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_block_is_refused_or_read_without_panic(
+        fn corrupt_block_is_rejected_or_read_without_panic(
             rows in arbitrary_rows(), fingerprints: bool,
-            // Few at a time: more would mostly be refused for the first of them.
-            damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+            // Corrupt only a few bytes, because otherwise the first check would reject most blocks.
+            corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
             cut in 0..30usize,
         ) {
             let mut payload = build(&entries(&rows), 4, fingerprints);
             let len = payload.len();
-            for (at, byte) in damage {
-                // Keys and values are left alone: they are only bytes.
+            for (at, byte) in corruptions {
+                // Target the end of the block, because keys and values are opaque bytes.
                 payload[len - 1 - at.index(len.min(400))] = byte;
             }
             payload.truncate(len - cut.min(len).saturating_sub(25));
@@ -542,7 +541,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_read_without_panic(bytes: Vec<u8>) {
+        fn arbitrary_bytes_are_rejected_or_read_without_panic(bytes: Vec<u8>) {
             exercise(bytes);
         }
     }

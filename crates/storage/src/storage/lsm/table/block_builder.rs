@@ -1,7 +1,7 @@
-//! Writes data blocks; [`block`](super::block) reads them and tells their bytes.
+//! Builds data blocks. The [`block`](super::block) module documents the format and reads it.
 //!
-//! Bundles are encoded as soon as they are full. So the size of the block is known exactly, except
-//! for the open bundle. A block can be closed just below the size it is meant to have.
+//! Each bundle is encoded as soon as it is full, so only the open bundle's size has to be computed.
+//! This lets the table builder close a block just below its target size.
 
 use std::cmp::{max, min};
 
@@ -11,9 +11,9 @@ use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind, common_prefix};
 /// Largest offset that is stored in two bytes.
 const NARROW_MAX: usize = u16::MAX as usize;
 
-/// A block is dense in tombstones if it has this many, or if they are half of its bytes (Pebble's
-/// rule). Reading over them costs more than the live entries are worth, so compaction should come
-/// early.
+/// A block is tombstone-dense if it has this many tombstones, or if tombstones make up half of its
+/// bytes (Pebble's rule). Skipping them dominates the cost of reading the live entries, so such
+/// blocks should be compacted early.
 const DENSE_TOMBSTONES: usize = 100;
 
 /// Collects the entries of one data block. Reused from block to block.
@@ -28,10 +28,10 @@ pub(crate) struct BlockBuilder {
     value_ends: Vec<u32>,
     ordinals: Vec<u64>,
     fingerprints: Vec<u8>,
-    /// Whole keys of the bundle that is not full yet.
+    /// The full keys of the open bundle, which is not encoded yet.
     open: Vec<u8>,
     open_ends: Vec<usize>,
-    /// Length of the prefix that all of them share.
+    /// Length of the prefix that all keys in the open bundle share.
     open_prefix: usize,
     ordinal_min: u64,
     ordinal_max: u64,
@@ -41,11 +41,11 @@ pub(crate) struct BlockBuilder {
 }
 
 impl BlockBuilder {
-    /// An empty block. `bundle_entries` must be a power of two up to 128.
+    /// Creates an empty builder. `bundle_entries` must be a power of two up to 128.
     pub(crate) fn new(bundle_entries: usize, fingerprinted: bool) -> Self {
         assert!(
             bundle_entries.is_power_of_two() && bundle_entries <= 128,
-            "a bundle has a power of two of keys, up to 128; not {bundle_entries}"
+            "bundle size must be a power of two up to 128, got {bundle_entries}"
         );
         Self {
             bundle_entries,
@@ -76,13 +76,13 @@ impl BlockBuilder {
         self.ordinals.is_empty()
     }
 
-    /// True if the block counts as dense in tombstones.
+    /// True if the block is tombstone-dense.
     pub(crate) const fn is_dense(&self) -> bool {
         self.tombstones >= DENSE_TOMBSTONES
             || (self.tombstones > 0 && self.tombstone_bytes * 2 >= self.raw_bytes)
     }
 
-    /// Bytes of the block as it is.
+    /// Returns the current encoded size of the block.
     pub(crate) fn size_bytes(&self) -> usize {
         let open = self.open.len() - self.open_ends.len().saturating_sub(1) * self.open_prefix;
         let keys = self.keys.len() + if self.open_ends.is_empty() { 0 } else { open };
@@ -90,7 +90,7 @@ impl BlockBuilder {
         self.size_of(self.len(), keys, self.values.len(), width)
     }
 
-    /// Returns the bytes that the block would have with `entry` in it.
+    /// Returns the encoded size that the block would have after adding `entry`.
     pub(crate) fn size_with(&self, entry: &InternalEntry<'_>) -> usize {
         let packed = entry.ordinal().packed();
         let width = ordinal_width(min(self.ordinal_min, packed), max(self.ordinal_max, packed));
@@ -98,7 +98,7 @@ impl BlockBuilder {
             0 => entry.key.len(),
             _ => min(self.open_prefix, common_prefix(self.first_open(), entry.key)),
         };
-        // The common prefix is stored once, as if one of the open keys were stored whole.
+        // The common prefix is stored once, so subtract it from all open keys but one.
         let open = self.open.len() + entry.key.len() - self.open_ends.len() * shared;
         let expiry = if entry.kind == Kind::PutTtl { EXPIRY_BYTES } else { 0 };
         let values = self.values.len() + expiry + entry.value.len();
@@ -115,7 +115,7 @@ impl BlockBuilder {
             + TRAILER_BYTES
     }
 
-    /// Adds an entry; the caller keeps the order.
+    /// Adds an entry. The caller must add entries in order.
     pub(crate) fn add(&mut self, entry: &InternalEntry<'_>, hash: KeyHash) {
         if self.open_ends.is_empty() {
             self.open_prefix = entry.key.len();
@@ -152,7 +152,7 @@ impl BlockBuilder {
         }
     }
 
-    /// Appends the block's payload to `out` and starts over.
+    /// Appends the block's payload to `out` and resets the builder.
     pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
         assert!(!self.is_empty(), "a data block holds at least one entry");
         self.close_bundle();
@@ -213,9 +213,9 @@ impl BlockBuilder {
     }
 }
 
-/// Bytes that hold every difference between packed ordinals of a block.
+/// Returns the number of bytes needed for the largest ordinal delta in a block.
 const fn ordinal_width(min: u64, max: u64) -> usize {
-    // In an empty block, the least ordinal is above the greatest.
+    // Saturate, because `min` exceeds `max` in an empty block.
     match max.saturating_sub(min) {
         0 => 0,
         0x01..=0xff => 1,

@@ -1,12 +1,12 @@
-//! Writes a table: takes entries in order, and returns the metadata of a durable file.
+//! Builds an SSTable from sorted entries, syncs it, and returns its metadata. Used by flush and
+//! compaction.
 //!
-//! Callers: flush and compaction. The caller's sync of the directory makes the name of the file
-//! durable. The caller's manifest makes the table a part of the engine. A builder that is dropped
-//! unfinished leaves a file without a footer. No manifest names it, so the removal of orphans takes
-//! it.
+//! The caller must sync the directory to make the file name durable, and record the table in the
+//! manifest to make it part of the engine. Dropping an unfinished builder leaves a file without a
+//! footer, which orphan cleanup removes because no manifest references it.
 //!
-//! Memory: one data block, a write buffer, the separators and one hash for each distinct key of the
-//! table.
+//! The builder keeps in memory one data block, a write buffer, the index separators and one hash
+//! per distinct key.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,20 +22,20 @@ use crate::storage::lsm::options::TableOptions;
 use crate::storage::{Error, KEY_BYTES_MAX, Result, Seqno, VALUE_BYTES_MAX};
 use crate::util::fs::{File, FileSystem, Operation, is_disk_full};
 
-/// Bytes gathered before a write.
+/// Number of bytes to buffer before writing to the file.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// The data of a table ends before this offset, so that the sections behind it still have offsets
-/// of 32 bits.
+/// Maximum size of the data section, chosen so that the sections after it still have 32-bit
+/// offsets.
 const DATA_BYTES_MAX: u64 = 3 << 30;
 
-/// Blocks of several entries are no larger than this, whatever the options say.
+/// Upper limit on the configured block size. Only a block with a single entry can be larger.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 
-/// Approximate size of the pieces of a cut index. One miss reads one piece.
+/// Approximate size of each piece of a partitioned index. A cache miss reads one piece.
 const INDEX_PIECE_BYTES: usize = 32 << 10;
 
-/// The facts about a written table that the manifest keeps.
+/// The metadata that the manifest records for a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TableMetadata {
     /// The uid in the footer of the file.
@@ -48,7 +48,7 @@ pub(crate) struct TableMetadata {
 
 /// Writes one table.
 pub(crate) struct TableBuilder {
-    // Constant.
+    // Immutable.
     file: Arc<dyn File>,
     path: PathBuf,
     uid: TableUid,
@@ -64,7 +64,7 @@ pub(crate) struct TableBuilder {
     filter: FilterBuilder,
     range_deletions: Vec<(Vec<u8>, Vec<u8>, Seqno)>,
     properties: Properties,
-    /// The ordinal of the entry added last; its key is the largest of the properties.
+    /// The ordinal of the last entry added. That entry's key is `properties.largest`.
     last_ordinal: Ordinal,
 }
 
@@ -76,7 +76,7 @@ impl TableBuilder {
         uid: TableUid,
         options: TableOptions,
     ) -> Result<Self> {
-        assert!(options.block_bytes <= BLOCK_BYTES_MAX, "a block of {} bytes", options.block_bytes);
+        assert!(options.block_bytes <= BLOCK_BYTES_MAX, "block size {} is too large", options.block_bytes);
         let file = fs.create(path).map_err(|error| Error::io(Operation::Create, path, error))?;
         Ok(Self {
             file,
@@ -96,12 +96,13 @@ impl TableBuilder {
         })
     }
 
-    /// Adds an entry, which must come after all before it in the order of internal keys. `hash` is
-    /// that of its user key.
+    /// Adds an entry, which must sort after all previous entries in internal key order. `hash` is
+    /// the hash of its user key.
     ///
-    /// Returns [`Error::Invalid`] if it does not, or is over a limit. The table is unchanged then.
+    /// Returns [`Error::Invalid`], leaving the table unchanged, if the entry is out of order or
+    /// exceeds a limit.
     pub(crate) fn add(&mut self, entry: &InternalEntry<'_>, hash: KeyHash) -> Result<()> {
-        debug_assert_eq!(hash, KeyHash::of(entry.key), "the hash is that of the key");
+        debug_assert_eq!(hash, KeyHash::of(entry.key), "the hash must match the key");
         self.check(entry)?;
         let is_new_key = self.last_key() != Some(entry.key);
         if !self.block.is_empty() && self.block.size_with(entry) > self.options.block_bytes {
@@ -119,15 +120,15 @@ impl TableBuilder {
         Ok(())
     }
 
-    /// Adds the deletion of all keys from `start` to before `end` by the write `seqno`. Deletions
-    /// may come in any order, between entries or after them.
+    /// Adds a deletion of the keys in `start..end` at `seqno`. Range deletions may be added in any
+    /// order, interleaved with entries or after them.
     pub(crate) fn add_range_deletion(
         &mut self,
         start: &[u8],
         end: &[u8],
         seqno: Seqno,
     ) -> Result<()> {
-        // A range may end behind the longest key.
+        // A bound may be one byte longer than the longest key, to sort just after that key.
         check_bytes("range deletion start", start.len(), KEY_BYTES_MAX + 1)?;
         check_bytes("range deletion end", end.len(), KEY_BYTES_MAX + 1)?;
         if seqno > SEQNO_MAX {
@@ -139,7 +140,7 @@ impl TableBuilder {
         Ok(())
     }
 
-    /// Returns the bytes of the table so far, without the sections behind its data.
+    /// Returns the size of the data section so far.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.position() + self.open_block_bytes()
     }
@@ -149,12 +150,12 @@ impl TableBuilder {
         self.properties.entries == 0 && self.range_deletions.is_empty()
     }
 
-    /// Writes the rest and syncs the file: after that, the content survives a power loss. After an
-    /// error, even [`Error::DiskFull`], the file is useless and never synced again. Remove it and
-    /// write another one.
+    /// Writes the remaining sections and syncs the file, so that its content survives a power loss.
+    /// After any error, even [`Error::DiskFull`], the file is unusable and the sync is never
+    /// retried. The caller must remove the file and write a new table.
     pub(crate) fn finish(mut self) -> Result<TableMetadata> {
         if self.is_empty() {
-            return Err(self.refuse("a table holds at least one entry or range deletion"));
+            return Err(self.refuse("a table needs at least one entry or range deletion"));
         }
         if !self.block.is_empty() {
             self.finish_block()?;
@@ -180,8 +181,8 @@ impl TableBuilder {
         };
         self.buffer.extend_from_slice(&footer.encode());
         self.write_buffer()?;
-        // File systems that allocate space late, as ext4 and XFS do, report a full disk here. No
-        // reader uses the file yet. The caller drops it, and may write another one.
+        // File systems with delayed allocation, such as ext4 and XFS, report a full disk here. No
+        // reader uses the file yet, so the caller can discard it and try again.
         self.file.sync_data().map_err(|error| self.failed(Operation::Sync, error))?;
         Ok(TableMetadata { uid: self.uid, size_bytes: size, properties: self.properties })
     }
@@ -199,11 +200,11 @@ impl TableBuilder {
             Kind::RangeDelete => false,
         };
         if !consistent {
-            return Err(self.refuse(&format!("an entry of kind {:?} has no such form", entry.kind)));
+            return Err(self.refuse(&format!("malformed entry of kind {:?}", entry.kind)));
         }
         let last = self.last_key().map(|key| (key, self.last_ordinal));
         if last.is_some_and(|last| last >= (entry.key, entry.ordinal())) {
-            return Err(self.refuse("entries must come in the order of internal keys"));
+            return Err(self.refuse("entries must be added in internal key order"));
         }
         Ok(())
     }
@@ -219,8 +220,8 @@ impl TableBuilder {
             return Err(self.too_large());
         }
         let (separator, ordinal) = match self.last_key() {
-            // The first separator is never needed. Its whole key, unlike an empty one, shares a
-            // prefix with the others.
+            // The first separator is never needed for searching. Use the full key, because an empty
+            // key would eliminate the separators' common prefix.
             None => (entry.key, Ordinal::FIRST),
             Some(last) if last == entry.key => (entry.key, entry.ordinal()),
             Some(last) => (separate(last, entry.key), Ordinal::FIRST),
@@ -287,7 +288,7 @@ impl TableBuilder {
         self.write_payload()
     }
 
-    /// Writes `payload` as a block that is not compressed.
+    /// Writes `payload` as an uncompressed block.
     fn write_payload(&mut self) -> Result<()> {
         let offset = self.offset()?;
         seal_raw(&self.payload, self.uid, offset, &mut self.buffer);
@@ -304,7 +305,8 @@ impl TableBuilder {
             .map_err(|error| self.failed(Operation::Write, error))?;
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
-        // One huge value must not cost memory until the end of the table.
+        // Shrink the buffer, so that one huge value does not hold memory until the table is
+        // finished.
         self.buffer.shrink_to(2 * WRITE_BYTES);
         Ok(())
     }
@@ -341,5 +343,5 @@ fn check_bytes(what: &str, bytes: usize, bytes_max: usize) -> Result<()> {
     if bytes <= bytes_max {
         return Ok(());
     }
-    Err(Error::Invalid(format!("{what} of {bytes} bytes: a table takes at most {bytes_max}")))
+    Err(Error::Invalid(format!("{what} of {bytes} bytes: a table allows at most {bytes_max}")))
 }

@@ -1,12 +1,12 @@
-//! A cursor: the entries of a table in order, forwards and backwards, within bounds.
+//! A bidirectional, bounded cursor over the entries of an SSTable.
 //!
-//! It stands on one entry or on none (before the first positioning, beyond an end, after an error).
-//! Bounds are checked once for each block, by finding the part of it that lies within, and not for
-//! each entry. The key of the entry is put together in a buffer of the cursor; the value stays in
-//! the block.
+//! The cursor is either on an entry or unpositioned (before the first seek, past either end, or
+//! after an error). It checks the bounds once per block rather than per entry, by computing the
+//! block's in-bounds index range. The current key is reassembled in a buffer, while the value is
+//! borrowed from the block.
 //!
-//! A cursor keeps one block in memory, even if the cache lets it go. It also keeps up to 1 MiB that
-//! it has read ahead. Callers that hand out cursors count them.
+//! A cursor pins one block in memory even if the cache evicts it, and holds up to 1 MiB of
+//! readahead. Callers that hand out cursors must therefore keep count of them.
 
 use std::ops::{Deref, Range};
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use crate::storage::lsm::cache::CachedBlock;
 use crate::storage::lsm::key::{InternalEntry, Ordinal};
 use crate::storage::{KeyRange, Result, Seqno};
 
-/// See the [module](self). `T` is `Arc<Table>`, or a reference where the table outlives the cursor
-/// anyway.
+/// Iterates over a key range of a table in either direction. `T` is `Arc<Table>`, or a reference if
+/// the table outlives the cursor.
 #[derive(Debug)]
 pub(crate) struct TableCursor<T> {
-    // Constant.
+    // Immutable.
     table: T,
     lower: Vec<u8>,
     upper: Option<Vec<u8>>,
-    // Where it stands.
+    // Current position.
     readahead: Readahead,
-    /// The piece of a cut index that the cursor is in, with its number.
+    /// The number and content of the current piece of a partitioned index.
     piece: Option<(usize, Arc<CachedBlock<IndexBlock>>)>,
     block: Option<Arc<CachedBlock<DataBlock>>>,
     /// Number of the block.
@@ -37,22 +37,22 @@ pub(crate) struct TableCursor<T> {
     /// Entries of the block that lie within the bounds.
     within: Range<usize>,
     index: usize,
-    // The key of the entry.
+    // The reassembled key of the current entry.
     key: Vec<u8>,
     bundle: usize,
     prefix_bytes: usize,
 }
 
-/// No bundle has this number.
+/// Sentinel for "no bundle prefix is loaded".
 const NO_BUNDLE: usize = usize::MAX;
 
 impl<T: Deref<Target = Table>> TableCursor<T> {
-    /// Stands on no entry yet.
+    /// Creates an unpositioned cursor.
     pub(super) fn new(table: T, access: Access, range: KeyRange<'_>) -> Self {
         Self {
             table,
             lower: range.start.to_vec(),
-            // An end before the start leaves nothing, and so does an end at the start.
+            // Clamp an inverted range to an equivalent empty range.
             upper: range.end.map(|end| end.max(range.start).to_vec()),
             readahead: Readahead::new(access),
             piece: None,
@@ -66,24 +66,24 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         }
     }
 
-    /// Changes the purpose of reads, from the next block on.
+    /// Changes the access pattern, starting with the next block read.
     pub(crate) const fn set_access(&mut self, access: Access) {
         self.readahead.access = access;
     }
 
-    /// Returns the entry that the cursor stands on.
+    /// Returns the current entry.
     #[inline]
     pub(crate) fn entry(&self) -> Option<InternalEntry<'_>> {
         Some(self.block.as_ref()?.block().entry(self.index, &self.key))
     }
 
-    /// The user key of the entry, without reading its value.
+    /// Returns the current user key without reading the value.
     #[inline]
     pub(crate) fn key(&self) -> Option<&[u8]> {
         self.block.as_ref().map(|_| &self.key[..])
     }
 
-    /// The place of the entry among those of its user key.
+    /// Returns the current entry's ordinal, which orders the versions of a key.
     #[inline]
     pub(crate) fn ordinal(&self) -> Option<Ordinal> {
         Some(self.block.as_ref()?.block().ordinal(self.index))
@@ -105,7 +105,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.stand_from(self.within.start)
     }
 
-    /// Moves to the first entry of `key` that a read at `at` sees, or to the first entry of a later
+    /// Moves to the newest version of `key` visible at `at`, or else to the first entry of a later
     /// key.
     pub(crate) fn seek(&mut self, key: &[u8], at: Seqno) -> Result<bool> {
         if key < &self.lower[..] {
@@ -127,7 +127,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         if self.within.is_empty() { self.step_back() } else { Ok(self.stand(self.within.end - 1)) }
     }
 
-    /// Moves to the next entry. Returns false, and stands on none, if there is none within bounds.
+    /// Moves to the next entry. At the end of the range, returns false and becomes unpositioned.
     #[inline]
     pub(crate) fn next(&mut self) -> Result<bool> {
         let there = self.step_forward()?;
@@ -135,8 +135,8 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         Ok(there)
     }
 
-    /// Moves to the first entry of the next key. Returns false, and stands on none, if there is
-    /// none within bounds.
+    /// Moves to the first entry of the next key. At the end of the range, returns false and becomes
+    /// unpositioned.
     #[inline]
     pub(crate) fn next_key(&mut self) -> Result<bool> {
         while self.step_forward()? {
@@ -147,8 +147,8 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         Ok(false)
     }
 
-    /// Moves to the entry before. Returns false, and stands on none, if there is none within
-    /// bounds.
+    /// Moves to the previous entry. At the start of the range, returns false and becomes
+    /// unpositioned.
     #[inline]
     pub(crate) fn prev(&mut self) -> Result<bool> {
         if self.block.is_none() {
@@ -170,8 +170,8 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.stand_from(index)
     }
 
-    /// Stands on entry `index` of the block, or on the first one of a later block if that is not
-    /// within bounds.
+    /// Moves to entry `index` of the current block or, if `index` is past the block's in-bounds
+    /// entries, to the first entry of a later block.
     fn stand_from(&mut self, index: usize) -> Result<bool> {
         if index < self.within.end {
             return Ok(self.stand(index));
@@ -187,7 +187,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         true
     }
 
-    /// Moves to the next entry. Its key is not put together yet.
+    /// Moves to the next entry without reassembling its key.
     #[inline]
     fn step_forward(&mut self) -> Result<bool> {
         self.index += 1;
@@ -197,8 +197,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.enter_next()
     }
 
-    /// Moves to the first entry within bounds of the blocks after this one. Its key is not put
-    /// together yet.
+    /// Moves to the first in-bounds entry of the following blocks without reassembling its key.
     fn enter_next(&mut self) -> Result<bool> {
         while let Some(block) = self.block.take() {
             if self.within.end < block.block().len() {
@@ -214,7 +213,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         Ok(false)
     }
 
-    /// Moves to the last entry within bounds of the blocks before this one.
+    /// Moves to the last in-bounds entry of the preceding blocks.
     fn step_back(&mut self) -> Result<bool> {
         while self.block.take().is_some() {
             if self.within.start > 0 {
@@ -229,7 +228,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         Ok(false)
     }
 
-    /// Makes this block the current one. On an error the cursor stands on nothing.
+    /// Loads a block and makes it current. On error, the cursor becomes unpositioned.
     fn enter(&mut self, place: BlockHandle) -> Result<&DataBlock> {
         self.block = None;
         let block = self.read(place)?;
@@ -269,8 +268,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         start..end.max(start)
     }
 
-    /// Puts the key of the entry together. Returns false if it is the key that was put together
-    /// last.
+    /// Reassembles the current key. Returns true if it differs from the previously assembled key.
     #[inline]
     fn assemble_other(&mut self) -> bool {
         let Some(block) = &self.block else { return false };
@@ -282,7 +280,8 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         }
         let suffix = block.suffix(self.index);
         let last = &self.key[self.prefix_bytes..];
-        // Keys that follow each other mostly differ in the first byte after their common prefix.
+        // Check one byte first, because adjacent keys usually differ right after their common
+        // prefix.
         if suffix.first() == last.first() && suffix == last {
             return false;
         }
@@ -291,7 +290,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         true
     }
 
-    /// Puts the key of the entry together.
+    /// Reassembles the current key from its bundle prefix and suffix.
     #[inline]
     fn assemble(&mut self) {
         let Some(block) = &self.block else { return };
@@ -308,7 +307,8 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.key.extend_from_slice(block.suffix(self.index));
     }
 
-    /// See [`IndexBlock::find`].
+    /// Returns the data block in which to search for (`key`, `target`), as [`IndexBlock::find`]
+    /// does.
     fn locate(
         table: &Table,
         piece: &mut Option<(usize, Arc<CachedBlock<IndexBlock>>)>,
@@ -325,8 +325,8 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         }
     }
 
-    /// Returns the place of data block `number`, or `None` if there is none. The block must be next
-    /// to the current one, or the last.
+    /// Returns the handle of data block `number`, or `None` if it does not exist. The block must be
+    /// adjacent to the current block, or be the table's last block.
     fn place(&mut self, number: Option<u32>) -> Result<Option<BlockHandle>> {
         let table: &Table = &self.table;
         let blocks = table.properties().data_blocks;
@@ -357,7 +357,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.place(last)
     }
 
-    /// Makes piece `at` the current one.
+    /// Loads index piece `at` and makes it current.
     fn load_piece<'a>(
         table: &Table,
         current: &'a mut Option<(usize, Arc<CachedBlock<IndexBlock>>)>,

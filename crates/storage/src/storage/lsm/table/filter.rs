@@ -1,36 +1,37 @@
-//! The filter: tells of most missing keys that they are not in a table, without reading a block.
+//! A blocked Bloom filter (Putze, Sanders and Singler, 2007), which rules out most absent keys
+//! without reading a data block.
 //!
-//! A blocked Bloom filter (Putze, Sanders, Singler, 2007). The hash of a key picks one **line** of
-//! 64 bytes, one cache line, and `probes` bits in it. A lookup costs one cache miss, where a plain
-//! Bloom filter costs one for each probe. It gives a few more false answers: 10 bits for each key
-//! give about 1 %, 12 bits 0.5 %, 16 bits 0.1 %.
+//! A key's hash selects one 64-byte **line** (a CPU cache line) and `probes` bits within it. A
+//! lookup therefore costs one cache miss, whereas a plain Bloom filter costs one per probe. The
+//! false positive rate is slightly higher: about 1 % at 10 bits per key, 0.5 % at 12 bits and 0.1 %
+//! at 16 bits.
 //!
-//! Lines are kept in **pieces** of 512 (32 KiB), each a block of its own. The hash tells the piece,
-//! so pieces need no index. If a filter does not fit the cache, the pieces that are asked stay in
-//! it.
+//! The filter is partitioned into **pieces** of 512 lines (32 KiB), each stored as a separate
+//! block. The hash determines the piece, so pieces need no index. If the whole filter does not fit
+//! in the block cache, the pieces in use stay cached.
 //!
-//! | piece | bytes | |
+//! | piece | bytes | content |
 //! |---|---|---|
 //! | lines | 64 each | bit `i` is bit `i % 8` of byte `i / 8`; 512 lines, fewer in the last piece |
 //!
-//! The properties of the table have the numbers of lines and probes.
+//! The line and probe counts are stored in the table's properties.
 
 use super::format::TableCorruption;
 use crate::storage::lsm::key::KeyHash;
 
-/// Bytes of a line.
+/// Size of a line.
 const LINE_BYTES: usize = 64;
 
-/// Lines of a piece: 32 KiB of them.
+/// Number of lines in a full piece (32 KiB).
 pub(crate) const PIECE_LINES: u32 = 512;
 
-/// Most probes; more than 16 make no sense in a line of 512 bits.
+/// Maximum number of probes. More than 16 gain nothing in a 512-bit line.
 const PROBES_MAX: u8 = 16;
 
-/// The shape of a filter.
+/// The parameters of a Bloom filter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct FilterShape {
-    /// Lines in all; 0: there is no filter.
+    /// Total number of lines, or 0 if the table has no filter.
     pub(crate) lines: u32,
     /// Bits tested for each key.
     pub(crate) probes: u8,
@@ -43,7 +44,8 @@ impl FilterShape {
             return Self::default();
         }
         let lines = keys.saturating_mul(bits_per_key).div_ceil(LINE_BYTES * 8);
-        // The best number is 0.69 for each bit; a little fewer is as good in a line and quicker.
+        // The theoretical optimum is 0.69 probes per bit. In a blocked filter, slightly fewer are
+        // as accurate and faster.
         let probes = (bits_per_key * 3 / 5).clamp(1, usize::from(PROBES_MAX));
         Self {
             lines: u32::try_from(lines).expect("a table of 4 GiB has fewer keys than that"),
@@ -51,12 +53,12 @@ impl FilterShape {
         }
     }
 
-    /// Refuses shapes that no filter has.
+    /// Rejects a shape with an invalid probe count.
     pub(crate) fn check(self) -> Result<Self, TableCorruption> {
         if self.lines == 0 || (1..=PROBES_MAX).contains(&self.probes) {
             return Ok(self);
         }
-        Err(format!("a filter with {} probes, allowed are 1 to {PROBES_MAX}", self.probes))
+        Err(format!("filter has {} probes, expected 1 to {PROBES_MAX}", self.probes))
     }
 
     /// Number of pieces.
@@ -64,14 +66,14 @@ impl FilterShape {
         self.lines.div_ceil(PIECE_LINES)
     }
 
-    /// Bytes of the payload of piece `number`.
+    /// Returns the payload size of piece `number`.
     pub(crate) const fn piece_bytes(self, number: u32) -> usize {
         let rest = self.lines - number * PIECE_LINES;
         let lines = if rest < PIECE_LINES { rest } else { PIECE_LINES };
         lines as usize * LINE_BYTES
     }
 
-    /// Returns the line of a key: its piece, and its number there.
+    /// Returns the piece that a hash maps to, and the line within that piece.
     #[inline]
     pub(crate) fn place(self, hash: KeyHash) -> (u32, usize) {
         // The high half of the product spreads the hash evenly over any number of lines, without a
@@ -82,15 +84,15 @@ impl FilterShape {
     }
 }
 
-/// Returns the bits of a key in its line. The high bits of the hash choose the line.
-/// Multiplications by odd numbers move the rest of the hash into the high bits again.
+/// Returns the bit positions of a key within its line. The high bits of the hash already chose the
+/// line, so each step multiplies by an odd constant to mix the remaining bits into the high bits.
 #[inline]
 fn bits(hash: KeyHash, probes: u8) -> impl Iterator<Item = usize> {
     let mut state = hash.0;
     (0..probes).map(move |_| {
         state = state.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        // Nine bits choose one of 512. The lower ones would repeat the test of the blocks'
-        // fingerprints.
+        // The top nine bits select one of 512 positions. The low bits would correlate with the data
+        // block fingerprints.
         (state >> 55) as usize
     })
 }
@@ -102,7 +104,7 @@ pub(crate) struct FilterPiece {
 }
 
 impl FilterPiece {
-    /// Takes the payload of piece `number`.
+    /// Checks the size of the payload of piece `number` and takes ownership of it.
     pub(crate) fn parse(
         shape: FilterShape,
         number: u32,
@@ -112,36 +114,38 @@ impl FilterPiece {
             return Ok(Self { lines });
         }
         let expected = shape.piece_bytes(number);
-        Err(format!("a filter piece of {} bytes, expected {expected}", lines.len()))
+        Err(format!("filter piece has {} bytes, expected {expected}", lines.len()))
     }
 
-    /// True if the key may be in the table; false is certain.
+    /// Returns false if the key is definitely absent, and true if it may be present.
     #[inline]
     pub(crate) fn may_contain(&self, line: usize, hash: KeyHash, probes: u8) -> bool {
         let line = &self.lines[line * LINE_BYTES..(line + 1) * LINE_BYTES];
         let line: &[u8; LINE_BYTES] = line.try_into().expect("a slice of that length");
-        // Tests all probes, without a branch for each: the line is in the cache after the first.
+        // Test all probes without branching, because the first probe brings the line into the CPU
+        // cache.
         bits(hash, probes).fold(1, |all, bit| all & (line[bit / 8] >> (bit % 8))) == 1
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the memory usage, in bytes.
     pub(crate) const fn memory_bytes(&self) -> usize {
         self.lines.capacity() + size_of::<Self>()
     }
 }
 
-/// Hashes that are allocated at once.
+/// Number of hashes per allocation.
 const RUN_HASHES: usize = 8192;
 
-/// Collects the hashes of the keys of a table: 8 bytes for each until the table is finished.
+/// Collects a table's key hashes, using 8 bytes per key until the table is finished.
 #[derive(Debug, Default)]
 pub(crate) struct FilterBuilder {
-    /// Kept in runs, because one long list would take three times the memory while it grows.
+    /// Stored in fixed-size chunks, because a single vector would need three times the memory while
+    /// it grows.
     runs: Vec<Vec<KeyHash>>,
 }
 
 impl FilterBuilder {
-    /// Adds a key; the caller leaves out repetitions.
+    /// Adds a key's hash. The caller must skip duplicate keys.
     pub(crate) fn add(&mut self, hash: KeyHash) {
         match self.runs.last_mut() {
             Some(run) if run.len() < RUN_HASHES => run.push(hash),
@@ -171,7 +175,7 @@ impl FilterBuilder {
     }
 }
 
-/// Bytes of the payload of a full piece.
+/// Payload size of a full piece.
 pub(crate) const PIECE_BYTES: usize = PIECE_LINES as usize * LINE_BYTES;
 
 #[cfg(test)]
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_of_the_table_may_be_there() {
+    fn filter_has_no_false_negatives() {
         for keys in [1, 2, 51, 52, 1000, 30_000] {
             for bits_per_key in [1, 8, 10, 40] {
                 let filter = Filter::of(0..keys, bits_per_key);
@@ -218,8 +222,9 @@ mod tests {
     }
 
     #[test]
-    fn false_answers_stay_near_the_published_rates() {
-        // RocksDB's cache-local Bloom filter, util/bloom_impl.h and its pull request #6007.
+    fn false_positive_rate_is_near_the_published_rates() {
+        // Reference rates are from RocksDB's cache-local Bloom filter (util/bloom_impl.h and
+        // RocksDB pull request #6007).
         for (bits_per_key, published) in [(10, 0.0114), (12, 0.006), (16, 0.00245)] {
             let filter = Filter::of(0..200_000, bits_per_key);
             let asked = 400_000;
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_that_no_filter_has_are_refused() {
+    fn invalid_filter_shapes_are_rejected() {
         assert!(FilterShape { lines: 0, probes: 0 }.check().is_ok());
         assert!(FilterShape { lines: 1, probes: 0 }.check().is_err());
         assert!(FilterShape { lines: 1, probes: 17 }.check().is_err());

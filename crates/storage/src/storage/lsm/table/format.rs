@@ -1,34 +1,36 @@
-//! The frame of a table file: the footer, and how a block is sealed.
+//! The SSTable file layout: sections, footer and block framing. To **seal** a block is to
+//! optionally compress it and append its kind and checksum.
 //!
-//! A file is a row of sections without gaps, so that every byte of it belongs to one checksum:
+//! The sections are contiguous, so every byte of the file is covered by a checksum:
 //!
-//! | section | what |
+//! | section | content |
 //! |---|---|
 //! | data | sealed data blocks, in key order |
-//! | filter | sealed pieces of the filter; may be empty |
+//! | filter | sealed Bloom filter pieces; may be empty |
 //! | range deletions | one sealed block; may be empty |
-//! | index | sealed pieces of the index, in key order, then the top of it |
+//! | index | sealed index pieces, in key order, then the top-level index |
 //! | properties | one sealed block |
 //! | footer | 64 bytes |
 //!
-//! | footer | bytes | |
+//! | footer | bytes | content |
 //! |---|---|---|
-//! | filter, range deletions, index, properties | 4 x 4 | offset at which each section begins; data begins at 0 |
-//! | size | 4 | of the whole file |
+//! | filter, range deletions, index, properties | 4 x 4 | start offset of each section; data starts at 0 |
+//! | size | 4 | size of the file |
 //! | version | 4 | [`VERSION`] |
-//! | uid | 8 | random; part of every checksum, so that a block of another table is not taken for one of this |
+//! | uid | 8 | random; part of every checksum, so that a block from another table is detected |
 //! | reserved | 16 | zero |
-//! | checksum | 8 | xxh3-64 over the 48 bytes before |
+//! | checksum | 8 | xxh3-64 over the preceding 48 bytes |
 //! | magic | 8 | [`MAGIC`] |
 //!
-//! | sealed block | bytes | |
+//! | sealed block | bytes | content |
 //! |---|---|---|
-//! | payload | * | kinds 1 and 2 begin with the size of what they unpack to, 4 bytes |
-//! | kind | 1 | 0: as it is, 1: LZ4 block, 2: Zstandard frame |
+//! | payload | * | kinds 1 and 2 start with the uncompressed size (4 bytes) |
+//! | kind | 1 | 0: uncompressed, 1: LZ4 block, 2: Zstandard frame |
 //! | checksum | 8 | xxh3-64 over payload and kind, seeded with [`seed`] of uid and offset |
 //!
-//! Numbers are little-endian. A table is smaller than 4 GiB: offsets have 32 bits. The uid is not
-//! the number of the file, so that a file can be linked or sent under another name.
+//! Integers are little-endian. Offsets have 32 bits, so a table is smaller than 4 GiB. The uid is
+//! independent of the file number, so that a file can be hard-linked or transferred under another
+//! name.
 
 use std::cell::RefCell;
 
@@ -44,7 +46,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"kvTABLE\n";
 /// The version of the format that is written, and the only one that is read.
 pub(crate) const VERSION: u32 = 1;
 
-/// Bytes of the footer.
+/// Size of the footer.
 pub(crate) const FOOTER_BYTES: usize = 64;
 
 /// Bytes that sealing adds to a payload.
@@ -53,28 +55,27 @@ pub(crate) const SEAL_BYTES: usize = 9;
 /// The same as [`SEAL_BYTES`], in the type of offsets.
 pub(crate) const SEAL_BYTES_U32: u32 = 9;
 
-const _: () = assert!(SEAL_BYTES == SEAL_BYTES_U32 as usize, "one number");
+const _: () = assert!(SEAL_BYTES == SEAL_BYTES_U32 as usize, "the constants must be equal");
 
-/// Largest payload, in bytes, before compression: one entry of the largest size, and what its block
-/// adds.
+/// Maximum uncompressed payload size: one maximum-size entry plus block overhead.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = VALUE_BYTES_MAX + 2 * KEY_BYTES_MAX + (1 << 20);
 
-/// A compressed block must save at least one part in this many (12 %). Otherwise it is not worth
-/// the time to unpack it.
+/// Compression must save at least 1/SAVING_PARTS (12 %) of a block. A smaller saving is not worth
+/// the decompression time.
 const SAVING_PARTS: usize = 8;
 
 const KIND_RAW: u8 = 0;
 const KIND_LZ4: u8 = 1;
 const KIND_ZSTD: u8 = 2;
 
-/// A description of damaged bytes. The caller knows the file and the offset.
+/// Describes corruption in a table. The caller adds the file and offset.
 pub(crate) type TableCorruption = String;
 
-/// Tells tables apart; a random number from the creator of the table.
+/// A random identifier assigned to a table when it is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct TableUid(pub(crate) u64);
 
-/// The places where the sections of a table begin.
+/// A table's footer, which holds the start offset of each section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Footer {
     pub(crate) filter: u32,
@@ -87,7 +88,7 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
-    /// The bytes of the module's table.
+    /// Encodes the footer in its on-disk format.
     pub(crate) fn encode(&self) -> [u8; FOOTER_BYTES] {
         let mut bytes = Vec::with_capacity(FOOTER_BYTES);
         let offsets = [self.filter, self.range_deletions, self.index, self.properties];
@@ -102,14 +103,14 @@ impl Footer {
         bytes.try_into().expect("the parts add up to the size of a footer")
     }
 
-    /// Reads the last bytes of a file that has `size` bytes.
+    /// Decodes and validates the footer of a file of `size` bytes.
     pub(crate) fn decode(bytes: &[u8; FOOTER_BYTES], size: u64) -> Result<Self, TableCorruption> {
-        let cut = || "the footer is cut".to_owned();
+        let cut = || "the footer is truncated".to_owned();
         let (body, seal) = bytes.split_at(FOOTER_BYTES - 16);
         let mut seal = Cursor::new(seal);
         let checksum = seal.u64().ok_or_else(cut)?;
         if seal.rest() != MAGIC {
-            return Err("not a table: the last 8 bytes are not its magic".to_owned());
+            return Err("not a table: wrong magic number in the last 8 bytes".to_owned());
         }
         let mut cursor = Cursor::new(body);
         let mut number = || cursor.u32().ok_or_else(cut);
@@ -123,7 +124,7 @@ impl Footer {
         };
         let version = number()?;
         let footer = Self { uid: TableUid(cursor.u64().ok_or_else(cut)?), ..footer };
-        // Checked before the checksum: a later version may compute that in another way.
+        // Check the version first, because a later version may compute the checksum differently.
         if version != VERSION {
             return Err(format!("table format version {version}, this program reads {VERSION}"));
         }
@@ -148,15 +149,15 @@ impl Footer {
     }
 }
 
-/// Mixes the place of a block into its checksum. So a block that was written to or read from the
-/// wrong place is noticed.
+/// Derives a block's checksum seed from its table and offset, so that misdirected reads and writes
+/// are detected.
 pub(crate) fn seed(uid: TableUid, offset: u32) -> u64 {
     let place = uid.0 ^ u64::from(offset).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     // Another odd multiplication, so that neighbouring offsets differ in many bits.
     (place ^ place >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 
-/// Seals blocks. Keeps the memory for compression, so that nothing is allocated for each block.
+/// Compresses and checksums blocks. Reuses its compression state to avoid allocating per block.
 pub(crate) struct Sealer {
     compression: Compression,
     buffer: Vec<u8>,
@@ -164,7 +165,7 @@ pub(crate) struct Sealer {
 }
 
 impl Sealer {
-    /// Compresses blocks as told.
+    /// Creates a sealer that uses the given compression.
     pub(crate) fn new(compression: Compression) -> Self {
         let zstd = match compression {
             Compression::Zstd(level) => zstd::bulk::Compressor::new(level).ok(),
@@ -173,8 +174,8 @@ impl Sealer {
         Self { compression, buffer: Vec::new(), zstd }
     }
 
-    /// Appends the sealed `payload` to `out`, compressed if that is worth it. `offset` is its place
-    /// in the file.
+    /// Seals `payload` and appends it to `out`, compressed if that saves enough space. `offset` is
+    /// the block's offset in the file.
     pub(crate) fn seal(&mut self, payload: &[u8], uid: TableUid, offset: u32, out: &mut Vec<u8>) {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a payload is bounded by its builder");
         match self.compress(payload) {
@@ -183,8 +184,8 @@ impl Sealer {
         }
     }
 
-    /// Leaves the compressed payload in the buffer. Returns `None` if the payload is to be stored
-    /// as it is.
+    /// Compresses the payload into the buffer and returns the block kind. Returns `None` if the
+    /// payload should be stored uncompressed.
     fn compress(&mut self, payload: &[u8]) -> Option<u8> {
         let size = u32::try_from(payload.len()).ok()?;
         let bound = match self.compression {
@@ -207,7 +208,7 @@ impl Sealer {
     }
 }
 
-/// Appends the sealed `payload`, as it is, to `out`.
+/// Seals `payload` without compression and appends it to `out`.
 pub(crate) fn seal_raw(payload: &[u8], uid: TableUid, offset: u32, out: &mut Vec<u8>) {
     seal_kind(payload, KIND_RAW, uid, offset, out);
 }
@@ -220,9 +221,9 @@ fn seal_kind(payload: &[u8], kind: u8, uid: TableUid, offset: u32, out: &mut Vec
     out.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// Checks a sealed block, and returns its payload, unpacked. Allocates nothing for a block that is
-/// stored as it is. Otherwise it allocates at most [`PAYLOAD_BYTES_MAX`], and only if the checksum
-/// holds.
+/// Verifies a sealed block and returns its decompressed payload. An uncompressed block needs no
+/// allocation. A compressed block allocates at most [`PAYLOAD_BYTES_MAX`], and only after its
+/// checksum has been verified.
 pub(crate) fn unseal(
     mut sealed: Vec<u8>,
     uid: TableUid,
@@ -236,7 +237,7 @@ pub(crate) fn unseal(
     unpack(kind, &sealed[..payload_bytes])
 }
 
-/// Does the same as [`unseal`], with borrowed bytes.
+/// Like [`unseal`], but takes borrowed bytes.
 pub(crate) fn unseal_slice(
     sealed: &[u8],
     uid: TableUid,
@@ -249,7 +250,7 @@ pub(crate) fn unseal_slice(
 
 fn check_seal(sealed: &[u8], uid: TableUid, offset: u32) -> Result<(u8, usize), TableCorruption> {
     let Some((body, checksum)) = sealed.split_last_chunk() else {
-        return Err(format!("a block of {} bytes, the least is {SEAL_BYTES}", sealed.len()));
+        return Err(format!("block has {} bytes, the minimum is {SEAL_BYTES}", sealed.len()));
     };
     if u64::from_le_bytes(*checksum) != xxh3_64_with_seed(body, seed(uid, offset)) {
         return Err("the checksum of the block does not match".to_owned());
@@ -261,19 +262,20 @@ fn check_seal(sealed: &[u8], uid: TableUid, offset: u32) -> Result<(u8, usize), 
 }
 
 thread_local! {
-    /// A new context asks the processor for its features. That is slow in a virtual machine.
+    /// Reused, because creating a context queries the CPU's features, which is slow in a virtual
+    /// machine.
     static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
 }
 
 fn unpack(kind: u8, packed: &[u8]) -> Result<Vec<u8>, TableCorruption> {
     let mut cursor = Cursor::new(packed);
-    let size = cursor.u32().ok_or("a compressed block without its size")? as usize;
+    let size = cursor.u32().ok_or("compressed block has no size header")? as usize;
     if size > PAYLOAD_BYTES_MAX {
-        return Err(format!("a block of {size} bytes, the most is {PAYLOAD_BYTES_MAX}"));
+        return Err(format!("block has {size} bytes, the maximum is {PAYLOAD_BYTES_MAX}"));
     }
-    // LZ4 cannot do better than this. A larger size is false, and must not reserve memory.
+    // LZ4 cannot exceed a ratio of 255, so reject a larger size before allocating memory for it.
     if kind == KIND_LZ4 && size / 255 > packed.len() {
-        return Err(format!("{} bytes of LZ4 do not unpack to {size}", packed.len()));
+        return Err(format!("{} bytes of LZ4 cannot decompress to {size} bytes", packed.len()));
     }
     let mut payload = vec![0; size];
     let unpacked = match kind {
@@ -282,10 +284,10 @@ fn unpack(kind: u8, packed: &[u8]) -> Result<Vec<u8>, TableCorruption> {
         KIND_ZSTD => ZSTD
             .with_borrow_mut(|zstd| zstd.decompress_to_buffer(cursor.rest(), &mut payload))
             .map_err(|error| format!("Zstandard: {error}"))?,
-        _ => return Err(format!("a block of kind {kind}, known are 0, 1 and 2")),
+        _ => return Err(format!("unknown block kind {kind}, expected 0, 1 or 2")),
     };
     if unpacked != size {
-        return Err(format!("a block unpacked to {unpacked} bytes, it says {size}"));
+        return Err(format!("block decompressed to {unpacked} bytes, expected {size}"));
     }
     Ok(payload)
 }
@@ -306,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_only_accepted_at_its_place_in_its_table() {
+    fn block_is_accepted_only_at_its_own_offset_in_its_own_table() {
         let block = sealed(b"payload", Compression::None, 100);
         assert_eq!(unseal(block.clone(), UID, 100), Ok(b"payload".to_vec()));
         assert!(unseal(block.clone(), UID, 101).is_err());
@@ -323,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn zstd_block_after_a_cut_frame_reads_back() {
+    fn zstd_context_is_reusable_after_a_truncated_frame() {
         let payload = b"a payload that repeats itself, ".repeat(100);
         let block = sealed(&payload, Compression::Zstd(1), 0);
         let packed = &block[..block.len() - SEAL_BYTES];
@@ -367,7 +369,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_unpacked(bytes: Vec<u8>, kind: u8) {
+        fn arbitrary_bytes_are_rejected_or_decompressed(bytes: Vec<u8>, kind: u8) {
             let _ = unseal(bytes.clone(), UID, 0);
             let mut out = Vec::new();
             seal_kind(&bytes, kind, UID, 0, &mut out);

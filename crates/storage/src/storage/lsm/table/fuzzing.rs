@@ -1,4 +1,4 @@
-//! The decoders of tables, for fuzzers: see [`crate::fuzzing`].
+//! Fuzzing entry points for the SSTable decoders. See [`crate::fuzzing`].
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -24,10 +24,10 @@ use crate::util::fs::sim::SimFileSystem;
 
 const UID: TableUid = TableUid(77);
 
-/// Most entries that are walked: a table of few bytes may unpack to very many.
+/// Maximum number of entries to iterate, because a small table may decompress to very many.
 const ENTRIES_MAX: usize = 20_000;
 
-/// One sealed block.
+/// Fuzzes block unsealing, with the given checksum and with a corrected checksum.
 pub fn sealed_block(data: &[u8]) {
     let mut sealed = data.to_vec();
     let _ = unseal(sealed.clone(), UID, 8);
@@ -40,7 +40,7 @@ pub fn sealed_block(data: &[u8]) {
     }
 }
 
-/// The payload of a data block.
+/// Fuzzes the data block decoder, and checks that sorted entries round-trip.
 pub fn data_block(data: &[u8]) {
     let Ok(block) = DataBlock::parse(data.to_vec()) else { return };
     let keys: Vec<Vec<u8>> = (0..block.len())
@@ -66,14 +66,14 @@ pub fn data_block(data: &[u8]) {
     }
     let mut payload = Vec::new();
     builder.finish(&mut payload);
-    let again = DataBlock::parse(payload).expect("what is written is sound");
+    let again = DataBlock::parse(payload).expect("a freshly built block is valid");
     for (index, entry) in entries.iter().enumerate() {
         assert_eq!(again.entry(index, entry.key), *entry, "an entry reads as it was written");
         assert_eq!(again.lower_bound(entry.key, entry.ordinal()), index);
     }
 }
 
-/// The payload of an index.
+/// Fuzzes the index block decoder, and checks that separators round-trip.
 pub fn index_block(data: &[u8]) {
     let Ok(index) = IndexBlock::parse(data.to_vec()) else { return };
     let mut builder = IndexBuilder::default();
@@ -86,7 +86,7 @@ pub fn index_block(data: &[u8]) {
     index.find(&[0xff; 20], Ordinal::FIRST);
     let mut payload = Vec::new();
     builder.encode(0..builder.len(), index.end(), &mut payload);
-    let again = IndexBlock::parse(payload).expect("what is written is sound");
+    let again = IndexBlock::parse(payload).expect("a freshly built block is valid");
     for number in 0..index.len() {
         assert_eq!(again.separator(number), index.separator(number));
         let BlockHandle { offset, bytes, .. } = index.place(number);
@@ -95,8 +95,8 @@ pub fn index_block(data: &[u8]) {
     }
 }
 
-/// A filter: its shape in five bytes, then a piece of it. Also makes a filter of the keys that are
-/// in the bytes.
+/// Fuzzes the Bloom filter. The input is a five-byte shape followed by a piece. Also builds a
+/// filter from keys taken from the input, and checks it for false negatives.
 pub fn filter(data: &[u8]) {
     let Some((lines, rest)) = data.split_first_chunk() else { return };
     let Some((&probes, piece)) = rest.split_first() else { return };
@@ -120,14 +120,14 @@ pub fn filter(data: &[u8]) {
     let (shape, lines) = builder.finish(usize::from(probes % 20));
     let pieces = lines.chunks(PIECE_BYTES).zip(0..);
     let pieces = pieces.map(|(lines, number)| FilterPiece::parse(shape, number, lines.to_vec()));
-    let pieces: Vec<_> = pieces.map(|piece| piece.expect("it was cut so")).collect();
+    let pieces: Vec<_> = pieces.map(|piece| piece.expect("the pieces have the right size")).collect();
     for hash in hashes.into_iter().map(KeyHash).filter(|_| shape.lines > 0) {
         let (piece, line) = shape.place(hash);
         assert!(pieces[piece as usize].may_contain(line, hash, shape.probes));
     }
 }
 
-/// The payload of the properties.
+/// Fuzzes the properties decoder.
 pub fn properties(data: &[u8]) {
     let Ok(properties) = Properties::decode(data) else { return };
     let mut again = Vec::new();
@@ -135,7 +135,7 @@ pub fn properties(data: &[u8]) {
     assert_eq!(Properties::decode(&again), Ok(properties), "properties read as they were written");
 }
 
-/// The payload of the range deletions.
+/// Fuzzes the range deletion decoder.
 pub fn range_deletions(data: &[u8]) {
     let Ok(deletions) = RangeDeletions::decode(data) else { return };
     let mut again = Vec::new();
@@ -148,7 +148,7 @@ pub fn range_deletions(data: &[u8]) {
     deletions.newest_covering(&[], SEQNO_MAX);
 }
 
-/// The last bytes of a table of 64 KiB.
+/// Fuzzes the footer decoder, assuming a 64 KiB table.
 pub fn table_footer(data: &[u8]) {
     let Some(bytes) = data.first_chunk::<FOOTER_BYTES>() else { return };
     let _ = Footer::decode(bytes, 1 << 16);
@@ -159,7 +159,7 @@ pub fn table_footer(data: &[u8]) {
     }
 }
 
-/// A whole table.
+/// Fuzzes opening and reading a table, with the given checksums and with corrected checksums.
 pub fn table(data: &[u8]) {
     judge(data);
     let mut sealed = data.to_vec();
@@ -172,10 +172,10 @@ fn judge(bytes: &[u8]) {
     let fs = SimFileSystem::new(0);
     let path = Path::new("/000001.sst");
     fs.create(path).and_then(|file| file.write_at(bytes, 0)).expect("written");
-    let refused = |error: &Error| matches!(error, Error::Corruption { file, .. } if file == path);
+    let is_corruption = |error: &Error| matches!(error, Error::Corruption { file, .. } if file == path);
     let table = match Table::open(&fs, path, &BlockCache::new(1 << 16), None) {
         Ok(table) => table,
-        Err(error) => return assert!(refused(&error), "{error}"),
+        Err(error) => return assert!(is_corruption(&error), "{error}"),
     };
     let forward = walk(&table, true);
     let back = walk(&table, false);
@@ -183,21 +183,21 @@ fn judge(bytes: &[u8]) {
         (Ok(forward), Ok(back)) => (forward, back),
         (forward, back) => {
             return assert!(
-                [forward, back].iter().filter_map(|rows| rows.as_ref().err()).all(refused)
+                [forward, back].iter().filter_map(|rows| rows.as_ref().err()).all(is_corruption)
             );
         }
     };
     for (key, ordinal) in forward.iter().take(200) {
         let found =
             table.get(key, KeyHash::of(key), ordinal.seqno(), |entry| _ = entry.value.len());
-        assert!(found.as_ref().err().is_none_or(refused), "{found:?}");
+        assert!(found.as_ref().err().is_none_or(is_corruption), "{found:?}");
     }
     if let Err(error) = table.verify() {
-        return assert!(refused(&error), "{error}");
+        return assert!(is_corruption(&error), "{error}");
     }
-    // Sound by all that can be checked: now it must be right as well.
+    // The table passed verification, so its reads must also be consistent.
     if forward.len() < ENTRIES_MAX {
-        assert!(forward.iter().eq(back.iter().rev()), "both ways show the same");
+        assert!(forward.iter().eq(back.iter().rev()), "forward and reverse scans agree");
         assert_eq!(forward.len() as u64, table.properties().entries);
     }
     for (key, ordinal) in forward.iter().take(200) {
@@ -205,8 +205,8 @@ fn judge(bytes: &[u8]) {
         let found = table.get(key, KeyHash::of(key), ordinal.seqno(), |entry| {
             seen = Some(entry.ordinal());
         });
-        assert!(found.expect("it was read before"), "an entry of the walk is found");
-        assert!(seen.is_some_and(|seen| seen.seqno() == ordinal.seqno()), "and it is that one");
+        assert!(found.expect("it was read before"), "get finds a scanned entry");
+        assert!(seen.is_some_and(|seen| seen.seqno() == ordinal.seqno()), "get returns that version");
     }
 }
 
@@ -223,7 +223,7 @@ fn walk(table: &Table, forward: bool) -> Result<Vec<(Vec<u8>, Ordinal)>, Error> 
     Ok(rows)
 }
 
-/// Corrects size, version, checksum and magic of a footer.
+/// Repairs a footer's size, version, checksum and magic.
 fn put_footer_right(bytes: &mut [u8; FOOTER_BYTES], size: u32) {
     bytes[16..20].copy_from_slice(&size.to_le_bytes());
     bytes[20..24].copy_from_slice(&VERSION.to_le_bytes());
@@ -238,8 +238,8 @@ fn put_seal_right(sealed: &mut [u8], uid: TableUid, offset: u32) {
     }
 }
 
-/// Corrects every checksum of a table that can be found. Returns `None` if not even a footer can be
-/// made.
+/// Repairs the checksum of every block that can be located. Returns `None` if even the footer
+/// cannot be repaired.
 fn put_right(file: &mut [u8]) -> Option<()> {
     let size = u32::try_from(file.len()).ok()?;
     put_footer_right(file.last_chunk_mut()?, size);
@@ -281,19 +281,19 @@ fn put_right(file: &mut [u8]) -> Option<()> {
     Some(())
 }
 
-/// The parts of a sound table, by the names of their targets.
+/// Splits a valid table into seed inputs, each labelled with the name of its fuzz target.
 #[cfg(test)]
 pub(crate) fn parts(file: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let size = file.len() as u64;
     let end = file.last_chunk::<FOOTER_BYTES>().expect("a table has a footer");
-    let footer = Footer::decode(end, size).expect("a sound one");
+    let footer = Footer::decode(end, size).expect("a valid footer");
     let payload = |start: u32, end: u32| {
         let sealed = file[start as usize..end as usize].to_vec();
-        unseal(sealed, footer.uid, start).expect("a sound block")
+        unseal(sealed, footer.uid, start).expect("a valid block")
     };
     let properties = payload(footer.properties, footer.size - 64);
-    let top = payload(Properties::decode(&properties).expect("sound").index_top, footer.properties);
-    let index = IndexBlock::parse(top.clone()).expect("sound");
+    let top = payload(Properties::decode(&properties).expect("valid").index_top, footer.properties);
+    let index = IndexBlock::parse(top.clone()).expect("valid");
     let BlockHandle { offset, bytes, .. } = index.place(0);
     let first = &file[offset as usize..(offset + bytes) as usize];
     let mut parts = vec![

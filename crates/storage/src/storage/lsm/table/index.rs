@@ -1,27 +1,29 @@
-//! The index: finds the data block that may hold a key.
+//! The SSTable index, which maps a key to the data block that may contain it.
 //!
-//! Each block has a **separator**: an internal key after all entries of the block before it, and
-//! not after its own first entry. It has as few bytes of user key as tell the two apart. If both
-//! are entries of the same user key, the separator is the first entry's whole internal key.
-//! Otherwise its ordinal is [`Ordinal::FIRST`].
+//! Each block has a **separator**: an internal key greater than all entries of the previous block,
+//! and not greater than the block's own first entry. The separator uses the shortest user key that
+//! distinguishes the two blocks, with the ordinal [`Ordinal::FIRST`]. If the versions of one user
+//! key span the boundary, the separator is instead the first entry's full internal key.
 //!
-//! | part | bytes | |
+//! | part | bytes | content |
 //! |---|---|---|
-//! | heads | n x 8 | first eight bytes of each separator after the common prefix, as a big-endian number, zeros for missing bytes |
-//! | offsets | n x 4 | where each block begins |
-//! | tail ends | n x 4 | where each tail ends within tails |
-//! | head lengths | n x 1 | how many bytes of the head are there |
-//! | ordinals | n x 8 or 0 | left out when all are the first |
-//! | tails | `tails_bytes` | what follows the head of each separator |
-//! | prefix | `prefix_bytes` | what all separators begin with |
-//! | trailer | 24 | n u32, first u32: number of its first block, end u32: where the last block ends, `tails_bytes` u32, `prefix_bytes` u32, flags u32 (1: ordinals) |
+//! | heads | n x 8 | the first eight bytes of each separator after the common prefix, zero-padded and interpreted as a big-endian integer |
+//! | offsets | n x 4 | start offset of each block |
+//! | tail ends | n x 4 | end offset of each tail within tails |
+//! | head lengths | n x 1 | length of each head without padding |
+//! | ordinals | n x 8 or 0 | omitted if all are `Ordinal::FIRST` |
+//! | tails | `tails_bytes` | the bytes of each separator after its head |
+//! | prefix | `prefix_bytes` | the common prefix of all separators |
+//! | trailer | 24 | n u32, first u32 (number of the first block), end u32 (end offset of the last block), `tails_bytes` u32, `prefix_bytes` u32, flags u32 (1: ordinals) |
 //!
-//! Numbers are little-endian. A search strips the common prefix and compares one number in each
-//! step. Eight neighbours in that array share a cache line. Tails are read only if heads are equal.
+//! Integers are stored little-endian. A search strips the common prefix and binary-searches the
+//! heads, comparing one integer per step. Eight heads share a cache line, and tails are read only
+//! when heads are equal.
 //!
-//! An index above [`TableOptions::index_bytes_max`](crate::storage::lsm::options::TableOptions) is
-//! cut into pieces. The blocks of its top are these pieces, with the separator of the first block
-//! of each.
+//! An index larger than
+//! [`TableOptions::index_bytes_max`](crate::storage::lsm::options::TableOptions) is partitioned
+//! into **pieces**, as in RocksDB's partitioned index. A top-level index in the same format points
+//! to the pieces, using the separator of each piece's first block.
 
 use std::cmp::{Ordering, min};
 use std::ops::Range;
@@ -34,21 +36,21 @@ const TRAILER_BYTES: usize = 24;
 const FLAG_ORDINALS: u32 = 1;
 const HEAD_BYTES: usize = 8;
 
-/// Bytes of a separator beside its tail, with its ordinal.
+/// Per-separator size excluding the tail and including the optional ordinal.
 const FIXED_BYTES_MAX: usize = HEAD_BYTES + 4 + 4 + 1 + 8;
 
-/// The place of a block.
+/// The location of a block in a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BlockHandle {
-    /// Its number among the blocks of its kind in the table, from 0.
+    /// Zero-based index among the table's blocks of the same kind.
     pub(crate) number: u32,
-    /// Its offset in the file.
+    /// Offset in the file.
     pub(crate) offset: u32,
-    /// Its sealed size, in bytes.
+    /// Size on disk (sealed), in bytes.
     pub(crate) bytes: u32,
 }
 
-/// A checked index, or a piece of one, in memory.
+/// A validated index block: a complete index, a top-level index or an index piece.
 #[derive(Debug)]
 pub(crate) struct IndexBlock {
     bytes: Vec<u8>,
@@ -62,9 +64,9 @@ pub(crate) struct IndexBlock {
 }
 
 impl IndexBlock {
-    /// Takes a payload, after checking that it is what the module's table says. Allocates nothing.
+    /// Validates the layout of a payload and takes ownership of it. Does not allocate.
     pub(crate) fn parse(bytes: Vec<u8>) -> Result<Self, TableCorruption> {
-        let index = Self::parse_trailer(bytes).ok_or("the parts of an index do not add up")?;
+        let index = Self::parse_trailer(bytes).ok_or("index trailer is invalid or does not match its size")?;
         index.check()?;
         Ok(index)
     }
@@ -81,7 +83,7 @@ impl IndexBlock {
         if len == 0 || flags > FLAG_ORDINALS {
             return None;
         }
-        // No overflow: at most 33 times 2^32, and parts below 2^32.
+        // This cannot overflow, because each term is a 32-bit number times at most 33.
         let fixed = len * (HEAD_BYTES + 4 + 4 + 1);
         let has_ordinals = flags & FLAG_ORDINALS != 0;
         let tails = if has_ordinals { fixed + len * 8 } else { fixed };
@@ -99,7 +101,7 @@ impl IndexBlock {
         })
     }
 
-    /// Checks that separators grow, and that blocks have possible sizes.
+    /// Checks that separators are strictly increasing and that block sizes are valid.
     fn check(&self) -> Result<(), TableCorruption> {
         for index in 0..self.len {
             let (start, end) = self.tail_range(index);
@@ -110,21 +112,21 @@ impl IndexBlock {
             let short = head_bytes < HEAD_BYTES;
             let padded = || self.head(index).to_be_bytes()[head_bytes..].iter().all(|&b| b == 0);
             if head_bytes > HEAD_BYTES || (short && (end > start || !padded())) {
-                return Err(format!("separator {index} of an index has a head of {head_bytes}"));
+                return Err(format!("index separator {index} has a bad {head_bytes}-byte head"));
             }
             let place = self.checked_place(index).filter(|place| {
                 let bytes = place.bytes as usize;
                 bytes > SEAL_BYTES && bytes <= PAYLOAD_BYTES_MAX + SEAL_BYTES
             });
             if place.is_none() {
-                return Err(format!("block {index} of an index has an impossible size"));
+                return Err(format!("block {index} of an index has an invalid size"));
             }
             if index > 0 && self.compare_separators(index - 1, index).is_ge() {
-                return Err(format!("separator {index} of an index is not after the one before"));
+                return Err(format!("separator {index} of an index is out of order"));
             }
         }
         if self.first.checked_add(self.len_u32()).is_none() {
-            return Err("the numbers of the blocks of an index are too large".to_owned());
+            return Err("the block numbers of an index overflow".to_owned());
         }
         Ok(())
     }
@@ -134,30 +136,30 @@ impl IndexBlock {
         self.len
     }
 
-    /// Number of its first block among all of the table.
+    /// Returns the table-wide number of the first block that this index covers.
     pub(crate) const fn first(&self) -> u32 {
         self.first
     }
 
-    /// Number of the first block after it.
+    /// Returns the number of the first block after those that this index covers.
     pub(crate) fn after(&self) -> u32 {
         self.first + self.len_u32()
     }
 
-    /// Returns the offset where its last block ends.
+    /// Returns the end offset of the last block that this index covers.
     pub(crate) const fn end(&self) -> u32 {
         self.end
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the memory usage, in bytes.
     pub(crate) const fn memory_bytes(&self) -> usize {
         self.bytes.capacity() + size_of::<Self>()
     }
 
-    /// Returns the place of block `index` of this piece.
+    /// Returns the handle of block `index`, counted from the start of this index block.
     #[inline]
     pub(crate) fn place(&self, index: usize) -> BlockHandle {
-        self.checked_place(index).expect("places were checked when the index was read")
+        self.checked_place(index).expect("handles were checked when the index was read")
     }
 
     /// The separator of block `index`.
@@ -168,9 +170,9 @@ impl IndexBlock {
         (key, self.ordinal(index))
     }
 
-    /// Returns the block that holds the first entry at or after (`key`, `ordinal`). If the block
-    /// ends before that entry, it is the first of the next block. Before the first separator,
-    /// returns the first block.
+    /// Returns the block in which to search for the first entry at or after (`key`, `ordinal`). If
+    /// that block has no such entry, the result is the first entry of the next block. For a key
+    /// before the first separator, returns the first block.
     #[inline]
     pub(crate) fn find(&self, key: &[u8], ordinal: Ordinal) -> usize {
         let prefix = &self.bytes[self.prefix..self.trailer];
@@ -258,13 +260,13 @@ impl IndexBlock {
     }
 }
 
-/// Number of heads before `head`.
+/// Returns the number of heads that are less than `head`.
 #[inline]
 fn search(heads: &[[u8; HEAD_BYTES]], head: u64) -> usize {
     heads.partition_point(|&h| u64::from_le_bytes(h) < head)
 }
 
-/// Returns the first eight bytes as a number that orders as they do, and how many bytes there are.
+/// Returns up to eight leading bytes as an order-preserving integer, and the number of bytes used.
 #[inline]
 fn head_of(rest: &[u8]) -> (u64, u8) {
     if let Some(head) = rest.first_chunk() {
@@ -298,12 +300,12 @@ impl IndexBuilder {
         self.ends.len()
     }
 
-    /// Returns the most bytes that [`encode`](Self::encode) of all blocks may make.
+    /// Returns an upper bound on the size that [`encode`](Self::encode) produces for all blocks.
     pub(crate) const fn size_bytes(&self) -> usize {
         self.len() * FIXED_BYTES_MAX + self.keys.len() + TRAILER_BYTES
     }
 
-    /// Cuts the blocks into runs whose encodings have about `bytes` each.
+    /// Partitions the blocks into ranges whose index pieces are about `bytes` each.
     pub(crate) fn cut(&self, bytes: usize) -> Vec<Range<usize>> {
         let mut runs = Vec::new();
         let (mut start, mut size) = (0, 0);
@@ -322,7 +324,8 @@ impl IndexBuilder {
         (self.key(index), self.ordinals[index])
     }
 
-    /// Appends the payload for the blocks of `run` to `out`. The last of all blocks ends at `end`.
+    /// Appends the index payload for the blocks in `run` to `out`. `end` is the end offset of the
+    /// builder's last block.
     pub(crate) fn encode(&self, run: Range<usize>, end: u32, out: &mut Vec<u8>) {
         assert!(!run.is_empty(), "an index has at least one block");
         let first_key = self.key(run.start);
@@ -369,8 +372,8 @@ impl IndexBuilder {
     }
 }
 
-/// Returns the shortest user key after `before` and not after `first`, of which it is a prefix.
-/// `before` must be less than `first`.
+/// Returns the shortest prefix of `first` that is greater than `before`. `before` must be less than
+/// `first`.
 pub(crate) fn separate<'a>(before: &[u8], first: &'a [u8]) -> &'a [u8] {
     &first[..min(common_prefix(before, first) + 1, first.len())]
 }
@@ -419,7 +422,7 @@ mod tests {
                 .into_iter()
                 .map(|(key, ordinal)| ([&prefix[..], &key].concat(), ordinal))
                 .collect();
-            let index = IndexBlock::parse(build(&separators)).expect("sound");
+            let index = IndexBlock::parse(build(&separators)).expect("valid");
             for (number, separator) in separators.iter().enumerate() {
                 prop_assert_eq!(&index.separator(number), separator);
                 prop_assert_eq!(index.find(&separator.0, separator.1), number);
@@ -455,7 +458,7 @@ mod tests {
                 prop_assert_eq!(run.start, number);
                 let mut payload = Vec::new();
                 builder.encode(run, end, &mut payload);
-                let piece = IndexBlock::parse(payload).expect("sound");
+                let piece = IndexBlock::parse(payload).expect("valid");
                 for index in 0..piece.len() {
                     let (key, ordinal) = builder.separator(number);
                     prop_assert_eq!(piece.separator(index), (key.to_vec(), ordinal));
@@ -469,7 +472,7 @@ mod tests {
         }
 
         #[test]
-        fn a_separator_lies_between(before in arbitrary_key(), first in arbitrary_key()) {
+        fn separator_lies_between_adjacent_keys(before in arbitrary_key(), first in arbitrary_key()) {
             let (before, first) = if before < first { (before, first) } else { (first, before) };
             prop_assume!(before != first);
             let separator = separate(&before, &first);
@@ -477,13 +480,13 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_index_is_refused_or_searched_without_panic(
+        fn corrupt_index_is_rejected_or_searched_without_panic(
             separators in prop::collection::btree_set((arbitrary_key(), arbitrary_ordinal()), 1..30),
-            // Few at a time: more would mostly be refused for the first of them.
-            damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+            // Corrupt only a few bytes, because otherwise the first check would reject most blocks.
+            corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         ) {
             let mut payload = build(&separators);
-            for (at, byte) in damage {
+            for (at, byte) in corruptions {
                 let at = at.index(payload.len());
                 payload[at] = byte;
             }
@@ -491,7 +494,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_searched_without_panic(bytes: Vec<u8>) {
+        fn arbitrary_bytes_are_rejected_or_searched_without_panic(bytes: Vec<u8>) {
             exercise(bytes);
         }
     }

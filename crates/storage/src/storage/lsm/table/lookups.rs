@@ -1,17 +1,17 @@
-//! Counts how often filters and the cache answer point reads. Each thread counts one lookup in
-//! [`SAMPLE`], so that readers share no counter on their way.
+//! Bloom filter and block cache statistics for point reads. Each thread samples one lookup in
+//! [`SAMPLE`], so that readers do not contend on shared counters.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One lookup in this many is counted, and stands for all of them.
+/// Sampling interval. Each sampled lookup adds this much to its counters.
 const SAMPLE: u32 = 64;
 
 thread_local! {
     static TURN: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Counts of all tables that share a cache, by estimate.
+/// Estimated lookup counters for all tables that share a block cache.
 #[derive(Debug, Default)]
 pub(crate) struct Lookups {
     filtered: AtomicU64,
@@ -21,23 +21,23 @@ pub(crate) struct Lookups {
     read: AtomicU64,
 }
 
-/// The counts at one moment.
+/// A snapshot of the lookup counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LookupCounts {
-    /// Lookups that a filter ended.
+    /// Lookups that a Bloom filter ruled out.
     pub(crate) filtered: u64,
-    /// Lookups that a filter let pass and that found their key.
+    /// Lookups that passed the filter and found their key (true positives).
     pub(crate) found: u64,
-    /// Lookups that a filter let pass for nothing.
+    /// Lookups that passed the filter but found nothing (false positives).
     pub(crate) missed: u64,
-    /// Data blocks that were in the cache.
+    /// Block cache hits for data blocks.
     pub(crate) cached: u64,
-    /// Data blocks that were read.
+    /// Block cache misses for data blocks.
     pub(crate) read: u64,
 }
 
 impl Lookups {
-    /// Returns itself if the present lookup of this thread is to be counted.
+    /// Returns the counters if this thread's current lookup is sampled.
     #[inline]
     pub(super) fn sample(&self) -> Option<&Self> {
         let turn = TURN.with(|turn| {

@@ -1,32 +1,32 @@
-//! A table (an SSTable): a file of entries in the order of internal keys, written once, never
-//! changed, read by anyone.
+//! SSTables ("tables"): immutable files of entries in internal key order, shared by concurrent
+//! readers.
 //!
-//! | file | what |
+//! | module | purpose |
 //! |---|---|
-//! | [`mod@format`] | the sections of the file, the footer, how a block is sealed |
-//! | [`block`], [`block_builder`] | entries in a data block |
-//! | [`index`] | from a key to its block |
-//! | [`filter`] | whether a key may be in the table at all |
-//! | [`range_deletions`], [`properties`] | the two small blocks |
+//! | [`mod@format`] | file layout, footer, block compression and checksums |
+//! | [`block`], [`block_builder`] | data blocks |
+//! | [`index`] | maps a key to its data block |
+//! | [`filter`] | Bloom filter |
+//! | [`range_deletions`], [`properties`] | metadata blocks |
 //! | [`builder`] | writes a table |
-//! | [`source`] | reads blocks from the file, ahead of a cursor |
-//! | [`reader`] | opens a table, looks up one key |
-//! | [`cursor`] | walks the entries |
-//! | [`verify`] | reads and checks all of it |
+//! | [`source`] | block I/O and readahead |
+//! | [`reader`] | opens a table and serves point lookups |
+//! | [`cursor`] | iterates over entries |
+//! | [`verify`] | verifies an entire table |
 //!
-//! # What a point lookup touches
+//! # Cost of a point lookup
 //!
-//! The filter line (one cache line); the array of heads of the index (a binary search over 8 bytes
-//! for each block); the slot of the block in the cache; the fingerprints of the block, the offsets
-//! and the key they name; the value.
+//! A lookup reads one cache line of the Bloom filter, binary-searches the index's key heads (8
+//! bytes per block), and loads the block's cache slot. Within the block, it reads the fingerprints,
+//! the offsets and key of each matching entry, and finally the value.
 //!
-//! # Damage
+//! # Corruption
 //!
-//! Every byte is under a checksum that also covers the uid of the table and the offset of the
-//! block. So neither flipped bits nor a block in the wrong place are taken for data. Bytes that
-//! pass their checksum are still parsed with suspicion. No bytes make these modules panic, read
-//! outside a block or reserve memory without bound. The fuzz targets hold each decoder to that, and
-//! [`Table::open`] on a file of any bytes.
+//! Every byte is covered by a checksum that also includes the table's uid and the block's offset,
+//! so both bit flips and misplaced blocks are detected. Bytes with a valid checksum are still
+//! parsed as untrusted input: no input can make these modules panic, read outside a block or
+//! allocate unbounded memory. Fuzz targets check this for each decoder, and for [`Table::open`] on
+//! arbitrary files.
 
 pub(crate) mod block;
 pub(crate) mod block_builder;

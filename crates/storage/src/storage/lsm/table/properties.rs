@@ -1,11 +1,11 @@
-//! The properties of a table: counts, borders, and the shape of its parts. The compaction picker
-//! decides by them.
+//! Table properties: statistics, key and seqno bounds, and the filter and index parameters. The
+//! compaction picker bases its decisions on them.
 //!
-//! | field | coding |
+//! | field | encoding |
 //! |---|---|
-//! | entries, distinct keys, deletions, expiring, range deletions, data blocks, dense blocks, raw key bytes, raw value bytes, reserved keys, reserved bytes, lowest seqno, highest seqno, earliest and latest expiry + 1 each (0: none), filter lines, filter probes, index pieces (0: whole), offset of the top of the index | varint each |
-//! | smallest key, largest key | varint length, bytes each |
-//! | whether the largest key is in the table (1), or only what is before it (0) | 1 byte |
+//! | entries, distinct keys, deletions, expiring, range deletions, data blocks, dense blocks, raw key bytes, raw value bytes, reserved keys, reserved bytes, lowest seqno, highest seqno, earliest and latest expiry + 1 each (0: none), filter lines, filter probes, index pieces (0: unpartitioned), offset of the top-level index | one varint each |
+//! | smallest key, largest key | each a varint length followed by the bytes |
+//! | whether the largest key is an inclusive (1) or exclusive (0) bound | 1 byte |
 
 use super::filter::FilterShape;
 use super::format::TableCorruption;
@@ -15,28 +15,28 @@ use crate::storage::{RESERVED_PREFIX, Seqno};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
-/// The end of the keys of a table.
+/// The upper bound of a table's user keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct UpperBound {
     /// A user key.
     pub(crate) key: Vec<u8>,
-    /// True if the key itself is within. It is not if a range deletion that ends there reaches
-    /// furthest.
+    /// True if the bound includes `key`. The bound is exclusive if it comes from the end of a range
+    /// deletion.
     pub(crate) inclusive: bool,
 }
 
-/// See the [module](self).
+/// The statistics and bounds of a table, stored both in the file and in the manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Properties {
     /// Entries of all kinds.
     pub(crate) entries: u64,
-    /// User keys among them.
+    /// Distinct user keys among the entries.
     pub(crate) distinct_keys: u64,
     /// Entries of kind Delete.
     pub(crate) deletions: u64,
     /// Entries of kind PutTtl.
     pub(crate) expiring: u64,
-    /// Range deletions: each fragment as often as it is covered.
+    /// Range deletions, counted once for each fragment that they cover.
     pub(crate) range_deletions: u64,
     /// Data blocks.
     pub(crate) data_blocks: u32,
@@ -46,9 +46,10 @@ pub(crate) struct Properties {
     pub(crate) raw_key_bytes: u64,
     /// Bytes of all values.
     pub(crate) raw_value_bytes: u64,
-    /// Distinct keys of the caller's bookkeeping ([`RESERVED_PREFIX`]), without deleted ones.
+    /// Distinct non-deleted keys that start with [`RESERVED_PREFIX`], which the caller uses for its
+    /// own metadata.
     pub(crate) reserved_keys: u64,
-    /// Bytes of the keys and values of these entries.
+    /// Total key and value size of the entries with reserved keys.
     pub(crate) reserved_bytes: u64,
     /// Lowest seqno of entries and range deletions.
     pub(crate) seqno_min: Seqno,
@@ -58,15 +59,15 @@ pub(crate) struct Properties {
     pub(crate) earliest_expiry: Option<Timestamp>,
     /// Latest expiry of all entries; `None` if none expires.
     pub(crate) latest_expiry: Option<Timestamp>,
-    /// The least user key, of entries and range deletions.
+    /// The smallest user key of any entry or range deletion.
     pub(crate) smallest: Vec<u8>,
-    /// The end of the user keys, of entries and range deletions.
+    /// The upper bound of the user keys of all entries and range deletions.
     pub(crate) largest: UpperBound,
-    /// Shape of the filter.
+    /// Bloom filter parameters.
     pub(crate) filter: FilterShape,
-    /// Pieces of the index; 0 when it is whole.
+    /// Number of index pieces, or 0 if the index is unpartitioned.
     pub(crate) index_pieces: u32,
-    /// Offset of the top of the index, or of the whole index.
+    /// Offset of the top-level index, or of the only index block if the index is unpartitioned.
     pub(crate) index_top: u32,
 }
 
@@ -76,7 +77,8 @@ impl Properties {
         Self { seqno_min: SEQNO_MAX, ..Self::default() }
     }
 
-    /// Counts the next entry. `is_new_key` is true if the entry before has another user key.
+    /// Accounts for the next entry. `is_new_key` is true if its user key differs from the previous
+    /// entry's.
     pub(crate) fn add_entry(&mut self, entry: &InternalEntry<'_>, is_new_key: bool) {
         if self.entries == 0 {
             self.smallest = entry.key.to_vec();
@@ -104,7 +106,7 @@ impl Properties {
         }
     }
 
-    /// Counts the range deletions, after all entries.
+    /// Accounts for the range deletions. Call this after adding all entries.
     pub(crate) fn add_range_deletions(&mut self, deletions: &RangeDeletions) {
         for fragment in deletions.fragments() {
             let is_first = self.entries == 0 && self.range_deletions == 0;
@@ -156,16 +158,16 @@ impl Properties {
         out.push(u8::from(self.largest.inclusive));
     }
 
-    /// Reads a payload.
+    /// Decodes and validates a properties block.
     pub(crate) fn decode(payload: &[u8]) -> Result<Self, TableCorruption> {
         let mut cursor = Cursor::new(payload);
         let properties =
-            Self::decode_fields(&mut cursor).ok_or("the properties are cut or malformed")?;
+            Self::decode_fields(&mut cursor).ok_or("the properties are truncated or malformed")?;
         properties.filter.check()?;
         if properties.seqno_max > SEQNO_MAX || properties.seqno_min > properties.seqno_max {
-            return Err("the seqnos of the properties are impossible".to_owned());
+            return Err("the properties have an invalid seqno range".to_owned());
         }
-        if cursor.is_empty() { Ok(properties) } else { Err("bytes follow the properties".into()) }
+        if cursor.is_empty() { Ok(properties) } else { Err("extra bytes after properties".into()) }
     }
 
     fn decode_fields(cursor: &mut Cursor<'_>) -> Option<Self> {
@@ -245,7 +247,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_refused_or_decoded(bytes: Vec<u8>) {
+        fn arbitrary_bytes_are_rejected_or_decoded(bytes: Vec<u8>) {
             let _ = Properties::decode(&bytes);
         }
     }

@@ -1,12 +1,14 @@
-//! The range deletions of a table, as **fragments**: ranges that do not overlap, in key order, each
-//! with the seqnos of all deletions that cover it, newest first.
+//! A table's range deletions, stored like RocksDB's fragmented range tombstones. A **fragment** is
+//! a key range with the seqnos of all deletions that cover it, newest first. Fragments are sorted
+//! and do not overlap.
 //!
-//! | part | bytes | |
+//! | part | bytes | content |
 //! |---|---|---|
 //! | count | varint | number of fragments |
 //! | fragment | * | varint length, start (inclusive); varint length, end (exclusive); varint number of seqnos, each a varint |
 //!
-//! Kept in memory while the table is open: they are few, and every read asks them.
+//! Fragments stay in memory while the table is open, because they are few and every read consults
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +17,15 @@ use crate::storage::Seqno;
 use crate::storage::lsm::key::SEQNO_MAX;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
-/// Least bytes of an encoded fragment. Bounds the memory that a damaged count can reserve.
+/// Minimum size of an encoded fragment. Limits how much memory a corrupt count can allocate.
 const FRAGMENT_BYTES_MIN: usize = 5;
 
 /// One range, and every deletion that covers all of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fragment {
-    /// First key.
+    /// Start key (inclusive).
     pub(crate) start: Box<[u8]>,
-    /// First key beyond.
+    /// End key (exclusive).
     pub(crate) end: Box<[u8]>,
     /// Seqnos of the deletions, newest first; at least one.
     pub(crate) seqnos: Box<[Seqno]>,
@@ -36,47 +38,47 @@ pub(crate) struct RangeDeletions {
 }
 
 impl RangeDeletions {
-    /// Cuts deletions (start, end, seqno) into fragments. They may come in any order, and overlap.
-    /// Empty ranges vanish.
+    /// Splits deletions (start, end, seqno) into fragments. The deletions may be unsorted and may
+    /// overlap. Empty ranges are dropped.
     pub(crate) fn fragment(deletions: &[(Vec<u8>, Vec<u8>, Seqno)]) -> Self {
-        // The deletions that begin or end at each border.
-        let mut borders: BTreeMap<&[u8], Vec<(Seqno, bool)>> = BTreeMap::new();
+        // Sweep over the range boundaries, tracking which deletions start or end at each.
+        let mut boundaries: BTreeMap<&[u8], Vec<(Seqno, bool)>> = BTreeMap::new();
         for (start, end, seqno) in deletions.iter().filter(|(start, end, _)| start < end) {
-            borders.entry(start).or_default().push((*seqno, true));
-            borders.entry(end).or_default().push((*seqno, false));
+            boundaries.entry(start).or_default().push((*seqno, true));
+            boundaries.entry(end).or_default().push((*seqno, false));
         }
         let mut fragments: Vec<Fragment> = Vec::new();
         let mut open: BTreeMap<Seqno, usize> = BTreeMap::new();
         let mut from: &[u8] = &[];
-        for (border, changes) in borders {
+        for (boundary, changes) in boundaries {
             if !open.is_empty() {
                 let seqnos = open.keys().rev().copied().collect();
-                push(&mut fragments, Fragment { start: from.into(), end: border.into(), seqnos });
+                push(&mut fragments, Fragment { start: from.into(), end: boundary.into(), seqnos });
             }
             for (seqno, begins) in changes {
                 let count = open.entry(seqno).or_insert(0usize);
                 if begins {
                     *count += 1;
                 } else {
-                    // The deletion began at an earlier border, so it is open.
+                    // This cannot underflow, because the deletion started at an earlier boundary.
                     *count -= 1;
                 }
                 if *count == 0 {
                     open.remove(&seqno);
                 }
             }
-            from = border;
+            from = boundary;
         }
         Self { fragments }
     }
 
-    /// Reads a payload.
+    /// Decodes and validates a range deletion block.
     pub(crate) fn decode(payload: &[u8]) -> Result<Self, TableCorruption> {
         let mut cursor = Cursor::new(payload);
         let deletions = Self::decode_fragments(&mut cursor)
-            .ok_or("the range deletions are not what their counts say")?;
+            .ok_or("the range deletions are truncated or malformed")?;
         if !cursor.is_empty() {
-            return Err("bytes follow the range deletions".to_owned());
+            return Err("extra bytes after the range deletions".to_owned());
         }
         let in_order = |pair: &[Fragment]| pair[0].end <= pair[1].start;
         if deletions.fragments.windows(2).all(in_order) {
@@ -126,8 +128,8 @@ impl RangeDeletions {
         &self.fragments
     }
 
-    /// Returns the newest deletion that covers `key` and that a read at `at` sees. It deletes
-    /// entries of the key with a lower seqno.
+    /// Returns the seqno of the newest deletion that covers `key` and is visible at `at`. That
+    /// deletion hides all versions of the key with a lower seqno.
     #[inline]
     pub(crate) fn newest_covering(&self, key: &[u8], at: Seqno) -> Option<Seqno> {
         let after = self.fragments.partition_point(|fragment| *fragment.start <= *key);
@@ -139,7 +141,7 @@ impl RangeDeletions {
         fragment.seqnos.get(newest).copied()
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the memory usage, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         let fragment = |fragment: &Fragment| {
             fragment.start.len() + fragment.end.len() + fragment.seqnos.len() * 8
@@ -149,7 +151,8 @@ impl RangeDeletions {
     }
 }
 
-/// Adds a fragment, or lengthens the last one if the same deletions go on.
+/// Appends a fragment, or merges it into the last fragment if the two are adjacent and have the
+/// same seqnos.
 fn push(fragments: &mut Vec<Fragment>, fragment: Fragment) {
     match fragments.last_mut() {
         Some(last) if last.end == fragment.start && last.seqnos == fragment.seqnos => {
@@ -213,7 +216,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_decoded(bytes: Vec<u8>) {
+        fn arbitrary_bytes_are_rejected_or_decoded(bytes: Vec<u8>) {
             let _ = RangeDeletions::decode(&bytes);
         }
     }

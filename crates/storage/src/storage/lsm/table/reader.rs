@@ -1,12 +1,12 @@
-//! Reads a table: point lookups, and the parts that cursors are made of.
+//! Opens an SSTable, serves point lookups, and loads blocks for cursors.
 //!
-//! [`Table::open`] checks the footer, the properties, the range deletions and the top of the index,
-//! and that they agree about all places. After that, no unchecked length from the file is used.
-//! Data blocks, and pieces of the filter and of a cut index, are read when asked for, through the
-//! cache.
+//! [`Table::open`] validates the footer, properties, range deletions and top-level index, and
+//! checks that their offsets are consistent. After that, no unvalidated length from the file is
+//! used. Data blocks, filter pieces and pieces of a partitioned index are loaded on demand through
+//! the block cache.
 //!
-//! A lookup takes no lock, and allocates nothing if everything it needs is in memory. It takes one
-//! line of the filter, a binary search in an array of numbers, one slot, and one search in a block.
+//! A lookup takes no lock, and does not allocate if the blocks it needs are cached. It costs one
+//! filter line, a binary search over integers, one cache slot load and one search within a block.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,21 +25,22 @@ use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
 use crate::storage::{Error, KeyRange, Result, Seqno};
 use crate::util::fs::{File, FileSystem, Operation};
 
-/// Largest block of properties, in bytes.
+/// Maximum size of the properties block.
 const PROPERTIES_BYTES_MAX: u32 = 64 << 10;
 
-/// Least bytes of a sealed data block. Bounds the number of slots that a damaged count can reserve.
+/// Minimum size of a sealed data block. Limits how many cache slots a corrupt block count can
+/// allocate.
 const DATA_BLOCK_BYTES_MIN: u32 = 24 + SEAL_BYTES_U32;
 
-/// An open table, shared by all its readers. See the [module](self).
+/// An open SSTable, shared by all its readers.
 #[derive(Debug)]
 pub(crate) struct Table {
-    // Constant.
+    // Immutable.
     source: Source,
     properties: Properties,
     index: Index,
     range_deletions: RangeDeletions,
-    // Own synchronisation.
+    // Internally synchronised.
     data: Slots<DataBlock>,
     filter: Slots<FilterPiece>,
     index_pieces: Slots<IndexBlock>,
@@ -52,14 +53,14 @@ pub(crate) struct Table {
 pub(crate) enum Index {
     /// There are no data blocks.
     Empty,
-    /// All of it, with the places of the data blocks.
+    /// An unpartitioned index, which points to the data blocks.
     Whole(IndexBlock),
-    /// The top of it, with the places of the pieces.
+    /// The top level of a partitioned index, which points to the index pieces.
     Cut(IndexBlock),
 }
 
 impl Table {
-    /// Opens the file at `path`. `uid` is the uid that it must have, if the caller knows it.
+    /// Opens the table at `path`. If `uid` is given, the table must have that uid.
     pub(crate) fn open(
         fs: &dyn FileSystem,
         path: &Path,
@@ -70,7 +71,7 @@ impl Table {
         Self::open_file(file, path, cache, uid)
     }
 
-    /// Does the same as [`Self::open`], with a file that is open already.
+    /// Like [`Self::open`], but takes a file that is already open.
     pub(crate) fn open_file(
         file: Arc<dyn File>,
         path: &Path,
@@ -80,7 +81,7 @@ impl Table {
         let (source, tail) = Source::open(file, path)?;
         let footer = *source.footer();
         if uid.is_some_and(|uid| uid != footer.uid) {
-            return Err(source.corruption(footer.size, "this is another table than the one named"));
+            return Err(source.corruption(footer.size, "the table has an unexpected uid"));
         }
         let properties = open_properties(&source, &tail)?;
         let range_deletions = open_range_deletions(&source, &tail)?;
@@ -112,15 +113,15 @@ impl Table {
         &self.properties
     }
 
-    /// Its range deletions. A lookup does not apply them: they hide entries of other tables as
-    /// well.
+    /// Returns the table's range deletions. Lookups do not apply them, because they also hide
+    /// entries in other tables.
     pub(crate) const fn range_deletions(&self) -> &RangeDeletions {
         &self.range_deletions
     }
 
-    /// Hands `visit` the newest entry of `key` that a read at `at` sees, whatever its kind. Returns
-    /// false if there is none. `hash` is that of `key`. `visit` should be short: the block cannot
-    /// be freed meanwhile.
+    /// Calls `visit` with the newest entry of `key` visible at `at`, which may be a tombstone.
+    /// Returns false if there is no such entry. `hash` is the hash of `key`. `visit` should return
+    /// quickly, because the block cannot be freed while it runs.
     #[inline]
     pub(crate) fn get(
         &self,
@@ -165,7 +166,7 @@ impl Table {
         }
     }
 
-    /// Looks for versions of the key in the next block. That is rare, and so done the simple way.
+    /// Continues a lookup in the next block. This is rare, so it simply uses a cursor.
     #[cold]
     fn get_beyond(
         &self,
@@ -184,8 +185,8 @@ impl Table {
         }
     }
 
-    /// True if the table may have an entry of the key with this hash; false is certain. Without a
-    /// filter, every entry is possible.
+    /// Returns false if the table definitely has no entry for the key with this hash. Without a
+    /// Bloom filter, returns true unless the table has no entries.
     #[inline]
     pub(crate) fn may_contain(&self, hash: KeyHash) -> Result<bool> {
         let shape = self.properties.filter;
@@ -200,8 +201,8 @@ impl Table {
         Ok(piece.block().may_contain(line, hash, shape.probes))
     }
 
-    /// Returns a cursor over the entries whose user keys lie in `range`, not positioned yet.
-    /// `table` is an `Arc<Table>`, or a reference for a short time.
+    /// Returns an unpositioned cursor over the entries whose user keys are in `range`. `table` is
+    /// an `Arc<Table>`, or a reference for a short-lived cursor.
     pub(crate) fn cursor<T: std::ops::Deref<Target = Self>>(
         table: T,
         access: Access,
@@ -252,11 +253,11 @@ impl Table {
         })
     }
 
-    /// Returns a piece of a cut index.
+    /// Returns a piece of a partitioned index, reading it on a cache miss.
     pub(super) fn index_piece(&self, place: BlockHandle) -> Result<Arc<CachedBlock<IndexBlock>>> {
         self.index_pieces.get_or_read(place.number, || {
             let payload = self.source.read(place.offset, place.offset + place.bytes)?;
-            let corruption = |damage| self.source.corruption(place.offset, damage);
+            let corruption = |reason| self.source.corruption(place.offset, reason);
             let piece = IndexBlock::parse(payload).map_err(corruption)?;
             let footer = self.source.footer();
             check_data_places(&piece, footer.filter, self.properties.data_blocks)
@@ -266,7 +267,7 @@ impl Table {
         })
     }
 
-    /// Returns a piece of the filter.
+    /// Returns a piece of the Bloom filter, reading it on a cache miss.
     pub(super) fn filter_piece(&self, number: u32) -> Result<Arc<CachedBlock<FilterPiece>>> {
         self.filter.get_or_read(number, || {
             let shape = self.properties.filter;
@@ -277,7 +278,7 @@ impl Table {
             let start = offset(start);
             let payload = self.source.read(start, offset(end))?;
             let piece = FilterPiece::parse(shape, number, payload)
-                .map_err(|damage| self.source.corruption(start, damage))?;
+                .map_err(|reason| self.source.corruption(start, reason))?;
             let bytes = piece.memory_bytes();
             Ok((piece, bytes))
         })
@@ -287,9 +288,9 @@ impl Table {
 fn open_properties(source: &Source, tail: &Tail) -> Result<Properties> {
     let footer = source.footer();
     let (start, end) = (footer.properties, footer.size - 64);
-    let corruption = |damage| source.corruption(start, damage);
+    let corruption = |reason| source.corruption(start, reason);
     if end - start > PROPERTIES_BYTES_MAX {
-        return Err(corruption(format!("properties of {} bytes", end - start)));
+        return Err(corruption(format!("properties block of {} bytes is too large", end - start)));
     }
     let payload = source.read_with_tail(tail, start, end)?;
     let properties = Properties::decode(&payload).map_err(corruption)?;
@@ -302,7 +303,7 @@ fn check_properties(source: &Source, properties: &Properties) -> Result<(), Tabl
     let footer = source.footer();
     if properties.data_blocks > footer.filter / DATA_BLOCK_BYTES_MIN {
         let (blocks, bytes) = (properties.data_blocks, footer.filter);
-        return Err(format!("{blocks} data blocks in {bytes} bytes"));
+        return Err(format!("{blocks} data blocks cannot fit in {bytes} bytes"));
     }
     let shape = properties.filter;
     let pieces = u64::from(shape.pieces()) * SEAL_BYTES as u64;
@@ -322,7 +323,7 @@ fn check_properties(source: &Source, properties: &Properties) -> Result<(), Tabl
     }
     let has_range_deletions = footer.index > footer.range_deletions;
     if has_range_deletions != (properties.range_deletions > 0) {
-        return Err("the range deletions are not as many as they should be".to_owned());
+        return Err("the range deletion count does not match its section".to_owned());
     }
     Ok(())
 }
@@ -333,7 +334,7 @@ fn open_range_deletions(source: &Source, tail: &Tail) -> Result<RangeDeletions> 
         return Ok(RangeDeletions::default());
     }
     let payload = source.read_with_tail(tail, start, end)?;
-    RangeDeletions::decode(&payload).map_err(|damage| source.corruption(start, damage))
+    RangeDeletions::decode(&payload).map_err(|reason| source.corruption(start, reason))
 }
 
 fn open_index(source: &Source, tail: &Tail, properties: &Properties) -> Result<Index> {
@@ -342,7 +343,7 @@ fn open_index(source: &Source, tail: &Tail, properties: &Properties) -> Result<I
         return Ok(Index::Empty);
     }
     let (start, end) = (properties.index_top, footer.properties);
-    let corruption = |damage: TableCorruption| source.corruption(start, damage);
+    let corruption = |reason: TableCorruption| source.corruption(start, reason);
     let payload = source.read_with_tail(tail, start, end)?;
     let index = IndexBlock::parse(payload).map_err(corruption)?;
     let cut = properties.index_pieces > 0;
@@ -361,7 +362,7 @@ fn open_index(source: &Source, tail: &Tail, properties: &Properties) -> Result<I
     Ok(if cut { Index::Cut(index) } else { Index::Whole(index) })
 }
 
-/// Checks that a piece of the index leads only to data blocks that exist.
+/// Checks that an index piece points only to existing data blocks.
 fn check_data_places(
     piece: &IndexBlock,
     data_end: u32,
@@ -369,9 +370,9 @@ fn check_data_places(
 ) -> Result<(), TableCorruption> {
     let after = u64::from(piece.first()) + piece.len() as u64;
     if piece.end() > data_end || after > u64::from(blocks) {
-        return Err("the piece of the index leads out of the data".to_owned());
+        return Err("an index piece points past the data blocks".to_owned());
     }
     Ok(())
 }
 
-const _: () = assert!(PIECE_LINES as usize * 64 < PAYLOAD_BYTES_MAX, "a filter piece is a block");
+const _: () = assert!(PIECE_LINES as usize * 64 < PAYLOAD_BYTES_MAX, "filter pieces fit a block");

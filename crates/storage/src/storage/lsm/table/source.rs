@@ -1,6 +1,6 @@
-//! The file of a table, read block by block, and read ahead of a cursor.
+//! Block-level reads from an SSTable file, and readahead for cursors.
 //!
-//! Every error that comes from here names the file, and damage names the offset.
+//! Every error includes the file's path, and corruption errors also include the offset.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -12,29 +12,29 @@ use super::index::BlockHandle;
 use crate::storage::{Error, Result};
 use crate::util::fs::{File, Operation};
 
-/// Bytes that are read from the end of a file when it is opened. They have the footer, the
-/// properties and mostly the index, in one trip to the disk.
+/// Number of bytes prefetched from the end of a file on open. This one read covers the footer, the
+/// properties and usually the index.
 const TAIL_BYTES: u64 = 64 << 10;
 
-/// First read of a cursor that goes on to the next block; doubles with each further one.
+/// Initial readahead size once a cursor moves to an adjacent block. Doubles with each further read.
 const AHEAD_BYTES_MIN: u32 = 16 << 10;
 
-/// Largest read of a scan.
+/// Maximum readahead size for a scan.
 const AHEAD_BYTES_MAX: u32 = 256 << 10;
 
-/// Each read of a cursor that reads a whole table once.
+/// Read size for a single pass over a whole table.
 const SEQUENTIAL_BYTES: u32 = 1 << 20;
 
-/// Sealed blocks up to this size are read into a buffer of the thread.
+/// Sealed blocks up to this size are read into a thread-local buffer.
 const SEALED_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-    /// The buffer that sealed blocks are read to, so that no memory is taken and zeroed for each.
-    /// It is as long as the largest block so far.
+    /// Scratch buffer for sealed blocks, which avoids allocating and zeroing memory for each read.
+    /// It grows to the largest block read so far.
     static SEALED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// An open table file with its checked footer.
+/// An open table file and its validated footer.
 #[derive(Debug)]
 pub(crate) struct Source {
     file: Arc<dyn File>,
@@ -42,14 +42,15 @@ pub(crate) struct Source {
     footer: Footer,
 }
 
-/// The last bytes of a file, from `start` on.
+/// The prefetched end of a file, beginning at offset `start`.
 pub(crate) struct Tail {
     start: u64,
     bytes: Vec<u8>,
 }
 
 impl Source {
-    /// Checks the footer of a file that was opened, and hands out its tail.
+    /// Reads the tail of an open file and validates the footer. Also returns the tail, for reading
+    /// the metadata blocks.
     pub(crate) fn open(file: Arc<dyn File>, path: &Path) -> Result<(Self, Tail)> {
         let size = file.size().map_err(|error| Error::io(Operation::Size, path, error))?;
         let start = size.saturating_sub(TAIL_BYTES);
@@ -62,66 +63,66 @@ impl Source {
             _ => Err(format!("the file ends after {} bytes", start + read as u64)),
         };
         let at = size.saturating_sub(FOOTER_BYTES as u64);
-        let footer = footer.map_err(|damage| Error::corruption(path, at, damage))?;
+        let footer = footer.map_err(|reason| Error::corruption(path, at, reason))?;
         Ok((Self { file, path: path.to_owned(), footer }, Tail { start, bytes }))
     }
 
-    /// Returns the footer, which has the places of the sections.
+    /// Returns the footer, which holds the section offsets.
     pub(crate) const fn footer(&self) -> &Footer {
         &self.footer
     }
 
-    /// Reads the footer again and compares it with what it was.
+    /// Rereads the footer and checks that it has not changed since the file was opened.
     pub(crate) fn check_footer(&self) -> Result<()> {
         let at = self.footer.size - 64;
         let mut bytes = [0; FOOTER_BYTES];
         self.read_bytes(&mut bytes, at)?;
         match Footer::decode(&bytes, u64::from(self.footer.size)) {
             Ok(footer) if footer == self.footer => Ok(()),
-            Ok(_) => Err(self.corruption(at, "the footer is not what it was when opened")),
-            Err(damage) => Err(self.corruption(at, damage)),
+            Ok(_) => Err(self.corruption(at, "the footer changed since the table was opened")),
+            Err(reason) => Err(self.corruption(at, reason)),
         }
     }
 
-    /// Returns the error for damage at `offset` of this file.
-    pub(crate) fn corruption(&self, offset: u32, damage: impl Into<TableCorruption>) -> Error {
-        Error::corruption(&self.path, u64::from(offset), damage)
+    /// Returns a corruption error for `offset` in this file.
+    pub(crate) fn corruption(&self, offset: u32, reason: impl Into<TableCorruption>) -> Error {
+        Error::corruption(&self.path, u64::from(offset), reason)
     }
 
-    /// Reads and checks the block at `start..end`, and returns its payload. The caller has checked
-    /// that it lies in the file and is no larger than a block can be.
+    /// Reads and verifies the block at `start..end`, and returns its payload. The caller must have
+    /// checked that the range lies in the file and does not exceed the maximum block size.
     pub(crate) fn read(&self, start: u32, end: u32) -> Result<Vec<u8>> {
         let bytes = (end - start) as usize;
-        let damaged = |damage| self.corruption(start, damage);
+        let corrupt = |reason| self.corruption(start, reason);
         if bytes > SEALED_BYTES_MAX {
             let mut sealed = vec![0; bytes];
             self.read_bytes(&mut sealed, start)?;
-            return unseal(sealed, self.footer.uid, start).map_err(damaged);
+            return unseal(sealed, self.footer.uid, start).map_err(corrupt);
         }
         SEALED.with_borrow_mut(|buffer| {
             buffer.resize(buffer.len().max(bytes), 0);
             let sealed = &mut buffer[..bytes];
             self.read_bytes(sealed, start)?;
-            unseal_slice(sealed, self.footer.uid, start).map_err(damaged)
+            unseal_slice(sealed, self.footer.uid, start).map_err(corrupt)
         })
     }
 
-    /// Does the same as [`Self::read`], without a trip to the disk if the tail has the block.
+    /// Like [`Self::read`], but avoids I/O if the prefetched tail contains the block.
     pub(crate) fn read_with_tail(&self, tail: &Tail, start: u32, end: u32) -> Result<Vec<u8>> {
         let Some(skip) = u64::from(start).checked_sub(tail.start) else {
             return self.read(start, end);
         };
         let from = usize::try_from(skip).expect("within a tail");
         let sealed = tail.bytes.get(from..from + (end - start) as usize);
-        let sealed = sealed.ok_or_else(|| self.corruption(start, "a section is cut"))?;
+        let sealed = sealed.ok_or_else(|| self.corruption(start, "a section is truncated"))?;
         unseal_slice(sealed, self.footer.uid, start)
-            .map_err(|damage| self.corruption(start, damage))
+            .map_err(|reason| self.corruption(start, reason))
     }
 
     /// Reads one data block.
-    pub(crate) fn read_data(&self, place: BlockHandle) -> Result<DataBlock> {
-        let payload = self.read(place.offset, place.offset + place.bytes)?;
-        DataBlock::parse(payload).map_err(|damage| self.corruption(place.offset, damage))
+    pub(crate) fn read_data(&self, handle: BlockHandle) -> Result<DataBlock> {
+        let payload = self.read(handle.offset, handle.offset + handle.bytes)?;
+        DataBlock::parse(payload).map_err(|reason| self.corruption(handle.offset, reason))
     }
 
     fn read_bytes(&self, buffer: &mut [u8], start: u32) -> Result<()> {
@@ -136,29 +137,29 @@ impl Source {
     }
 }
 
-/// The purpose of a cursor.
+/// A cursor's access pattern, which determines caching and readahead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// A few entries: blocks go through the cache, nothing is read ahead.
+    /// Reads a few entries. Uses the block cache and no readahead.
     Point,
-    /// A range: blocks go through the cache. Once a second block in a row is missing, reads grow
-    /// from 16 to 256 KiB.
+    /// Scans a range. Uses the block cache. After a cache miss on a consecutive block, readahead
+    /// grows from 16 to 256 KiB.
     Scan,
-    /// The same as `Scan`, over hidden entries: blocks that are not in the cache do not come into
-    /// it.
+    /// Skips over hidden (deleted or overwritten) entries. Like `Scan`, but does not insert blocks
+    /// into the cache.
     Hidden,
-    /// A whole table, once, as compaction does: reads of 1 MiB that neither ask nor fill the cache.
+    /// Reads a whole table once, as compaction does. Uses 1 MiB reads and bypasses the cache.
     Sequential,
 }
 
-/// Reads data blocks for one cursor, several at a time when they are visited in a row.
+/// Reads data blocks for one cursor, prefetching when blocks are visited consecutively.
 #[derive(Debug)]
 pub(crate) struct Readahead {
     pub(super) access: Access,
     window: u32,
     /// Number of the block visited last.
     last: Option<u32>,
-    /// Bytes of the file from `start` on.
+    /// Prefetched bytes, beginning at file offset `start`.
     buffer: Vec<u8>,
     start: u32,
 }
@@ -168,27 +169,27 @@ impl Readahead {
         Self { access, window: 0, last: None, buffer: Vec::new(), start: 0 }
     }
 
-    /// Notes a visit of the block, which the cache may have answered.
-    pub(crate) const fn visited(&mut self, place: BlockHandle) {
-        self.last = Some(place.number);
+    /// Records that the cursor visited a block, even if the block came from the cache.
+    pub(crate) const fn visited(&mut self, handle: BlockHandle) {
+        self.last = Some(handle.number);
     }
 
-    /// Reads the block, and perhaps others that will be wanted next.
-    pub(crate) fn read(&mut self, source: &Source, place: BlockHandle) -> Result<DataBlock> {
-        let end = place.offset + place.bytes;
-        if !self.covers(place.offset, end) {
-            let forward = self.last.is_none_or(|last| place.number > last);
-            self.window = self.next_window(place.number);
-            if self.window <= place.bytes {
-                return source.read_data(place);
+    /// Reads a block, prefetching adjacent blocks if the access pattern calls for it.
+    pub(crate) fn read(&mut self, source: &Source, handle: BlockHandle) -> Result<DataBlock> {
+        let end = handle.offset + handle.bytes;
+        if !self.covers(handle.offset, end) {
+            let forward = self.last.is_none_or(|last| handle.number > last);
+            self.window = self.next_window(handle.number);
+            if self.window <= handle.bytes {
+                return source.read_data(handle);
             }
-            self.fill(source, place, forward)?;
+            self.fill(source, handle, forward)?;
         }
-        let from = (place.offset - self.start) as usize;
-        let sealed = &self.buffer[from..from + place.bytes as usize];
-        unseal_slice(sealed, source.footer.uid, place.offset)
+        let from = (handle.offset - self.start) as usize;
+        let sealed = &self.buffer[from..from + handle.bytes as usize];
+        unseal_slice(sealed, source.footer.uid, handle.offset)
             .and_then(DataBlock::parse)
-            .map_err(|damage| source.corruption(place.offset, damage))
+            .map_err(|reason| source.corruption(handle.offset, reason))
     }
 
     fn covers(&self, start: u32, end: u32) -> bool {
@@ -207,12 +208,13 @@ impl Readahead {
         }
     }
 
-    /// Fills the buffer with the block and the bytes behind it, or before it when going backwards.
-    fn fill(&mut self, source: &Source, place: BlockHandle, forward: bool) -> Result<()> {
+    /// Fills the buffer with the block and the bytes after it, or before it when iterating
+    /// backwards.
+    fn fill(&mut self, source: &Source, handle: BlockHandle, forward: bool) -> Result<()> {
         let data_end = source.footer.filter;
-        let block_end = place.offset + place.bytes;
+        let block_end = handle.offset + handle.bytes;
         let (start, end) = if forward {
-            (place.offset, place.offset.saturating_add(self.window).min(data_end))
+            (handle.offset, handle.offset.saturating_add(self.window).min(data_end))
         } else {
             (block_end.saturating_sub(self.window), block_end)
         };

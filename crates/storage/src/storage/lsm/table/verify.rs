@@ -1,6 +1,7 @@
-//! Reads every byte of a table, and checks what lookups rely on but do not check themselves.
-//! Entries are in order, separators separate, the filter has every key, and the properties are
-//! true. For operators, backups and tests; reads past the cache.
+//! Verifies an entire SSTable, including the invariants that lookups assume but do not check:
+//! entries are sorted, separators lie between their blocks, the Bloom filter contains every key,
+//! and the properties match the content. Used by operators, backups and tests. Bypasses the block
+//! cache.
 
 use super::block::{BlockLookup, DataBlock};
 use super::filter::FilterPiece;
@@ -14,14 +15,15 @@ use crate::storage::Result;
 use crate::storage::lsm::key::{KeyHash, Ordinal};
 
 impl Table {
-    /// See the [module](self). The first damage found is the error.
+    /// Reads the whole table and checks its checksums and invariants. Returns the first corruption
+    /// found.
     pub(crate) fn verify(&self) -> Result<()> {
         let (source, footer) = (self.source(), *self.source().footer());
         source.check_footer()?;
         let payload = source.read(footer.properties, footer.size - 64)?;
-        let wrong = |damage: TableCorruption| source.corruption(footer.properties, damage);
+        let wrong = |reason: TableCorruption| source.corruption(footer.properties, reason);
         if Properties::decode(&payload).map_err(wrong)? != *self.properties() {
-            return Err(wrong("the properties are not what they were when opened".to_owned()));
+            return Err(wrong("the properties changed since the table was opened".to_owned()));
         }
         let range_deletions = self.verify_range_deletions()?;
         let mut walk = Walk::new(self, self.read_filter()?);
@@ -31,7 +33,7 @@ impl Table {
         if seen == *stated {
             return Ok(());
         }
-        Err(wrong(format!("the properties are not true: they say {stated:?}, found {seen:?}")))
+        Err(wrong(format!("incorrect properties: stored {stated:?}, computed {seen:?}")))
     }
 
     /// Verifies the checksums of everything except the data blocks, and returns a pass over those.
@@ -44,7 +46,7 @@ impl Table {
         self.read_filter()?;
         let children = |start: u32, end: u32| -> Result<Vec<BlockHandle>> {
             let index = IndexBlock::parse(source.read(start, end)?)
-                .map_err(|damage| source.corruption(start, damage))?;
+                .map_err(|reason| source.corruption(start, reason))?;
             if index.end() > start {
                 return Err(source.corruption(start, "the index points past its own offset"));
             }
@@ -78,7 +80,7 @@ impl Table {
             return Ok(RangeDeletions::default());
         }
         let payload = source.read(start, end)?;
-        RangeDeletions::decode(&payload).map_err(|damage| source.corruption(start, damage))
+        RangeDeletions::decode(&payload).map_err(|reason| source.corruption(start, reason))
     }
 
     fn read_filter(&self) -> Result<Vec<FilterPiece>> {
@@ -90,7 +92,7 @@ impl Table {
             let bytes = u32::try_from(shape.piece_bytes(number) + SEAL_BYTES);
             let end = start + bytes.expect("a piece is far smaller than 4 GiB");
             let piece = FilterPiece::parse(shape, number, source.read(start, end)?)
-                .map_err(|damage| source.corruption(start, damage))?;
+                .map_err(|reason| source.corruption(start, reason))?;
             pieces.push(piece);
             start = end;
         }
@@ -101,7 +103,7 @@ impl Table {
         let source = self.source();
         let read = |start: u32, end: u32| {
             IndexBlock::parse(source.read(start, end)?)
-                .map_err(|damage| source.corruption(start, damage))
+                .map_err(|reason| source.corruption(start, reason))
         };
         let top_start = self.properties().index_top;
         let top_end = source.footer().properties;
@@ -114,7 +116,7 @@ impl Table {
                     let BlockHandle { offset, bytes, .. } = top.place(number);
                     let piece = read(offset, offset + bytes)?;
                     if piece.separator(0) != top.separator(number) {
-                        return Err(source.corruption(offset, "the top of the index disagrees"));
+                        return Err(source.corruption(offset, "top-level index key mismatch"));
                     }
                     walk.add_blocks(&piece, offset)?;
                     walk.seen.index_pieces += 1;
@@ -154,7 +156,7 @@ struct Walk<'a> {
     table: &'a Table,
     filter: Vec<FilterPiece>,
     readahead: Readahead,
-    /// The properties that the walk has found.
+    /// The properties recomputed from the entries so far.
     seen: Properties,
     last: Option<(Vec<u8>, Ordinal)>,
     /// Where the next data block must begin.
@@ -164,7 +166,7 @@ struct Walk<'a> {
 impl<'a> Walk<'a> {
     fn new(table: &'a Table, filter: Vec<FilterPiece>) -> Self {
         let stated = table.properties();
-        // Properties that the walk cannot find are taken as stated.
+        // Copy the stored values of properties that the walk cannot recompute.
         let seen = Properties {
             dense_blocks: stated.dense_blocks,
             filter: stated.filter,
@@ -180,16 +182,16 @@ impl<'a> Walk<'a> {
         for number in 0..index.len() {
             let place = index.place(number);
             if place.offset != self.position || place.number != self.seen.data_blocks {
-                let damage = format!("data block {} is not where it should be", place.number);
-                return Err(source.corruption(index_offset, damage));
+                let reason = format!("data block {} has a wrong offset or number", place.number);
+                return Err(source.corruption(index_offset, reason));
             }
             let end = place.offset.checked_add(place.bytes);
             let Some(end) = end.filter(|&end| end <= source.footer().filter) else {
-                return Err(source.corruption(index_offset, "the index leads out of the data"));
+                return Err(source.corruption(index_offset, "the index points past the data blocks"));
             };
             let block = self.readahead.read(source, place)?;
             self.readahead.visited(place);
-            let corruption = |damage| source.corruption(place.offset, damage);
+            let corruption = |reason| source.corruption(place.offset, reason);
             self.check_separator(&block, &index.separator(number)).map_err(corruption)?;
             for entry in 0..block.len() {
                 self.add_entry(&block, entry).map_err(corruption)?;
@@ -209,7 +211,7 @@ impl<'a> Walk<'a> {
         if after_last && block.compare(0, &separator.0, separator.1).is_ge() {
             return Ok(());
         }
-        Err("the separator of the block does not separate".to_owned())
+        Err("the index separator does not lie between this block and the previous block".to_owned())
     }
 
     fn add_entry(&mut self, block: &DataBlock, index: usize) -> Result<(), TableCorruption> {
@@ -218,11 +220,11 @@ impl<'a> Walk<'a> {
         let entry = block.entry(index, &key);
         let place = (key.clone(), entry.ordinal());
         if self.last.as_ref().is_some_and(|last| *last >= place) {
-            return Err(format!("entry {index} is not after the one before"));
+            return Err(format!("entry {index} is out of order"));
         }
         let hash = KeyHash::of(&key);
         let first_of_key = self.last.as_ref().is_none_or(|(last, _)| *last != key);
-        // A block must find its own entries.
+        // Check that a point lookup finds the entry.
         let found = block.find(&key, hash, entry.ordinal());
         if found != BlockLookup::At(index) {
             return Err(format!("entry {index} is not found by its key"));

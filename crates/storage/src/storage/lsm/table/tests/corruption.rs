@@ -1,5 +1,5 @@
-//! Damaged tables give an error that names the file and the offset, or the right data. They never
-//! give other data, panic, or take memory without bound.
+//! Reading a corrupt table must return either correct data or an error with the file and offset. It
+//! must never return wrong data, panic or allocate unbounded memory.
 
 use std::collections::BTreeSet;
 
@@ -37,8 +37,8 @@ fn file_system_with(bytes: &[u8]) -> SimFileSystem {
     fs
 }
 
-/// Reads the table in all ways. Every answer must be right or a corruption. `verify` must find some
-/// damage.
+/// Exercises every read path. Each result must be correct or a corruption error, and `verify` must
+/// detect the corruption.
 fn every_answer_is_right_or_an_error(bytes: &[u8], what: &str) {
     let rows = small_rows();
     let size = bytes.len() as u64;
@@ -72,7 +72,7 @@ fn every_answer_is_right_or_an_error(bytes: &[u8], what: &str) {
     }
 }
 
-/// Reads the table in all ways, and ignores the answers.
+/// Exercises every read path and ignores the results.
 fn exercise(bytes: &[u8]) {
     let fs = file_system_with(bytes);
     let Ok(table) = open(&fs, &BlockCache::new(1 << 20)) else { return };
@@ -93,12 +93,12 @@ fn exercise(bytes: &[u8]) {
 fn a_flipped_byte_is_an_error_or_makes_no_difference() {
     for cut in [false, true] {
         for compression in [Compression::None, Compression::Lz4] {
-            let sound = table_bytes(5, &options(compression, cut));
-            for at in 0..sound.len() {
+            let intact = table_bytes(5, &options(compression, cut));
+            for at in 0..intact.len() {
                 for mask in [1 << (at % 8), 0xff] {
-                    let mut bytes = sound.clone();
+                    let mut bytes = intact.clone();
                     bytes[at] ^= mask;
-                    let what = format!("byte {at} of {} ^ {mask:#x}, cut {cut}", sound.len());
+                    let what = format!("byte {at} of {} ^ {mask:#x}, cut {cut}", intact.len());
                     every_answer_is_right_or_an_error(&bytes, &what);
                 }
             }
@@ -107,32 +107,33 @@ fn a_flipped_byte_is_an_error_or_makes_no_difference() {
 }
 
 #[test]
-fn a_table_cut_or_lengthened_anywhere_is_refused_when_opened() {
-    let sound = table_bytes(5, &options(Compression::None, true));
-    let longer = [&sound[..], b"x"].concat();
-    let moved = [b"x", &sound[..]].concat();
-    let cuts = (0..sound.len()).map(|length| &sound[..length]);
+fn truncated_or_extended_table_is_rejected_on_open() {
+    let intact = table_bytes(5, &options(Compression::None, true));
+    let longer = [&intact[..], b"x"].concat();
+    let moved = [b"x", &intact[..]].concat();
+    let cuts = (0..intact.len()).map(|length| &intact[..length]);
     for bytes in cuts.chain([&longer[..], &moved[..]]) {
         let opened = open(&file_system_with(bytes), &BlockCache::new(0));
-        let error = opened.expect_err("not a whole table");
+        let error = opened.expect_err("not an intact table");
         assert!(is_corruption(&error, bytes.len() as u64), "{error:?}");
     }
 }
 
 #[test]
-fn a_file_cut_while_it_is_open_is_told() {
+fn truncating_an_open_table_is_reported_as_corruption() {
     let fs = file_system_with(&table_bytes(5, &options(Compression::None, false)));
-    let table = open(&fs, &BlockCache::new(0)).expect("sound");
+    let table = open(&fs, &BlockCache::new(0)).expect("valid");
     fs.open_write(&path()).expect("opened").truncate(300).expect("cut");
     let error = scan(&table, Access::Point).expect_err("blocks are missing");
     assert!(is_corruption(&error, 1 << 20), "{error:?}");
 }
 
-/// Returns the place of each sealed block of a table, by the footer and both kinds of index.
+/// Returns the byte range of each sealed block in a table, cross-checked against the section
+/// offsets.
 fn block_places(bytes: &[u8]) -> Vec<(usize, usize)> {
     let fs = file_system_with(bytes);
     let (table, footer) = {
-        let table = open(&fs, &BlockCache::new(0)).expect("sound");
+        let table = open(&fs, &BlockCache::new(0)).expect("valid");
         let footer = *table.source().footer();
         (table, footer)
     };
@@ -148,14 +149,14 @@ fn block_places(bytes: &[u8]) -> Vec<(usize, usize)> {
         .map(|offset| offset as usize),
     );
     borders.insert(table.properties().index_top as usize);
-    // Blocks between the borders are found by their checksums.
+    // Find the block boundaries by trying each end offset until the checksum matches.
     let mut places = Vec::new();
     let mut start = 0;
     let end = bytes.len() - FOOTER_BYTES;
     while start < end {
         let next = (start + SEAL_BYTES..=end)
             .find(|&next| unseal(bytes[start..next].to_vec(), footer.uid, start as u32).is_ok())
-            .expect("the file is a row of sealed blocks");
+            .expect("the file consists of sealed blocks");
         places.push((start, next));
         start = next;
     }
@@ -165,7 +166,7 @@ fn block_places(bytes: &[u8]) -> Vec<(usize, usize)> {
 }
 
 #[test]
-fn a_block_or_footer_of_another_table_is_refused() {
+fn block_or_footer_from_another_table_is_rejected() {
     let options = options(Compression::None, true);
     let (ours, theirs) = (table_bytes(5, &options), table_bytes(6, &options));
     assert_eq!(ours.len(), theirs.len());
@@ -180,18 +181,18 @@ fn a_block_or_footer_of_another_table_is_refused() {
 }
 
 #[test]
-fn a_block_in_the_place_of_another_is_refused() {
-    let sound = table_bytes(5, &options(Compression::None, true));
-    let places = block_places(&sound);
+fn misplaced_block_is_rejected() {
+    let intact = table_bytes(5, &options(Compression::None, true));
+    let places = block_places(&intact);
     for &(start, end) in &places {
         for &(other_start, other_end) in &places {
             if start == other_start {
                 continue;
             }
             let length = (end - start).min(other_end - other_start);
-            let mut bytes = sound.clone();
+            let mut bytes = intact.clone();
             bytes.copy_within(other_start..other_start + length, start);
-            if bytes != sound {
+            if bytes != intact {
                 every_answer_is_right_or_an_error(&bytes, &format!("{other_start} at {start}"));
             }
         }
@@ -199,7 +200,7 @@ fn a_block_in_the_place_of_another_is_refused() {
 }
 
 #[test]
-fn a_later_version_is_refused_by_name() {
+fn newer_format_is_rejected_with_both_version_numbers() {
     let mut bytes = table_bytes(5, &options(Compression::None, false));
     let at = bytes.len() - FOOTER_BYTES + 20;
     bytes[at] = 2;
@@ -211,13 +212,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn damaged_blocks_with_valid_checksums_do_not_panic(
-        cut: bool, damage in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>(), any::<bool>()), 1..6),
+    fn corrupt_blocks_with_valid_checksums_do_not_panic(
+        cut: bool, corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>(), any::<bool>()), 1..6),
         kind in prop_oneof![9 => Just(0u8), 1 => 0..4u8],
     ) {
         let mut bytes = table_bytes(5, &options(Compression::None, cut));
         let places = block_places(&bytes);
-        for (place, at, byte, near_end) in damage {
+        for (place, at, byte, near_end) in corruptions {
             let (start, end) = places[place.index(places.len())];
             let mut payload = bytes[start..end - SEAL_BYTES].to_vec();
             let length = payload.len();
@@ -235,7 +236,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_no_table(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
+    fn arbitrary_bytes_are_rejected_on_open(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
         let fs = file_system_with(&bytes);
         let (opened, allocated) = allocations(|| open(&fs, &BlockCache::new(0)));
         prop_assert!(opened.is_err());
@@ -243,7 +244,7 @@ proptest! {
     }
 
     #[test]
-    fn a_sound_footer_on_any_bytes_is_no_table(
+    fn arbitrary_bytes_with_a_valid_footer_are_rejected_on_open(
         bytes in prop::collection::vec(any::<u8>(), 100..2000),
         borders in prop::array::uniform4(any::<prop::sample::Index>()),
     ) {
@@ -255,12 +256,12 @@ proptest! {
         let bytes = [&bytes[..], &footer.encode()].concat();
         let fs = file_system_with(&bytes);
         let (opened, allocated) = allocations(|| open(&fs, &BlockCache::new(0)));
-        prop_assert!(is_corruption(&opened.expect_err("no checksum holds"), bytes.len() as u64));
+        prop_assert!(is_corruption(&opened.expect_err("no checksum matches"), bytes.len() as u64));
         prop_assert!(allocated.largest_bytes <= 64 << 10, "{:?}", allocated);
     }
 }
 
-/// Returns the sealed block with another kind, and the checksum that goes with it.
+/// Changes the kind of a sealed block and recomputes its checksum.
 fn resealed(mut sealed: Vec<u8>, kind: u8, offset: usize) -> Vec<u8> {
     use super::super::format::seed;
     let body = sealed.len() - SEAL_BYTES + 1;

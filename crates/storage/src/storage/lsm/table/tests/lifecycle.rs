@@ -1,4 +1,4 @@
-//! The life of a table around its bytes: writing, refusing, failing, opening.
+//! Tests building and opening tables, including invalid input and I/O failures.
 
 use proptest::prelude::*;
 
@@ -24,7 +24,7 @@ fn properties_describe_the_added_entries() {
     let properties = &metadata.properties;
     assert_eq!((properties.entries, properties.distinct_keys), (3, 2));
     assert_eq!((properties.deletions, properties.expiring), (1, 1));
-    // a..b by 12 and 2, b..cc by 12.
+    // The fragment a..b has seqnos 12 and 2, and b..cc has seqno 12.
     assert_eq!(properties.range_deletions, 3);
     assert_eq!((properties.seqno_min, properties.seqno_max), (Seqno(2), Seqno(12)));
     assert_eq!((properties.raw_key_bytes, properties.raw_value_bytes), (3, 3));
@@ -36,32 +36,32 @@ fn properties_describe_the_added_entries() {
         read_file(&fs, &path(), 1 << 20).expect("it is there").len() as u64
     );
 
-    let table = open(&fs, &BlockCache::new(1 << 20)).expect("sound");
-    table.verify().expect("sound");
+    let table = open(&fs, &BlockCache::new(1 << 20)).expect("valid");
+    table.verify().expect("valid");
     assert_eq!(*table.properties(), metadata.properties);
     assert_eq!(table.range_deletions().newest_covering(b"a", SEQNO_MAX), Some(Seqno(12)));
     assert_eq!(table.range_deletions().newest_covering(b"a", Seqno(11)), Some(Seqno(2)));
     // A lookup does not apply range deletions.
-    assert_eq!(get(&table, b"b", 9).expect("sound"), Some(rows[0].clone()));
+    assert_eq!(get(&table, b"b", 9).expect("valid"), Some(rows[0].clone()));
 }
 
 #[test]
-fn a_table_of_range_deletions_alone_has_no_entries() {
+fn table_with_only_range_deletions_has_no_entries() {
     let fs = SimFileSystem::new(0);
     let metadata =
         build(&fs, &path(), 5, &[], &[(b"m", b"p", 4)], &TableOptions::default()).expect("built");
     assert_eq!(metadata.properties.smallest, b"m");
     assert_eq!(metadata.properties.largest.key, b"p");
-    let table = open(&fs, &BlockCache::new(1 << 20)).expect("sound");
-    table.verify().expect("sound");
-    assert_eq!(get(&table, b"n", 9).expect("sound"), None);
-    assert_eq!(scan(&table, Access::Scan).expect("sound"), []);
-    assert_eq!(scan_back(&table, Access::Scan).expect("sound"), []);
+    let table = open(&fs, &BlockCache::new(1 << 20)).expect("valid");
+    table.verify().expect("valid");
+    assert_eq!(get(&table, b"n", 9).expect("valid"), None);
+    assert_eq!(scan(&table, Access::Scan).expect("valid"), []);
+    assert_eq!(scan_back(&table, Access::Scan).expect("valid"), []);
     assert_eq!(table.range_deletions().fragments().len(), 1);
 }
 
 #[test]
-fn builder_refuses_invalid_entries_and_goes_on() {
+fn builder_rejects_invalid_entries_and_stays_usable() {
     let fs = SimFileSystem::new(0);
     let mut builder =
         TableBuilder::create(&fs, &path(), TableUid(1), TableOptions::default()).expect("created");
@@ -87,7 +87,7 @@ fn builder_refuses_invalid_entries_and_goes_on() {
     add(InternalEntry::put(b"b", Seqno(4), b"0", None)).expect("in order");
     let metadata = builder.finish().expect("finished");
     assert_eq!(metadata.properties.entries, 2);
-    open(&fs, &BlockCache::new(0)).expect("sound").verify().expect("sound");
+    open(&fs, &BlockCache::new(0)).expect("valid").verify().expect("valid");
 
     let empty = PathBuf::from("/000002.sst");
     let refused = build(&fs, &empty, 5, &[], &[], &TableOptions::default());
@@ -109,17 +109,17 @@ fn builder_reports_the_size_of_its_data() {
     }
     let size = builder.size_bytes();
     builder.finish().expect("finished");
-    let table = open(&fs, &BlockCache::new(0)).expect("sound");
+    let table = open(&fs, &BlockCache::new(0)).expect("valid");
     assert_eq!(size, u64::from(table.source().footer().filter));
 }
 
 #[test]
-fn blocks_have_the_size_asked_for() {
+fn blocks_have_the_configured_size() {
     let fs = SimFileSystem::new(0);
     let rows: Vec<Row> =
         (0..4000).map(|key| row(&format!("key{key:08}"), 1, Some(&"v".repeat(100)))).collect();
     build(&fs, &path(), 1, &rows, &[], &TableOptions::default()).expect("built");
-    let table = open(&fs, &BlockCache::new(0)).expect("sound");
+    let table = open(&fs, &BlockCache::new(0)).expect("valid");
     let data = f64::from(table.source().footer().filter);
     let blocks = f64::from(table.properties().data_blocks);
     let average = data / blocks;
@@ -144,11 +144,11 @@ fn the_largest_key_and_value_fit() {
         }
         builder.finish().expect("finished");
         let cache = BlockCache::new(1 << 20);
-        let table = Table::open(&RealFileSystem, &path, &cache, None).expect("sound");
+        let table = Table::open(&RealFileSystem, &path, &cache, None).expect("valid");
         let mut same = false;
         table
             .get(&key, KeyHash::of(&key), SEQNO_MAX, |entry| same = entry == large)
-            .expect("sound");
+            .expect("valid");
         assert!(same);
         assert!(cache.status().block_bytes < 1 << 20, "too large to be kept");
         std::fs::remove_file(&path).expect("removed");
@@ -159,7 +159,7 @@ fn the_largest_key_and_value_fit() {
 fn dense_blocks_are_counted() {
     let fs = SimFileSystem::new(0);
     let rows: Vec<Row> = (0..2000)
-        // A few deletions among many values, then deletions alone.
+        // First mostly values with a few tombstones, then only tombstones.
         .map(|key| {
             let live = key < 1000 && key % 40 > 0;
             row(&format!("{key:08}"), 1, live.then_some("a value of some length"))
@@ -171,7 +171,7 @@ fn dense_blocks_are_counted() {
 }
 
 #[test]
-fn a_table_with_another_uid_than_named_is_refused() {
+fn table_with_an_unexpected_uid_is_rejected() {
     let fs = SimFileSystem::new(0);
     build(&fs, &path(), 5, &small_rows(), &[], &TableOptions::default()).expect("built");
     let cache = BlockCache::new(0);
@@ -181,7 +181,7 @@ fn a_table_with_another_uid_than_named_is_refused() {
 }
 
 #[test]
-fn finished_table_survives_a_power_loss_unfinished_is_refused() {
+fn finished_table_survives_power_loss_and_unfinished_table_is_rejected() {
     let rows = small_rows();
     for seed in 0..50 {
         let fs = SimFileSystem::new(seed);
@@ -204,7 +204,7 @@ fn finished_table_survives_a_power_loss_unfinished_is_refused() {
 }
 
 #[test]
-fn a_failed_write_or_sync_is_told_with_the_path() {
+fn write_and_sync_errors_include_the_path() {
     let rows = small_rows();
     for (operation, effect) in [
         (Operation::Write, Effect::Io),
@@ -214,7 +214,7 @@ fn a_failed_write_or_sync_is_told_with_the_path() {
         let fs = SimFileSystem::new(0);
         fs.inject(Fault::next(operation, "000001.sst", effect));
         let error = build(&fs, &path(), 5, &rows, &[], &TableOptions::default())
-            .expect_err("the fault strikes");
+            .expect_err("the fault is injected");
         assert_eq!(fs.faults_struck(), 1);
         let full = matches!(error, Error::DiskFull { .. });
         assert_eq!(full, effect == Effect::DiskFull, "{error}");
@@ -244,10 +244,10 @@ fn a_scan_reads_ahead_and_a_point_read_does_not() {
         let fs = SimFileSystem::new(0);
         build(&fs, &path(), 5, &rows, &[], &TableOptions::default()).expect("built");
         let cache = BlockCache::new(64 << 20);
-        let table = open(&fs, &cache).expect("sound");
+        let table = open(&fs, &cache).expect("valid");
         let before = fs.count(Operation::Read);
         let scanned = if forward { scan(&table, access) } else { scan_back(&table, access) };
-        assert_eq!(scanned.expect("sound").len(), rows.len());
+        assert_eq!(scanned.expect("valid").len(), rows.len());
         let blocks = u64::from(table.properties().data_blocks);
         let keeps = matches!(access, Access::Point | Access::Scan);
         assert_eq!(cache.status().blocks as u64, if keeps { blocks } else { 0 });
@@ -275,8 +275,8 @@ proptest! {
             owned.iter().map(|(s, e, n)| (&s[..], &e[..], *n)).collect();
         let fs = SimFileSystem::new(0);
         build(&fs, &path(), 5, &small_rows(), &borrowed, &TableOptions::default()).expect("built");
-        let table = open(&fs, &BlockCache::new(0)).expect("sound");
-        table.verify().expect("sound");
+        let table = open(&fs, &BlockCache::new(0)).expect("valid");
+        table.verify().expect("valid");
         for key in 0..21u8 {
             let covering = deletions.iter().filter(|&&(s, e, n)| (s..e).contains(&key) && n <= at);
             let expected = covering.map(|&(_, _, n)| Seqno(n)).max();

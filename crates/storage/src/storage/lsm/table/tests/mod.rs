@@ -102,7 +102,8 @@ fn scan_back(table: &Table, access: Access) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// A table of some hundred bytes that has a bit of everything.
+/// Returns rows for a table of a few hundred bytes, with multiple versions, tombstones and
+/// expiries.
 fn small_rows() -> Vec<Row> {
     let mut rows = Vec::new();
     for key in 0..12u64 {

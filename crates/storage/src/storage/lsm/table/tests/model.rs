@@ -1,4 +1,5 @@
-//! A table answers as a sorted list of its entries does, however it is laid out.
+//! Property tests that compare a table with a sorted-map model, across table options and cache
+//! sizes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ fn arbitrary_key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         8 => prop::collection::vec(0..4u8, 0..5),
         4 => prop::collection::vec(any::<u8>(), 0..12),
-        // Long keys that differ at their ends only, and keys as long as they may be.
+        // Long keys that differ only in the last byte, and keys up to the maximum length.
         2 => (0..8u8).prop_map(|end| [vec![7; 300], vec![end]].concat()),
         1 => (0..4u8, 0..=KEY_BYTES_MAX).prop_map(|(byte, length)| vec![byte; length]),
     ]
@@ -37,7 +38,7 @@ prop_compose! {
             (arbitrary_key(), 0..40u64, prop::option::weighted(0.8, arbitrary_value()), prop::option::weighted(0.2, 0..99u64)),
             1..150,
         ),
-        // One key with many versions, which go over several blocks.
+        // One key with enough versions to span several blocks.
         versions in prop::collection::btree_set(0..1000u64, 0..60),
         busy in arbitrary_key(),
         spread in prop::sample::select(vec![1u64, 1 << 12, 1 << 30, 1 << 45]),
@@ -102,7 +103,7 @@ fn arbitrary_access() -> impl Strategy<Value = Access> {
     prop::sample::select(vec![Access::Point, Access::Scan, Access::Hidden, Access::Sequential])
 }
 
-/// A table on disk, open, and its rows.
+/// Builds and opens a table from the model, and returns it with its rows.
 fn table_of(model: &Model, options: &TableOptions, cache_bytes: usize) -> (Table, Vec<Row>) {
     let fs = SimFileSystem::new(0);
     let rows: Vec<Row> = model.values().cloned().collect();
@@ -132,11 +133,11 @@ proptest! {
         for (key, at) in keys {
             let newest = model.range((key.clone(), Reverse(at))..).next();
             let expected = newest.map(|(_, row)| row).filter(|row| row.key == key);
-            let found = get(&table, &key, at).expect("sound");
+            let found = get(&table, &key, at).expect("valid");
             prop_assert_eq!(found.as_ref(), expected);
         }
         for row in &rows {
-            let found = get(&table, &row.key, row.seqno).expect("sound");
+            let found = get(&table, &row.key, row.seqno).expect("valid");
             prop_assert_eq!(found.as_ref(), Some(row));
         }
     }
@@ -152,7 +153,7 @@ proptest! {
         let range = if unbounded { KeyRange::ALL } else { KeyRange::new(&lower, upper.as_deref()) };
         let within: Vec<&Row> = rows.iter().filter(|row| range.contains(&row.key)).collect();
         let mut cursor = Table::cursor(&table, access, range);
-        // The position in `within`; `None` if the cursor stands on no entry.
+        // The expected position in `within`, or `None` if the cursor should be unpositioned.
         let mut expected: Option<usize> = None;
         for step in moves {
             let some = |index: usize| (index < within.len()).then_some(index);
@@ -166,9 +167,9 @@ proptest! {
                 Move::Next(steps) => (Ok(expected.is_some()), i32::from(*steps)),
                 Move::Prev(steps) => (Ok(expected.is_some()), -i32::from(*steps)),
             };
-            prop_assert_eq!(found.expect("sound"), expected.is_some(), "{:?}", step);
+            prop_assert_eq!(found.expect("valid"), expected.is_some(), "{:?}", step);
             for _ in 0..steps.abs() {
-                let found = if steps > 0 { cursor.next() } else { cursor.prev() }.expect("sound");
+                let found = if steps > 0 { cursor.next() } else { cursor.prev() }.expect("valid");
                 expected = match expected {
                     Some(index) if steps > 0 => some(index + 1),
                     Some(index) => index.checked_sub(1),
@@ -189,8 +190,8 @@ proptest! {
         access in arbitrary_access(),
     ) {
         let (table, mut rows) = table_of(&model, &options, cache_bytes);
-        prop_assert_eq!(&scan(&table, access).expect("sound"), &rows);
+        prop_assert_eq!(&scan(&table, access).expect("valid"), &rows);
         rows.reverse();
-        prop_assert_eq!(&scan_back(&table, access).expect("sound"), &rows);
+        prop_assert_eq!(&scan_back(&table, access).expect("valid"), &rows);
     }
 }
