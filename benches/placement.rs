@@ -1,6 +1,6 @@
-//! Measures the time to place many shards on many nodes, the balance of the result, and the moves
-//! when one node comes or goes: `cargo bench --bench placement [nodes] [shards] [zones]`. Without
-//! numbers it uses 1,000 nodes and 16,384 shards, without zones and with five.
+//! Benchmarks shard placement: computation time, balance, and the number of replicas moved when
+//! nodes join or leave. Run it with `cargo bench --bench placement [nodes] [shards] [zones]`. The
+//! default is 1,000 nodes and 16,384 shards, first without zones and then with five.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,4 +1,5 @@
-//! Compiles the client stubs: kvstore's from the public API of this repository, etcd's from the few messages in `proto/`.
+//! Compiles the gRPC client stubs: kvstore's from this repository's public API, and etcd's from the
+//! subset of its messages in `proto/`.
 
 use std::error::Error;
 

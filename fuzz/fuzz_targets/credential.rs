@@ -1,4 +1,4 @@
-//! See `kvstore::api::fuzzing::credential`.
+//! Fuzz target for `kvstore::api::fuzzing::credential`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore::api::fuzzing::credential(data));

@@ -1,4 +1,4 @@
-//! See `kvstore_storage::fuzzing::index_block`.
+//! Fuzz target for `kvstore_storage::fuzzing::index_block`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_storage::fuzzing::index_block(data));

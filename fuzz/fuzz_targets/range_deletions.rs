@@ -1,4 +1,4 @@
-//! See `kvstore_storage::fuzzing::range_deletions`.
+//! Fuzz target for `kvstore_storage::fuzzing::range_deletions`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_storage::fuzzing::range_deletions(data));

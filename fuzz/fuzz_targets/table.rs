@@ -1,4 +1,4 @@
-//! See `kvstore_storage::fuzzing::table`.
+//! Fuzz target for `kvstore_storage::fuzzing::table`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_storage::fuzzing::table(data));

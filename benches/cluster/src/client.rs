@@ -1,4 +1,5 @@
-//! One client for both systems: the same library, connections, calls and checks. Only the messages differ.
+//! A gRPC client for both systems. The library, connections, calls and checks are the same, and
+//! only the protobuf messages differ.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,20 +17,21 @@ use crate::{Outcome, System};
 /// How long a cluster may take to become healthy.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Time between two looks whether it is.
+/// Interval between health checks.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A cluster is healthy when each node answers reads of so many keys: with one for each shard it has, and many more.
+/// A cluster is healthy once every node has served reads of this many keys, which is enough to
+/// reach every shard.
 const HEALTHY_READS: u64 = 1_000;
 
-/// Makes calls over one connection. Cloned, it shares the connection.
+/// A client for one connection. Clones share the connection.
 #[derive(Debug, Clone)]
 pub enum Client {
     Etcd(etcd::kv_client::KvClient<Channel>),
     Kvstore(kvstore::kv_service_client::KvServiceClient<Channel>),
 }
 
-/// The answer to a range: how many keys it holds, and the first and the last with their values.
+/// Summary of a range response: the key count, and the first and last key/value pairs.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Page {
     pub count: usize,
@@ -86,7 +88,7 @@ impl Client {
         }
     }
 
-    /// Stores two values in one step, if the first key is there.
+    /// Atomically stores two values if the first key exists.
     pub async fn txn(&mut self, pairs: [(String, Bytes); 2]) -> Result<(), Status> {
         let there = pairs[0].0.clone();
         let succeeded = match self {
@@ -116,10 +118,10 @@ impl Client {
                 client.txn(request).await?.into_inner().succeeded
             }
         };
-        succeeded.then_some(()).ok_or_else(|| Status::aborted("a key was not there"))
+        succeeded.then_some(()).ok_or_else(|| Status::aborted("the first key does not exist"))
     }
 
-    /// Reads the first `limit` pairs from `start` to before `end`, linearizable.
+    /// Reads the first `limit` pairs in `start..end` with linearizable consistency.
     pub async fn range(&mut self, start: String, end: String, limit: u32) -> Result<Page, Status> {
         match self {
             Self::Etcd(client) => {
@@ -152,7 +154,7 @@ impl Client {
         }
     }
 
-    /// Reads one value, linearizable, which is the default of both.
+    /// Reads one value with linearizable consistency, the default of both systems.
     pub async fn get(&mut self, key: String) -> Result<Option<Bytes>, Status> {
         match self {
             Self::Etcd(client) => {
@@ -165,7 +167,7 @@ impl Client {
                 match client.get(request).await.map(|response| response.into_inner().content) {
                     Ok(Some(kvstore::get_response::Content::Value(text))) => Ok(Some(text.into())),
                     Ok(Some(kvstore::get_response::Content::Raw(bytes))) => Ok(Some(bytes)),
-                    Ok(None) => Err(Status::internal("an answer without a value")),
+                    Ok(None) => Err(Status::internal("the response has no value")),
                     Err(status) if status.code() == Code::NotFound => Ok(None),
                     Err(status) => Err(status),
                 }
@@ -181,24 +183,25 @@ impl Page {
     }
 }
 
-/// A value as text, which is how kvstore takes JSON.
+/// Converts a value to a string, because kvstore accepts JSON as text.
 fn text(value: Bytes) -> Result<String, Status> {
     String::from_utf8(value.into())
         .map_err(|_| Status::internal("a value of this benchmark is not text"))
 }
 
-/// The connections that one caller uses.
+/// The connections that one benchmark worker uses.
 #[derive(Debug)]
 pub struct Choice {
-    /// Lists, in each of which one is taken after the other.
+    /// Lists of connections. Each list is used round-robin.
     lists: Vec<Vec<Client>>,
-    /// Which list has the leader of each shard; empty when there is one list.
+    /// For each shard, the index of the list that connects to its leader. Empty if there is only
+    /// one list.
     leaders: Arc<[usize]>,
     calls: usize,
 }
 
 impl Choice {
-    /// The next connection, for a call about `key`.
+    /// Returns the connection for the next request on `key`.
     pub fn next(&mut self, key: &str) -> &mut Client {
         let list = if self.leaders.is_empty() {
             0
@@ -217,16 +220,17 @@ impl Choice {
 /// Connections to all nodes of a cluster.
 #[derive(Debug)]
 pub struct Connections {
-    /// For each node, as many as were asked for.
+    /// The configured number of connections to each node.
     nodes: Vec<Vec<Client>>,
-    /// The node that gets the calls of rows with one node: etcd's leader, any of kvstore, where each leads a part of the shards.
+    /// The target of single-node workloads: etcd's leader, or any kvstore node, because each
+    /// kvstore node leads some of the shards.
     one: usize,
     /// The node that leads each shard of kvstore.
     leaders: Arc<[usize]>,
 }
 
 impl Connections {
-    /// Connects, and waits until every node answers linearizable reads.
+    /// Connects, and waits until every node serves linearizable reads.
     pub async fn open(cluster: &mut Cluster, to_each: usize) -> Outcome<Self> {
         let deadline = Instant::now() + PATIENCE;
         let mut nodes = Vec::new();
@@ -255,7 +259,7 @@ impl Connections {
         Ok(Self { nodes, one, leaders: Arc::default() })
     }
 
-    /// Asks kvstore where the leaders are now.
+    /// Fetches kvstore's current shard leaders.
     pub async fn learn(&mut self, cluster: &mut Cluster) -> Outcome<()> {
         let Client::Kvstore(mut client) = self.nodes[0][0].clone() else { return Ok(()) };
         let deadline = Instant::now() + PATIENCE;
@@ -273,10 +277,11 @@ impl Connections {
         }
     }
 
-    /// The connections that a caller takes in turn, one for each call, as etcd's own client does. Each caller begins with another.
+    /// Returns the connections that a worker uses round-robin, as etcd's own client does. Each
+    /// worker starts at a different connection.
     pub fn of_caller(&self, caller: usize, spread: Spread) -> Choice {
         let to_all = || {
-            // First one to each node, then the next to each.
+            // Interleave the connections, so that consecutive requests go to different nodes.
             let to_each = self.nodes.first().map_or(0, Vec::len);
             let turns =
                 (0..to_each).flat_map(|turn| self.nodes.iter().map(move |node| &node[turn]));
@@ -292,7 +297,7 @@ impl Connections {
     }
 }
 
-/// Waits a little; fails when that has been done for too long, or a process is gone.
+/// Sleeps before a retry. Fails if the deadline has passed or a server process has exited.
 async fn pause(
     cluster: &mut Cluster,
     deadline: Instant,
@@ -307,7 +312,7 @@ async fn pause(
     Ok(())
 }
 
-/// Which node of etcd leads.
+/// Returns the index of etcd's leader.
 async fn leader(cluster: &Cluster) -> Outcome<usize> {
     for (number, node) in cluster.nodes.iter().enumerate() {
         let channel = Endpoint::from_shared(node.address.clone())?.connect().await?;
@@ -317,5 +322,5 @@ async fn leader(cluster: &Cluster) -> Outcome<usize> {
             return Ok(number);
         }
     }
-    Err("no member of etcd says that it leads".into())
+    Err("no etcd member reports being the leader".into())
 }

@@ -1,6 +1,8 @@
-//! The processes of one system: started on free loopback ports with empty directories, stopped when dropped, whatever happened.
+//! Runs one system's server processes on free loopback ports with empty data directories, and stops
+//! them on drop.
 //!
-//! Both systems run with their default settings. The environment of the caller is not theirs, nor its Ctrl-C: they are stopped here.
+//! Both systems use their default settings. The servers do not inherit the benchmark's environment
+//! or receive its Ctrl-C, so this module stops them explicitly.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -19,17 +21,17 @@ use crate::{Outcome, System};
 /// How long a process may take to stop.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Ports are looked for from here on: below those that the system gives to outgoing connections.
+/// Start of the search for free ports, below the ephemeral port range.
 const PORT_MIN: u16 = 21_000;
 
-/// So many bytes of a log are shown when its process failed.
+/// Number of trailing log bytes to show when a process fails.
 const LOG_TAIL_BYTES: usize = 2_000;
 
 /// One process.
 #[derive(Debug)]
 pub struct Node {
     pub name: String,
-    /// Where it serves gRPC.
+    /// The node's gRPC address.
     pub address: String,
     log: PathBuf,
     child: Child,
@@ -49,12 +51,12 @@ pub struct Cluster {
     directory: PathBuf,
 }
 
-/// What every node knows of each.
+/// A node's entry in the cluster's member list.
 struct Member {
     name: String,
-    /// Where clients are served; kvstore's peers too.
+    /// The client port, which kvstore also uses for peer traffic.
     port: u16,
-    /// Peers of etcd, HTTP of kvstore.
+    /// The peer port for etcd, or the HTTP port for kvstore.
     other_port: u16,
 }
 
@@ -93,25 +95,25 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Fails with the end of its log when a process is gone.
+    /// Fails with the tail of a process's log if that process has exited.
     pub fn check(&mut self) -> Outcome<()> {
         for node in &mut self.nodes {
             if let Some(status) = node.child.try_wait()? {
                 let log = String::from_utf8_lossy(&fs::read(&node.log)?).into_owned();
                 let from = log.floor_char_boundary(log.len().saturating_sub(LOG_TAIL_BYTES));
                 let (system, name) = (self.system.name(), &node.name);
-                return Err(format!("{system} {name} ended, {status}: {}", &log[from..]).into());
+                return Err(format!("{system} {name} exited, {status}: {}", &log[from..]).into());
             }
         }
         Ok(())
     }
 
-    /// Tells what each process has used so far.
+    /// Returns each process's resource usage so far.
     pub fn usages(&self) -> Outcome<Vec<Usage>> {
         self.nodes.iter().map(|node| Usage::of(node.pid())).collect()
     }
 
-    /// Stops the processes and erases what they stored.
+    /// Stops the processes and deletes their data.
     pub fn stop(mut self) -> Outcome<()> {
         self.check()?;
         self.end();
@@ -129,7 +131,7 @@ impl Cluster {
         for node in &mut self.nodes {
             while matches!(node.child.try_wait(), Ok(None)) {
                 if Instant::now() > deadline {
-                    eprintln!("{} {} does not stop: killed", self.system.name(), node.name);
+                    eprintln!("{} {} did not stop in time; killing it", self.system.name(), node.name);
                     let _ = node.child.kill();
                     let _ = node.child.wait();
                 }
@@ -179,12 +181,12 @@ fn kvstore(command: &mut Command, member: &Member, members: &[Member], settings:
     }
 }
 
-/// Ports of the loopback address on which nobody listens now.
+/// Returns `count` loopback ports that are currently free.
 fn free_ports(count: usize) -> Outcome<Vec<u16>> {
     let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let ports: Vec<u16> = (PORT_MIN..u16::MAX).filter(is_free).take(count).collect();
     if ports.len() < count {
-        return Err(format!("no {count} free ports from {PORT_MIN} on").into());
+        return Err(format!("fewer than {count} free ports at or above {PORT_MIN}").into());
     }
     Ok(ports)
 }

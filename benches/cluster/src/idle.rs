@@ -1,4 +1,5 @@
-//! What nodes use that nobody asks anything: CPU and memory, with many shards, empty and after a load.
+//! Measures the CPU and memory use of idle nodes with many shards, first empty and then after
+//! loading data.
 
 use std::time::{Duration, Instant};
 
@@ -9,19 +10,20 @@ use crate::process::{Usage, resident_bytes};
 use crate::rows::preload;
 use crate::{Outcome, System, machine};
 
-/// They give kvstore 64 shards. A setting of the command line comes later and wins.
+/// Settings that give kvstore 64 shards. Command-line settings override them.
 const SETTINGS: [&str; 2] =
     ["kvstore.hash-ring.shards=64", "kvstore.hash-ring.split-at-start=true"];
 
-/// The bars for each node of kvstore.
+/// The per-node targets for kvstore.
 const CPU_PERCENT_BAR: f64 = 3.0;
 const RESIDENT_MIB_BAR: f64 = 120.0;
 
-/// A cluster is quiet when it uses no less in a window than in the one before, to a tenth and a few ticks of the clock.
+/// A cluster has settled once its CPU use stops falling from one window to the next, within 10 %
+/// plus a few clock ticks.
 const WINDOW: Duration = Duration::from_secs(2);
 const WINDOW_NOISE: Duration = Duration::from_millis(30);
 
-/// Windows to wait for that.
+/// Maximum number of windows to wait for the cluster to settle.
 const WINDOWS_MAX: usize = 30;
 
 /// Measures one system.
@@ -91,7 +93,7 @@ fn cpu(cluster: &Cluster) -> Outcome<Duration> {
     Ok(cluster.usages()?.into_iter().sum::<Usage>().cpu)
 }
 
-/// The head of the table, and what it says.
+/// Prints the table's caption and header.
 pub fn print_head(time: Duration) {
     let shards = SETTINGS[0];
     println!(

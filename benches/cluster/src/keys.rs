@@ -1,4 +1,5 @@
-//! What is written: keys, values, and the random order of both. All of it follows from one seed and is the same for both systems.
+//! Generates keys, values and their random order from one seed, so that both systems get the same
+//! workload.
 
 use bytes::Bytes;
 
@@ -13,17 +14,17 @@ pub fn key(index: u64) -> String {
     format!("user{:016x}", scramble(index))
 }
 
-/// Follows every key.
+/// Sorts after every generated key.
 pub const END: &str = "user~";
 
-/// The indexes below `count` in the order of their keys.
+/// Returns the indexes `0..count`, sorted by their keys.
 pub fn in_order(count: u64) -> Vec<u64> {
     let mut indexes: Vec<u64> = (0..count).collect();
     indexes.sort_unstable_by_key(|index| scramble(*index));
     indexes
 }
 
-/// One number for another (the finaliser of SplitMix64), different for different numbers.
+/// A bijective hash (the SplitMix64 finaliser).
 const fn scramble(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -31,7 +32,7 @@ const fn scramble(number: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// Numbers good enough to choose keys with.
+/// A fast pseudorandom generator for choosing keys.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
@@ -45,13 +46,14 @@ impl Random {
         scramble(self.0)
     }
 
-    /// A number from 0 to before `end`.
+    /// Returns a number in `0..end`.
     pub const fn below(&mut self, end: u64) -> u64 {
         ((self.next() as u128 * end as u128) >> 64) as u64
     }
 }
 
-/// A value for the key with this index: JSON text of [`VALUE_BYTES`] that names the index, the rest random letters.
+/// Generates a value for the key with this index: [`VALUE_BYTES`] bytes of JSON that contain the
+/// index, padded with random letters.
 pub fn value(index: u64, random: &mut Random) -> Bytes {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let mut text = head(index).into_bytes();
@@ -67,12 +69,12 @@ pub fn value(index: u64, random: &mut Random) -> Bytes {
     text.into()
 }
 
-/// How a value for the key with this index begins.
+/// Returns the prefix of every value for the key with this index.
 fn head(index: u64) -> String {
     format!("{{\"index\":{index},\"text\":\"")
 }
 
-/// Whether a value that was read was written under the key with this index.
+/// True if `value` was generated for the key with this index.
 pub fn is_value(index: u64, value: &[u8]) -> bool {
     value.len() == VALUE_BYTES && value.starts_with(head(index).as_bytes())
 }

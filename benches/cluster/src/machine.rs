@@ -1,4 +1,4 @@
-//! The machine that figures come from, and whether a directory is on a disk.
+//! Describes the benchmark machine, and checks that the data directory is on a real disk.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use crate::options::Options;
 use crate::{Outcome, System};
 
-/// File systems by the number that statfs(2) gives.
+/// File system names by their statfs(2) magic number.
 const FILE_SYSTEMS: [(u64, &str); 8] = [
     (0xef53, "ext4"),
     (0x5846_5342, "xfs"),
@@ -23,22 +23,23 @@ const FILE_SYSTEMS: [(u64, &str); 8] = [
 const TMPFS: u64 = 0x0102_1994;
 const RAMFS: u64 = 0x8584_58f6;
 
-/// Makes the directory and tells its file system; fails when that is in memory.
+/// Creates the directory and returns its file system's name. Fails for an in-memory file system.
 pub fn disk(directory: &Path) -> Outcome<String> {
     fs::create_dir_all(directory)
-        .map_err(|error| format!("cannot make {}: {error}", directory.display()))?;
+        .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
     let number = rustix::fs::statfs(directory)?.f_type.cast_unsigned();
     let known = FILE_SYSTEMS.iter().find(|(known, _)| *known == number);
     let name =
         known.map_or_else(|| format!("file system {number:#x}"), |(_, name)| (*name).to_owned());
     if [TMPFS, RAMFS].contains(&number) {
         let directory = directory.display();
-        return Err(format!("dir={directory} is on {name}, in memory; say one on a disk").into());
+        return Err(format!("dir={directory} is on {name}, in memory; use a real disk").into());
     }
     Ok(name)
 }
 
-/// Median time of a write of 4 KiB to a file that has its blocks, and fdatasync, in microseconds: what one writer by itself pays.
+/// Returns the median latency, in microseconds, of a 4 KiB overwrite followed by fdatasync. This is
+/// what a single writer pays for a durable write.
 pub fn sync_micros(directory: &Path) -> Outcome<f64> {
     const WRITES: usize = 200;
     let path = directory.join("sync-probe");
@@ -61,13 +62,13 @@ pub fn sync_micros(directory: &Path) -> Outcome<f64> {
     Ok(micros[WRITES / 2])
 }
 
-/// Waits until everything that was written to this disk is there, so that the next one does not pay for it.
+/// Syncs the file system, so that the next measurement does not pay for earlier writes.
 pub fn settle(directory: &Path) -> Outcome<()> {
     rustix::fs::syncfs(File::open(directory)?)?;
     Ok(())
 }
 
-/// Processors that this process may use, and so the nodes that it starts.
+/// Returns the number of CPUs available to this process and to the nodes it starts.
 pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
@@ -99,12 +100,12 @@ pub fn print(options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-/// The first line that the program prints when it is asked for its version.
+/// Returns the first line of the binary's `--version` output.
 fn version(system: System, options: &Options) -> Outcome<String> {
     let program = options.program(system);
     let hint = match system {
-        System::Etcd => "build it (build-etcd), and say etcd=PATH",
-        System::Kvstore => "build it (cargo build --profile dist) or say kvstore=PATH",
+        System::Etcd => "build it (build-etcd), and pass etcd=PATH",
+        System::Kvstore => "build it (cargo build --profile dist) or pass kvstore=PATH",
     };
     let output = Command::new(program)
         .arg("--version")

@@ -1,8 +1,9 @@
-//! Compares a cluster of kvstore with one of etcd on this machine: the same client, the same calls, rounds in which each system has its
-//! turn at each row, the order turned by one with each round. `benches/README.md` says what is fair about it and what is not.
+//! Benchmarks a kvstore cluster against an etcd cluster on this machine, with the same client and
+//! requests. Each round runs every workload ("row") on each system, and the order of the systems
+//! rotates between rounds. `benches/README.md` discusses how fair the comparison is.
 //!
-//! A turn starts the processes of one system on empty directories, stores the keys, measures the rows and stops them, so that the other
-//! one has machine and disk for itself.
+//! The systems take turns, so that each has the machine and disk to itself. A turn starts one
+//! system on empty directories, preloads the keys, measures the rows and stops the system.
 
 #![expect(clippy::cast_precision_loss, reason = "counts of a benchmark, far below 2^53")]
 
@@ -39,10 +40,10 @@ use rows::ROWS;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What can fail here is told to a person.
+/// A result whose error is printed to the user.
 pub type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Who is compared.
+/// A system under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum System {
     Etcd,
@@ -77,7 +78,7 @@ fn run() -> Outcome<()> {
     let options = Options::parse(std::env::args().skip(1))?;
     machine::print(&options)?;
     runtime(options.threads)?.block_on(async {
-        // Dropped, a run stops its processes.
+        // A signal drops the benchmark future, which stops the server processes.
         let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
         tokio::select! {
@@ -88,7 +89,8 @@ fn run() -> Outcome<()> {
     })
 }
 
-/// One thread by itself needs no synchronisation, which leaves more of the machine to the servers.
+/// Builds the Tokio runtime. A single-threaded runtime avoids synchronisation, which leaves more
+/// CPU for the servers.
 fn runtime(threads: usize) -> Outcome<Runtime> {
     let mut builder = match threads {
         1 => Builder::new_current_thread(),
@@ -128,7 +130,7 @@ async fn perform(options: &Options) -> Outcome<()> {
     let mut report = Report::default();
     let mut seeds = Random::new(options.seed);
     for round in 0..options.rounds {
-        // The same calls for both.
+        // Both systems get the same seed, and thus the same requests.
         let seed = seeds.next();
         let mut systems = options.systems.clone();
         let turn = round % systems.len();
@@ -140,11 +142,11 @@ async fn perform(options: &Options) -> Outcome<()> {
     }
     match report.print(options) {
         0 => Ok(()),
-        failed => Err(format!("{failed} calls failed: the figures are void").into()),
+        failed => Err(format!("{failed} calls failed: the results are invalid").into()),
     }
 }
 
-/// One system's turn in a round.
+/// Starts one system, measures all selected rows, and stops it.
 async fn turn(system: System, options: &Options, seed: u64, report: &mut Report) -> Outcome<()> {
     machine::settle(&options.directory)?;
     let start = Instant::now();

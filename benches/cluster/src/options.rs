@@ -1,4 +1,4 @@
-//! `name=value` arguments.
+//! Parses `name=value` command-line arguments.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::path::{Path, PathBuf};
@@ -7,29 +7,29 @@ use std::time::Duration;
 use crate::rows::ROWS;
 use crate::{Outcome, System};
 
-/// What the command line may say, with the defaults.
+/// The help text, including the defaults.
 pub const USAGE: &str = "\
 cluster [quick] [name=value ...]
   systems=LIST       etcd, kvstore; default both
-  rows=LIST          which rows, by comma, * stands for anything; default *
+  rows=LIST          workloads to run, comma-separated, * is a wildcard; default *
   rounds=NUMBER      how often each row is measured; default 5
   seconds=NUMBER     how long a row is measured; default 5
-  warm-up=SECONDS    how long it runs before; default 1
-  clients=NUMBER     callers with one call at a time each, in rows that name no number; default 64
-  connections=NUMBER to each node; default 2
-  threads=NUMBER     of the client; default 1
-  nodes=NUMBER       of each system, 1 to 9; default 3
+  warm-up=SECONDS    warm-up time before each measurement; default 1
+  clients=NUMBER     concurrent clients, unless the row sets its own count; default 64
+  connections=NUMBER connections per node; default 2
+  threads=NUMBER     client threads; default 1
+  nodes=NUMBER       nodes per system, 1 to 9; default 3
   n=NUMBER           keys; default 100000
-  seed=NUMBER        default: another one each time
-  dir=PATH           where the data goes, on a disk; default target/data in this package
-  kvstore=PATH       the program; default target/dist/kvstore of this repository
-  etcd=PATH          the program; default etcd
+  seed=NUMBER        random seed; default: different for each run
+  dir=PATH           data directory, on a real disk; default target/data in this package
+  kvstore=PATH       server binary; default target/dist/kvstore of this repository
+  etcd=PATH          server binary; default etcd
   set=KEY=VALUE      a setting of kvstore; may be repeated
-  idle=SECONDS       measures idle nodes for so long instead of the rows
-  watchers=NUMBER    measures watches, by so many watchers, instead of the rows
+  idle=SECONDS       measures idle nodes for this long instead of the rows
+  watchers=NUMBER    measures watches with this many watchers instead of the rows
   quick              n=2000 rounds=1 seconds=1, for a smoke test";
 
-/// Nodes that `nodes=` may ask for.
+/// Maximum value of `nodes=`.
 const NODES_MAX: u64 = 9;
 
 #[derive(Debug, Clone)]
@@ -79,7 +79,7 @@ impl Options {
             options.take(&argument).map_err(|error| format!("{argument}: {error}\n{USAGE}"))?;
         }
         options.check_keys()?;
-        // The programs run in directories of their own.
+        // Make paths absolute, because each server runs in its own working directory.
         options.directory = std::path::absolute(&options.directory)?;
         for program in [&mut options.kvstore, &mut options.etcd] {
             if program.components().count() > 1 {
@@ -94,7 +94,7 @@ impl Options {
             (self.keys, self.rounds, self.time) = (2_000, 1, Duration::from_secs(1));
             return Ok(());
         }
-        let (name, value) = argument.split_once('=').ok_or("no such argument")?;
+        let (name, value) = argument.split_once('=').ok_or("unknown argument")?;
         let whole = |largest| whole(value, largest);
         let seconds = || -> Outcome<Duration> {
             Duration::try_from_secs_f64(value.parse()?).map_err(Into::into)
@@ -117,7 +117,7 @@ impl Options {
             "set" => self.settings.push(value.to_owned()),
             "watchers" => self.watchers = Some(whole(10_000)?),
             "idle" => self.idle = Some(seconds()?.max(Duration::from_secs(1))),
-            _ => return Err("no such argument".into()),
+            _ => return Err("unknown argument".into()),
         }
         Ok(())
     }
@@ -138,7 +138,7 @@ impl Options {
         self.patterns.iter().any(|pattern| matches(pattern, row))
     }
 
-    /// The program of a system.
+    /// Returns the path of a system's binary.
     pub fn program(&self, system: System) -> &Path {
         match system {
             System::Etcd => &self.etcd,
@@ -150,7 +150,7 @@ impl Options {
 fn whole(value: &str, largest: u64) -> Outcome<usize> {
     let number: u64 = value.replace('_', "").parse()?;
     if !(1..=largest).contains(&number) {
-        return Err(format!("from 1 to {largest}").into());
+        return Err(format!("must be between 1 and {largest}").into());
     }
     Ok(usize::try_from(number)?)
 }
@@ -159,7 +159,7 @@ fn system(name: &str) -> Outcome<System> {
     System::ALL
         .into_iter()
         .find(|system| system.name() == name)
-        .ok_or_else(|| format!("no system {name}; there are etcd and kvstore").into())
+        .ok_or_else(|| format!("unknown system {name}; expected etcd or kvstore").into())
 }
 
 fn patterns(list: &str) -> Outcome<Vec<String>> {
@@ -167,13 +167,13 @@ fn patterns(list: &str) -> Outcome<Vec<String>> {
     for pattern in &patterns {
         if !ROWS.iter().any(|row| matches(pattern, row.name)) {
             let names: Vec<_> = ROWS.iter().map(|row| row.name).collect();
-            return Err(format!("no row {pattern}; there are {}", names.join(", ")).into());
+            return Err(format!("no row matches {pattern}; available: {}", names.join(", ")).into());
         }
     }
     Ok(patterns)
 }
 
-/// Whether `name` is as `pattern` says, in which `*` stands for anything.
+/// True if `name` matches `pattern`, in which `*` is a wildcard.
 fn matches(pattern: &str, name: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else { return pattern == name };
     name.strip_prefix(head)

@@ -1,4 +1,4 @@
-//! What processes use: CPU time, memory, and what they wrote to disk, from `/proc`.
+//! Reads the CPU time, memory use and disk writes of processes from `/proc`.
 
 use std::fs;
 use std::iter::Sum;
@@ -7,29 +7,29 @@ use std::time::Duration;
 
 use crate::Outcome;
 
-/// Ticks of `/proc/PID/stat` in a second: fixed at 100 in the interface to programs (`USER_HZ`).
+/// The length of a clock tick in `/proc/PID/stat`. `USER_HZ` is fixed at 100 in the user-space ABI.
 const TICK: Duration = Duration::from_millis(10);
 
-/// What a process has used since it started.
+/// A process's cumulative resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// CPU time of all threads, those that ended included; to 10 ms.
+    /// CPU time of all threads, including exited threads, with 10 ms resolution.
     pub cpu: Duration,
-    /// Bytes that it caused to be written to the disk.
+    /// Bytes that the process caused to be written to disk.
     pub written_bytes: u64,
 }
 
 impl Usage {
-    /// Of the process with this id.
+    /// Returns the usage of process `pid`.
     pub fn of(pid: u32) -> Outcome<Self> {
         let (stat, io) = (format!("/proc/{pid}/stat"), format!("/proc/{pid}/io"));
-        let cpu = cpu(&read(&stat)?).ok_or_else(|| format!("{stat} is not as proc(5) says"))?;
+        let cpu = cpu(&read(&stat)?).ok_or_else(|| format!("{stat} has an unexpected format"))?;
         let written_bytes = number_after("write_bytes:", &read(&io)?)
-            .ok_or_else(|| format!("{io} is not as proc(5) says"))?;
+            .ok_or_else(|| format!("{io} has an unexpected format"))?;
         Ok(Self { cpu, written_bytes })
     }
 
-    /// Of this process.
+    /// Returns the usage of the current process.
     pub fn own() -> Outcome<Self> {
         Self::of(std::process::id())
     }
@@ -64,7 +64,7 @@ impl Sub for Usage {
 pub fn resident_bytes(pid: u32) -> Outcome<u64> {
     let path = format!("/proc/{pid}/status");
     let kibibytes = number_after("VmRSS:", &read(&path)?)
-        .ok_or_else(|| format!("{path} is not as proc(5) says"))?;
+        .ok_or_else(|| format!("{path} has an unexpected format"))?;
     Ok(kibibytes << 10)
 }
 
@@ -72,7 +72,8 @@ fn read(path: &str) -> Outcome<String> {
     fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}").into())
 }
 
-/// User and system time in a line of `/proc/PID/stat`: fields 14 and 15. The name, in parentheses, may hold anything.
+/// Sums user and system time (fields 14 and 15) of `/proc/PID/stat`. The parenthesised process name
+/// may contain any character.
 fn cpu(stat: &str) -> Option<Duration> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);
@@ -81,7 +82,7 @@ fn cpu(stat: &str) -> Option<Duration> {
     Some(TICK * user + TICK * system)
 }
 
-/// The number in the line that begins with this word.
+/// Parses the number on the line that starts with `word`.
 fn number_after(word: &str, text: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(word))?;
     rest.split_ascii_whitespace().next()?.parse().ok()
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_as_proc_has_them() {
+    fn proc_files_are_parsed() {
         let stat = "77 (a ) b) S 1 2 3 4 5 6 7 8 9 10 150 250 0 0 20 0 9 0 1 2 3";
         assert_eq!(cpu(stat), Some(Duration::from_secs(4)));
         assert_eq!(cpu("77 (a) S 1 2"), None);
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_has_used_something() {
+    fn usage_of_the_current_process_is_readable() {
         assert!(Usage::own().is_ok());
         assert!(resident_bytes(std::process::id()).is_ok_and(|bytes| bytes > 0));
         assert!(Usage::of(u32::MAX).is_err());

@@ -1,4 +1,5 @@
-//! The tables: medians over the rounds, ratios in which more than 1 is better for kvstore, and the bars.
+//! Prints the result tables: medians across rounds, ratios (above 1 favours kvstore), and whether
+//! the performance targets ("bars") are met.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use crate::options::Options;
 use crate::rows::{Figures, ROWS, Row};
 use crate::{System, machine};
 
-/// A number of a row, and whether less of it is better.
+/// A reported metric. `is_cost` is true if lower is better.
 struct Measure {
     name: &'static str,
     is_cost: bool,
@@ -44,8 +45,8 @@ fn rate(figures: &Figures) -> f64 {
     figures.latencies.len() as f64 / figures.time.as_secs_f64()
 }
 
-/// Calls a second that the busiest node could do if it had a machine like this one for itself and
-/// nothing but CPU time bounded it.
+/// Extrapolates the CPU-bound throughput, in calls per second, if the busiest node had a machine
+/// like this to itself.
 fn capacity(figures: &Figures) -> f64 {
     let busiest = figures.busiest_cpu.as_secs_f64();
     machine::processors() as f64 * figures.latencies.len() as f64 / busiest
@@ -59,7 +60,7 @@ fn per_call(sum: f64, figures: &Figures) -> f64 {
     sum / (figures.latencies.len() as f64).max(1.0)
 }
 
-/// All figures of a run.
+/// All measurements of a run.
 #[derive(Debug, Default)]
 pub struct Report {
     figures: BTreeMap<(&'static str, System), Vec<Figures>>,
@@ -84,7 +85,7 @@ impl Report {
         self.figures.entry((row.name, system)).or_default().push(figures);
     }
 
-    /// Prints everything; tells how many calls failed.
+    /// Prints all tables and returns the number of failed calls.
     pub fn print(&self, options: &Options) -> u64 {
         let rows: Vec<&Row> = ROWS.iter().filter(|row| options.wants(row.name)).collect();
         self.print_figures(options, &rows);
@@ -192,10 +193,10 @@ impl Report {
     }
 }
 
-/// Kvstore over etcd, more than 1 being better for kvstore.
+/// Ratios between kvstore and etcd. Above 1 favours kvstore.
 struct Ratios {
     of_medians: f64,
-    /// Of pairs of rounds.
+    /// The lowest per-round ratio. `max` is the highest.
     min: f64,
     max: f64,
 }
@@ -211,7 +212,8 @@ fn median(sorted: &[f64]) -> f64 {
     f64::midpoint(middle(sorted.len().saturating_sub(1) / 2), middle(sorted.len() / 2))
 }
 
-/// With three or four digits; `-` when it is none, as a ratio of nothing to nothing.
+/// Formats a number with three or four significant digits, or as `-` if it is not finite (for
+/// example 0/0).
 fn number(figure: f64) -> String {
     match figure {
         _ if !figure.is_finite() => "-".to_owned(),

@@ -1,4 +1,5 @@
-//! What is measured: rows of callers with one call at a time each, for a fixed time after a warm-up.
+//! The workloads, one per report row. Each runs closed-loop workers (one request in flight per
+//! worker) for a fixed time after a warm-up.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,48 +17,49 @@ use crate::keys::{self, Random, is_value, key, value};
 use crate::options::Options;
 use crate::process::Usage;
 
-/// Latencies are told apart from here, in microseconds.
+/// Lowest latency that the histogram resolves, in microseconds.
 const LATENCY_MIN: u64 = 1;
 
-/// Longer ones count as this long.
+/// Higher latencies are clamped to this value.
 const LATENCY_MAX: u64 = 60_000_000;
 
-/// Digits that a latency is exact to.
+/// Significant digits of the latency histogram.
 const DIGITS: u8 = 3;
 
-/// How long the last calls of a row may take after its end.
+/// How long to wait for in-flight calls after a row ends.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A caller gives up after so many failures.
+/// A worker stops after this many failures.
 const FAILURES_MAX: u64 = 100;
 
-/// Callers that store the keys before the rows.
+/// Number of workers that preload the keys.
 const PRELOAD_CALLERS: u64 = 256;
 
-/// To which nodes the calls of a row go.
+/// How a row's requests are routed to nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spread {
-    /// To all alike.
+    /// Evenly across all nodes.
     All,
-    /// To one.
+    /// To a single node.
     One,
-    /// To the leader of the key: of etcd one node, of kvstore by the ring, as the clients do that come with it.
+    /// To the key's leader: etcd's only leader, or the shard leader in kvstore's ring, as kvstore's
+    /// bundled clients do.
     Leader,
 }
 
-/// The calls of a row.
+/// The type of request that a row sends.
 #[derive(Debug, Clone, Copy)]
 enum Calls {
-    /// About one key each.
+    /// Single-key reads and writes.
     Single {
-        /// How many of a hundred read; the others write.
+        /// Percentage of requests that are reads. The rest are writes.
         reads_percent: u64,
     },
-    /// Each stores so many keys.
+    /// Batch writes of this many keys.
     BatchPut(u32),
-    /// Each stores two keys if the first is there.
+    /// Transactions that write two keys if the first key exists.
     Txn,
-    /// Each reads so many neighbouring keys.
+    /// Range reads of this many consecutive keys.
     Range(u32),
 }
 
@@ -70,15 +72,15 @@ const MIXED: Calls = Calls::Single { reads_percent: 50 };
 pub struct Row {
     pub name: &'static str,
     calls: Calls,
-    /// Absent: as many as the options say.
+    /// Number of workers. `None` uses the `clients=` option.
     callers: Option<usize>,
     spread: Spread,
-    /// How many times etcd's rate it has to be.
+    /// Target throughput, as a multiple of etcd's.
     pub bar: Option<f64>,
 }
 
 impl Row {
-    /// The row needs so many keys in the store.
+    /// Returns the minimum number of preloaded keys that the row needs.
     pub fn keys_min(&self) -> u64 {
         match self.calls {
             Calls::Single { .. } => 1,
@@ -111,20 +113,20 @@ pub const ROWS: [Row; 15] = [
     Row { callers: Some(1), ..row("get-one-caller", GET) },
 ];
 
-/// What a row came to.
+/// The measurements of one row.
 #[derive(Debug, Clone)]
 pub struct Figures {
     pub latencies: Histogram<u64>,
     pub time: Duration,
-    /// Of all processes of the cluster.
+    /// Total usage of all server processes.
     pub servers: Usage,
-    /// CPU time of the node that used most.
+    /// CPU time of the busiest node.
     pub busiest_cpu: Duration,
     pub client: Usage,
     pub failures: Failures,
 }
 
-/// Calls that failed, or read something else than what was written, also those of the warm-up.
+/// Calls that failed or returned wrong data, including during the warm-up.
 #[derive(Debug, Clone, Default)]
 pub struct Failures {
     pub count: u64,
@@ -143,15 +145,16 @@ impl Failures {
     }
 }
 
-/// What a caller does.
+/// A benchmark worker that sends one request at a time.
 struct Caller {
     connections: Choice,
     random: Random,
     keys: u64,
-    /// The indexes of all keys in the order of the keys; empty unless the row has ranges.
+    /// All key indexes, sorted by key. Empty unless the row reads ranges.
     order: Arc<[u64]>,
     calls: Calls,
-    /// Calls that return in this time are counted; at its end the caller stops.
+    /// The measurement window. Only calls that complete within it are counted, and the worker stops
+    /// at its end.
     counted: Range<Instant>,
 }
 
@@ -185,7 +188,7 @@ impl Caller {
 
     async fn batch_put(&mut self, count: u32) -> Result<(), String> {
         let first = self.random.below(self.keys);
-        // Indexes in a row are keys far apart.
+        // Consecutive indexes map to keys that are far apart.
         let indexes = (first..first + u64::from(count)).map(|index| index % self.keys);
         let pairs = indexes.map(|index| (key(index), value(index, &mut self.random))).collect();
         let client = self.connections.next(&key(first));
@@ -206,7 +209,7 @@ impl Caller {
         let first = usize::try_from(first).expect("an index of a slice");
         let indexes = [self.order[first], self.order[first + length - 1]];
         let start = key(indexes[0]);
-        // etcd counts the keys to the end of the range, also those beyond the limit.
+        // Use a tight end key, because etcd counts all keys in the range, even beyond the limit.
         let end = self.order.get(first + length).map_or_else(|| keys::END.to_owned(), |i| key(*i));
         let client = self.connections.next(&start);
         let page =
@@ -233,7 +236,7 @@ impl Caller {
         match client.get(name).await {
             Ok(Some(value)) if is_value(index, &value) => Ok(()),
             Ok(Some(value)) => Err(format!("{} read {value:?}", key(index))),
-            Ok(None) => Err(format!("{} is not there", key(index))),
+            Ok(None) => Err(format!("{} is missing", key(index))),
             Err(status) => Err(status.to_string()),
         }
     }
@@ -292,7 +295,7 @@ pub async fn measure(
     };
     tokio::time::timeout(PATIENCE, joined)
         .await
-        .map_err(|_| format!("{}: a call has no answer after {PATIENCE:?}", row.name))??;
+        .map_err(|_| format!("{}: a call timed out after {PATIENCE:?}", row.name))??;
     cluster.check()?;
     Ok(figures)
 }
@@ -314,7 +317,7 @@ pub async fn preload(connections: &Connections, keys: u64, seed: u64) -> Outcome
         });
     }
     while let Some(caller) = callers.join_next().await {
-        caller?.map_err(|status| format!("while the keys are stored: {status}"))?;
+        caller?.map_err(|status| format!("failed to preload keys: {status}"))?;
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Watches: the time from the answer to a writer until a watcher has the event, and what events cost.
+//! Benchmarks watches: the delay from a write's response until watchers receive its event, and the
+//! server CPU time per event.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,22 +20,22 @@ use crate::proto::kvstore::v1 as kvstore;
 use crate::rows::Spread;
 use crate::{Outcome, System};
 
-/// Watchers that share a connection.
+/// Number of watchers per connection.
 const STREAMS: usize = 100;
 
-/// Time after the last put in which all events have to come.
+/// How long to wait for outstanding events after the last put.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Digits of the number in a value.
+/// Maximum number of digits of the put number embedded in a value.
 const DIGITS: usize = 10;
 
-/// How events reach watchers.
+/// A watch workload.
 struct Load {
     name: &'static str,
-    /// True if all watch one key, and each put is an event for every watcher.
+    /// True if all watchers watch the same key, so that each put fans out to every watcher.
     is_shared: bool,
     puts_per_second: u32,
-    /// More watchers, which want all keys and read nothing.
+    /// Number of additional watchers that watch all keys but never read their streams.
     stalled: usize,
 }
 
@@ -44,11 +45,11 @@ const LOADS: [Load; 3] = [
     Load { name: "one key for all", is_shared: true, puts_per_second: 50, stalled: 0 },
 ];
 
-/// The times of the puts, in microseconds since the beginning.
+/// Per-put timestamps, in microseconds since `start`.
 struct Times {
     start: Instant,
     answered: Vec<AtomicU64>,
-    /// When the last watcher had the event.
+    /// When the last watcher received each put's event.
     received: Vec<AtomicU64>,
     events: AtomicU64,
 }
@@ -64,7 +65,7 @@ impl Times {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Notes the event with this value.
+    /// Records the arrival of the event with this value.
     fn note(&self, value: &[u8]) {
         let number = value.get(1..=DIGITS).and_then(|digits| std::str::from_utf8(digits).ok());
         let number = number.and_then(|digits| digits.trim().parse::<usize>().ok());
@@ -75,14 +76,15 @@ impl Times {
     }
 }
 
-/// The events of one watcher.
+/// One watcher's event stream.
 enum Events {
     Etcd(Streaming<etcd::WatchResponse>),
     Kvstore(Streaming<kvstore::WatchResponse>),
 }
 
 impl Events {
-    /// Watches `key`, or the range from it to an `end` that is not empty. Returns once it has begun.
+    /// Watches `key`, or the range `key..end` if `end` is not empty. Returns once the watch is
+    /// established.
     async fn open(system: System, channel: Channel, key: &str, end: &str) -> Result<Self, Status> {
         let mut events = match system {
             System::Etcd => {
@@ -92,7 +94,7 @@ impl Events {
                 };
                 let union = etcd::watch_request::RequestUnion::CreateRequest(create);
                 let request = etcd::WatchRequest { request_union: Some(union) };
-                // The stream ends with its requests.
+                // Keep the request stream open, because closing it would end the watch.
                 let requests = tokio_stream::StreamExt::chain(
                     tokio_stream::once(request),
                     tokio_stream::pending(),
@@ -111,32 +113,32 @@ impl Events {
                 Self::Kvstore(client.watch(request).await?.into_inner())
             }
         };
-        // The first message of both says that the watch has begun.
+        // In both systems, the first message confirms that the watch is established.
         events.next().await?;
         Ok(events)
     }
 
-    /// Waits for the next message. Returns the values that it tells.
+    /// Waits for the next message and returns the values of its events.
     async fn next(&mut self) -> Result<Vec<Bytes>, Status> {
         let ended = || Status::aborted("a watch has ended");
         Ok(match self {
             Self::Etcd(stream) => {
-                let told = stream.message().await?.ok_or_else(ended)?.events.into_iter();
-                told.filter_map(|event| Some(event.kv?.value)).collect()
+                let events = stream.message().await?.ok_or_else(ended)?.events.into_iter();
+                events.filter_map(|event| Some(event.kv?.value)).collect()
             }
             Self::Kvstore(stream) => {
-                let told = stream.message().await?.ok_or_else(ended)?.events.into_iter();
+                let events = stream.message().await?.ok_or_else(ended)?.events.into_iter();
                 let value = |event: kvstore::Event| match event.item?.content? {
                     kvstore::item::Content::Value(text) => Some(text.into()),
                     kvstore::item::Content::Raw(bytes) => Some(bytes),
                 };
-                told.filter_map(value).collect()
+                events.filter_map(value).collect()
             }
         })
     }
 }
 
-/// Measures one system with so many watchers.
+/// Measures one system with the given number of watchers.
 pub async fn measure(system: System, watchers: usize, options: &Options) -> Outcome<()> {
     for load in &LOADS {
         let mut cluster = Cluster::start(system, options, &options.settings)?;
@@ -153,7 +155,7 @@ pub async fn measure(system: System, watchers: usize, options: &Options) -> Outc
         while times.events.load(Ordering::Relaxed) < all as u64 {
             if Instant::now() > deadline {
                 let came = times.events.load(Ordering::Relaxed);
-                return Err(format!("{}: {came} of {all} events came", system.name()).into());
+                return Err(format!("{}: got {came} of {all} events", system.name()).into());
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
             if let Some(ended) = watching.try_join_next() {
@@ -210,7 +212,7 @@ async fn watch_all(
     Ok(watching)
 }
 
-/// Puts one value after the other at the rate of the load, and does not wait for answers in between.
+/// Sends puts at the workload's fixed rate without waiting for responses (open loop).
 async fn put_all(
     connections: &Connections,
     load: &Load,
@@ -242,7 +244,7 @@ fn key(load: &Load, number: usize) -> String {
     format!("watched/{number:06}")
 }
 
-/// The head of the table.
+/// Prints the table's caption and header.
 pub fn print_head(watchers: usize) {
     println!(
         "\n{watchers} watchers; delays are from the answer to the writer to the last watcher's event\n"

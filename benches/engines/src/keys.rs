@@ -1,8 +1,8 @@
-//! Makes keys and values, and draws their random order. All of it follows from one seed.
+//! Generates keys, values and their random order, all from one seed.
 
 use std::sync::Arc;
 
-/// A key of most rows, as `db_bench` makes them: a big-endian number, padded to 16 bytes.
+/// The `db_bench`-style key that most rows use: a big-endian number padded to 16 bytes.
 pub type Key = [u8; 16];
 
 /// Returns the key with this index. Only even numbers are used, so that a missing key lies between
@@ -22,7 +22,7 @@ fn padded(number: u64) -> Key {
     key
 }
 
-/// Returns a key of YCSB: `user` and 20 digits that look random.
+/// Returns a YCSB key: `user` followed by 20 pseudorandom digits.
 pub fn user_key(index: u64) -> [u8; 24] {
     let mut key = *b"user00000000000000000000";
     let mut number = scramble(index);
@@ -33,13 +33,13 @@ pub fn user_key(index: u64) -> [u8; 24] {
     key
 }
 
-/// Maps a number to another one (FNV-1a over its bytes), always the same.
+/// Hashes a number with FNV-1a.
 pub fn scramble(number: u64) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
     number.to_le_bytes().into_iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
-/// SplitMix64: small, quick and good enough to choose keys with.
+/// SplitMix64, a fast pseudorandom generator for choosing keys.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
@@ -56,17 +56,17 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Returns a number from 0 to before `end`.
+    /// Returns a number in `0..end`.
     pub const fn below(&mut self, end: u64) -> u64 {
         ((self.next() as u128 * end as u128) >> 64) as u64
     }
 
-    /// Returns a number from 0 to before 1.
+    /// Returns a number in `0.0..1.0`.
     pub fn unit(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// Returns all numbers from 0 to before `end`, shuffled.
+    /// Returns a random permutation of `0..end`.
     pub fn permutation(&mut self, end: u64) -> Vec<u64> {
         let mut numbers: Vec<u64> = (0..end).collect();
         for last in (1..numbers.len()).rev() {
@@ -76,8 +76,8 @@ impl Random {
     }
 }
 
-/// Draws ranks from 0 to before `ranks`, lower ones more often, as YCSB does (Gray et al., SIGMOD
-/// '94; exponent 0.99).
+/// A Zipfian distribution over `0..ranks`, as in YCSB (Gray et al., SIGMOD '94; exponent 0.99).
+/// Lower ranks are more frequent.
 #[derive(Debug, Clone)]
 pub struct Zipfian {
     ranks: f64,
@@ -117,8 +117,9 @@ pub const VALUE_BYTES_MAX: usize = 16 << 10;
 const POOL_BYTES: usize = 1 << 20;
 const PIECE_BYTES: usize = 100;
 
-/// Values that compress to about a half, as those of `db_bench`: pieces of 100 bytes that repeat
-/// the same 50 twice. A value begins with the index of its key, so that a read can check it.
+/// Generates values that compress to about half their size, like those of `db_bench`: each 100-byte
+/// piece is the same 50 bytes twice. A value starts with its key's index, so that reads can verify
+/// it.
 #[derive(Debug, Clone)]
 pub struct Values {
     pool: Arc<[u8]>,
@@ -150,7 +151,7 @@ impl Values {
     }
 }
 
-/// Reads all of a value. Returns the index of its key.
+/// Reads every byte of a value and returns the index of its key.
 pub fn touch(value: &[u8]) -> u64 {
     std::hint::black_box(value.iter().map(|byte| u64::from(*byte)).sum::<u64>());
     value.first_chunk().map_or(u64::MAX, |index| u64::from_be_bytes(*index))

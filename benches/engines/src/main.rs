@@ -1,6 +1,6 @@
-//! Compares storage engines in one process. In each round every engine has its turn at each row.
-//! The order shifts by one with each round. `benches/README.md` explains how fair the comparison
-//! is.
+//! Benchmarks storage engines against each other in one process. Each round runs every workload
+//! ("row") on every engine, and the order of the engines rotates between rounds.
+//! `benches/README.md` discusses how fair the comparison is.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -45,7 +45,7 @@ fn run() -> Outcome<()> {
         let task = match arguments.next().as_deref() {
             Some("kill") => Task::Kill,
             Some("memory") => Task::Memory,
-            other => return Err(format!("no task {other:?}").into()),
+            other => return Err(format!("unknown task {other:?}").into()),
         };
         let options = Options::parse(arguments)?;
         let values = Values::new(options.seed);

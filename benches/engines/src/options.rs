@@ -9,16 +9,16 @@ use crate::rows;
 /// The help text of the command line, with the defaults.
 pub const USAGE: &str = "\
 engines [quick] [name=value ...]
-  engines=LIST   which engines, by comma; default all
-  rows=LIST      which rows, by comma, * stands for anything; default *
-  n=NUMBER       keys of 16 bytes, most with values of 100; default 1000000
-  records=NUMBER records of 1 KiB of the YCSB rows; default n / 5
+  engines=LIST   engines to run, comma-separated; default all
+  rows=LIST      workloads to run, comma-separated, * is a wildcard; default *
+  n=NUMBER       16-byte keys, with 100-byte values in most rows; default 1000000
+  records=NUMBER 1 KiB records for the YCSB rows; default n / 5
   rounds=NUMBER  how often each row is measured; default 3
   cache=MIB      block cache; default 256
   memtable=MIB   memtable; default 64
-  row-seconds=N  the longest that a row of point operations may take; default 30
-  seed=NUMBER    default: another one each time
-  dir=PATH       where the databases go; default engines-bench in the directory for temporary files
+  row-seconds=N  time limit for a row of point operations; default 30
+  seed=NUMBER    random seed; default: different for each run
+  dir=PATH       data directory; default engines-bench in the temporary directory
   quick          n=20000 rounds=1, for a smoke test";
 
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ impl Options {
             self.synced_seconds = Duration::from_millis(200);
             return Ok(());
         }
-        let (name, value) = argument.split_once('=').ok_or("no such argument")?;
+        let (name, value) = argument.split_once('=').ok_or("unknown argument")?;
         let mebibytes = || -> Outcome<usize> { Ok(value.parse::<usize>()? << 20) };
         match name {
             "engines" => self.engines = value.split(',').map(kind).collect::<Outcome<_>>()?,
@@ -77,12 +77,12 @@ impl Options {
             "row-seconds" => self.row_seconds = Duration::from_secs(at_least(value, 1)?),
             "seed" => self.seed = value.parse()?,
             "dir" => self.directory = value.into(),
-            _ => return Err("no such argument".into()),
+            _ => return Err("unknown argument".into()),
         }
         Ok(())
     }
 
-    /// Returns the arguments for a child that does the same work with one engine.
+    /// Returns the arguments for a child process that runs the same workload on one engine.
     pub fn arguments(&self, kind: Kind) -> Vec<String> {
         vec![
             format!("engines={}", kind.name()),
@@ -102,7 +102,7 @@ impl Options {
 fn at_least(value: &str, smallest: u64) -> Outcome<u64> {
     let number = value.replace('_', "").parse()?;
     if number < smallest {
-        return Err(format!("at least {smallest}").into());
+        return Err(format!("must be at least {smallest}").into());
     }
     Ok(number)
 }
@@ -112,7 +112,7 @@ fn kind(name: &str) -> Outcome<Kind> {
     Kind::ALL
         .into_iter()
         .find(|kind| kind.name() == name)
-        .ok_or_else(|| format!("no engine {name}; there are {}", known()).into())
+        .ok_or_else(|| format!("unknown engine {name}; available: {}", known()).into())
 }
 
 fn patterns(list: &str) -> Outcome<Vec<String>> {
@@ -120,13 +120,13 @@ fn patterns(list: &str) -> Outcome<Vec<String>> {
     for pattern in &patterns {
         if !rows::all().any(|row| matches(pattern, row.name)) {
             let names: Vec<_> = rows::all().map(|row| row.name).collect();
-            return Err(format!("no row {pattern}; there are {}", names.join(", ")).into());
+            return Err(format!("no row matches {pattern}; available: {}", names.join(", ")).into());
         }
     }
     Ok(patterns)
 }
 
-/// True if `name` matches `pattern`, in which `*` stands for anything.
+/// True if `name` matches `pattern`, in which `*` is a wildcard.
 fn matches(pattern: &str, name: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else { return pattern == name };
     name.strip_prefix(head)

@@ -1,4 +1,4 @@
-//! The tables: medians over the rounds, and ratios in which more than 1 is better for kvstore.
+//! Prints the result tables: medians across rounds, and ratios (above 1 favours kvstore).
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::contestants::{Class, Kind};
 use crate::options::Options;
 use crate::rows::{self, Row, Unit};
 
-/// All figures of a run.
+/// All measurements of a run.
 #[derive(Debug, Default)]
 pub struct Report {
     figures: BTreeMap<(&'static str, Kind), Vec<f64>>,
@@ -19,7 +19,7 @@ impl Report {
         }
     }
 
-    /// Prints everything.
+    /// Prints all tables.
     pub fn print(&self, options: &Options) {
         let measured: Vec<Row> = rows::all()
             .filter(|row| options.wants(row.name))
@@ -144,7 +144,7 @@ fn figure(figure: f64, unit: Unit) -> String {
     format!("{} {}", number(figure), unit.name())
 }
 
-/// Writes a figure with three or four digits.
+/// Formats a number with three or four significant digits.
 fn number(figure: f64) -> String {
     match figure {
         0.0..10.0 => format!("{figure:.2}"),

@@ -1,9 +1,10 @@
-//! The calls that every engine of the benchmark takes.
+//! The interface that every benchmarked engine implements.
 
 /// The result of a step. Any failure ends the run.
 pub type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// The safety of a write when the call returns. Engines are compared within one class only.
+/// The durability of a write when the call returns. Engines are compared only within the same
+/// class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// In the page cache: survives `kill -9`, not a power loss.
@@ -28,11 +29,11 @@ pub struct Budget {
     pub memtable_bytes: usize,
 }
 
-/// An open database. Threads share it.
+/// An open database, shared between threads.
 pub trait Contestant: Send + Sync {
     fn put(&self, key: &[u8], value: &[u8], class: Class) -> Outcome<()>;
 
-    /// Many puts as one atomic write.
+    /// Writes several pairs atomically.
     fn put_batch(&self, pairs: &[(Vec<u8>, Vec<u8>)], class: Class) -> Outcome<()>;
 
     fn delete(&self, key: &[u8], class: Class) -> Outcome<()>;
@@ -41,12 +42,13 @@ pub trait Contestant: Send + Sync {
     /// is none.
     fn get(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) -> Outcome<bool>;
 
-    /// Passes up to `limit` pairs from `start` on to `visit`, upwards. Returns their number.
+    /// Passes up to `limit` pairs to `visit`, in ascending order starting at `start`. Returns the
+    /// number of pairs.
     fn scan(&self, start: &[u8], limit: u64, visit: &mut dyn FnMut(&[u8], &[u8])) -> Outcome<u64>;
 
-    /// Does the same as [`Self::scan`], downwards from the last key.
+    /// Like [`Self::scan`], but descends from the last key.
     fn scan_reverse(&self, limit: u64, visit: &mut dyn FnMut(&[u8], &[u8])) -> Outcome<u64>;
 
-    /// Waits until everything is in the engine's tables, and these are fully compacted.
+    /// Flushes all writes and fully compacts the database.
     fn settle(&self) -> Outcome<()>;
 }

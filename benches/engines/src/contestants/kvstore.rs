@@ -1,4 +1,4 @@
-//! This project's LSM engine, through the same trait as the server uses it.
+//! This project's LSM engine, used through the same trait that the server uses.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::{Budget, Class, Contestant, Outcome};
 
 pub struct Kvstore {
     engine: Arc<dyn StorageEngine>,
-    // Dropped after the engine, because it has the background threads.
+    // Dropped after the engine, because the environment owns the background threads.
     _environment: LsmEnvironment,
 }
 

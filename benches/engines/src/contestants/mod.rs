@@ -44,9 +44,9 @@ impl Kind {
         }
     }
 
-    /// True if the engine promises less than the class says. A killed process of redb or sled loses
-    /// some unsynced writes. A flush of sled is `sync_file_range`, which skips the disk's cache and
-    /// the file's metadata.
+    /// True if the engine's durability is weaker than `class` requires. redb and sled lose some
+    /// unsynced writes when the process is killed. sled flushes with `sync_file_range`, which syncs
+    /// neither the disk's cache nor the file's metadata.
     pub const fn promises_less(self, class: Class) -> bool {
         match class {
             Class::PageCache => matches!(self, Self::Redb | Self::Sled),
@@ -54,7 +54,7 @@ impl Kind {
         }
     }
 
-    /// Opens the database in `directory`, or makes an empty one.
+    /// Opens the database in `directory`, creating it if necessary.
     pub fn open(self, directory: &Path, budget: Budget) -> Outcome<Box<dyn Contestant>> {
         Ok(match self {
             Self::Kvstore => Box::new(kvstore::Kvstore::open(directory, budget)?),

@@ -1,6 +1,6 @@
-//! redb, a copy-on-write B-tree, with one transaction for each write. It has two classes: in the
-//! memory of the process (`Durability::None`, used for the rows of the page cache) and fsync
-//! (`Immediate`). It does not compress.
+//! redb, a copy-on-write B-tree, with one transaction per write and no compression. Page-cache rows
+//! use `Durability::None`, which keeps writes in process memory. Synced rows use `Immediate`, which
+//! calls fsync.
 
 use std::path::Path;
 
@@ -98,7 +98,7 @@ impl Contestant for Redb {
         Ok(count)
     }
 
-    /// Commits with a sync. The pages of the unsynced commits can then be used again.
+    /// Makes a synced commit, which lets redb reuse the pages of earlier unsynced commits.
     fn settle(&self) -> Outcome<()> {
         self.write(Class::Synced, |_| Ok(()))
     }

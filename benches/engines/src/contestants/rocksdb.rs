@@ -1,8 +1,7 @@
-//! RocksDB, once with its defaults, and once as an expert sets it up for small values on a local
-//! disk.
+//! RocksDB in two configurations: its defaults, and tuned for small values on a local disk.
 //!
-//! Without sync each write goes through the log to the page cache, which is its default. It gets
-//! its memory from the C library's malloc.
+//! By default, an unsynced write reaches the page cache through the WAL. RocksDB allocates with the
+//! C library's malloc.
 
 use std::path::Path;
 
@@ -20,8 +19,8 @@ pub struct Rocksdb {
 }
 
 impl Rocksdb {
-    /// Opens it with its defaults, except for LZ4 in place of Snappy, which is the default from
-    /// 11.5 on. The block cache has 32 MiB then.
+    /// Opens RocksDB with its defaults, including a 32 MiB block cache. Uses LZ4 instead of Snappy,
+    /// because LZ4 is the default since RocksDB 11.5.
     pub fn open_default(directory: &Path) -> Outcome<Self> {
         let mut options = Options::default();
         options.create_if_missing(true);
@@ -29,9 +28,9 @@ impl Rocksdb {
         Self::open(directory, &options)
     }
 
-    /// Opens it with the common budgets. Adds filters for tables and memtables, which are off by
-    /// default, a hash index in data blocks, and the lock-free cache. Compresses levels from the
-    /// second rewrite on.
+    /// Opens RocksDB with the common memory budget. Enables Bloom filters for SSTables and
+    /// memtables (off by default), the data block hash index and the lock-free cache. Compresses
+    /// level 2 and deeper.
     pub fn open_tuned(directory: &Path, budget: Budget) -> Outcome<Self> {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&Cache::new_hyper_clock_cache(budget.cache_bytes, 0));

@@ -1,7 +1,8 @@
-//! sled 0.34, with its defaults and the common budget. An unflushed write stays in a buffer of the
-//! process for up to 500 ms, so sled promises less than the others in the rows of the page cache.
-//! Its flush is `sync_file_range`, which promises less than fdatasync in the rows of synced writes.
-//! It does not compress.
+//! sled 0.34, with its defaults, the common memory budget and no compression.
+//!
+//! sled is less durable than the other engines in both classes. An unflushed write stays in a
+//! process buffer for up to 500 ms instead of reaching the page cache, and a flush uses
+//! `sync_file_range`, which is weaker than fdatasync.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Reads across a range of which nine tenths were just deleted, to measure the cost of tombstones.
+//! Measures the cost of tombstones by reading a range in which 90 % of the keys were just deleted.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ pub const STAGE: Stage = Stage {
     run: deletes,
 };
 
-/// Begins with all keys in a tree at rest. Deletes those from 5 to 95 % one by one.
+/// Loads and compacts all keys, deletes the middle 90 % one by one, and then measures reads.
 fn deletes(run: &mut Run<'_>) -> Outcome<()> {
     let db = run.open()?;
     let keys = run.options.keys;

@@ -1,4 +1,4 @@
-//! Writes one by one and in batches, and counts the bytes that they cost.
+//! Measures single and batched write throughput, and write and space amplification.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -11,10 +11,10 @@ const VALUE_BYTES: usize = 100;
 const PAIR_BYTES: u64 = 16 + VALUE_BYTES as u64;
 const BATCH_PAIRS: usize = 100;
 
-/// Keys in their order.
+/// Writes the keys in ascending order.
 pub const SEQUENTIAL: Stage = Stage { rows: &[rate("fillseq")], run: sequential };
 
-/// Each key once in random order, then three times again.
+/// Writes each key once in random order, then overwrites each key three times.
 pub const RANDOM: Stage = Stage {
     rows: &[
         rate("fillrandom"),
@@ -26,7 +26,7 @@ pub const RANDOM: Stage = Stage {
     run: random,
 };
 
-/// Each key once in random order, 100 to a batch.
+/// Writes each key once in random order, in batches of 100.
 
 pub const BATCH: Stage = Stage { rows: &[rate("fillbatch")], run: batch };
 
@@ -72,15 +72,15 @@ fn batch(run: &mut Run<'_>) -> Outcome<()> {
     Ok(())
 }
 
-/// Returns the bytes that this process has passed to `write` and similar calls (`wchar`). No engine
-/// writes through a mapping.
+/// Returns the bytes that this process has passed to `write` and similar calls (`wchar`). This
+/// covers all writes, because no engine writes through mmap.
 fn written_bytes() -> Outcome<u64> {
     let counters = std::fs::read_to_string("/proc/self/io")?;
     let line = counters.lines().find_map(|line| line.strip_prefix("wchar: "));
     Ok(line.ok_or("/proc/self/io has no wchar")?.parse()?)
 }
 
-/// Returns the bytes that the files of a directory take on the disk, preallocated ones included.
+/// Returns the disk usage of a directory, including preallocated space.
 fn disk_bytes(directory: &Path) -> Outcome<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(directory)? {

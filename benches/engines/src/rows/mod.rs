@@ -1,5 +1,5 @@
-//! The measured rows. A stage makes one database and measures some rows on it, one engine after the
-//! other.
+//! The workloads, one per report row. A stage creates a database and measures several rows on it,
+//! for one engine at a time.
 
 mod delete;
 mod fill;
@@ -16,12 +16,12 @@ use crate::contestants::{Budget, Class, Contestant, Kind, Outcome};
 use crate::keys::{Random, Values, key};
 use crate::options::Options;
 
-/// The unit of a row's figure.
+/// The unit of a row's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// Operations each second.
+    /// Operations per second.
     Rate,
-    /// Bytes for each byte of the user.
+    /// Amplification: bytes per byte of user data.
     Times,
     Milliseconds,
     Mebibytes,
@@ -37,7 +37,7 @@ impl Unit {
         }
     }
 
-    /// True if less is better.
+    /// True if lower is better.
     pub const fn is_cost(self) -> bool {
         !matches!(self, Self::Rate)
     }
@@ -47,17 +47,17 @@ impl Unit {
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
     pub name: &'static str,
-    /// The safety of its writes; `None` if it only reads.
+    /// The durability of the row's writes, or `None` for a read-only row.
     pub class: Option<Class>,
     pub unit: Unit,
 }
 
-/// Returns a row for a rate of writes, or of writes and reads.
+/// Defines a throughput row for a write or mixed workload.
 const fn rate(name: &'static str) -> Row {
     Row { name, class: Some(Class::PageCache), unit: Unit::Rate }
 }
 
-/// Returns a row for a rate of reads.
+/// Defines a throughput row for a read-only workload.
 const fn reads(name: &'static str) -> Row {
     Row { name, class: None, unit: Unit::Rate }
 }
@@ -99,7 +99,7 @@ pub struct Run<'a> {
     pub random: Random,
     pub values: Values,
     directory: PathBuf,
-    /// The measured figures.
+    /// The results so far, by row name.
     pub figures: Vec<(&'static str, f64)>,
 }
 
@@ -110,7 +110,7 @@ impl<'a> Run<'a> {
         Self { kind, options, random, values, directory, figures: Vec::new() }
     }
 
-    /// Measures the wanted rows of the stage, and erases the database.
+    /// Measures the selected rows of the stage, and deletes the database.
     pub fn stage(&mut self, stage: &Stage) -> Outcome<()> {
         self.erase()?;
         (stage.run)(self)?;
@@ -141,13 +141,13 @@ impl<'a> Run<'a> {
         self.kind.open(&self.directory, Budget { cache_bytes, ..self.options.budget })
     }
 
-    /// Notes a figure.
+    /// Records a result.
     fn note(&mut self, row: &'static str, figure: f64) {
         self.figures.push((row, figure));
     }
 
-    /// Calls `work` with 0, 1, ... up to `count` times, or until the time for one row is over.
-    /// Notes the rate.
+    /// Calls `work` with 0, 1, ... up to `count` times, or until the row's time limit. Records the
+    /// throughput.
     fn measure(
         &mut self,
         row: &'static str,
@@ -164,8 +164,8 @@ impl<'a> Run<'a> {
         Ok(done)
     }
 
-    /// Puts the keys with these indexes one by one, and notes the rate. Puts the keys that are left
-    /// after the time for one row in batches, so that all keys are there.
+    /// Writes the keys with these indexes one by one, and records the throughput. If the time limit
+    /// is reached, writes the remaining keys in batches, so that later rows find every key.
     fn fill(
         &mut self,
         db: &dyn Contestant,

@@ -1,5 +1,5 @@
-//! Rows that need a process of their own: opening after a kill, and memory. The child is this
-//! binary, called `child`.
+//! Rows that need a separate process: crash recovery time and peak memory. The child process is
+//! this binary, run with the argument `child`.
 
 use std::process::Command;
 use std::time::Instant;
@@ -10,25 +10,25 @@ use super::{Run, Stage, Unit, cost};
 use crate::contestants::{Class, Outcome};
 use crate::keys::{key, touch};
 
-/// Time from opening, after the writer was killed, to the first value.
+/// Time to reopen the database and read one value after the writer was killed.
 pub const OPEN: Stage = Stage { rows: &[cost("open-after-kill", Unit::Milliseconds)], run: open };
 
-/// Most memory that a process needs to fill the database at random and to read each key.
+/// Peak memory of a process that fills the database in random order and reads every key.
 pub const MEMORY: Stage = Stage { rows: &[cost("memory-peak", Unit::Mebibytes)], run: memory };
 
-/// The work of a child.
+/// The task that a child process runs.
 #[derive(Debug, Clone, Copy)]
 pub enum Task {
-    /// Write half of the data that fits into a memtable, then die.
+    /// Fills half a memtable, then kills itself.
     Kill,
-    /// Write and read all keys, then print the peak memory, in KiB.
+    /// Writes and reads all keys, then prints its peak memory in KiB.
     Memory,
 }
 
 fn open(run: &mut Run<'_>) -> Outcome<()> {
     let status = child(run, "kill").status()?;
     if status.success() {
-        return Err("the child outlived its kill".into());
+        return Err("the child process exited normally instead of being killed".into());
     }
     let last = logged_keys(run) - 1;
     let start = Instant::now();
@@ -37,7 +37,7 @@ fn open(run: &mut Run<'_>) -> Outcome<()> {
     db.get(&key(last), &mut |value| found = Some(touch(value)))?;
     run.note("open-after-kill", start.elapsed().as_secs_f64() * 1e3);
     if found != Some(last) && !run.kind.promises_less(Class::PageCache) {
-        return Err(format!("the last write before the kill: read {found:?}").into());
+        return Err(format!("lost the last write before the kill: read {found:?}").into());
     }
     Ok(())
 }
@@ -56,15 +56,14 @@ fn child(run: &Run<'_>, task: &str) -> Command {
     command
 }
 
-/// Returns the number of keys that are only in the log. With more keys it would be chance if the
-/// last flush ended before the kill. The row would then compare engines that read their log with
-/// others that need not.
+/// Returns a key count small enough to exist only in the WAL. With more keys, a flush would race
+/// with the kill, and some engines would have to replay their log while others would not.
 fn logged_keys(run: &Run<'_>) -> u64 {
     let bytes = run.options.budget.memtable_bytes as u64;
     run.options.keys.min(bytes / 2 / (16 + 100))
 }
 
-/// Does the child's work.
+/// Runs a task in the child process.
 pub fn perform(task: Task, run: &mut Run<'_>) -> Outcome<()> {
     let db = run.open()?;
     let keys = match task {
@@ -72,7 +71,7 @@ pub fn perform(task: Task, run: &mut Run<'_>) -> Outcome<()> {
         Task::Memory => run.options.keys,
     };
     let mut order = run.random.permutation(keys);
-    // The last key is the last write.
+    // Write the highest key last, because the parent reads that key to verify recovery.
     let last = keys - 1;
     order.retain(|index| *index != last);
     order.push(last);

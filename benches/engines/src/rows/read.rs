@@ -1,4 +1,5 @@
-//! Reads of a tree at rest, from the engine's cache and from the page cache.
+//! Measures reads from a fully compacted database, served by the engine's cache or by the page
+//! cache.
 
 use super::{Run, Stage, expect, reads};
 use crate::contestants::{Contestant, Outcome};
@@ -7,7 +8,7 @@ use crate::keys::{key, missing_key, touch};
 const VALUE_BYTES: usize = 100;
 const SMALL_CACHE_BYTES: usize = 8 << 20;
 
-/// Everything fits into the cache and has been read before.
+/// All data fits in the engine's cache, and the cache is warm.
 pub const CACHED: Stage = Stage {
     rows: &[
         reads("readrandom"),
@@ -20,8 +21,7 @@ pub const CACHED: Stage = Stage {
     run: cached,
 };
 
-/// A cache of 8 MiB: most reads find their block in the page cache, or on the disk where memory is
-/// short.
+/// With an 8 MiB cache, most reads go to the page cache, or to disk if memory is short.
 pub const SMALL_CACHE: Stage = Stage {
     rows: &[reads("readrandom-small-cache"), reads("seek-10-small-cache")],
     run: small_cache,
@@ -77,16 +77,16 @@ fn read_random(run: &mut Run<'_>, db: &dyn Contestant, row: &'static str) -> Out
     Ok(())
 }
 
-/// Runs three whole scans, and notes the pairs each second.
+/// Runs three full scans and records the pairs read per second.
 fn scan(
     run: &mut Run<'_>,
     row: &'static str,
-    mut whole: impl FnMut(&mut dyn FnMut(&[u8], &[u8])) -> Outcome<u64>,
+    mut full_scan: impl FnMut(&mut dyn FnMut(&[u8], &[u8])) -> Outcome<u64>,
 ) -> Outcome<()> {
     let keys = run.options.keys;
     let start = std::time::Instant::now();
     for _ in 0..3 {
-        expect(row, whole(&mut |_, value| _ = touch(value))?, keys)?;
+        expect(row, full_scan(&mut |_, value| _ = touch(value))?, keys)?;
     }
     run.note(row, super::per_second(3 * keys, start.elapsed()));
     Ok(())

@@ -1,4 +1,4 @@
-//! Writes that are on stable storage when they return, with ever more callers.
+//! Measures synced (durable) writes with an increasing number of concurrent writers.
 
 use std::time::Instant;
 

@@ -39,7 +39,7 @@ pub const STAGE: Stage = Stage {
     run: workloads,
 };
 
-/// Percent of each operation; the rest are scans.
+/// The percentage of each operation type. The remainder are scans.
 #[derive(Clone, Copy)]
 struct Mix {
     reads: u64,
@@ -174,7 +174,7 @@ impl Client<'_> {
         let limit = 1 + self.random.below(100);
         let count = self.db.scan(&user_key(start), limit, &mut |_, value| _ = touch(value))?;
         if count == 0 {
-            return Err(format!("scan from record {start}: nothing").into());
+            return Err(format!("scan from record {start} returned nothing").into());
         }
         Ok(())
     }
