@@ -226,7 +226,7 @@ def slow_and_full_disks(stage: Stage) -> None:
     slow.delay_syncs(200)
     slow.raises("slow_disk", well.put)
     shows("Alarms", bool, {"name": "slow_disk", "instance": slow.instance})
-    shows("Time of a sync", lambda seconds: seconds > 0.1, {"instance": slow.instance})
+    shows("Fsync latency (p99)", lambda seconds: seconds > 0.1, {"instance": slow.instance})
     assert well.has("slow_disk") is False
     slow.delay_syncs(0)
     full.fill("ballast", shutil.disk_usage(full.disk).free - 60 * MIB)
