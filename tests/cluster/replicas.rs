@@ -54,7 +54,7 @@ three_nodes! {
 /// A rolling restart, as in an upgrade.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn rolling_restart_fails_no_retried_operation() {
+async fn nodes_stopped_in_a_rolling_restart_fail_no_retried_operation() {
     let shared = run("three, stops", Setup::of(3), nemesis::stop_one_after_the_other).await;
     assert_eq!(shared.failures(), Vec::<String>::new());
 }
