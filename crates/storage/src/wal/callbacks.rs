@@ -1,8 +1,9 @@
-//! Callbacks for positions that reach a level, and the log's two threads.
+//! Durability callbacks, and the log's two background threads.
 //!
-//! Callbacks wait in one map ordered by position. One driver at a time commits for the first of
-//! them. Then it calls all callbacks at the front whose positions have been reached. So they are
-//! called in order, and a follower's commit never runs the callbacks of others.
+//! Pending callbacks are kept in a map ordered by position. One thread at a time, the driver,
+//! commits up to the first callback's position, and then runs callbacks from the front of the map
+//! for as long as their positions have been reached. Callbacks therefore run in order, and an
+//! ordinary commit never has to run other threads' callbacks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,12 +18,12 @@ use super::{Background, Level, Position};
 /// A function to call with the outcome.
 pub(super) type Callback = Box<dyn FnOnce(Result<()>) + Send>;
 
-/// Callbacks that wait. Guarded by `state`.
+/// Pending callbacks. Guarded by `state`.
 #[derive(Default)]
 pub(super) struct Callbacks {
     waiting: BTreeMap<(Position, u64), (Level, Callback)>,
     registered: u64,
-    /// The thread that calls them at this moment.
+    /// The thread that is currently running callbacks.
     driver: Option<ThreadId>,
 }
 
@@ -53,7 +54,7 @@ impl Callbacks {
 }
 
 impl State {
-    /// Takes the first callback if it is due: its level was reached, or never will be.
+    /// Removes the first callback if it is due: its level has been reached, or the log is poisoned.
     fn take_due(&mut self) -> Option<(Callback, Result<()>)> {
         let (position, level) = self.callbacks.first()?;
         let outcome = if position < self.reached(level) { Ok(()) } else { self.check_alive() };
@@ -74,7 +75,7 @@ impl Shared {
     ) -> Result<()> {
         let mut state = self.state.lock();
         if position >= state.end {
-            return Err(Error::Invalid(format!("position {position} was not given out")));
+            return Err(Error::Invalid(format!("position {position} is beyond the end of the log")));
         }
         while state.callbacks.len() >= self.options.callbacks_max
             && state.callbacks.driver != Some(thread::current().id())
@@ -109,7 +110,7 @@ impl Shared {
         let Some((position, level)) = state.callbacks.first() else { return false };
         state.callbacks.driver = Some(thread::current().id());
         let panicked = PoisonOnPanic(self);
-        // The callbacks get the error.
+        // Any error is delivered to the callbacks below.
         let _ = self.reach(&mut state, position, level);
         while let Some((callback, outcome)) = state.take_due() {
             drop(state);
@@ -123,7 +124,8 @@ impl Shared {
         true
     }
 
-    /// Makes everything durable, calls all callbacks, leaves a voucher.
+    /// Makes everything durable, runs all callbacks, and appends a close marker that proves that
+    /// the last records were synced.
     pub(super) fn close(&self) -> Result<()> {
         self.barrier(Level::Sync)?;
         while self.drive() {}
@@ -135,7 +137,7 @@ impl Shared {
         self.reach(&mut state, last, Level::Sync)
     }
 
-    /// Tells the threads to end.
+    /// Signals the background threads to exit.
     pub(super) fn stop(&self) {
         let mut state = self.state.lock();
         state.stopping = true;
@@ -144,7 +146,7 @@ impl Shared {
         self.files_due.notify_all();
     }
 
-    /// Calls the callbacks that no thread will drive. Nothing is written for them.
+    /// Completes the callbacks that remain at shutdown, without committing anything for them.
     pub(super) fn dismiss_callbacks(&self) {
         let mut state = self.state.lock();
         while let Some((position, level)) = state.callbacks.first() {
@@ -183,7 +185,7 @@ impl Shared {
             }
             state.files_work = false;
             drop(state);
-            // The next append, the status or the poison reports a failure.
+            // A failure is reported by the next append, in the status, or by poisoning the log.
             let _ = self.maintain();
         }
     }

@@ -1,49 +1,47 @@
-//! The way of records to the disk: leaders and followers, one write and one sync for all threads
-//! that wait.
+//! Leader/follower group commit: one write and one fsync serve all waiting threads.
 //!
-//! # The problem
+//! # Goals
 //!
-//! Many threads want their record on stable storage. A sync takes as long for one as for a
-//! thousand. So while one runs, the others should gather for the next. A thread alone should not
-//! pay for any hand-over. Writes without a sync should not wait for the syncs of others.
+//! A sync takes as long for one record as for a thousand, so threads that arrive during a sync
+//! should be batched into the next sync. A single writer should not pay for a handoff to another
+//! thread, and unsynced writes should not wait for other threads' syncs.
 //!
-//! # The protocol
+//! # Protocol
 //!
-//! There are two **turns**, one to write and one to sync. At most one thread holds each of them:
-//! its **leader**. Taking a turn fixes its **target**: the end of the buffer for a write, the end
-//! of the written records for a sync. The leader works without the lock, then moves `written` or
-//! `synced` to the target. A thread that needs a position does this:
+//! There are two **turns**, one for writing and one for syncing. Each is held by at most one
+//! thread, its **leader**. Taking a turn fixes its **target**: the end of the buffer for a write,
+//! or the end of the written records for a sync. The leader does the I/O without holding the lock,
+//! and then advances `written` or `synced` to the target. To commit a position, a thread:
 //!
-//! 1. It returns if the position has been reached.
-//! 2. It waits if the turn is taken. It waits in the **group** of that turn if its target covers
-//!    the position, else in the next.
-//! 3. Otherwise it takes the turn. A leader of a sync reserves the turn first, and waits a moment
-//!    for the threads that the last sync has served. It also sees to it that all gathered records
-//!    are written.
+//! 1. Returns if the position has been reached.
+//! 2. Waits if the turn is taken. It joins that turn's **group** if the target covers its position,
+//!    and the next group otherwise.
+//! 3. Otherwise takes the turn. A sync leader first reserves the turn, waits briefly for the
+//!    threads that the previous sync served, and makes sure that all gathered records are written.
 //!
-//! The end of a turn wakes its whole group, and one thread of the next group. That thread finds the
-//! turn free and takes it, for its group.
+//! When a turn ends, it wakes its whole group and one thread of the next group, which finds
+//! the turn free and leads it for that group.
 //!
-//! # Why no thread waits for ever
+//! # Liveness
 //!
-//! * The group of a turn is fixed as a parity, and taking the turn flips it. So the threads that
-//!   waited as "next" *are* the group of the next leader. That leader may be the woken thread or a
-//!   newcomer. The end of that turn wakes them all. A thread whose position was not covered after
-//!   all (it was not yet written) begins again at 1.
-//! * The thread of the next group that is woken waits again only if another thread has taken the
-//!   turn. Then it waits in the group of that turn.
-//! * A leader of a sync may wait for the turn to write; a writer never waits for a sync.
-//! * A failure poisons the log and wakes all threads; so does a leader that panics.
+//! * Groups are identified by a parity bit, which flips when the turn is taken. The threads that
+//!   waited in the next group thus *become* the next leader's group, whether that leader is the
+//!   woken thread or a newcomer, and are all woken when its turn ends. A thread whose position
+//!   turns out not to be covered, because it was not written yet, restarts at step 1.
+//! * The woken thread of the next group only waits again if another thread has taken the turn, and
+//!   then it waits in that turn's group.
+//! * A sync leader may wait for the write turn, but a writer never waits for a sync.
+//! * An I/O failure or a panicking leader poisons the log and wakes all threads.
 //!
-//! # Why an acknowledgement is true
+//! # Safety of acknowledgements
 //!
-//! * Only the write leader takes chunks out of the buffer, so writes are in order and `written` has
-//!   no hole.
-//! * A sync goes through all segments written to since they were synced, oldest first, before
-//!   `synced` moves. Records that are written meanwhile lie beyond the target and keep their
-//!   segment dirty.
-//! * A failed write or sync moves nothing, and no turn begins after it: `poison` is set under the
-//!   lock that turns are taken under. Turns that run at the same time may end well, and count.
+//! * Only the write leader removes chunks from the buffer, so writes happen in order and there are
+//!   no holes below `written`.
+//! * A sync covers all dirty segments, oldest first, before `synced` advances. Records written
+//!   concurrently are beyond the target, and keep their segment dirty.
+//! * A failed write or sync advances nothing. No turn starts afterwards, because `poison` is set
+//!   under the same lock that guards the turns. A turn that is already running may still succeed,
+//!   and its result is valid.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -55,8 +53,8 @@ use super::sync::{Condvar, MutexGuard};
 use super::{Background, Level, Position};
 use crate::util::fs::Operation;
 
-/// A leader waits for others for this part of the time that the last sync took, and at most for
-/// this time.
+/// A sync leader waits for more requests for up to 1/`GATHER_FRACTION` of the previous sync's
+/// duration, capped at `GATHER_MAX`.
 const GATHER_FRACTION: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
@@ -64,21 +62,23 @@ const GATHER_MAX: Duration = Duration::from_millis(1);
 #[derive(Debug, Default)]
 pub(super) struct CommitTurn {
     target: Option<Position>,
-    /// The half of the [`Turnstile`] that is the group of the present turn, or of the last one.
+    /// Index of the [`Turnstile`] group that belongs to the current turn, or to the last turn if
+    /// none is running.
     parity: usize,
-    /// Requests that joined while it ran.
+    /// Number of requests that joined the turn while it was running.
     joined: u64,
 }
 
-/// The place where followers wait, by parity of the turn that serves them.
+/// The condition variables that followers wait on, indexed by the parity of the turn that serves
+/// them.
 #[derive(Debug, Default)]
 pub(super) struct Turnstile {
     groups: [Condvar; 2],
 }
 
 impl CommitTurn {
-    /// Keeps others from leading. It serves no position yet, so newcomers join the group of the
-    /// turn that will be taken.
+    /// Prevents other threads from becoming leader. A reserved turn covers no position yet, so
+    /// newcomers join the group of the turn that is about to be taken.
     fn reserve(&mut self) {
         debug_assert!(self.target.is_none(), "one leader at a time");
         self.target = Some(Position::BEGINNING);
@@ -102,7 +102,8 @@ impl CommitTurn {
 }
 
 impl Turnstile {
-    /// Waits for the turn that serves `position` to end, or for a call to lead the next one.
+    /// Waits until the turn that covers `position` ends, or until this thread is woken to lead the
+    /// next turn.
     fn wait(
         &self,
         state: &mut MutexGuard<'_, State>,
@@ -151,7 +152,7 @@ impl Shared {
         if position >= state.end {
             let end = state.end;
             return Err(Error::Invalid(format!(
-                "position {position} was not given out; the log ends at {end}"
+                "position {position} has not been appended; the log ends at {end}"
             )));
         }
         state.count_request(position, level);
@@ -217,16 +218,16 @@ impl Shared {
         Ok(())
     }
 
-    /// Gives the threads that the last sync has served a moment to come back with their next
-    /// record. Without it, two halves take turns, and every commit waits for two syncs. A thread
-    /// that is alone does not wait.
+    /// Commit delay: briefly waits for the threads that the previous sync served to return with
+    /// their next record. Otherwise the threads split into two alternating groups, and every commit
+    /// waits for two syncs. A single writer does not wait.
     fn gather(&self, state: &mut MutexGuard<'_, State>) {
         if self.options.background == Background::Caller {
             return;
         }
-        let patience = (state.last_sync / GATHER_FRACTION).min(GATHER_MAX);
+        let max_delay = (state.last_sync / GATHER_FRACTION).min(GATHER_MAX);
         let begin = Instant::now();
-        while state.sync_requests < state.peers && begin.elapsed() < patience {
+        while state.sync_requests < state.expected_requests && begin.elapsed() < max_delay {
             MutexGuard::unlocked(state, std::thread::yield_now);
         }
     }
@@ -252,7 +253,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Leads a write of all that is buffered. The turn is free.
+    /// Writes the whole buffer as the write leader. The write turn must be free.
     fn write_buffer(&self, state: &mut MutexGuard<'_, State>) -> Result<()> {
         let target = state.end;
         let chunks = std::mem::take(&mut state.chunks);
@@ -271,20 +272,20 @@ impl Shared {
         }
     }
 
-    /// Leads a sync of everything before `target`, which is written. The turn is free, or reserved
-    /// by the caller.
+    /// Syncs everything before `target`, which must already be written, as the sync leader. The
+    /// sync turn must be free or reserved by the caller.
     fn sync_files(&self, state: &mut MutexGuard<'_, State>, target: Position) -> Result<()> {
         debug_assert!(target <= state.written, "only what is written can be synced");
-        let whole =
+        let before_target =
             |segment: &Segment| Position::new(segment.number, SEGMENT_HEADER_BYTES) < target;
-        let dirty: Vec<_> = state.dirty.iter().filter(|segment| whole(segment)).cloned().collect();
+        let dirty: Vec<_> = state.dirty.iter().filter(|segment| before_target(segment)).cloned().collect();
         state.syncing.take(target);
         let requests = std::mem::take(&mut state.sync_requests);
         let begin = Instant::now();
         let synced = MutexGuard::unlocked(state, || self.guarded(|| sync(&dirty)));
         state.last_sync = begin.elapsed();
         let group = requests + state.syncing.joined;
-        state.peers = group + state.sync_requests;
+        state.expected_requests = group + state.sync_requests;
         self.syncs.end(&mut state.syncing);
         match synced {
             Ok(()) => {
@@ -303,8 +304,8 @@ impl Shared {
         }
     }
 
-    /// Ends all writing. Returns the error that all callers get, which is that of the first
-    /// failure.
+    /// Poisons the log and wakes all waiters. Returns the first failure, which is the error that
+    /// all callers get.
     pub(super) fn poison(&self, state: &mut State, error: Error) -> Error {
         let poison = state.poison.get_or_insert_with(|| error.into_poison()).clone();
         self.writes.wake_all();
@@ -315,8 +316,8 @@ impl Shared {
         poison
     }
 
-    /// Runs a leader's work without the lock. A panic in it must not leave the turn taken and the
-    /// followers asleep.
+    /// Runs a leader's unlocked work, and poisons the log if it panics. Otherwise the turn would
+    /// stay taken, and the followers would wait forever.
     fn guarded<T>(&self, work: impl FnOnce() -> T) -> T {
         let guard = PoisonOnPanic(self);
         let result = work();
@@ -325,7 +326,8 @@ impl Shared {
     }
 }
 
-/// Poisons the log when it is dropped, that is, during a panic.
+/// Poisons the log when dropped. Callers `forget` it on success, so it is only dropped during a
+/// panic.
 pub(super) struct PoisonOnPanic<'a>(pub(super) &'a Shared);
 
 impl Drop for PoisonOnPanic<'_> {

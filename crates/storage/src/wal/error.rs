@@ -1,4 +1,5 @@
-//! Errors of the log, by what the caller has to do about them. The cause is kept as source.
+//! WAL errors, classified by how the caller must react. The underlying cause is kept as the error's
+//! source.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::sync::Arc;
 
 use crate::util::fs::{Operation, is_out_of_handles};
 
-/// The result of calls of the log.
+/// The result of a WAL call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A failed call.
@@ -16,15 +17,14 @@ pub enum Error {
     /// is repaired silently.
     #[error("corruption in {} at offset {offset}: {detail}", file.display())]
     Corruption {
-        /// The damaged file.
+        /// The corrupt file.
         file: PathBuf,
-        /// The offset in it, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// A description of the damage.
+        /// A description of the corruption.
         detail: String,
     },
-    /// The operating system refused to open, create, read, list or remove something. The log goes
-    /// on.
+    /// Opening, creating, reading, listing or removing a file failed. The log remains usable.
     #[error("{operation} of {} failed: {source}", path.display())]
     Io {
         /// The call that failed.
@@ -34,9 +34,9 @@ pub enum Error {
         /// Why it failed.
         source: Arc<io::Error>,
     },
-    /// A write or sync failed, now or earlier. It is unknown which of the unsynced records are on
-    /// the disk. Nothing is appended or acknowledged until the log is opened again.
-    #[error("the log takes no more writes since {operation} of {} failed: {source}", path.display())]
+    /// A write or sync failed, now or earlier, so it is unknown which unsynced records are on disk.
+    /// Nothing is appended or acknowledged until the log is reopened.
+    #[error("the log takes no more writes because {operation} of {} failed: {source}", path.display())]
     Poisoned {
         /// The call that failed first.
         operation: Operation,
@@ -45,17 +45,17 @@ pub enum Error {
         /// Why it failed.
         source: Arc<io::Error>,
     },
-    /// There is no room for the next segment. The record was not appended, and everything before it
-    /// is unchanged. The log works again when there is room.
+    /// There is no disk space for the next segment. The record was not appended, and earlier
+    /// records are unaffected. The log resumes once space is available.
     #[error("no space left for {}", path.display())]
     DiskFull {
-        /// The file that could not be made.
+        /// The file that could not be created.
         path: PathBuf,
     },
-    /// The caller broke the contract. Nothing was changed.
+    /// The caller violated the contract. Nothing was changed.
     #[error("{0}")]
     Invalid(String),
-    /// Another process, or another log of this one, has the directory.
+    /// Another process, or another log in this process, holds the directory lock.
     #[error("{} is in use by another process", path.display())]
     Locked {
         /// The directory.
@@ -69,14 +69,14 @@ impl Error {
         Self::Io { operation, path: path.to_owned(), source: Arc::new(source) }
     }
 
-    /// Returns the error for damage in `file` at `offset`.
+    /// Creates a corruption error for `file` at `offset`.
     pub(super) fn corruption(file: &Path, offset: u32, detail: impl Into<String>) -> Self {
         Self::Corruption { file: file.to_owned(), offset: u64::from(offset), detail: detail.into() }
     }
 
-    /// True if the failure has changed nothing that the log relies on, so that the work may be done
-    /// again. Either a file could not be made, or no handle was left for the call. Making a segment
-    /// again replaces the leftovers.
+    /// True if the failure changed nothing that the log relies on, so the operation can be retried.
+    /// This is the case if a file could not be created, or if no file descriptor was available.
+    /// Recreating a segment replaces any leftover file.
     pub(super) fn changed_nothing(&self) -> bool {
         match self {
             Self::Io { operation, source, .. } => {
@@ -88,7 +88,7 @@ impl Error {
         }
     }
 
-    /// Turns the error that caused it into the error that ends all writing.
+    /// Converts an I/O error into the corresponding `Poisoned` error.
     pub(super) fn into_poison(self) -> Self {
         match self {
             Self::Io { operation, path, source } => Self::Poisoned { operation, path, source },

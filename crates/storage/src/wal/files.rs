@@ -1,10 +1,10 @@
-//! Makes and removes segments. The next one is made ahead of its use. Full ones are synced if syncs
-//! are asked for. Released ones are removed.
+//! Segment lifecycle: preallocates the next segment, syncs full segments while callers are
+//! requesting syncs, and removes released segments.
 //!
-//! Segments are as large as the log needs. A segment that is made ahead has the size of all
-//! existing segments together. That size goes from an eighth of [`Options::segment_bytes`] up to
-//! all of it. A segment that is full before the next is ready grows as far. A log with no record
-//! that any owner needs keeps two small segments.
+//! Segment sizes adapt to the size of the log. A new segment is as large as all existing segments
+//! combined, clamped between an eighth of [`Options::segment_bytes`] and the full size. If the
+//! active segment fills up before the next is ready, it grows up to the same limit. Once all
+//! records are released, the log shrinks back to two small segments.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use super::sync::MutexGuard;
 use super::{Options, Position, SEGMENT_BYTES_MIN};
 use crate::util::fs::{DirLock, FileSystem, Operation};
 
-/// Full segments are synced ahead of the next commit only if a sync was asked for lately. That
-/// means within this many segments, the active one included.
+/// Full segments are only synced in the background if a sync was requested within this many
+/// segments, including the active one.
 const SYNC_SEGMENTS: u32 = 2;
 
-/// The smallest segment that is made ahead is one part in this many of the largest.
+/// The smallest preallocated segment is 1/`SMALL_PARTS` of the configured segment size.
 const SMALL_PARTS: u32 = 8;
 
-/// Makes the directory durably, and locks it.
+/// Durably creates the directory, and locks it.
 pub(super) fn lock(fs: &dyn FileSystem, dir: &Path) -> Result<DirLock> {
     create_dir(fs, dir)?;
     fs.lock(dir).map_err(|error| match error.kind() {
@@ -46,16 +46,16 @@ fn create_dir(fs: &dyn FileSystem, dir: &Path) -> Result<()> {
     fs.sync_dir(parent.unwrap_or(Path::new("."))).map_err(failed)
 }
 
-/// Returns the smallest size of a segment that is made ahead.
+/// Returns the minimum size of a preallocated segment.
 pub(super) fn small_bytes(options: &Options) -> u32 {
     let part = options.segment_bytes / SMALL_PARTS;
     (part - part % ALIGNMENT).max(SEGMENT_BYTES_MIN)
 }
 
-/// Returns the salt of segment `number`, another one for each number. Nobody can predict it without
-/// the seed.
+/// Derives the checksum salt for segment `number`. It differs between segments, and is
+/// unpredictable without the seed.
 pub(super) fn salt(options: &Options, number: u32) -> u32 {
-    // The finisher of SplitMix64.
+    // The SplitMix64 finalizer.
     let mut mixed = options.salt_seed ^ (u64::from(number) << 32 | u64::from(number));
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -64,8 +64,8 @@ pub(super) fn salt(options: &Options, number: u32) -> u32 {
 }
 
 impl Shared {
-    /// Makes sure that a segment is ready that takes a record of `bytes`. Other threads may take it
-    /// before the lock is back.
+    /// Ensures that a segment large enough for a record of `bytes` is ready. The lock is released
+    /// meanwhile, so another thread may use the segment first.
     pub(super) fn make_segment<'a>(
         &'a self,
         state: MutexGuard<'a, State>,
@@ -86,14 +86,14 @@ impl Shared {
         Ok(self.state.lock())
     }
 
-    /// Gives the active segment room for a record of `bytes`, if it may become that large. That
-    /// needs no sync, while making the next segment takes two.
+    /// Grows the active segment to fit a record of `bytes`, if the size limit allows it. Growing
+    /// needs no sync, whereas creating a segment needs two.
     pub(super) fn extend_active(&self, state: &mut MutexGuard<'_, State>, bytes: u32) -> bool {
         let Some((segment, larger)) = state.extension(bytes, &self.options) else { return false };
         let Ok(grown) = MutexGuard::unlocked(state, || self.grow(&segment, larger)) else {
             return false;
         };
-        // Another thread may have done it, or gone on to the next segment.
+        // Another thread may already have grown the segment, or rolled over to the next one.
         if let Some(active) = &mut state.active
             && active.segment.number == grown.number
             && active.segment.bytes < grown.bytes
@@ -105,7 +105,7 @@ impl Shared {
         true
     }
 
-    /// Makes the next segment, or grows the one that is ready. `files` is held.
+    /// Creates the next segment, or grows the one that is ready. The caller holds `files`.
     fn make_ready(&self, needed: u32) -> Result<()> {
         let (ready, number) = {
             let state = self.state.lock();
@@ -122,13 +122,13 @@ impl Shared {
         };
         let next = number
             .checked_add(1)
-            .ok_or_else(|| Error::Invalid("the numbers of the segments are used up".to_owned()))?;
+            .ok_or_else(|| Error::Invalid("the log has run out of segment numbers".to_owned()))?;
         let mut state = self.state.lock();
         if ready.is_none() {
             state.next_number = next;
         }
-        // A segment that was grown may have been taken meanwhile, with its old size. Then none is
-        // ready.
+        // The ready segment may have become active, with its old size, while it was being grown. In
+        // that case no segment is ready.
         if ready.is_none() || state.ready.is_some() {
             state.ready = Some(Arc::new(segment));
         }
@@ -143,7 +143,8 @@ impl Shared {
         self.rest();
         self.sync_full_segments()?;
         let removed = self.remove_released();
-        // If no segment could be made before, there may be room or a handle after the removal.
+        // Retry, because the removal may have freed the disk space or descriptor that the first
+        // attempt lacked.
         let made = self.prepare_next();
         let mut state = self.state.lock();
         state.removal = match &removed {
@@ -154,8 +155,8 @@ impl Shared {
         removed.and(made)
     }
 
-    /// Removes the ready segment if it is large and no owner needs anything of the log. The next
-    /// one is small.
+    /// Removes the preallocated segment if it is large and all records are released, so that a
+    /// small segment replaces it.
     fn give_up_large(&self) -> Result<()> {
         let _files = self.files.lock();
         let bytes = small_bytes(&self.options);
@@ -166,17 +167,17 @@ impl Shared {
             let Some(large) = state.ready.take_if(|ready| spent && ready.bytes > bytes) else {
                 return Ok(());
             };
-            // It has no records, and no thread will write to it: the next one takes its number.
+            // The segment is empty and no thread will write to it, so its number can be reused.
             state.next_number = large.number;
             large
         };
-        // If the file stays, the next segment replaces it.
+        // If the removal fails, the next segment overwrites the file.
         let _ = self.fs.remove(&large.path);
         Ok(())
     }
 
-    /// Goes on in a small segment if no owner needs anything of the log and the active one is
-    /// large. The large one is removed then.
+    /// Rolls over to a small segment if all records are released and the active segment is large,
+    /// so that the large segment can be removed.
     fn rest(&self) {
         let bytes = small_bytes(&self.options);
         let mut state = self.state.lock();
@@ -195,10 +196,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Syncs full segments. So a commit has to sync only the active one, and damage in the others
-    /// is known as such. This is skipped while no syncs are asked for. Most segments of such a log
-    /// are released before the operating system writes them back. They never cost the disk
-    /// anything.
+    /// Syncs full segments, so that a commit only has to sync the active segment, and corruption in
+    /// the older segments can be distinguished from a torn tail. This is skipped while no syncs are
+    /// requested, because most segments of such a log are released before the operating system
+    /// writes them back, and so never cause disk I/O.
     fn sync_full_segments(&self) -> Result<()> {
         let mut state = self.state.lock();
         let Some(active) = &state.active else { return Ok(()) };
@@ -212,8 +213,8 @@ impl Shared {
         self.sync_segments_before(&mut state, target)
     }
 
-    /// Removes released segments, oldest first, each one durably before the next: a crash leaves no
-    /// gap.
+    /// Removes released segments, oldest first. Each removal is made durable before the next, so
+    /// that a crash cannot leave a gap.
     fn remove_released(&self) -> Result<()> {
         let _files = self.files.lock();
         loop {
@@ -232,7 +233,7 @@ impl Shared {
             let synced = self.fs.sync_dir(&self.dir);
             let mut state = self.state.lock();
             synced.map_err(|error| match Error::io(Operation::Sync, &self.dir, error) {
-                // The next attempt finds the file removed, and syncs.
+                // The next attempt finds the file already removed, and retries the sync.
                 error if error.changed_nothing() => error,
                 error => self.poison(&mut state, error),
             })?;
@@ -243,7 +244,8 @@ impl Shared {
         }
     }
 
-    /// Returns the same segment with more room. Its new size becomes durable with its first sync.
+    /// Grows the segment's file, and returns the updated segment. The new size becomes durable with
+    /// the next sync.
     fn grow(&self, segment: &Segment, bytes: u32) -> Result<Segment> {
         let Segment { number, salt, made_bytes, follows, path, file, .. } = segment;
         let _growing = self.growing.lock();

@@ -1,4 +1,4 @@
-//! The decoders of the log, for fuzzers: see [`crate::fuzzing`].
+//! Fuzz targets for the WAL decoders, exported through [`crate::fuzzing`].
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::util::fs::sim::SimFileSystem;
 const DIRECTORY: &str = "/wal";
 const HEADER: usize = RECORD_HEADER_BYTES as usize;
 
-/// Size of a segment, with room for all that a fuzzer makes.
+/// A segment size that is large enough for any fuzz input.
 const SEGMENT_BYTES: u32 = 1 << 20;
 
-/// One record at the beginning of the bytes.
+/// Fuzzes the decoding of one record at the start of `data`.
 pub fn wal_record(data: &[u8]) {
     judge_record(data);
     let mut sealed = data.to_vec();
@@ -39,12 +39,12 @@ fn judge_record(bytes: &[u8]) {
     if header.kind == KIND_BEGIN
         && let Some(begin) = SegmentLink::decode(body)
     {
-        assert_eq!(begin.encode(), body, "so is the first of a segment");
+        assert_eq!(begin.encode(), body, "a segment link round-trips");
     }
 }
 
-/// Makes a sound record of segment `number` from the bytes at `offset`, and returns its end.
-/// Returns `None` if they are cut.
+/// Turns the bytes at `offset` into a valid record of segment `number`, and returns its end offset.
+/// Returns `None` if the bytes are truncated.
 fn seal_record(bytes: &mut [u8], offset: usize, number: u32, salt: u32) -> Option<usize> {
     let record = bytes.get_mut(offset..)?;
     let word = |at: usize| Some(u32::from_le_bytes(*record.get(at..)?.first_chunk()?));
@@ -66,7 +66,8 @@ fn seal_record(bytes: &mut [u8], offset: usize, number: u32, salt: u32) -> Optio
     Some(offset + end)
 }
 
-/// A log of two segments. Two bytes choose the end of the first one.
+/// Fuzzes recovery of a log with two segments. The first two bytes of `data` select where to split
+/// it.
 pub fn wal_segment(data: &[u8]) {
     let Some((cut, bytes)) = data.split_first_chunk() else { return };
     let cut = usize::from(u16::from_le_bytes(*cut)).min(bytes.len());
@@ -93,7 +94,7 @@ fn judge_log(segments: &[Vec<u8>]) {
     for (bytes, number) in segments.iter().zip(1u32..).filter(|(bytes, _)| !bytes.is_empty()) {
         let path = Path::new(DIRECTORY).join(segment_name(number));
         let file = fs.create(&path).expect("a file");
-        // Everything that a record vouches for was synced once.
+        // Sync the file, because anything that a record claims to be durable must have been synced.
         file.write_at(bytes, 0).and_then(|()| file.sync_data()).expect("written");
     }
     fs.sync_dir(Path::new(DIRECTORY)).expect("synced");
@@ -106,9 +107,9 @@ fn judge_log(segments: &[Vec<u8>]) {
     let position = wal.append(added.owner, added.kind, &[&added.body]).expect("appended");
     wal.commit(position, Level::Sync).expect("synced");
     drop(wal);
-    let (_, again) = open(&fs.restart(0)).expect("what was opened once opens again");
+    let (_, again) = open(&fs.restart(0)).expect("a log that opened once must reopen");
     let expected: Vec<Record> = seen.into_iter().chain([added]).collect();
-    assert_eq!(again, expected, "what was seen once is there");
+    assert_eq!(again, expected, "replayed records must be durable");
 }
 
 fn open(fs: &SimFileSystem) -> Result<(Wal, Vec<Record>), Error> {

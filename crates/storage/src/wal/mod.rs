@@ -1,84 +1,88 @@
-//! The append log of a node: segmented, checksummed, group-committed. One log takes the records of
-//! many **owners** in one order, so that one fdatasync serves all that wait. An owner is an engine
-//! with its batches, or a Raft group with its entries and votes.
+//! A node's write-ahead log (WAL): segmented and checksummed, with group commit.
 //!
-//! Callers: `storage/lsm` (write-ahead log of the engines), `raft` (log of all groups). Invariants:
-//! imports `util` only; no async runtime, no engine, no Raft; bytes and positions.
+//! One log interleaves the records of many **owners**, so that a single fdatasync serves all of
+//! them. An owner is an engine that logs its batches (`storage/lsm`), or a Raft group that logs its
+//! entries and votes (`raft`). The log only deals in bytes and positions: it depends on `util`, but
+//! not on an async runtime, the engines or Raft.
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! * **Order.** Records have one order, that of their [`Position`]s. The records that survive a
-//!   crash are a prefix of it. A lost record is never before one that survived, over all owners and
-//!   segments.
-//! * **Levels.** [`Wal::commit`] with [`Level::Buffered`] hands the record and all before it to the
-//!   operating system: they survive a killed process. With [`Level::Sync`] they are on stable
-//!   storage. A level that is already reached costs nothing. Opening makes everything it replays
-//!   durable before it returns.
-//! * **Positions are never used twice**, not even those of records that a crash took.
-//! * **A failed write or sync is final** ([`Error::Poisoned`]). There are no more appends, no
-//!   acknowledgement of records that were not durable before, and no second sync. Reading goes on.
-//!   Only a segment that cannot be made is harmless: [`Error::DiskFull`], or [`Error::Io`] of
-//!   `create` or for want of a handle. Space and handles are taken segment by segment, ahead of
-//!   use. So [`Wal::append`] reports the failure, before anything was written.
-//! * **Damage is told from a torn tail.** Every byte in use is under a checksum. Three kinds of
-//!   damage are refused with file and offset, and leave the files untouched: damage below a place
-//!   that a later record vouches for, a missing segment between two others, and a segment under
-//!   another's name. Without such a voucher it is a torn tail, and cut.
-//! * **Bounded.** Records wait in a buffer of [`Options::buffer_bytes_max`]; above it `append`
-//!   writes. Opening holds one record and one window in memory.
+//! * **Order.** Records are totally ordered by [`Position`], across all owners and segments. The
+//!   records that survive a crash are a prefix of that order.
+//! * **Durability levels.** [`Wal::commit`] with [`Level::Buffered`] writes the record and all
+//!   earlier records to the operating system, so they survive a process crash. With [`Level::Sync`]
+//!   they are on stable storage. Committing to a level that has already been reached is free.
+//!   Opening the log makes all replayed records durable before it returns.
+//! * **Positions are never reused**, even if a crash lost their records.
+//! * **A failed write or sync is fatal** ([`Error::Poisoned`]). The log then rejects appends,
+//!   acknowledges no record that was not already durable, and never retries the sync. Reads still
+//!   work. Only a failure to create a segment is recoverable: [`Error::DiskFull`], or [`Error::Io`]
+//!   from `create` or from running out of file descriptors. Because space and descriptors are
+//!   acquired per segment and in advance, [`Wal::append`] reports such a failure before anything is
+//!   written.
+//! * **Corruption is distinguished from a torn tail.** Every byte in use is checksummed, and each
+//!   record stores how far the log had been synced when it was appended (its sync watermark). Three
+//!   cases are reported as corruption, with the file and offset and without modifying any file:
+//!   invalid data below a later record's sync watermark, a missing segment between two others, and
+//!   a segment stored under the wrong name. Invalid data that no watermark covers is a torn tail,
+//!   and is truncated.
+//! * **Bounded memory.** Records are buffered up to [`Options::buffer_bytes_max`], above which
+//!   `append` writes the buffer. Recovery holds one record and one read window in memory.
 //!
 //! # Life of a record
 //!
-//! `append` takes a place in the active segment under the one mutex, and copies the record into the
-//! buffer. It makes no system call. `commit` writes the buffer, with one write for all threads, and
-//! syncs (`commit.rs` has the protocol). The next segment is made ready before the active one is
-//! full: a thread of the log does that, with two syncs. A faster writer does not wait for it, but
-//! gives the active segment more room, up to [`Options::segment_bytes`]. Owners
-//! [`release`](Wal::release) records that they do not need. A segment that no owner needs is
+//! `append` reserves space in the active segment under the state mutex, and copies the record into
+//! the buffer without making a system call. `commit` writes the buffer, with one write for all
+//! threads, and syncs it (see `commit.rs` for the protocol). A background thread preallocates the
+//! next segment, which takes two syncs, before the active segment is full. A writer that outpaces
+//! that thread does not wait, but grows the active segment up to [`Options::segment_bytes`]. Owners
+//! [`release`](Wal::release) the records that they no longer need, and fully released segments are
 //! removed, oldest first.
 //!
-//! For a log of Raft groups, each group is an owner. Entries, votes, truncations and purges are
-//! records of their own. The caller keeps the group's index of positions. `append` then
-//! [`Wal::on_level`] is an append with a callback. A vote or a truncation must be durable: it is
-//! `append` then `commit`. A purge is a record and a `release`, so truncation and purge never touch
-//! other owners' bytes. Records that must outlive the purge (vote, purged id) are appended again
-//! before the release.
+//! In the Raft log, each group is an owner. Entries, votes, truncations and purges are separate
+//! records, and the caller maintains each group's index of positions. An asynchronous append is
+//! `append` followed by [`Wal::on_level`]. A vote or truncation must be durable, so it is `append`
+//! followed by `commit`. A purge is a record plus a `release`, so neither truncation nor purging
+//! touches other owners' data. Records that must outlive a purge (the vote and the purged log id)
+//! are appended again before the release.
 //!
-//! # Writers: leaders, not a writer thread
+//! # Why there is no writer thread
 //!
-//! A thread that commits does the write itself, for all that wait. A dedicated writer would cost
-//! every commit two context switches. That is nothing beside a slow fdatasync, but tens of times a
-//! write into the page cache. No thread blocks for callbacks, so a thread of the log drives them.
-//! It commits like any other thread, and is the only one that calls them, in order.
+//! A committing thread does the write itself, as the leader for all waiting threads. A dedicated
+//! writer thread would add two context switches to every commit, which is negligible next to a slow
+//! fdatasync, but tens of times the cost of a write to the page cache. Callbacks have no waiting
+//! thread, so a background thread commits on their behalf like any other thread. Only that thread
+//! runs callbacks, in order.
 //!
 //! # Files
 //!
-//! `NNNNNNNNNN.wal` (`segment.rs` has the header, `record.rs` the records), `*.tmp` while one is
-//! made, `LOCK`.
+//! The directory contains the segments `NNNNNNNNNN.wal` (see `segment.rs` for the header and
+//! `record.rs` for the records), `*.tmp` while a segment is being created, and `LOCK`.
 //!
 //! # Failures
 //!
-//! | what fails | what happens |
+//! | failure | outcome |
 //! |---|---|
-//! | process killed | what was written is there; the buffer is lost |
-//! | power lost | what was synced is there, then a prefix of the rest |
-//! | crash while opening | the next opening does it again; no order of survival changes the outcome |
-//! | write, sync, or the sync of the directory | poisoned; all callers that wait get the file and the cause |
-//! | no room or no handle for a segment | `append` fails, nothing changes, works again with room, or with a handle |
-//! | removal of a released segment | reported by [`Wal::maintain`] and in [`Status`], tried again |
-//! | read | that read fails |
-//! | bit flip below a vouched place, missing or swapped segment | open or read is refused, file and offset named |
-//! | bit flip in the last group before a crash, which nothing later vouches for | taken for a torn tail. [`Wal::close`] leaves a voucher, so it needs a crash |
-//! | the newest segment missing | the one before says that there is one: open is refused. If it was the only one, the log is empty |
-//! | the *oldest* segments missing | looks like a removal: an owner knows what it released, and finds the gap in its own numbers |
-//! | a thread panics while it writes, or a callback panics | poisoned |
+//! | process killed | written records survive; buffered records are lost |
+//! | power loss | synced records survive, followed by a prefix of the rest |
+//! | crash during recovery | the next open repeats recovery with the same result, whichever writes survived |
+//! | write, sync or directory sync fails | the log is poisoned; all waiting callers get the file and the cause |
+//! | no space or descriptor for a segment | `append` fails without effect, and works again once the resource is available |
+//! | removing a released segment fails | reported by [`Wal::maintain`] and in [`Status`], and retried |
+//! | read fails | only that read fails |
+//! | bit flip below a sync watermark; missing or swapped segment | the open or read fails, with the file and offset |
+//! | bit flip in the last commit group before a crash | treated as a torn tail, because no watermark covers it; [`Wal::close`] writes a final watermark, so this requires a crash |
+//! | newest segment missing | open fails, because the previous segment names it; if it was the only segment, the log is empty |
+//! | *oldest* segments missing | looks like a normal removal; the owner must detect the gap in its own sequence numbers |
+//! | a writing thread or a callback panics | the log is poisoned |
 //!
-//! # Threads, locks
+//! # Threads and locks
 //!
-//! `wal-callbacks` drives and calls callbacks. `wal-files` makes the next segment, syncs full ones
-//! while syncs are asked for, and removes released ones. With [`Background::Caller`] there are no
-//! threads, and the caller runs [`Wal::drive`] and [`Wal::maintain`]. Lock order: `files` before
-//! `growing` before `state`. No file is touched under `state`.
+//! `wal-callbacks` commits for callbacks and runs them. `wal-files` preallocates the next segment,
+//! syncs full segments while syncs are being requested, and removes released segments. With
+//! [`Background::Caller`] there are no threads, and the caller runs [`Wal::drive`] and
+//! [`Wal::maintain`]. The lock order is `files`, `growing`, `state`. No file I/O is done while
+//! `state` is held.
 
 mod callbacks;
 mod commit;
@@ -113,20 +117,20 @@ use self::callbacks::Callback;
 use self::state::Shared;
 use crate::util::fs::{DirLock, FileSystem, Operation};
 
-/// The owner of a record. The numbers are the callers'.
+/// The owner of a record. Callers assign the ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(pub u64);
 
-/// The kind of a record. The numbers from [`Kind::FIRST`] on are the callers'.
+/// The type of a record. Callers may use [`Kind::FIRST`] and above.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Kind(pub u8);
 
 impl Kind {
-    /// The smallest kind that a caller may use; those below are the log's own.
+    /// The lowest kind that callers may use. Lower kinds are reserved for the log.
     pub const FIRST: Self = Self(16);
 }
 
-/// The place where a record begins. Positions are ordered as the records are.
+/// The location of a record in the log. Positions sort in append order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
     segment: u32,
@@ -137,12 +141,12 @@ impl Position {
     /// A position before every record.
     pub const BEGINNING: Self = Self { segment: 0, offset: 0 };
 
-    /// Returns a number of the same order, for storing.
+    /// Encodes the position as an order-preserving integer, for storage.
     pub const fn as_u64(self) -> u64 {
         (self.segment as u64) << 32 | self.offset as u64
     }
 
-    /// Returns the position with the number of [`Self::as_u64`].
+    /// Decodes a position that was encoded with [`Self::as_u64`].
     #[expect(clippy::cast_possible_truncation, reason = "the two halves are cut out on purpose")]
     pub const fn from_u64(number: u64) -> Self {
         Self { segment: (number >> 32) as u32, offset: number as u32 }
@@ -175,10 +179,10 @@ impl fmt::Display for Position {
     }
 }
 
-/// The safety of a record. Later levels include earlier ones.
+/// The durability level of a record. Each level includes the guarantees of the lower levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Level {
-    /// Handed to the operating system: survives a killed process, not a power loss.
+    /// Written to the operating system. Survives a process crash, but not a power loss.
     Buffered,
     /// On stable storage.
     Sync,
@@ -208,33 +212,34 @@ pub struct Record {
     pub body: Vec<u8>,
 }
 
-/// Chooses who does the work that can wait.
+/// Selects what runs the log's background work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Background {
-    /// Threads of the log.
+    /// The log's own threads.
     Threads,
-    /// The caller, by [`Wal::drive`] and [`Wal::maintain`]: for simulations on one thread. Without
-    /// these calls nothing is lost. But callbacks wait, segments are made when they are needed, and
-    /// none is removed.
+    /// The caller, through [`Wal::drive`] and [`Wal::maintain`], for single-threaded simulations.
+    /// If these are never called no data is lost, but callbacks stay pending, segments are created
+    /// on demand, and no segment is removed.
     Caller,
 }
 
 /// Settings of a log.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Size of a segment, a multiple of 8 from [`SEGMENT_BYTES_MIN`] to [`SEGMENT_BYTES_MAX`]. A
-    /// log that holds little has smaller ones, down to an eighth. A record that is larger gets a
-    /// segment of its own size. The size may differ from opening to opening.
+    /// Segment size, a multiple of 8 from [`SEGMENT_BYTES_MIN`] to [`SEGMENT_BYTES_MAX`]. A small
+    /// log uses smaller segments, down to an eighth of this size, and a larger record gets a
+    /// segment that fits it. The size may change between opens.
     pub segment_bytes: u32,
-    /// Most bytes of records that wait to be written. One record may be larger and then waits
-    /// alone.
+    /// Maximum size of the write buffer. A single record may exceed it, and is then the only record
+    /// in the buffer.
     pub buffer_bytes_max: usize,
-    /// Most callbacks that wait. Above it [`Wal::on_level`] blocks until some were called.
+    /// Maximum number of pending callbacks. At the limit, [`Wal::on_level`] blocks until some have
+    /// run.
     pub callbacks_max: usize,
-    /// A random number, another one for each opening. Anybody who knows it can write values that
-    /// pass for records of a segment.
+    /// Seed for the checksum salts, which must be freshly random for each open. Anyone who knows it
+    /// can craft values that recovery would mistake for records.
     pub salt_seed: u64,
-    /// Chooses who does the work that can wait.
+    /// Selects what runs the log's background work.
     pub background: Background,
 }
 
@@ -262,22 +267,22 @@ impl Options {
             && segment_bytes.is_multiple_of(record::ALIGNMENT);
         if !legal {
             return Err(Error::Invalid(format!(
-                "segments of {segment_bytes} bytes: allowed are multiples of {} from {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}",
+                "invalid segment size of {segment_bytes} bytes: must be a multiple of {} from {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}",
                 record::ALIGNMENT
             )));
         }
         if *buffer_bytes_max == 0 || *callbacks_max == 0 {
-            return Err(Error::Invalid("a buffer or a queue of size 0".to_owned()));
+            return Err(Error::Invalid("buffer and callback limits must be above 0".to_owned()));
         }
         Ok(())
     }
 }
 
-/// The log. See the [module](self).
+/// The write-ahead log. The module documentation describes its guarantees.
 ///
 /// # Concurrency
 ///
-/// Any thread may call anything. `append`, `commit`, `on_level` and `read` may block on disk.
+/// All methods are thread-safe. `append`, `commit`, `on_level` and `read` may block on disk I/O.
 #[derive(Debug)]
 pub struct Wal {
     shared: Arc<Shared>,
@@ -286,18 +291,19 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the log in `dir`, or makes an empty one. Hands every record to `visit`, in order, cuts
-    /// a torn tail, and makes the visited records durable. An error of `visit` ends the opening and
-    /// changes nothing on disk. If damage is found, the sound records in front of it may have been
-    /// visited.
+    /// Opens the log in `dir`, or creates an empty log. Replays every record to `visit` in order,
+    /// truncates a torn tail, and makes the replayed records durable. An error from `visit` aborts
+    /// the open without changing anything on disk. If corruption is found, the valid records before
+    /// it may already have been visited.
     ///
-    /// Afterwards an owner holds all its records until it [releases](Self::release) them.
+    /// Afterwards, each owner's records are retained until the owner [releases](Self::release)
+    /// them.
     ///
     /// # Errors
     ///
-    /// Returns errors of `visit`, [`Error::Corruption`], [`Error::Io`] and [`Error::Locked`].
-    /// Returns [`Error::Invalid`] for bad options or a newer format. A full disk is no error of the
-    /// opening: the next append reports it.
+    /// Returns errors from `visit`, [`Error::Corruption`], [`Error::Io`] and [`Error::Locked`].
+    /// Returns [`Error::Invalid`] for invalid options or a newer format. A full disk does not fail
+    /// the open, but is reported by the next append.
     pub fn open<E: From<Error>>(
         fs: Arc<dyn FileSystem>,
         dir: impl Into<PathBuf>,
@@ -312,16 +318,15 @@ impl Wal {
         let threads = match shared.options.background {
             Background::Threads => callbacks::spawn(&shared).map_err(|error| {
                 shared.stop();
-                Error::io(Operation::Other("start of the threads"), &shared.dir, error)
+                Error::io(Operation::Other("thread startup"), &shared.dir, error)
             })?,
             Background::Caller => Vec::new(),
         };
         Ok((Self { shared, threads, _lock: lock }, recovery))
     }
 
-    /// Hands every record of the log in `dir` to `visit` and judges its end, as
-    /// [`open`](Self::open) does, but changes nothing. A torn tail is only reported. No process may
-    /// have the log open.
+    /// Replays the log in `dir` to `visit` and checks its tail like [`open`](Self::open), but
+    /// read-only: a torn tail is only reported. No process may have the log open.
     ///
     /// # Errors
     ///
@@ -334,24 +339,24 @@ impl Wal {
         recovery::inspect(fs, dir, visit)
     }
 
-    /// Adds a record, the concatenation of `parts`. It is only in the buffer, so a crash may take
-    /// it. Concurrent appends take their places in some order, each one whole.
+    /// Appends a record whose body is the concatenation of `parts`. The record is only buffered, so
+    /// a crash may lose it. Concurrent appends are ordered arbitrarily, and never interleave.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] for a reserved kind or a body above [`BODY_BYTES_MAX`];
-    /// [`Error::DiskFull`] or [`Error::Io`] if the next segment cannot be made;
-    /// [`Error::Poisoned`]. None of them leaves a record.
+    /// [`Error::Invalid`] for a reserved kind or a body larger than [`BODY_BYTES_MAX`],
+    /// [`Error::DiskFull`] or [`Error::Io`] if the next segment cannot be created, or
+    /// [`Error::Poisoned`]. In all cases, no record is appended.
     pub fn append(&self, owner: Owner, kind: Kind, parts: &[&[u8]]) -> Result<Position> {
         self.shared.append(owner, kind, parts)
     }
 
-    /// Returns once the record at `position` and all before it have reached `level`.
+    /// Blocks until the record at `position` and all earlier records have reached `level`.
     ///
     /// # Errors
     ///
-    /// [`Error::Poisoned`] if they have not reached it and never will; it is unknown whether they
-    /// survive. [`Error::Invalid`] for a position that was not given out.
+    /// [`Error::Poisoned`] if the records can no longer reach `level`, in which case it is unknown
+    /// whether they survive. [`Error::Invalid`] if `position` is at or beyond the end of the log.
     pub fn commit(&self, position: Position, level: Level) -> Result<()> {
         self.shared.commit(position, level)
     }
@@ -361,15 +366,18 @@ impl Wal {
         self.shared.barrier(level)
     }
 
-    /// Calls `callback` once the record at `position` has reached `level`, or with the error if it
-    /// never will. Callbacks are called one at a time, on the log's thread. Those that wait are
-    /// called in the order of their positions, and of their registration for one position. So an
-    /// owner that registers in order is called in order. Callbacks must be short, and may call the
-    /// log. Blocks while [`Options::callbacks_max`] wait, except on the log's thread.
+    /// Calls `callback` once the record at `position` has reached `level`, or with an error if it
+    /// never will.
+    ///
+    /// Callbacks run one at a time on the log's thread. Pending callbacks run in position order,
+    /// with ties in registration order, so an owner that registers in order is called in order.
+    /// Callbacks must be quick, and may call into the log. Except on the log's thread, this method
+    /// blocks while [`Options::callbacks_max`] callbacks are pending.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] for a position that was not given out; the callback is dropped.
+    /// [`Error::Invalid`] if `position` is at or beyond the end of the log. The callback is then
+    /// dropped.
     pub fn on_level(
         &self,
         position: Position,
@@ -391,48 +399,48 @@ impl Wal {
         self.shared.state.lock().reached(level)
     }
 
-    /// Returns the record at `position`, checked. A record that is only in the buffer is written
+    /// Reads and verifies the record at `position`. If the record is still buffered, it is written
     /// first.
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if the log does not have the position, or has removed it.
-    /// [`Error::Corruption`], also if no record begins there. [`Error::Io`]. [`Error::Poisoned`]
-    /// for a record that could not be written.
+    /// [`Error::Invalid`] if the position is not in the log, or has been removed.
+    /// [`Error::Corruption`] if the record is corrupt or no record starts there. [`Error::Io`] if
+    /// the read fails. [`Error::Poisoned`] if the record could not be written.
     pub fn read(&self, position: Position) -> Result<Record> {
         self.shared.read(position)
     }
 
-    /// Notes that `owner` needs nothing before `position`. Never goes back. The log removes
-    /// segments by itself, later.
+    /// Releases the records of `owner` before `position`. The release point never moves backwards.
+    /// Released segments are removed later, in the background.
     pub fn release(&self, owner: Owner, position: Position) {
         self.shared.release(owner, position);
     }
 
-    /// Notes that `owner` needs none of the records that it has appended so far.
+    /// Releases all records that `owner` has appended so far.
     pub fn release_all(&self, owner: Owner) {
         self.shared.release_all(owner);
     }
 
-    /// Calls the callbacks that can be called, after a commit for the first if needed. Returns
-    /// false if there was none. The thread `wal-callbacks` does the same.
+    /// Commits for the first pending callback if necessary, and runs all callbacks that are due.
+    /// Returns false if none were pending. This is the work of the `wal-callbacks` thread.
     pub fn drive(&self) -> bool {
         self.shared.drive()
     }
 
-    /// Makes the next segment, syncs full ones if syncs were asked for lately, and removes released
-    /// ones. The thread `wal-files` does the same.
+    /// Preallocates the next segment, syncs full segments if a sync was requested recently, and
+    /// removes released segments. This is the work of the `wal-files` thread.
     ///
     /// # Errors
     ///
-    /// [`Error::DiskFull`] or [`Error::Io`] if the next segment cannot be made, after all else was
-    /// done. [`Error::Io`] if a removal failed. Either is tried again next time.
-    /// [`Error::Poisoned`].
+    /// [`Error::DiskFull`] or [`Error::Io`] if the next segment cannot be created, after the other
+    /// work is done, or [`Error::Io`] if a removal failed. The next call retries both.
+    /// [`Error::Poisoned`] if the log is poisoned.
     pub fn maintain(&self) -> Result<()> {
         self.shared.maintain()
     }
 
-    /// Returns sizes and counts for operators.
+    /// Returns the log's statistics.
     pub fn status(&self) -> Status {
         self.shared.status()
     }
@@ -442,9 +450,9 @@ impl Wal {
         &self.shared.dir
     }
 
-    /// Makes everything durable, calls the callbacks that wait, and leaves a voucher for the last
-    /// records. A drop without it leaves everything as safe as it was. It calls waiting callbacks
-    /// with an error, unless their level is reached.
+    /// Makes everything durable, runs the pending callbacks, and writes a final sync watermark that
+    /// covers the last records. Dropping the log without `close` does not sync, and fails the
+    /// pending callbacks whose level has not been reached.
     pub fn close(mut self) -> Result<()> {
         let closed = self.shared.close();
         self.stop();
@@ -454,9 +462,10 @@ impl Wal {
     fn stop(&mut self) {
         self.shared.stop();
         for thread in self.threads.drain(..) {
-            // A callback may hold the last handle of the log; its thread ends after it.
+            // A callback may drop the last handle to the log. Its thread cannot join itself, and
+            // exits after the callback.
             if thread.thread().id() != std::thread::current().id() {
-                // A panic was reported by the hook already, and has poisoned the log.
+                // A panic has already been reported by the panic hook, and has poisoned the log.
                 let _ = thread.join();
             }
         }

@@ -1,10 +1,10 @@
-//! The records that each owner still needs: the reason why a segment stays.
+//! Tracks the records that each owner still needs, which determines when a segment can be removed.
 
 use std::collections::BTreeMap;
 
 use super::{Owner, Position};
 
-/// An owner that holds a segment.
+/// An owner whose unreleased records prevent a segment from being removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pin {
     /// The owner of the records.
@@ -13,8 +13,8 @@ pub struct Pin {
     pub position: Position,
 }
 
-/// Owners with records that they did not release. Bounded by their number: an owner that needs
-/// nothing takes no room.
+/// The owners that have unreleased records. An owner's entry is removed once it has released
+/// everything, so memory use is bounded by the number of such owners.
 #[derive(Debug, Default)]
 pub(super) struct Owners {
     holdings: BTreeMap<Owner, RetainedRange>,
@@ -30,7 +30,8 @@ struct RetainedRange {
 }
 
 impl Owners {
-    /// Notes a record of `owner` at `position`, beyond all others.
+    /// Records that `owner` appended a record at `position`, which is later than all previous
+    /// positions.
     pub(super) fn appended(&mut self, owner: Owner, position: Position) {
         let fresh = RetainedRange { needed: position, last: position };
         self.holdings.entry(owner).or_insert(fresh).last = position;

@@ -1,71 +1,69 @@
-//! The record: its form in a segment, and the checks that tell it from damage. Pure: bytes in,
-//! bytes out.
+//! The WAL record format and its validation. This module does no I/O.
 //!
-//! A record begins at an offset that is a multiple of 8. All numbers are little-endian.
+//! A record starts at an offset that is a multiple of 8. All numbers are little-endian.
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! |---|---|
 //! | 0..4 | checksum, see below |
-//! | 4..8 | length of the body |
-//! | 8..12 | number of the segment it was written into |
-//! | 12..16 | synced_upto: when this was written, every byte of this segment below that offset, and every earlier segment, was on stable storage; 0: nothing is said |
+//! | 4..8 | body length |
+//! | 8..12 | number of the segment that the record was written to |
+//! | 12..16 | `synced_upto`, the sync watermark: when the record was appended, this segment below that offset and all earlier segments were on stable storage; 0 makes no claim |
 //! | 16..24 | owner |
 //! | 24 | kind |
-//! | 25.. | body, then zeros to the next multiple of 8 |
+//! | 25.. | body, zero-padded to the next multiple of 8 |
 //!
-//! The checksum is `crc32c(bytes 4..25)` continued from `crc32c(body) ^ salt`, with the salt of the
-//! segment. So bytes of another segment, of an older log, or of a user's value that imitates a
-//! record, do not pass. The body comes first: its part can be computed outside the lock, before the
-//! place and the salt are known. Thirty-two zero bytes are no record, because no segment has the
-//! number 0.
+//! The checksum is `crc32c(bytes 4..25)` continued from `crc32c(body) ^ salt`, using the segment's
+//! salt. The salt prevents data from another segment, from an older log, or from a user value that
+//! imitates a record from passing as valid. The body is hashed first so that this can be done
+//! outside the lock, before the position and salt are known. Thirty-two zero bytes are never a
+//! valid record, because no segment has number 0.
 //!
-//! Worked example: the body `ab cd` of owner 7, kind 16, in segment 1 with the salt 0, nothing said
-//! about syncs:
+//! For example, this is the body `ab cd` with owner 7 and kind 16, in segment 1 with salt 0 and no
+//! sync watermark:
 //!
 //! ```text
 //! crc crc crc crc | 02 00 00 00 | 01 00 00 00 | 00 00 00 00 | 07 00 00 00 00 00 00 00 | 10
 //! ab cd | 00 00 00 00 00
 //! ```
 //!
-//! Kinds 0 to 15 belong to the log, all others to the callers:
+//! Kinds 0 to 15 are reserved for the log, and all others are available to callers:
 //!
-//! * [`KIND_BEGIN`] is the first record of every segment, and ties it to the one before.
-//! * [`KIND_NEXT`] is the last record of every segment that is followed by another, and names that
-//!   one.
-//! * [`KIND_MARK`] is the last word of a log that was closed.
+//! * [`KIND_BEGIN`] is the first record of every segment, and links it to the previous segment.
+//! * [`KIND_NEXT`] is the last record of a segment that has a successor, and names that successor.
+//! * [`KIND_MARK`] is the last record of a cleanly closed log.
 
 use super::{Kind, Owner};
 use crate::util::coding::Cursor;
 
-/// Bytes of a record in front of its body.
+/// Size of the record header.
 pub(super) const RECORD_HEADER_BYTES: u32 = 25;
 
 /// Records begin at multiples of this.
 pub(super) const ALIGNMENT: u32 = 8;
 
-/// Longest body of a record, in bytes: the largest batch that an engine takes (128 MiB), and some
-/// bytes around it.
+/// Maximum record body size in bytes: the largest engine batch (128 MiB), plus some space for
+/// framing.
 pub const BODY_BYTES_MAX: usize = (128 << 20) + (64 << 10);
 
 /// First record of a segment; the body is a [`SegmentLink`].
 pub(super) const KIND_BEGIN: Kind = Kind(0);
 
-/// No body: stands for the promise in its `synced_upto`.
+/// The close marker. It has no body, and only carries a sync watermark in `synced_upto`.
 pub(super) const KIND_MARK: Kind = Kind(1);
 
-/// The body is the number of the segment that the log goes on in, four bytes. That segment had its
-/// name before this was written.
+/// Links to the next segment. The body is that segment's number (four bytes). The segment's file
+/// already had its final name when this record was written.
 pub(super) const KIND_NEXT: Kind = Kind(2);
 
-/// The owner of the log's own records. They are never handed out, so callers may use the number as
-/// well.
+/// The owner id of the log's internal records. Those records are never replayed to callers, so
+/// callers may use the same id.
 pub(super) const OWNER_LOG: Owner = Owner(u64::MAX);
 
-/// Bytes of a [`KIND_MARK`] record. Every segment keeps that many free for the last word.
+/// Size of a [`KIND_MARK`] record. Every segment reserves this much space for its final record.
 pub(super) const MARK_RECORD_BYTES: u32 = record_bytes(0);
 
 const _: () =
-    assert!(record_bytes(4) == MARK_RECORD_BYTES, "the last word may also be the next segment");
+    assert!(record_bytes(4) == MARK_RECORD_BYTES, "the reserved space must fit a next link");
 
 /// Bytes of a [`KIND_BEGIN`] record.
 pub(super) const BEGIN_RECORD_BYTES: u32 = record_bytes(SegmentLink::BODY_BYTES);
@@ -90,7 +88,7 @@ pub(super) struct RecordHeader {
 pub(super) type EncodedHeader = [u8; RECORD_HEADER_BYTES as usize];
 
 impl RecordHeader {
-    /// Returns the bytes in front of the body whose `crc32c` is `body_crc`.
+    /// Encodes the header for a body whose `crc32c` is `body_crc`.
     pub(super) fn encode(&self, body_crc: u32, salt: u32) -> EncodedHeader {
         let mut bytes = [0; RECORD_HEADER_BYTES as usize];
         bytes[4..8].copy_from_slice(&self.body_bytes.to_le_bytes());
@@ -103,8 +101,7 @@ impl RecordHeader {
         bytes
     }
 
-    /// Returns the checksum that the bytes claim, and the fields. Returns `None` if there are too
-    /// few bytes.
+    /// Decodes the stored checksum and the header fields. Returns `None` if the input is too short.
     fn decode(bytes: &[u8]) -> Option<(u32, Self)> {
         let mut cursor = Cursor::new(bytes);
         let checksum = cursor.u32()?;
@@ -116,9 +113,9 @@ impl RecordHeader {
         Some((checksum, Self { body_bytes, segment, synced_upto, owner, kind }))
     }
 
-    /// Returns the fields at the front of `bytes`, if they can be those of a record at all. The
-    /// record is at `offset` of a segment with this number and size. The fields are not proven
-    /// before [`verify`].
+    /// Decodes the header at the start of `bytes`, and checks that it is plausible for a record at
+    /// `offset` in a segment with the given number and size. The fields cannot be trusted until
+    /// [`verify`] has checked the checksum.
     pub(super) fn plausible(
         bytes: &[u8],
         number: u32,
@@ -129,29 +126,29 @@ impl RecordHeader {
             return Err("the file ends inside a record".to_owned());
         };
         if header.segment != number {
-            return Err(format!("a record of segment {} in segment {number}", header.segment));
+            return Err(format!("record has segment number {}, not {number}", header.segment));
         }
         let room = u64::from(segment_bytes.saturating_sub(offset));
         let length = u64::from(header.body_bytes);
-        let in_whole = (u64::from(RECORD_HEADER_BYTES) + length).next_multiple_of(8);
-        if length > BODY_BYTES_MAX as u64 || in_whole > room {
-            return Err(format!("a record of {length} bytes where {room} are left"));
+        let total_bytes = (u64::from(RECORD_HEADER_BYTES) + length).next_multiple_of(8);
+        if length > BODY_BYTES_MAX as u64 || total_bytes > room {
+            return Err(format!("invalid record length {length}, with {room} bytes left"));
         }
         if header.synced_upto > offset || !header.synced_upto.is_multiple_of(ALIGNMENT) {
             let upto = header.synced_upto;
-            return Err(format!("a record that says it was synced up to offset {upto}"));
+            return Err(format!("record has an invalid sync watermark of {upto}"));
         }
         Ok(header)
     }
 
-    /// Returns the bytes of the whole record.
+    /// Returns the total record size, including header and padding.
     pub(super) const fn record_bytes(&self) -> u32 {
         record_bytes(self.body_bytes)
     }
 }
 
-/// Returns the body of a whole record, `bytes`, whose plausible header is `header`. Returns `None`
-/// if checksum or padding are wrong.
+/// Verifies the complete record `bytes` against its decoded `header`, and returns the body. Returns
+/// `None` if the checksum or padding is invalid.
 pub(super) fn verify<'a>(bytes: &'a [u8], header: &RecordHeader, salt: u32) -> Option<&'a [u8]> {
     let (head, rest) = bytes.split_at_checked(RECORD_HEADER_BYTES as usize)?;
     let (body, padding) = rest.split_at_checked(usize::try_from(header.body_bytes).ok()?)?;
@@ -159,14 +156,14 @@ pub(super) fn verify<'a>(bytes: &'a [u8], header: &RecordHeader, salt: u32) -> O
     (sound && padding.iter().all(|&byte| byte == 0)).then_some(body)
 }
 
-/// The link of a segment to the one before it.
+/// A segment's link to the previous segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct SegmentLink {
-    /// The segment before; 0: there was none.
+    /// The previous segment's number, or 0 if there is none.
     pub(super) previous: u32,
-    /// The end of its last record.
+    /// The end offset of the previous segment's last record.
     pub(super) previous_end: u32,
-    /// The part of it that was on stable storage when this was written, as in `synced_upto`.
+    /// The previous segment's sync watermark when this link was written, as in `synced_upto`.
     pub(super) previous_synced: u32,
 }
 
@@ -220,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_no_record() {
+    fn zeros_are_not_a_valid_record() {
         assert!(RecordHeader::plausible(&[0; 32], 1, 32, 4096).is_err());
     }
 

@@ -1,30 +1,31 @@
-//! Opening a log: finds the segments, replays them in order, and judges the place where they end.
-//! Then it makes the disk agree with the replayed records, and begins a new segment.
+//! WAL recovery. Finds the segments, replays them in order and classifies the end of the log. It
+//! then makes the disk match the replayed records, and starts a new segment.
 //!
-//! 1. Every segment is opened and its header checked. Nothing changes on disk before 5.
-//! 2. The segments must form a chain: each begins with a record that names the one before. A gap is
-//!    damage.
-//! 3. Records are handed to the visitor, segment by segment, as long as each segment ends where the
-//!    next states it. If a segment names a next one, that one must follow, or a segment that an
-//!    earlier opening put there.
-//! 4. Where that ends, [`super::tail`] tells a torn tail from damage, which is refused.
-//! 5. The next segment is made, with a number above all that were ever used: positions of lost
-//!    records never come back.
-//! 6. Unfinished files are removed, and so are the segments beyond the end. The newest segment goes
-//!    first, each one durably before the next.
-//! 7. The replayed records are made durable, because the visitor has seen them. Records that no
-//!    other vouches for are written once more. A sync may have failed before the process ended.
-//!    Then the system reads such records back, though the disk does not have them, and no later
-//!    sync writes them.
-//! 8. The new segment begins: a record, synced, states where the one before ends. From then on, all
-//!    replayed records are vouched for.
-//! 9. The last replayed segment is cut there. That only gives back the space: its end is stated
-//!    already.
+//! 1. Open every segment and check its header. Nothing on disk changes before step 5.
+//! 2. Check that the segments form a chain, in which each segment's first record names its
+//!    predecessor. A gap is corruption.
+//! 3. Replay the records to the visitor, segment by segment, as long as each segment ends where its
+//!    successor says. If a segment names a successor, then either that successor or a replacement
+//!    from an earlier recovery must exist.
+//! 4. Where replay stops, [`super::tail`] distinguishes a torn tail from corruption. Corruption
+//!    fails the open.
+//! 5. Create the next segment with a number higher than any used before, so that the positions of
+//!    lost records are never reused.
+//! 6. Remove temporary files and the segments beyond the end of the log. Segments are removed
+//!    newest first, each durably before the next.
+//! 7. Make the replayed records durable, because the visitor has seen them. Records above the
+//!    highest sync watermark are rewritten, because a sync may have failed before the process
+//!    exited. The kernel would then serve them from the page cache although they are not on disk,
+//!    and no later sync would write them.
+//! 8. Start the new segment with a synced link record that states where the previous segment ends.
+//!    Its watermark covers all replayed records.
+//! 9. Truncate the last replayed segment at that end. This only reclaims space.
 //!
-//! **A second crash** at any point leaves a log that opens to the same records. After 5, there is
-//! one more empty segment, removed like the others. Within 6, there are fewer segments to remove,
-//! without a gap. Before 8 is synced, the new segment counts as empty. After it, the end of the old
-//! one is stated and durable, cut or not. Recovered segments are never appended to.
+//! **A second crash** at any point leaves a log that recovers to the same records. After step 5,
+//! there is one more empty segment, which is removed like the others. During step 6, there are
+//! fewer segments to remove, and no gap. Until step 8 is synced, the new segment counts as empty.
+//! Afterwards, the old segment's end is durably recorded, whether or not it was truncated.
+//! Recovered segments are never appended to.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -48,7 +49,7 @@ use super::window::Window;
 use super::{Kind, Level, Options, Owner, Position, RecordRef};
 use crate::util::fs::{FileSystem, Operation, write_again};
 
-/// The findings of an opening.
+/// A summary of what recovery found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// Records that were handed to the visitor.
@@ -59,7 +60,7 @@ pub struct Recovery {
     pub segments: usize,
     /// The records of each owner.
     pub owners: Vec<OwnerSummary>,
-    /// The torn tail that was cut, if the log did not end cleanly.
+    /// The torn tail that was truncated, if the log did not end cleanly.
     pub torn: Option<TornTail>,
 }
 
@@ -81,19 +82,19 @@ pub struct OwnerSummary {
 /// The end of a log that a crash has torn.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
-    /// The segment that was cut.
+    /// The segment with the torn tail.
     pub file: PathBuf,
-    /// The offset of the cut.
+    /// The offset where the torn tail starts.
     pub offset: u64,
-    /// The reason why there is no record.
+    /// Why the data at that offset is not a valid record.
     pub reason: String,
 }
 
-/// A segment as it was found.
+/// A segment found on disk during recovery.
 struct DiscoveredSegment {
     segment: Segment,
-    /// The link in its first record, or the reason why there is none. Then the segment was never
-    /// used, or its beginning is torn.
+    /// The link in the segment's first record, or why that record is invalid. In the latter case,
+    /// the segment was never used or its start is torn.
     begin: Result<SegmentLink, String>,
 }
 
@@ -117,17 +118,17 @@ impl Files {
 /// The state of a replay.
 #[derive(Debug, Default)]
 struct ReplayState {
-    /// Number of segments with records, and the end of the last of these.
+    /// The number of segments that have records. `end` is the end offset of the last of them.
     kept: usize,
     end: u32,
     stop: ReplayEnd,
-    /// True if there are only zeros and segments without records beyond the stop.
+    /// True if only zeros and empty segments follow the point where replay stopped.
     clean: bool,
-    /// The highest place that a record vouches for.
-    vouched: Position,
+    /// The highest sync watermark in any replayed record.
+    watermark: Position,
     summaries: BTreeMap<Owner, OwnerSummary>,
     last: Position,
-    /// The segment that the log goes on in, according to the last record.
+    /// The next segment, if the last record is a link to one.
     next: Option<u32>,
 }
 
@@ -142,7 +143,7 @@ pub(super) fn recover<E: From<Error>>(
     Ok(repair(fs, dir, options, files, &replayed)?)
 }
 
-/// Reads and judges the log in `dir` as an opening would, and changes nothing.
+/// Replays and checks the log in `dir` like recovery does, but read-only.
 pub(super) fn inspect<E: From<Error>>(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -195,20 +196,20 @@ fn read_begin(segment: &Segment) -> Result<Result<SegmentLink, String>> {
         Ok(_) => None,
         Err(reason) => return Ok(Err(reason)),
     };
-    // The record is sound by its checksum: no crash makes that.
-    let detail = "the first record does not say what comes before";
+    // The checksum is valid, so this cannot be a torn write.
+    let detail = "the first record is not a link to the previous segment";
     begin.map(Ok).ok_or_else(|| Error::corruption(&segment.path, SEGMENT_HEADER_BYTES, detail))
 }
 
-/// Does step 2. Names are durable before they are used. Segments are removed in order, from the
-/// front and from the back. So a gap before a segment that was used is damage.
+/// Step 2. A segment's name is durable before the segment is used, and segments are only removed in
+/// order from either end, so a gap before a used segment is corruption.
 fn check_chain(found: &[DiscoveredSegment]) -> Result<()> {
     for pair in found.windows(2) {
         let Ok(begin) = &pair[1].begin else { continue };
         if begin.previous != pair[0].segment.number {
             let [previous, before] = [begin.previous, pair[0].segment.number].map(segment_name);
             let detail =
-                format!("this segment follows {previous}, which is missing; before it is {before}");
+                format!("the previous segment {previous} is missing; found {before} instead");
             let path = &pair[1].segment.path;
             return Err(Error::corruption(path, SEGMENT_HEADER_BYTES, detail));
         }
@@ -246,12 +247,13 @@ fn replay<E: From<Error>>(
             Some(stated) => {
                 check_size(segment)?;
                 let reason = &mut replayed.stop.reason;
-                *reason = format!("{reason}, where records up to offset {stated} should be");
+                *reason = format!("{reason}, but records should extend to offset {stated}");
                 replayed.clean = false;
                 break;
             }
             None => {
-                // If there is a next segment, whose beginning is not sound, that one is to blame.
+                // If a next segment exists but its first record is invalid, report that segment as
+                // corrupt instead.
                 check_size(segment)
                     .or_else(|error| next.map_or(Err(error), |next| Err(unsound(next))))?;
                 if !window.is_zero_from(end)? {
@@ -264,8 +266,8 @@ fn replay<E: From<Error>>(
     Ok(replayed)
 }
 
-/// Checks that the segment which the last one names as the next is there, or that an opening gave
-/// it up.
+/// Checks that the successor named by the last record exists, or that an earlier recovery discarded
+/// it.
 fn check_next(
     dir: &Path,
     found: &[DiscoveredSegment],
@@ -278,38 +280,39 @@ fn check_next(
         let Segment { number, follows, .. } = found.segment;
         number == next || follows == last
     });
-    // An opening without room for another segment leaves such a file.
+    // A recovery without disk space for a new segment leaves such a placeholder file.
     let is_held =
         || temporary.iter().filter_map(|name| number_held(name)).any(|number| number >= next);
     if is_there || is_held() {
         return Ok(());
     }
-    let detail = format!("this segment is missing, segment {last} says that the log goes on in it");
+    let detail = format!("this segment is missing, but segment {last} names it as its successor");
     Err(Error::corruption(&dir.join(segment_name(next)), 0, detail))
 }
 
-/// Returns the number that a file under a temporary name keeps.
+/// Returns the segment number that a temporary file reserves.
 fn number_held(name: &str) -> Option<u32> {
     name.strip_suffix(TEMPORARY_SUFFIX).and_then(segment_number)
 }
 
-/// Checks the size of a file: it is only ever shortened after the next one has stated its end.
+/// Checks that the file is not shorter than its initial size. A segment is only truncated after its
+/// successor has recorded where it ends.
 fn check_size(segment: &Segment) -> Result<()> {
     let Segment { bytes, made_bytes, path, .. } = segment;
     if bytes >= made_bytes {
         return Ok(());
     }
-    let detail = format!("the file ends here; it was made with {made_bytes} bytes");
+    let detail = format!("the file is truncated; it was created with {made_bytes} bytes");
     Err(Error::corruption(path, *bytes, detail))
 }
 
 fn unsound(found: &DiscoveredSegment) -> Error {
     let reason = found.begin.as_ref().err().map_or("", String::as_str);
-    let detail = format!("{reason}; this segment had begun when the one before it was cut");
+    let detail = format!("{reason}; this segment must have been in use, because the previous one was truncated");
     Error::corruption(&found.segment.path, SEGMENT_HEADER_BYTES, detail)
 }
 
-/// True if the segments were made and never written to.
+/// True if the segments were preallocated but never written to.
 fn all_unused(found: &[DiscoveredSegment]) -> Result<bool> {
     for DiscoveredSegment { segment, .. } in found {
         if !Window::new(segment).is_zero_from(SEGMENT_HEADER_BYTES)? {
@@ -319,7 +322,7 @@ fn all_unused(found: &[DiscoveredSegment]) -> Result<bool> {
     Ok(true)
 }
 
-/// Visits the records of one segment. Returns their end, and the reason for it.
+/// Replays the records of one segment. Returns the offset where replay stopped, and the reason.
 fn replay_segment<E: From<Error>>(
     window: &mut Window<'_>,
     segment: &Segment,
@@ -333,7 +336,7 @@ fn replay_segment<E: From<Error>>(
             Err(reason) => return Ok((offset, reason)),
         };
         let position = Position::new(segment.number, offset);
-        replayed.vouched = replayed.vouched.max(promise(&header, body));
+        replayed.watermark = replayed.watermark.max(promise(&header, body));
         replayed.last = position;
         replayed.next = None;
         if header.kind >= Kind::FIRST {
@@ -345,7 +348,7 @@ fn replay_segment<E: From<Error>>(
         } else if ![KIND_BEGIN, KIND_MARK].contains(&header.kind) {
             let (file, kind) = (segment.path.display(), header.kind.0);
             return Err(Error::Invalid(format!(
-                "{file} has a record of kind {kind} at offset {offset}, which this program does not know"
+                "{file} has a record of kind {kind} at offset {offset}, which this release does not support"
             ))
             .into());
         }
@@ -393,17 +396,17 @@ fn repair(
     let newest = files.newest();
     let number = newest
         .checked_add(1)
-        .ok_or_else(|| Error::Invalid("the numbers of the segments are used up".to_owned()))?;
+        .ok_or_else(|| Error::Invalid("the log has run out of segment numbers".to_owned()))?;
     let (bytes, follows) = (small_bytes(&options), replayed.last.segment);
     let ready = match Segment::create(&*fs, &dir, number, salt(&options, number), bytes, follows) {
         Ok(segment) => Some(Arc::new(segment)),
-        // The next append reports it, if there is still no room.
+        // The next append reports the error if the disk is still full.
         Err(Error::DiskFull { .. }) => None,
         Err(error) => return Err(error),
     };
     let Files { mut found, temporary } = files;
     let recovery = replayed.report(&found);
-    // The file that keeps the newest number stays while no other has it.
+    // If no new segment was created, keep the temporary file that reserves the highest number.
     let goes = |name: &String| ready.is_some() || number_held(name) != Some(newest);
     for name in temporary.into_iter().filter(goes) {
         remove(&*fs, &dir, &dir.join(name))?;
@@ -412,14 +415,14 @@ fn repair(
     if ready.is_none() {
         hold_number(&*fs, &dir, beyond.pop())?;
     }
-    // Goes from the back, so that there is never a gap in front of a segment that was used.
+    // Remove the newest segment first, so that a crash never leaves a gap before a used segment.
     while let Some(DiscoveredSegment { segment, .. }) = beyond.pop() {
         remove(&*fs, &dir, &segment.path)?;
     }
     let mut segments = BTreeMap::new();
     for DiscoveredSegment { segment, .. } in found {
-        // Later records vouch for the segments before, so those were synced.
-        if segment.number >= replayed.vouched.segment {
+        // Segments below the highest sync watermark are known to be durable already.
+        if segment.number >= replayed.watermark.segment {
             secure(&*fs, &segment, replayed)?;
         }
         segments.insert(segment.number, Arc::new(segment));
@@ -450,8 +453,8 @@ fn repair(
 /// Step 7 for one segment.
 fn secure(fs: &dyn FileSystem, segment: &Segment, replayed: &ReplayState) -> Result<()> {
     let Segment { number, bytes, path, .. } = segment;
-    let is_vouched_in = *number == replayed.vouched.segment;
-    let from = if is_vouched_in { replayed.vouched.offset } else { SEGMENT_HEADER_BYTES };
+    let contains_watermark = *number == replayed.watermark.segment;
+    let from = if contains_watermark { replayed.watermark.offset } else { SEGMENT_HEADER_BYTES };
     let to = if *number == replayed.last.segment { replayed.end } else { *bytes };
     let file = fs.open_write(path).map_err(|error| Error::io(Operation::Open, path, error))?;
     let secured = write_again(&*file, from.into(), to.into());
@@ -464,8 +467,9 @@ fn remove(fs: &dyn FileSystem, dir: &Path, path: &Path) -> Result<()> {
     fs.sync_dir(dir).map_err(|error| Error::io(Operation::SyncDir, dir, error))
 }
 
-/// Keeps the newest number used if there was no room for the next segment. The newest segment that
-/// is to go becomes an empty file under a temporary name. The next opening counts and removes it.
+/// Keeps the highest segment number reserved when there was no space for a new segment. The newest
+/// discarded segment becomes an empty temporary file, which the next recovery takes into account
+/// and then removes.
 fn hold_number(fs: &dyn FileSystem, dir: &Path, newest: Option<DiscoveredSegment>) -> Result<()> {
     let Some(DiscoveredSegment { segment, .. }) = newest else { return Ok(()) };
     let path = &segment.path;
@@ -478,7 +482,7 @@ fn hold_number(fs: &dyn FileSystem, dir: &Path, newest: Option<DiscoveredSegment
 }
 
 impl Shared {
-    /// Does step 9: cuts the segment `number` at its end, `end`.
+    /// Step 9: truncates segment `number` to `end`.
     fn cut(&self, number: u32, end: u32) -> Result<()> {
         let mut state = self.state.lock();
         let Some(segment) = state.segments.get(&number).filter(|segment| segment.bytes > end)
@@ -530,7 +534,7 @@ fn recovered_state(
         syncing: CommitTurn::default(),
         sync_requests: 0,
         sync_asked: None,
-        peers: 0,
+        expected_requests: 0,
         last_sync: Duration::ZERO,
         callbacks: Callbacks::default(),
         poison: None,

@@ -1,23 +1,23 @@
-//! The segment file: its name and its header, making a segment ready, and reading records from it.
+//! WAL segment files: naming, the header format, preallocation and reading records.
 //!
-//! Names are ten digits and `.wal`, compared as numbers. Numbers grow and are never used twice, so
-//! a position names one place for ever. The header, 32 bytes, little-endian:
+//! A segment's name is its ten-digit number plus `.wal`. Numbers increase and are never reused, so
+//! a position always refers to the same record. The header is 32 bytes, little-endian:
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! |---|---|
 //! | 0..8 | `KVSTWAL\n` |
-//! | 8..12 | version of the format: 1 |
-//! | 12..16 | number of the segment |
-//! | 16..20 | salt of the checksums of its records, random |
-//! | 20..24 | size of the file when it was made |
-//! | 24..28 | made by an opening: the segment that it follows, those between are given up; 0: made ahead of its use |
+//! | 8..12 | format version: 1 |
+//! | 12..16 | segment number |
+//! | 16..20 | random salt for the record checksums |
+//! | 20..24 | initial file size |
+//! | 24..28 | if created by recovery, the segment that it follows, with any segments in between discarded; 0 if preallocated in normal operation |
 //! | 28..32 | crc32c of bytes 0..28 |
 //!
-//! Records follow, then zeros: the file is allocated in full when it is made. It gets its name only
-//! after header and size are on stable storage. So a segment whose header is not sound was damaged;
-//! no crash does that. A segment is never shorter than it was made, until the next one has begun
-//! and states where this one ends. The link to the segment before is not known so early. So it is
-//! the first record ([`super::record::Begin`]).
+//! The header is followed by records and then zeros, because the file is fully allocated when it is
+//! created. It only gets its final name once its header and size are durable, so an invalid header
+//! is always corruption and never the result of a crash. A segment never shrinks below its initial
+//! size until its successor has started and recorded where it ends. The link to the previous
+//! segment is not known at preallocation time, so it is stored in the first record (`SegmentLink`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ const NAME_SUFFIX: &str = ".wal";
 /// Suffix of the names of unfinished files.
 pub(super) const TEMPORARY_SUFFIX: &str = ".tmp";
 
-/// Bytes that are read at once for a record of unknown length: most are shorter.
+/// Size of the first read for a record of unknown length. Most records fit in it.
 const FIRST_READ_BYTES: u32 = 4096;
 
 /// An open segment.
@@ -49,9 +49,9 @@ pub(super) struct Segment {
     pub(super) salt: u32,
     /// Size of the file.
     pub(super) bytes: u32,
-    /// Its size when it was made.
+    /// The initial size of the file.
     pub(super) made_bytes: u32,
-    /// The segment that it follows, if an opening has made it.
+    /// The preceding segment if recovery created this segment, otherwise 0.
     pub(super) follows: u32,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
@@ -62,7 +62,7 @@ pub(super) fn segment_name(number: u32) -> String {
     format!("{number:0NAME_DIGITS$}{NAME_SUFFIX}")
 }
 
-/// Returns the number in a name; `None` if it is no name of a segment.
+/// Parses the number from a segment file name. Returns `None` for any other name.
 pub(super) fn segment_number(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(NAME_SUFFIX)?;
     let legal = digits.len() == NAME_DIGITS && digits.bytes().all(|byte| byte.is_ascii_digit());
@@ -70,9 +70,9 @@ pub(super) fn segment_number(name: &str) -> Option<u32> {
 }
 
 impl Segment {
-    /// Makes a segment, durably, name included. [`Error::DiskFull`] leaves nothing behind. An
-    /// attempt that has [changed nothing](Error::changed_nothing) may be repeated. Any other error
-    /// leaves the state of the directory unknown.
+    /// Durably creates a segment, including its directory entry. [`Error::DiskFull`] leaves no file
+    /// behind. An attempt that has [changed nothing](Error::changed_nothing) may be retried, but
+    /// any other error leaves the state of the directory unknown.
     pub(super) fn create(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -85,7 +85,7 @@ impl Segment {
         let temporary = dir.join(format!("{}{TEMPORARY_SUFFIX}", segment_name(number)));
         let header = encode_header(number, salt, bytes, follows);
         let file = fill(fs, &temporary, &path, &header, bytes).inspect_err(|_| {
-            // Best effort: the next attempt or the next start removes a file that stays.
+            // Best effort: a leftover file is removed by the next attempt or the next recovery.
             let _ = fs.remove(&temporary);
         })?;
         fs.sync_dir(dir).map_err(|error| Error::io(Operation::SyncDir, dir, error))?;
@@ -106,7 +106,7 @@ impl Segment {
         Ok(Self { number, salt, bytes, made_bytes, follows, path: path.to_owned(), file })
     }
 
-    /// Returns the record at `offset`, checked: header and body.
+    /// Reads and verifies the record at `offset`, and returns its header and body.
     pub(super) fn read(&self, offset: u32) -> Result<(RecordHeader, Vec<u8>)> {
         let damaged = |detail: String| Error::corruption(&self.path, offset, detail);
         let left = self.bytes.saturating_sub(offset);
@@ -139,7 +139,7 @@ impl Segment {
     }
 }
 
-/// Makes the file under its temporary name, complete and synced, then renames it.
+/// Creates, allocates and syncs the file under its temporary name, and then renames it.
 fn fill(
     fs: &dyn FileSystem,
     temporary: &Path,
@@ -184,8 +184,8 @@ pub(super) fn encode_header(
     bytes
 }
 
-/// Returns the salt, the first size and the segment before, from a sound header of segment
-/// `number`.
+/// Validates the header of segment `number`, and returns the salt, the initial size and the
+/// preceding segment.
 fn check_header(bytes: &[u8], path: &Path, number: u32) -> Result<(u32, u32, u32)> {
     let damaged = |offset, detail: String| Error::corruption(path, offset, detail);
     let mut cursor = Cursor::new(bytes);
@@ -199,7 +199,7 @@ fn check_header(bytes: &[u8], path: &Path, number: u32) -> Result<(u32, u32, u32
         return Err(damaged(0, "the file ends inside the header of the segment".to_owned()));
     };
     if magic != MAGIC {
-        return Err(damaged(0, "the file is no segment of a log".to_owned()));
+        return Err(damaged(0, "not a log segment: wrong magic".to_owned()));
     }
     if checksum != crc32c::crc32c(&bytes[..28]) {
         return Err(damaged(0, "the checksum of the header does not match".to_owned()));
@@ -211,7 +211,7 @@ fn check_header(bytes: &[u8], path: &Path, number: u32) -> Result<(u32, u32, u32
         )));
     }
     if stated != number {
-        return Err(damaged(12, format!("this is segment {stated} under the name of {number}")));
+        return Err(damaged(12, format!("the file contains segment {stated}, not {number}")));
     }
     Ok(sound)
 }

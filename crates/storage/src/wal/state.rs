@@ -1,5 +1,6 @@
-//! The log in memory: its positions, the buffer, and the segments. Has appending, reading and
-//! releasing. `commit.rs` and `files.rs` have the way to the disk.
+//! The log's in-memory state (positions, write buffer and segments), and the append, read and
+//! release operations. Writing and syncing are in `commit.rs`, and segment management is in
+//! `files.rs`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,10 +22,10 @@ use super::sync::{Condvar, Mutex};
 use super::{Kind, Level, Options, Owner, Position, Record};
 use crate::util::fs::FileSystem;
 
-/// Bodies from here on are copied outside the lock, into a chunk of their own.
+/// Bodies of at least this size are copied outside the lock, into a separate chunk.
 const OWN_CHUNK_BYTES_MIN: usize = 256 << 10;
 
-/// Largest capacity of a buffer that is kept for reuse, and the number of these buffers.
+/// Limits on the size and number of buffers that are kept for reuse.
 const SPARE_BYTES_MAX: usize = 4 << 20;
 const SPARES_MAX: usize = 2;
 
@@ -34,18 +35,18 @@ pub(super) struct Shared {
     pub(super) fs: Arc<dyn FileSystem>,
     pub(super) dir: PathBuf,
     pub(super) options: Options,
-    /// Held while segments are made or removed. Taken before `growing` and `state`.
+    /// Held while segments are created or removed. Acquired before `growing` and `state`.
     pub(super) files: Mutex<()>,
-    /// Held while a segment gets more room. On file systems where that room has to be written, this
-    /// keeps records of other threads from being overwritten. Taken before `state`.
+    /// Held while a segment grows. On file systems where growing writes zeros, this prevents two
+    /// concurrent grows from overwriting records. Acquired before `state`.
     pub(super) growing: Mutex<()>,
     pub(super) state: Mutex<State>,
-    /// Threads that wait for a write or for a sync of others.
+    /// Followers that wait for another thread's write or sync.
     pub(super) writes: Turnstile,
     pub(super) syncs: Turnstile,
     /// Wakes `wal-callbacks`: there may be something to do.
     pub(super) callbacks_due: Condvar,
-    /// Wakes threads that wait to register a callback: some were called.
+    /// Wakes threads that are blocked on registering a callback, after some callbacks have run.
     pub(super) callbacks_called: Condvar,
     /// Wakes `wal-files`: there may be something to do.
     pub(super) files_due: Condvar,
@@ -58,11 +59,12 @@ pub(super) struct Shared {
 /// `segments`.
 #[derive(Debug)]
 pub(super) struct State {
-    /// The active segment; `None` if there is none yet, or no room for one since the opening.
+    /// The active segment, or `None` if none has been started since the log was opened, for example
+    /// because the disk is full.
     pub(super) active: Option<Active>,
-    /// The next segment, made but empty.
+    /// The next segment, preallocated and empty.
     pub(super) ready: Option<Arc<Segment>>,
-    /// Number of the next segment that is made.
+    /// The number of the next segment to create.
     pub(super) next_number: u32,
     /// The link for the first record of the next segment, while there is no active one.
     pub(super) link: SegmentLink,
@@ -72,7 +74,7 @@ pub(super) struct State {
 
     /// The position of the next record.
     pub(super) end: Position,
-    /// The position of the last record, or one before all if there is none.
+    /// The position of the last record, or a position before all records if there is none.
     pub(super) last: Position,
     pub(super) written: Position,
     pub(super) synced: Position,
@@ -87,28 +89,28 @@ pub(super) struct State {
 
     pub(super) writing: CommitTurn,
     pub(super) syncing: CommitTurn,
-    /// Commits and callbacks that the next sync serves.
+    /// Number of commits and callbacks that the next sync will serve.
     pub(super) sync_requests: u64,
-    /// The segment that took records when a sync was last asked for.
+    /// The segment that was active when a sync was last requested.
     pub(super) sync_asked: Option<u32>,
-    /// Number of requests that the last sync served or that waited at its end, and the time that it
-    /// took.
-    pub(super) peers: u64,
+    /// The expected size of the next sync group: the requests that the last sync served, plus those
+    /// waiting when it ended. `last_sync` is that sync's duration.
+    pub(super) expected_requests: u64,
     pub(super) last_sync: Duration,
     pub(super) callbacks: Callbacks,
 
     pub(super) poison: Option<Error>,
     pub(super) removal: Option<Error>,
-    /// True once the last word of the log is written: nothing may follow.
+    /// True once the close marker has been appended. No record may follow it.
     pub(super) closed: bool,
-    /// True once the log's threads shall end.
+    /// True once the background threads have been signalled to exit.
     pub(super) stopping: bool,
     /// True if there is something for `wal-files` to do.
     pub(super) files_work: bool,
     pub(super) counts: Counts,
 }
 
-/// The segment that takes records.
+/// The segment that records are appended to.
 #[derive(Debug)]
 pub(super) struct Active {
     pub(super) segment: Arc<Segment>,
@@ -116,7 +118,7 @@ pub(super) struct Active {
     pub(super) previous_end: Position,
 }
 
-/// Records that follow each other in one segment.
+/// A buffer of consecutive records in one segment.
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub(super) segment: Arc<Segment>,
@@ -124,12 +126,12 @@ pub(super) struct Chunk {
     pub(super) bytes: Vec<u8>,
 }
 
-/// A body on its way into the buffer.
+/// A record body that is about to be buffered.
 struct Body<'a> {
     parts: &'a [&'a [u8]],
     bytes: u32,
     crc: u32,
-    /// The whole record with room for its header, for long records.
+    /// For large records, a copy of the whole record with space for its header.
     copy: Option<Vec<u8>>,
 }
 
@@ -168,7 +170,7 @@ impl Shared {
         if kind < Kind::FIRST {
             let (kind, first) = (kind.0, Kind::FIRST.0);
             return Err(Error::Invalid(format!(
-                "kind {kind} of a record: those below {first} are the log's"
+                "invalid record kind {kind}: kinds below {first} are reserved"
             )));
         }
         let body = Body::new(parts)?;
@@ -203,7 +205,7 @@ impl Shared {
             let oldest = state.segments.keys().next().copied().unwrap_or_default();
             let end = state.end;
             Error::Invalid(format!(
-                "position {position} is not in the log, which has segment {oldest} to position {end}"
+                "position {position} is not in the log, which spans from segment {oldest} to position {end}"
             ))
         };
         let aligned = position.offset.is_multiple_of(ALIGNMENT);
@@ -272,13 +274,13 @@ impl State {
     /// Returns the oldest segment, if no owner needs it.
     pub(super) fn removable(&self) -> Option<Arc<Segment>> {
         let (&number, segment) = self.segments.first_key_value()?;
-        // The last one stays: the next segment begins with its end.
+        // Always keep the newest segment, because the next segment links to its end.
         let newest = *self.segments.keys().next_back()?;
         let needed = self.owners.oldest().map_or(newest, |pin| pin.position.segment);
         (number < needed.min(newest)).then(|| Arc::clone(segment))
     }
 
-    /// Returns the size of the next segment that is made ahead.
+    /// Returns the size of the next segment to preallocate.
     pub(super) fn ahead_bytes(&self, options: &Options) -> u32 {
         let small = small_bytes(options);
         if self.owners.oldest().is_none() {
@@ -288,8 +290,8 @@ impl State {
         u32::try_from(all).unwrap_or(u32::MAX).clamp(small, options.segment_bytes)
     }
 
-    /// Returns the active segment and the size that it may grow to, if it then has room for a
-    /// record of `bytes`.
+    /// Returns the active segment and the size to grow it to, if growing would make a record of
+    /// `bytes` fit.
     pub(super) fn extension(&self, bytes: u32, options: &Options) -> Option<(Arc<Segment>, u32)> {
         let segment = &self.active.as_ref()?.segment;
         let larger = segment.bytes.saturating_mul(2).min(options.segment_bytes);
@@ -297,7 +299,7 @@ impl State {
         (larger > segment.bytes && larger >= needed).then(|| (Arc::clone(segment), larger))
     }
 
-    /// True if no owner needs anything of the log, and its active segment is larger than `bytes`.
+    /// True if all records are released and the active segment is larger than `bytes`.
     pub(super) fn is_spent(&self, bytes: u32) -> bool {
         let large = |active: &Active| active.segment.bytes > bytes;
         self.owners.oldest().is_none() && self.active.as_ref().is_some_and(large)
@@ -312,15 +314,16 @@ impl State {
         self.active.as_ref().is_some_and(|active| room(active) >= bytes + MARK_RECORD_BYTES)
     }
 
-    /// Goes on to the segment that is ready, if there is one that takes a record of `bytes`.
+    /// Rolls over to the preallocated segment, if there is one and it fits a record of `bytes`.
     pub(super) fn roll(&mut self, bytes: u32) -> bool {
         let takes = |segment: &mut Arc<Segment>| segment.bytes >= segment_bytes_for(bytes);
         let Some(segment) = self.ready.take_if(takes) else { return false };
         if self.active.is_some() {
-            // This takes the room for the last word. So a missing next segment is noticed.
+            // Append a forward link in the reserved space, so that recovery can detect a missing
+            // next segment.
             let next = segment.number.to_le_bytes();
             let body = Body::new(&[&next]).map(|body| self.push(OWNER_LOG, KIND_NEXT, body));
-            body.expect("four bytes are no long record");
+            body.expect("a 4-byte body is within the size limit");
         }
         let begin = self.active.take().map_or(self.link, |active| SegmentLink {
             previous: active.segment.number,
@@ -333,19 +336,19 @@ impl State {
         self.active = Some(Active { segment, previous_end });
         let begin = begin.encode();
         let body = Body::new(&[&begin]).map(|body| self.push(OWNER_LOG, KIND_BEGIN, body));
-        body.expect("twelve bytes are no long record");
+        body.expect("a 12-byte body is within the size limit");
         true
     }
 
-    /// Takes the room that every segment keeps for the last word; the log is closed after it.
+    /// Appends the close marker, using the space that every segment reserves for its final record.
     pub(super) fn push_mark(&mut self) {
         if self.active.is_some() {
             let body = Body::new(&[]).map(|body| self.push(OWNER_LOG, KIND_MARK, body));
-            body.expect("an empty body is no long record");
+            body.expect("an empty body is within the size limit");
         }
     }
 
-    /// Returns the `synced_upto` that a record written to `active` at this moment may state.
+    /// Returns the sync watermark (`synced_upto`) for a record that is appended to `active` now.
     fn synced_upto(&self, active: &Active) -> u32 {
         if self.synced.segment == active.segment.number {
             self.synced.offset
@@ -356,9 +359,9 @@ impl State {
         }
     }
 
-    /// Puts a record into the buffer, at `end` of the active segment, which has room for it.
+    /// Buffers a record at position `end`. The active segment must have space for it.
     fn push(&mut self, owner: Owner, kind: Kind, body: Body<'_>) -> Position {
-        let active = self.active.as_ref().expect("whoever pushes has made sure of a segment");
+        let active = self.active.as_ref().expect("the caller ensured an active segment");
         let segment = Arc::clone(&active.segment);
         let header = RecordHeader {
             body_bytes: body.bytes,
@@ -397,12 +400,12 @@ impl State {
             let bytes = self.spares.pop().unwrap_or_default();
             self.chunks.push(Chunk { segment, start, bytes });
         }
-        let bytes = &mut self.chunks.last_mut().expect("there is one now").bytes;
+        let bytes = &mut self.chunks.last_mut().expect("a chunk is open").bytes;
         bytes.extend_from_slice(header);
         body.copy_to(bytes);
     }
 
-    /// Takes back the buffers of written chunks, and marks their segments as dirty.
+    /// Recycles the buffers of written chunks, and marks their segments as dirty.
     pub(super) fn recycle(&mut self, chunks: Vec<Chunk>) {
         for Chunk { segment, mut bytes, .. } in chunks {
             self.chunk_bytes -= bytes.len();
@@ -417,7 +420,7 @@ impl State {
     }
 }
 
-/// The smallest segment that takes a record of `bytes`.
+/// Returns the smallest segment size that fits a record of `bytes`.
 pub(super) const fn segment_bytes_for(bytes: u32) -> u32 {
     SEGMENT_HEADER_BYTES + BEGIN_RECORD_BYTES + bytes + MARK_RECORD_BYTES
 }

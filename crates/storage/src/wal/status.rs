@@ -1,13 +1,12 @@
-//! The figures of the log for operators: [`Status`], and [`Histogram`], which counts by powers of
-//! two.
+//! WAL statistics: [`Status`], and a [`Histogram`] with power-of-two buckets.
 
 use super::{Error, Pin, Position};
 
 /// Buckets of a [`Histogram`].
 pub const BUCKETS: usize = 32;
 
-/// Counts of values by powers of two. Bucket `n` counts the values up to and including `2^n` that
-/// are above the bucket before. The last bucket counts all above.
+/// A histogram with power-of-two buckets. Bucket `n` counts the values above the previous bucket's
+/// bound, up to and including `2^n`. The last bucket also counts all larger values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Histogram {
     /// Values in each bucket.
@@ -29,16 +28,16 @@ impl Histogram {
     }
 }
 
-/// Sizes and counts since the opening.
+/// The log's current state, and its counters since it was opened.
 #[derive(Debug, Clone)]
 pub struct Status {
     /// Segments with records, the active one included.
     pub segments: usize,
-    /// Bytes of all segments on disk, the one made ready included.
+    /// Total size of all segments on disk, including the preallocated segment.
     pub disk_bytes: u64,
     /// Bytes of records that wait to be written.
     pub buffer_bytes: usize,
-    /// Callbacks that wait.
+    /// Number of pending callbacks.
     pub callbacks: usize,
     /// The position of the next record.
     pub end: Position,
@@ -46,32 +45,33 @@ pub struct Status {
     pub written: Position,
     /// The first position that is not on stable storage.
     pub synced: Position,
-    /// The owner that holds the oldest segment; `None` if no owner needs anything.
+    /// The owner with the oldest unreleased record, or `None` if all records are released.
     pub oldest: Option<Pin>,
     /// Counters and histograms.
     pub counts: Counts,
-    /// The reason why the log takes no more writes.
+    /// The failure that poisoned the log, if any.
     pub poison: Option<Error>,
-    /// The reason why the last removal of a segment failed; `None` if it went well.
+    /// The error from the last segment removal, or `None` if it succeeded.
     pub removal: Option<Error>,
 }
 
-/// Counters since the opening.
+/// Counters since the log was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Records appended.
     pub records: u64,
     /// Their bytes, headers and padding included.
     pub record_bytes: u64,
-    /// Writes.
+    /// Write system calls.
     pub writes: u64,
-    /// Segments that were made on the way of an append, because none was ready.
+    /// Segments that an append had to create itself, because none was preallocated.
     pub segments_late: u64,
     /// Segments removed.
     pub segments_removed: u64,
     /// Times an append had to write because the buffer was full.
     pub buffer_full: u64,
-    /// How many commits and callbacks each sync served; its count is that of the syncs.
+    /// The number of commits and callbacks served per sync. The histogram's count is the number of
+    /// syncs.
     pub sync_group: Histogram,
     /// How long each sync took, in microseconds, rounded up.
     pub sync_micros: Histogram,

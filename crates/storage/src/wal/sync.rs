@@ -1,5 +1,5 @@
-//! Mutex and condition variable of the log: `parking_lot`'s. In tests they can be those of
-//! `shuttle`, which tries the orders in which threads may run (`tests/model.rs`).
+//! The log's mutex and condition variable. They come from `parking_lot`, but tests can switch to
+//! `shuttle`'s versions to explore thread interleavings (see `tests/model.rs`).
 
 #[cfg(not(test))]
 pub(super) use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -17,7 +17,7 @@ mod model {
         static MODEL: Cell<bool> = const { Cell::new(false) };
     }
 
-    /// Chooses whether this thread makes shuttle's locks from here on, or real ones.
+    /// Selects whether locks that this thread creates from now on are shuttle locks or real locks.
     pub(in crate::wal) fn set_model(model: bool) {
         MODEL.set(model);
     }
@@ -32,11 +32,11 @@ mod model {
     pub(in crate::wal) struct MutexGuard<'a, T> {
         mutex: &'a Mutex<T>,
         /// `None` only while the guard is unlocked or waits.
-        held: Option<Held<'a, T>>,
+        held: Option<InnerGuard<'a, T>>,
     }
 
     #[derive(Debug)]
-    enum Held<'a, T> {
+    enum InnerGuard<'a, T> {
         Real(parking_lot::MutexGuard<'a, T>),
         Model(shuttle::sync::MutexGuard<'a, T>),
     }
@@ -54,11 +54,11 @@ mod model {
             MutexGuard { mutex: self, held: Some(self.hold()) }
         }
 
-        fn hold(&self) -> Held<'_, T> {
+        fn hold(&self) -> InnerGuard<'_, T> {
             match self {
-                Self::Real(mutex) => Held::Real(mutex.lock()),
+                Self::Real(mutex) => InnerGuard::Real(mutex.lock()),
                 Self::Model(mutex) => {
-                    Held::Model(mutex.lock().unwrap_or_else(PoisonError::into_inner))
+                    InnerGuard::Model(mutex.lock().unwrap_or_else(PoisonError::into_inner))
                 }
             }
         }
@@ -78,8 +78,8 @@ mod model {
 
         fn deref(&self) -> &T {
             match self.held.as_ref().expect("held outside of unlocked and wait") {
-                Held::Real(guard) => guard,
-                Held::Model(guard) => guard,
+                InnerGuard::Real(guard) => guard,
+                InnerGuard::Model(guard) => guard,
             }
         }
     }
@@ -87,8 +87,8 @@ mod model {
     impl<T> DerefMut for MutexGuard<'_, T> {
         fn deref_mut(&mut self) -> &mut T {
             match self.held.as_mut().expect("held outside of unlocked and wait") {
-                Held::Real(guard) => guard,
-                Held::Model(guard) => guard,
+                InnerGuard::Real(guard) => guard,
+                InnerGuard::Model(guard) => guard,
             }
         }
     }
@@ -113,12 +113,12 @@ mod model {
         pub(in crate::wal) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
             let held = guard.held.take().expect("held outside of unlocked and wait");
             guard.held = Some(match (self, held) {
-                (Self::Real(condvar), Held::Real(mut held)) => {
+                (Self::Real(condvar), InnerGuard::Real(mut held)) => {
                     condvar.wait(&mut held);
-                    Held::Real(held)
+                    InnerGuard::Real(held)
                 }
-                (Self::Model(condvar), Held::Model(held)) => {
-                    Held::Model(condvar.wait(held).unwrap_or_else(PoisonError::into_inner))
+                (Self::Model(condvar), InnerGuard::Model(held)) => {
+                    InnerGuard::Model(condvar.wait(held).unwrap_or_else(PoisonError::into_inner))
                 }
                 _ => unreachable!("a log is made on one thread"),
             });

@@ -1,17 +1,17 @@
-//! Tells a torn tail from damage, at the place where replay finds no further record.
+//! Distinguishes a torn tail from corruption, at the position where replay stops.
 //!
-//! After a power loss, the unsynced end of a log may be torn, have holes, or be missing. Records
-//! beyond it may have survived. None of that was acknowledged as durable, and all of it is cut. But
-//! if *anything* beyond the place was written after a sync had covered it, the place was sound
-//! once. Then an acknowledged record is damaged.
+//! After a power loss, the unsynced end of the log may be torn, have holes or be missing, and later
+//! records may have survived. None of that data was acknowledged as durable, so all of it is
+//! truncated. But if *any* later record was appended after a sync had covered the stop position,
+//! then the data there was once valid, and an acknowledged record is corrupt.
 //!
-//! Every record states how far the log was synced when it was written. So the search looks at
-//! everything beyond the place, in steps of 8 bytes, in this segment and the later ones. It looks
-//! for a sound record that vouches for more than is left.
+//! Every record has a sync watermark, which states how far the log was synced when the record was
+//! appended. The search therefore scans the rest of this segment and all later segments in 8-byte
+//! steps, for a valid record whose watermark is beyond the stop position.
 //!
-//! Values of users cannot imitate a sound record, because users do not know the salt. They could
-//! make the search slow, with bytes that look like the headers of long records. The search is
-//! limited, and refuses then.
+//! User values cannot imitate a valid record, because users do not know the salt. They could slow
+//! down the search with bytes that resemble the headers of long records, so the work is capped, and
+//! recovery fails if it reaches the cap.
 
 use super::Position;
 use super::error::{Error, Result};
@@ -19,20 +19,20 @@ use super::record::{ALIGNMENT, KIND_BEGIN, RECORD_HEADER_BYTES, RecordHeader, Se
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::window::Window;
 
-/// Most bytes of candidates whose checksums are computed in one search: about a second. Small in
-/// tests, so that they reach it.
+/// Maximum number of candidate bytes to checksum in one search, which takes about a second. Tests
+/// use a small limit so that they can reach it.
 const CHECKED_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 4 << 30 };
 
-/// The place where replay ends.
+/// Where replay stopped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ReplayEnd {
     pub(super) position: Position,
-    /// The reason why there is no record.
+    /// Why the data at that position is not a valid record.
     pub(super) reason: String,
 }
 
-/// Returns `Ok` if nothing at or beyond `stop` was ever promised. `segments` has the segment of
-/// `stop` and all later ones.
+/// Returns `Ok` if no sync watermark shows that data at or beyond `stop` was durable. `segments`
+/// contains the segment of `stop` and all later segments.
 pub(super) fn judge(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
     let mut search = Search { stop, checked_bytes: 0 };
     for &segment in segments {
@@ -41,17 +41,17 @@ pub(super) fn judge(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
         } else {
             SEGMENT_HEADER_BYTES
         };
-        let voucher = search.voucher(segment, from).map_err(|error| match error {
+        let proof = search.find_proof(segment, from).map_err(|error| match error {
             SearchResult::Failed(error) => error,
             SearchResult::TooLong => search.refuse(
                 segments,
-                "whether it is a torn tail or damage cannot be told from what follows",
+                "cannot distinguish a torn tail from corruption: search limit reached",
             ),
         })?;
-        if let Some(voucher) = voucher {
+        if let Some(proof) = proof {
             let file = segment.path.display();
             let detail = format!(
-                "the record at offset {voucher} of {file} was written after this place had been synced"
+                "the record at offset {proof} of {file} shows that the invalid data had been synced"
             );
             return Err(search.refuse(segments, &detail));
         }
@@ -59,7 +59,8 @@ pub(super) fn judge(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
     Ok(())
 }
 
-/// Returns the position up to which a sound record states that the log was on stable storage.
+/// Returns a valid record's sync watermark: the position up to which the log was known to be
+/// durable.
 pub(super) fn promise(header: &RecordHeader, body: &[u8]) -> Position {
     let own = match header.synced_upto {
         0 => Position::BEGINNING,
@@ -91,9 +92,9 @@ impl From<Error> for SearchResult {
 }
 
 impl Search<'_> {
-    /// Returns the offset in `segment`, from `from` on, of a record that vouches for more than the
-    /// stop.
-    fn voucher(&mut self, segment: &Segment, from: u32) -> Result<Option<u32>, SearchResult> {
+    /// Searches `segment`, starting at `from`, for a record whose sync watermark is beyond the stop
+    /// position. Returns that record's offset.
+    fn find_proof(&mut self, segment: &Segment, from: u32) -> Result<Option<u32>, SearchResult> {
         let mut window = Window::new(segment);
         let mut offset = from;
         loop {
@@ -102,7 +103,7 @@ impl Search<'_> {
                 return Ok(None);
             }
             let mut step = ALIGNMENT;
-            // Most places fail already here.
+            // A cheap check of the segment number rejects most offsets.
             if head[8..12] == segment.number.to_le_bytes()
                 && let Ok((header, body)) = self.candidate(&mut window, segment, offset)?
             {

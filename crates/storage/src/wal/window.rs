@@ -1,10 +1,10 @@
-//! Reads a segment from front to back through a window of memory, record by record.
+//! Sequential, buffered reading of a segment's records, through a sliding window.
 
 use super::error::Result;
 use super::record::{RECORD_HEADER_BYTES, RecordHeader, verify};
 use super::segment::Segment;
 
-/// Bytes read at once; a longer record widens the window for itself.
+/// Default window size. The window grows to fit a larger record.
 const WINDOW_BYTES: u32 = 256 << 10;
 
 /// A piece of a segment in memory.
@@ -20,7 +20,7 @@ impl<'a> Window<'a> {
         Self { segment, start: 0, bytes: Vec::new() }
     }
 
-    /// Returns `count` bytes from `offset` on, or as many as there are.
+    /// Returns `count` bytes starting at `offset`, or fewer at the end of the file.
     pub(super) fn bytes(&mut self, offset: u32, count: u32) -> Result<&[u8]> {
         let count = count.min(self.segment.bytes.saturating_sub(offset));
         let inside = |within: usize| within + count as usize <= self.bytes.len();
@@ -45,7 +45,7 @@ impl<'a> Window<'a> {
         Ok(())
     }
 
-    /// Returns the record at `offset`, or the reason why there is none.
+    /// Returns the record at `offset`, or why the data there is not a valid record.
     pub(super) fn record(
         &mut self,
         offset: u32,

@@ -1,4 +1,4 @@
-//! The promises of all calls, when nothing fails before the end.
+//! Tests for the guarantees of the WAL API, without injected faults.
 
 use std::sync::Mutex;
 
@@ -157,11 +157,11 @@ fn full_segments_are_synced_early_only_if_syncs_are_requested() {
         wal.maintain().expect("maintained");
     };
     let synced = || wal.reached(Level::Sync);
-    // Opening is a sync.
+    // Opening the log counts as a sync request.
     (0..2).for_each(|_| fill());
     let at_first = synced();
     (0..3).for_each(|_| fill());
-    assert_eq!(synced(), at_first, "nobody asks");
+    assert_eq!(synced(), at_first, "no sync was requested");
     // Released records need no sync.
     wal.release_all(ONE);
     wal.maintain().expect("maintained");
@@ -172,7 +172,7 @@ fn full_segments_are_synced_early_only_if_syncs_are_requested() {
     let active = wal.end().segment();
     assert_eq!(synced().segment(), active, "all before the active one");
     fill();
-    assert_eq!(synced().segment(), active, "nobody has asked since that one began");
+    assert_eq!(synced().segment(), active, "no sync was requested since that segment started");
     wal.barrier(Level::Sync).expect("synced");
     assert_eq!(synced(), wal.end());
 }
@@ -256,7 +256,7 @@ fn callbacks_are_bounded_and_may_call_the_log() {
 }
 
 #[test]
-fn a_dropped_log_answers_every_callback() {
+fn a_dropped_log_completes_every_callback() {
     let fs = SimFileSystem::new(1);
     let wal = reopen(&fs).wal;
     let (send, receive) = std::sync::mpsc::sync_channel(2);
@@ -272,7 +272,7 @@ fn a_dropped_log_answers_every_callback() {
 }
 
 #[test]
-fn a_position_that_was_not_given_out_is_refused() {
+fn a_position_beyond_the_end_is_rejected() {
     let fs = SimFileSystem::new(1);
     let wal = reopen(&fs).wal;
     let end = wal.end();

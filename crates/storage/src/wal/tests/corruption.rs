@@ -1,5 +1,6 @@
-//! Damage on the disk is refused with file and offset. If nothing later vouches for the place, it
-//! is taken for the torn tail that it may be. The log never gives a record that was not written.
+//! Corruption tests. Corrupt data is reported with its file and offset, unless no later sync
+//! watermark covers it, in which case it is treated as a torn tail. The log never returns a record
+//! that was not written.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,8 +10,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::util::fs::sim::SECTOR_BYTES;
 
-/// A log of three segments, all durable. Returns the records, and how many of them the last group
-/// has.
+/// Builds a fully durable log of three segments. Returns the records, and the size of the last
+/// commit group.
 fn sample(closed: bool) -> (SimFileSystem, Vec<Seen>, usize) {
     let fs = SimFileSystem::new(1);
     let wal = reopen(&fs).wal;
@@ -39,8 +40,8 @@ fn content(fs: &SimFileSystem) -> BTreeMap<PathBuf, Vec<u8>> {
     segment_files(fs).into_iter().map(read).collect()
 }
 
-/// Opens a damaged log. Returns the records, or `None` if it was refused. A refusal must name one
-/// of `files`, and change nothing.
+/// Opens a corrupt log. Returns the records, or `None` if the open failed. A failed open must name
+/// one of `files`, and must not modify anything.
 fn opened_or_refused(fs: &SimFileSystem, files: &[PathBuf], context: &str) -> Option<Vec<Seen>> {
     let before = content(fs);
     match open(fs, 9) {
@@ -55,7 +56,7 @@ fn opened_or_refused(fs: &SimFileSystem, files: &[PathBuf], context: &str) -> Op
 }
 
 #[test]
-fn a_flipped_bit_is_refused_or_costs_the_last_group_only() {
+fn a_bit_flip_is_detected_or_loses_only_the_last_group() {
     for closed in [true, false] {
         let (fs, records, last_group) = sample(closed);
         let sure = if closed { records.len() } else { records.len() - last_group };
@@ -82,7 +83,7 @@ fn a_flipped_bit_is_refused_or_costs_the_last_group_only() {
 }
 
 #[test]
-fn a_file_cut_short_anywhere_is_refused_or_costs_nothing() {
+fn any_truncation_is_detected_or_loses_nothing() {
     for closed in [true, false] {
         let (fs, records, _) = sample(closed);
         for (path, bytes) in content(&fs) {
@@ -101,7 +102,7 @@ fn a_file_cut_short_anywhere_is_refused_or_costs_nothing() {
 }
 
 #[test]
-fn a_lost_sector_is_refused_or_costs_the_last_group_only() {
+fn a_lost_sector_is_detected_or_loses_only_the_last_group() {
     let (fs, records, last_group) = sample(false);
     let mut refused = 0;
     for (path, bytes) in content(&fs) {
@@ -135,7 +136,8 @@ fn a_missing_segment_in_the_middle_is_refused_by_name() {
         let text = error.to_string();
         assert!(matches!(error, Error::Corruption { .. }) && text.contains("missing"), "{text}");
     }
-    // The oldest ones look like a removal; an owner finds the gap by its own numbers.
+    // A missing oldest segment looks like a normal removal. The owner must detect the gap in its
+    // own sequence numbers.
     let damaged = fs.restart(0);
     damaged.remove(&files[0]).expect("removed");
     let seen = reopen(&damaged).seen;
@@ -163,9 +165,9 @@ fn swapped_and_foreign_segments_are_refused() {
     damaged.rename(&files[1], &files[0]).expect("renamed");
     damaged.rename(&other, &files[1]).expect("renamed");
     let error = open(&damaged, 9).err().expect("refused");
-    assert!(error.to_string().contains("this is segment 2 under the name of 1"), "{error}");
-    // The second segment of another log: the right number and name, another salt, another end of
-    // the one before.
+    assert!(error.to_string().contains("contains segment 2, not 1"), "{error}");
+    // Substitute the second segment of another log. It has the right number and name, but a
+    // different salt and a different end offset for its predecessor.
     let foreign = SimFileSystem::new(5);
     let wal = open(&foreign, 556).expect("opened").wal;
     (0..12).for_each(|_| _ = append(&wal, ONE, &[9; 90]));
@@ -180,13 +182,14 @@ fn swapped_and_foreign_segments_are_refused() {
 
 #[test]
 fn log_bytes_inside_a_value_are_not_taken_for_records() {
-    // An old log with the same numbers and offsets, and records that vouch for everything.
+    // An old log with the same segment numbers and offsets, whose sync watermarks cover everything.
     let (old, ..) = sample(true);
     let old: Vec<u8> = content(&old).into_values().flatten().collect();
     let fs = SimFileSystem::new(2);
     let options = Options { segment_bytes: 16 << 10, ..small(4321) };
     let wal = open_with(Arc::new(fs.clone()), Path::new(DIR), options).expect("opened").wal;
-    // All eight alignments, so that one of them puts the old records where records begin.
+    // Try all eight alignments, so that in one of them the embedded records are aligned like real
+    // records.
     let bodies: Vec<Vec<u8>> =
         (0..8).map(|shift| [&vec![0; shift], old.as_slice()].concat()).collect();
     for body in &bodies {
@@ -212,15 +215,15 @@ fn search_ends_in_a_value_full_of_plausible_headers() {
     let wal = open_with(Arc::new(fs.clone()), Path::new(DIR), options).expect("opened").wal;
     let first = append(&wal, ONE, &[1; 2000]);
     wal.commit(first, Level::Sync).expect("synced");
-    // This is segment 1, and a length that is a plausible promise as well, at every place where a
-    // record could begin.
+    // At every aligned offset, the value looks like a header with segment number 1, and a plausible
+    // length and sync watermark.
     let header = [1u32.to_le_bytes(), 800u32.to_le_bytes()].concat();
     let torn = append(&wal, ONE, &[&[0; 7], header.repeat(2000).as_slice()].concat());
     wal.commit(torn, Level::Buffered).expect("written");
     drop(wal);
     fs.corrupt(&segment_files(&fs)[0], u64::from(torn.offset), 1).expect("a byte of the file");
     let error = open(&fs, 9).err().expect("neither torn nor damaged for sure");
-    assert!(error.to_string().contains("cannot be told"), "{error}");
+    assert!(error.to_string().contains("cannot distinguish"), "{error}");
 }
 
 #[test]
@@ -230,8 +233,8 @@ fn record_after_the_stated_end_of_its_segment_is_refused() {
     let bytes = content(&fs).remove(&files[0]).expect("there");
     let last = records.iter().rfind(|seen| seen.position.segment == 1).expect("some");
     let (from, to) = (last.position.offset as usize, bytes.len());
-    // The last record follows itself once more. It is sound, but the next segment states an earlier
-    // end.
+    // Duplicate the last record. The copy is valid, but lies beyond the end that the next segment
+    // records.
     let copy = &bytes[from..to - (to - from) % 8];
     let damaged = fs.restart(0);
     let file = damaged.open_write(&files[0]).expect("opened");
@@ -244,7 +247,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn any_bytes_for_a_segment_are_judged_without_panic(
+    fn arbitrary_segment_bytes_do_not_panic(
         name in 1u32..5,
         header: bool,
         bytes in proptest::collection::vec(prop_oneof![4 => Just(0u8), 1 => any::<u8>()], 0..600),
@@ -265,7 +268,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_behind_a_header_are_judged_without_panic(
+    fn arbitrary_bytes_after_a_header_do_not_panic(
         words in proptest::collection::vec(prop_oneof![Just(1u32), Just(64), Just(0), Just(u32::MAX), any::<u32>()], 0..300),
     ) {
         let fs = SimFileSystem::new(1);
@@ -276,6 +279,6 @@ proptest! {
         let behind = segment::SEGMENT_HEADER_BYTES + record::BEGIN_RECORD_BYTES;
         file.write_at(&bytes, u64::from(behind) + 32).expect("written");
         let opened = open(&fs, 9);
-        prop_assert!(opened.is_ok_and(|opened| opened.seen.is_empty()), "nothing was ever promised there");
+        prop_assert!(opened.is_ok_and(|opened| opened.seen.is_empty()), "no sync watermark covers those bytes");
     }
 }

@@ -1,23 +1,24 @@
-//! The power goes at every step, and again at every step of the opening after it. Records that were
-//! acknowledged as durable are there, the survivors are a prefix, and opening twice gives the same.
+//! Simulates a power loss at every step, and again at every step of the following recovery. Records
+//! acknowledged as durable must survive, the survivors must be a prefix, and recovery must be
+//! idempotent.
 
-use super::workload::{Told, run};
+use super::workload::{Acknowledgements, run};
 use super::*;
 
 const STEPS: u32 = 60;
 const WORKLOADS: u64 = 12;
 const SURVIVALS: u64 = 6;
 
-fn crashed_at(workload: u64, step: Option<u64>) -> (SimFileSystem, Told) {
+fn crashed_at(workload: u64, step: Option<u64>) -> (SimFileSystem, Acknowledgements) {
     let fs = SimFileSystem::new(workload);
     if let Some(step) = step {
         fs.crash_at(step);
     }
-    let mut told = Told::default();
+    let mut acks = Acknowledgements::default();
     if let Ok(opened) = open(&fs, workload) {
-        run(&opened.wal, workload, STEPS, &mut told);
+        run(&opened.wal, workload, STEPS, &mut acks);
     }
-    (fs, told)
+    (fs, acks)
 }
 
 fn steps_of(workload: u64) -> u64 {
@@ -29,30 +30,31 @@ fn crash_at_any_step_keeps_acknowledged_records() {
     let (mut segments, mut lost) = (0, 0);
     for workload in 0..WORKLOADS {
         for step in 0..=steps_of(workload) {
-            let (fs, told) = crashed_at(workload, Some(step));
+            let (fs, acks) = crashed_at(workload, Some(step));
             let killed = reopen(&fs.restart_killed());
             let context = || format!("workload {workload}, step {step}\n{}", fs.log_text());
-            told.check(&killed.seen, told.written).unwrap_or_else(|e| panic!("{e}: {}", context()));
+            acks.check(&killed.seen, acks.written).unwrap_or_else(|e| panic!("{e}: {}", context()));
             for survival in 0..SURVIVALS {
                 let after = fs.restart(survival);
                 let opened = open(&after, survival)
                     .unwrap_or_else(|e| panic!("{e}: survival {survival}, {}", context()));
-                told.check(&opened.seen, told.synced)
+                acks.check(&opened.seen, acks.synced)
                     .unwrap_or_else(|e| panic!("{e}: survival {survival}, {}", context()));
                 segments = segments.max(opened.recovery.segments);
                 lost += usize::from(opened.recovery.torn.is_some());
-                goes_on(&after, opened, &told);
+                check_log_is_usable(&after, opened, &acks);
             }
         }
     }
     assert!(segments > 2 && lost > 100, "the workloads show nothing: {segments}, {lost}");
 }
 
-/// Checks that positions are new, and that new records are found with the old ones.
-fn goes_on(fs: &SimFileSystem, opened: Opened, told: &Told) {
+/// Checks that the recovered log reuses no position, and that a new record survives along with the
+/// old records.
+fn check_log_is_usable(fs: &SimFileSystem, opened: Opened, acks: &Acknowledgements) {
     let Opened { wal, mut seen, .. } = opened;
     let position = append(&wal, ONE, b"after the crash");
-    let used = told.records.last().map_or(Position::BEGINNING, |record| record.position);
+    let used = acks.records.last().map_or(Position::BEGINNING, |record| record.position);
     assert!(position > used, "{position} was used before {used}");
     wal.commit(position, Level::Sync).expect("synced");
     let body = b"after the crash".to_vec();
@@ -65,17 +67,18 @@ fn goes_on(fs: &SimFileSystem, opened: Opened, told: &Told) {
 #[ignore = "long"]
 fn crash_while_opening_loses_nothing_for_the_next_opening() {
     for workload in 0..WORKLOADS / 2 {
-        // Every third step is enough here: each one has some twenty steps of opening behind it.
+        // Every third step is enough here, because each is combined with about twenty recovery
+        // steps.
         for step in (0..=steps_of(workload)).step_by(3) {
-            let (fs, told) = crashed_at(workload, Some(step));
+            let (fs, acks) = crashed_at(workload, Some(step));
             for survival in 0..2 {
-                second_crash(&fs, &told, survival, &format!("workload {workload}, step {step}"));
+                second_crash(&fs, &acks, survival, &format!("workload {workload}, step {step}"));
             }
         }
     }
 }
 
-fn second_crash(fs: &SimFileSystem, told: &Told, survival: u64, context: &str) {
+fn second_crash(fs: &SimFileSystem, acks: &Acknowledgements, survival: u64, context: &str) {
     let whole = fs.restart(survival);
     let expected = reopen(&whole).seen;
     for step in 0..whole.steps() {
@@ -91,7 +94,7 @@ fn second_crash(fs: &SimFileSystem, told: &Told, survival: u64, context: &str) {
                 panic!("{error}: {context}, opening cut at {step}\n{}", second.log_text())
             });
             assert_eq!(opened.seen, expected, "{context}, opening cut at {step}");
-            goes_on(&after, opened, told);
+            check_log_is_usable(&after, opened, acks);
         }
     }
 }

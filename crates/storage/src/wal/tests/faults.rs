@@ -1,9 +1,9 @@
-//! Every call fails once, in every way: the log is poisoned, or nothing has happened. A lost record
-//! is never acknowledged, and a second sync never counts as good.
+//! Injects every kind of fault into every file system call. Each fault must either poison the log
+//! or have no effect. A lost record is never acknowledged, and a retried sync is never trusted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::workload::{Told, run};
+use super::workload::{Acknowledgements, run};
 use super::*;
 use crate::util::fs::is_out_of_handles;
 use crate::util::fs::sim::{Effect, Fault, Operation};
@@ -28,10 +28,10 @@ fn failure_of_any_call_keeps_acknowledged_records() {
         let steps = steps_of(workload);
         for effect in effects {
             for step in opening..steps {
-                let told = fail_at(workload, step, effect);
-                poisoned += u64::from(told.poisoned);
-                full += u64::from(told.disk_full > 0 && !told.poisoned);
-                not_made += u64::from(told.not_made > 0 && !told.poisoned);
+                let acks = fail_at(workload, step, effect);
+                poisoned += u64::from(acks.poisoned);
+                full += u64::from(acks.disk_full > 0 && !acks.poisoned);
+                not_made += u64::from(acks.not_made > 0 && !acks.poisoned);
             }
         }
     }
@@ -41,36 +41,36 @@ fn failure_of_any_call_keeps_acknowledged_records() {
 
 fn steps_of(workload: u64) -> u64 {
     let fs = SimFileSystem::new(workload);
-    run(&open(&fs, workload).expect("opened").wal, workload, STEPS, &mut Told::default());
+    run(&open(&fs, workload).expect("opened").wal, workload, STEPS, &mut Acknowledgements::default());
     fs.steps()
 }
 
-fn fail_at(workload: u64, step: u64, effect: Effect) -> Told {
+fn fail_at(workload: u64, step: u64, effect: Effect) -> Acknowledgements {
     let fs = SimFileSystem::new(workload);
     let wal = open(&fs, workload).expect("opened").wal;
-    let mut told = Told::default();
+    let mut acks = Acknowledgements::default();
     fs.inject(Fault::at_step(step, effect));
-    run(&wal, workload, STEPS, &mut told);
+    run(&wal, workload, STEPS, &mut acks);
     let context = || format!("workload {workload}, {effect:?} at {step}\n{}", fs.log_text());
     assert_eq!(fs.faults_struck(), 1, "{}", context());
-    if told.poisoned || wal.status().poison.is_some() {
-        refuses_all(&fs, &wal, &told);
+    if acks.poisoned || wal.status().poison.is_some() {
+        refuses_all(&fs, &wal, &acks);
     } else {
-        wal.barrier(Level::Sync).expect("the log goes on");
-        told.synced = told.records.len();
+        wal.barrier(Level::Sync).expect("the log is still usable");
+        acks.synced = acks.records.len();
     }
     drop(wal);
     for survival in 0..4 {
         let after = fs.restart(survival);
         let opened = open(&after, 5).unwrap_or_else(|error| panic!("{error}: {}", context()));
-        told.check(&opened.seen, told.synced)
+        acks.check(&opened.seen, acks.synced)
             .unwrap_or_else(|error| panic!("{error}: survival {survival}, {}", context()));
     }
-    told
+    acks
 }
 
-/// After a failed sync, the system reads back records that the disk may not have, and takes them
-/// for written.
+/// After a failed sync, the kernel marks the pages as clean and still serves records that may not
+/// be on disk.
 #[test]
 fn records_replayed_after_a_failed_sync_are_durable() {
     for survival in 0..32 {
@@ -90,10 +90,10 @@ fn records_replayed_after_a_failed_sync_are_durable() {
     }
 }
 
-fn refuses_all(fs: &SimFileSystem, wal: &Wal, told: &Told) {
+fn refuses_all(fs: &SimFileSystem, wal: &Wal, acks: &Acknowledgements) {
     let steps = fs.steps();
     assert!(matches!(wal.append(ONE, Kind::FIRST, &[b"x"]), Err(Error::Poisoned { .. })));
-    if let Some(last) = told.records.last() {
+    if let Some(last) = acks.records.last() {
         let synced = wal.commit(last.position, Level::Sync);
         assert_eq!(synced.is_ok(), last.position < wal.reached(Level::Sync));
     }
@@ -104,8 +104,8 @@ fn refuses_all(fs: &SimFileSystem, wal: &Wal, told: &Told) {
 #[test]
 fn failed_opening_loses_nothing_for_the_next_one() {
     let fs = SimFileSystem::new(3);
-    let mut told = Told::default();
-    run(&reopen(&fs).wal, 3, STEPS, &mut told);
+    let mut acks = Acknowledgements::default();
+    run(&reopen(&fs).wal, 3, STEPS, &mut acks);
     let torn = fs.restart(9);
     let whole = torn.restart(0);
     let expected = reopen(&whole).seen;
@@ -149,7 +149,7 @@ fn failed_sync_poisons_the_log_and_names_the_file() {
     assert!(wal.drive() && called.load(Ordering::SeqCst));
     assert_eq!(fs.count(Operation::Sync), syncs, "no second sync");
     wal.commit(durable, Level::Sync).expect("was reached before");
-    assert_eq!(wal.read(durable).expect("reading goes on").body, b"durable");
+    assert_eq!(wal.read(durable).expect("reads still work").body, b"durable");
     assert!(wal.status().poison.is_some());
     assert!(wal.close().is_err());
 }
@@ -304,7 +304,7 @@ fn failure_while_the_log_shrinks_keeps_later_records_durable() {
     let begin = fs.steps();
     wal.maintain().expect("maintained");
     assert_eq!(wal.status().disk_bytes, 2 * u64::from(SEGMENT_BYTES_MIN));
-    let mut went_on = 0;
+    let mut survived = 0;
     for step in begin..fs.steps() {
         for effect in [Effect::Io, Effect::DiskFull, Effect::NoHandles] {
             let (fs, wal) = spent();
@@ -317,7 +317,7 @@ fn failure_while_the_log_shrinks_keeps_later_records_durable() {
                 continue;
             }
             drop(wal);
-            went_on += 1;
+            survived += 1;
             let seen = reopen(&fs.restart(1)).seen;
             assert!(
                 bodies(&seen).ends_with(&later.iter().map(Vec::as_slice).collect::<Vec<_>>()),
@@ -325,5 +325,5 @@ fn failure_while_the_log_shrinks_keeps_later_records_durable() {
             );
         }
     }
-    assert!(went_on > 5, "{went_on}");
+    assert!(survived > 5, "{survived}");
 }

@@ -1,5 +1,5 @@
-//! The log as its callers see it, with one file for each property. This file has the common parts:
-//! a small log on the simulated disk, and the records that a visitor saw.
+//! Black-box tests of the WAL, with one file per property. This file has the shared helpers: a
+//! small log on the simulated disk, and a record of what was replayed.
 
 mod contract;
 mod corruption;
@@ -18,8 +18,8 @@ use crate::util::fs::{FileSystem, RealFileSystem};
 
 const DIR: &str = "/log";
 
-/// The smallest segments, so that a short story has many; with every fourth seed they grow with the
-/// log.
+/// Options with minimum-size segments, so that a short test uses many segments. For every fourth
+/// seed, the segments grow with the log.
 fn small(salt_seed: u64) -> Options {
     Options {
         segment_bytes: if salt_seed % 4 == 3 { 8 * SEGMENT_BYTES_MIN } else { SEGMENT_BYTES_MIN },
@@ -30,7 +30,7 @@ fn small(salt_seed: u64) -> Options {
     }
 }
 
-/// A record with its place.
+/// A record and its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Seen {
     position: Position,

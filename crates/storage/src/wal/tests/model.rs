@@ -1,6 +1,6 @@
-//! The commit protocol under many orders of its threads (shuttle, seeded). No thread waits for
-//! ever, and with a crash at any moment no acknowledgement is false. A failure prints the schedule
-//! that led to it; `shuttle::replay` repeats that.
+//! Tests the group commit protocol under many thread interleavings, using shuttle. No thread may
+//! block forever, and acknowledged records must survive a crash at any point. A failure prints its
+//! schedule, which `shuttle::replay` can reproduce.
 
 use std::sync::Mutex;
 
@@ -10,23 +10,23 @@ use crate::util::fs::sim::{Effect, Fault, Operation};
 
 const ORDERS: usize = 300;
 
-/// Tries orders of `story`, half of them by random choice, half with few switches.
-fn explore(story: fn()) {
+/// Runs `scenario` under many schedules: half random, and half with few context switches (PCT).
+fn explore(scenario: fn()) {
     set_model(true);
-    shuttle::check_random(story, ORDERS);
-    shuttle::check_pct(story, ORDERS, 3);
+    shuttle::check_random(scenario, ORDERS);
+    shuttle::check_pct(scenario, ORDERS, 3);
     set_model(false);
 }
 
-type Told = Arc<Mutex<Vec<Position>>>;
+type Acknowledged = Arc<Mutex<Vec<Position>>>;
 
 fn commit(
     wal: &Arc<Wal>,
-    told: &Told,
+    acked: &Acknowledged,
     owner: Owner,
     levels: &'static [Level],
 ) -> shuttle::thread::JoinHandle<()> {
-    let (wal, told) = (Arc::clone(wal), Arc::clone(told));
+    let (wal, acked) = (Arc::clone(wal), Arc::clone(acked));
     shuttle::thread::spawn(move || {
         for &level in levels {
             let Ok(position) = wal.append(owner, Kind::FIRST, &[&[1; 300]]) else { return };
@@ -35,17 +35,17 @@ fn commit(
             }
             assert!(wal.reached(level) > position);
             if level == Level::Sync {
-                told.lock().expect("not poisoned").push(position);
+                acked.lock().expect("not poisoned").push(position);
             }
         }
     })
 }
 
-fn check(fs: &SimFileSystem, told: &Told) {
-    let told = told.lock().expect("not poisoned");
+fn check(fs: &SimFileSystem, acked: &Acknowledged) {
+    let acked = acked.lock().expect("not poisoned");
     for survival in 0..3 {
         let seen = reopen(&fs.restart(survival)).seen;
-        for position in &*told {
+        for position in &*acked {
             assert!(seen.iter().any(|seen| seen.position == *position), "{position} is lost");
         }
     }
@@ -55,19 +55,19 @@ fn check(fs: &SimFileSystem, told: &Told) {
 fn commits_of_both_levels_return_and_keep_their_promise() {
     explore(|| {
         let fs = SimFileSystem::new(1);
-        let (wal, told) = (Arc::new(reopen(&fs).wal), Told::default());
+        let (wal, acked) = (Arc::new(reopen(&fs).wal), Acknowledged::default());
         let threads = [
-            commit(&wal, &told, Owner(1), &[Level::Sync, Level::Sync]),
-            commit(&wal, &told, Owner(2), &[Level::Buffered, Level::Sync]),
-            commit(&wal, &told, Owner(3), &[Level::Sync, Level::Buffered]),
-            commit(&wal, &told, Owner(4), &[Level::Sync]),
+            commit(&wal, &acked, Owner(1), &[Level::Sync, Level::Sync]),
+            commit(&wal, &acked, Owner(2), &[Level::Buffered, Level::Sync]),
+            commit(&wal, &acked, Owner(3), &[Level::Sync, Level::Buffered]),
+            commit(&wal, &acked, Owner(4), &[Level::Sync]),
         ];
         for thread in threads {
             thread.join().expect("no panic");
         }
-        assert_eq!(told.lock().expect("not poisoned").len(), 5);
+        assert_eq!(acked.lock().expect("not poisoned").len(), 5);
         drop(wal);
-        check(&fs, &told);
+        check(&fs, &acked);
     });
 }
 
@@ -81,7 +81,7 @@ fn commits_hold_while_segments_change_and_are_removed() {
 fn segments_change(salt_seed: u64) {
     let fs = SimFileSystem::new(1);
     let wal = Arc::new(open(&fs, salt_seed).expect("opened").wal);
-    let told = Told::default();
+    let acked = Acknowledged::default();
     let keeper = {
         let wal = Arc::clone(&wal);
         shuttle::thread::spawn(move || {
@@ -92,37 +92,37 @@ fn segments_change(salt_seed: u64) {
         })
     };
     let threads = [
-        commit(&wal, &told, ONE, &[Level::Sync, Level::Buffered, Level::Sync]),
-        commit(&wal, &Told::default(), TWO, &[Level::Sync, Level::Sync, Level::Sync]),
+        commit(&wal, &acked, ONE, &[Level::Sync, Level::Buffered, Level::Sync]),
+        commit(&wal, &Acknowledged::default(), TWO, &[Level::Sync, Level::Sync, Level::Sync]),
         keeper,
     ];
     for thread in threads {
         thread.join().expect("no panic");
     }
     drop(wal);
-    check(&fs, &told);
+    check(&fs, &acked);
 }
 
 #[test]
 fn power_loss_at_any_moment_keeps_acknowledged_records() {
     explore(|| {
         let fs = SimFileSystem::new(1);
-        let (wal, told) = (Arc::new(reopen(&fs).wal), Told::default());
+        let (wal, acked) = (Arc::new(reopen(&fs).wal), Acknowledged::default());
         let power = {
             let fs = fs.clone();
             shuttle::thread::spawn(move || fs.crash_now())
         };
         let threads = [
-            commit(&wal, &told, Owner(1), &[Level::Sync, Level::Sync]),
-            commit(&wal, &told, Owner(2), &[Level::Buffered, Level::Sync]),
-            commit(&wal, &told, Owner(3), &[Level::Sync, Level::Sync]),
+            commit(&wal, &acked, Owner(1), &[Level::Sync, Level::Sync]),
+            commit(&wal, &acked, Owner(2), &[Level::Buffered, Level::Sync]),
+            commit(&wal, &acked, Owner(3), &[Level::Sync, Level::Sync]),
             power,
         ];
         for thread in threads {
             thread.join().expect("no panic");
         }
         drop(wal);
-        check(&fs, &told);
+        check(&fs, &acked);
     });
 }
 
@@ -130,24 +130,25 @@ fn power_loss_at_any_moment_keeps_acknowledged_records() {
 fn failed_sync_fails_all_commits_and_is_not_repeated() {
     explore(|| {
         let fs = SimFileSystem::new(1);
-        let (wal, told) = (Arc::new(reopen(&fs).wal), Told::default());
+        let (wal, acked) = (Arc::new(reopen(&fs).wal), Acknowledged::default());
         fs.inject(Fault::after(Operation::Sync, "01.wal", 1, Effect::Io));
         let threads = [
-            commit(&wal, &told, Owner(1), &[Level::Sync, Level::Sync]),
-            commit(&wal, &told, Owner(2), &[Level::Sync, Level::Sync]),
-            commit(&wal, &told, Owner(3), &[Level::Sync]),
+            commit(&wal, &acked, Owner(1), &[Level::Sync, Level::Sync]),
+            commit(&wal, &acked, Owner(2), &[Level::Sync, Level::Sync]),
+            commit(&wal, &acked, Owner(3), &[Level::Sync]),
         ];
         for thread in threads {
             thread.join().expect("no panic");
         }
-        // A segment that is being made may be synced after it; that acknowledges nothing.
+        // A segment that is being created may still be synced after the failure, which acknowledges
+        // nothing.
         let log = fs.log();
         let mut syncs = log.iter().filter(|entry| entry.operation == Operation::Sync);
         if let Some(failed) = syncs.find(|entry| entry.fault.is_some()) {
             assert!(!syncs.any(|entry| entry.path == failed.path), "{}", fs.log_text());
         }
         drop(wal);
-        check(&fs, &told);
+        check(&fs, &acked);
     });
 }
 
@@ -155,8 +156,8 @@ fn failed_sync_fails_all_commits_and_is_not_repeated() {
 fn callbacks_all_run_in_order_beside_commits() {
     explore(|| {
         let fs = SimFileSystem::new(1);
-        let (wal, told) = (Arc::new(reopen(&fs).wal), Told::default());
-        let called: Told = Told::default();
+        let (wal, acked) = (Arc::new(reopen(&fs).wal), Acknowledged::default());
+        let called: Acknowledged = Acknowledged::default();
         let driver = {
             let wal = Arc::clone(&wal);
             shuttle::thread::spawn(move || wal.shared.run_callbacks())
@@ -176,7 +177,7 @@ fn callbacks_all_run_in_order_beside_commits() {
                 }
             })
         };
-        let committer = commit(&wal, &told, TWO, &[Level::Sync, Level::Sync]);
+        let committer = commit(&wal, &acked, TWO, &[Level::Sync, Level::Sync]);
         appender.join().expect("no panic");
         committer.join().expect("no panic");
         while called.lock().expect("not poisoned").len() < 3 {

@@ -1,4 +1,4 @@
-//! Real threads on the real file system, with the log's own threads behind them.
+//! Tests with real threads on the real file system, including the log's background threads.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -33,7 +33,7 @@ fn reopened_copy(dir: &Path) -> Vec<Seen> {
     let copy = tempfile::tempdir().expect("a temporary directory");
     for entry in fs::read_dir(dir).expect("listed") {
         let entry = entry.expect("an entry");
-        // A segment may be removed, or get its name, between the two calls.
+        // A segment may be removed or renamed between listing and copying.
         if entry.file_name().to_string_lossy().ends_with(".wal") {
             let _ = fs::copy(entry.path(), copy.path().join(entry.file_name()));
         }
@@ -45,13 +45,13 @@ fn reopened_copy(dir: &Path) -> Vec<Seen> {
 fn copy_at_any_moment_holds_all_acknowledged_records() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let wal = real(dir.path()).wal;
-    let told: Mutex<Vec<Seen>> = Mutex::default();
-    // Committers hold it for reading. The copier takes it alone, for a copy of one moment.
+    let acked: Mutex<Vec<Seen>> = Mutex::default();
+    // Committers hold the read lock. The copier takes the write lock to get a consistent copy.
     let gate = RwLock::new(());
     let done = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for thread in 0..COMMITTERS {
-            let (wal, told, gate, done) = (&wal, &told, &gate, &done);
+            let (wal, acked, gate, done) = (&wal, &acked, &gate, &done);
             scope.spawn(move || {
                 for n in 0..60u8 {
                     let _open = gate.read().expect("not poisoned");
@@ -64,22 +64,22 @@ fn copy_at_any_moment_holds_all_acknowledged_records() {
                         Level::Sync
                     };
                     wal.commit(position, level).expect("committed");
-                    told.lock().expect("not poisoned").push(Seen { position, owner, kind, body });
+                    acked.lock().expect("not poisoned").push(Seen { position, owner, kind, body });
                 }
                 done.fetch_add(1, Ordering::SeqCst);
             });
         }
         while done.load(Ordering::SeqCst) < COMMITTERS {
-            let alone = gate.write().expect("not poisoned");
-            let mut expected = told.lock().expect("not poisoned").clone();
+            let exclusive = gate.write().expect("not poisoned");
+            let mut expected = acked.lock().expect("not poisoned").clone();
             expected.sort_by_key(|seen| seen.position);
             assert_eq!(reopened_copy(dir.path()), expected);
-            drop(alone);
+            drop(exclusive);
         }
     });
     let status = wal.status();
     assert!(status.counts.sync_group.count() < COMMITTERS * 60, "groups: {:?}", status.counts);
-    let mut expected = told.into_inner().expect("not poisoned");
+    let mut expected = acked.into_inner().expect("not poisoned");
     expected.sort_by_key(|seen| seen.position);
     wal.close().expect("closed");
     assert_eq!(real(dir.path()).seen, expected);
@@ -162,7 +162,7 @@ fn writer_stays_in_its_segment_until_the_next_one_is_ready() {
             std::thread::yield_now();
         }
         let waits = !writer.is_finished();
-        // Without this, a failure would not end the test.
+        // Release the sync first, because a failed assertion would otherwise hang the test.
         fs.hold_syncs(false);
         assert!(!waits, "the writer waits for the disk");
         let (written, status) = writer.join().expect("no panic");
@@ -224,7 +224,7 @@ fn segments_grow_with_the_log_and_shrink_after_a_release() {
 }
 
 #[test]
-fn panic_in_a_callback_poisons_the_log_and_answers_all_others() {
+fn panic_in_a_callback_poisons_the_log_and_completes_the_others() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let wal = real(dir.path()).wal;
     let position = append(&wal, ONE, b"record");

@@ -1,12 +1,12 @@
-//! A random workload of several owners, one step after the other, and the promises that its caller
-//! may rely on.
+//! A random, single-threaded workload with several owners, and a checker for the guarantees that
+//! the log gave it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::*;
 
-/// Numbers from a seed (SplitMix64).
+/// A deterministic pseudo-random number generator (SplitMix64).
 pub(super) struct Random(pub(super) u64);
 
 impl Random {
@@ -19,24 +19,26 @@ impl Random {
     }
 }
 
-/// The answers that the caller got from the log.
+/// The acknowledgements and errors that the workload received from the log.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Told {
+pub(super) struct Acknowledgements {
     /// Every record that was appended, in order.
     pub(super) records: Vec<Seen>,
-    /// Number of records that are on stable storage, and of those that survive a kill, for sure.
+    /// How many records are guaranteed to survive a power loss (`synced`) and a process kill
+    /// (`written`).
     pub(super) synced: usize,
     pub(super) written: usize,
     /// First position each owner still needs.
     pub(super) needed: BTreeMap<Owner, Position>,
-    /// Number of appends that found the disk full, or could not make a segment for another reason.
-    /// The flag is set if an operation found the log poisoned.
+    /// How many appends failed because the disk was full (`disk_full`), or because a segment could
+    /// not be created for another reason (`not_made`). `poisoned` is set if any operation found the
+    /// log poisoned.
     pub(super) disk_full: u64,
     pub(super) not_made: u64,
     pub(super) poisoned: bool,
 }
 
-impl Told {
+impl Acknowledgements {
     /// Notes that `count` records have reached `level`.
     fn reached(&mut self, count: usize, level: Level) {
         self.written = self.written.max(count);
@@ -45,8 +47,8 @@ impl Told {
         }
     }
 
-    /// Checks that a log may have the records `seen` after a crash that takes all but `sure` of the
-    /// records.
+    /// Checks that `seen` is a valid recovery result, given that the first `sure` records had to
+    /// survive.
     pub(super) fn check(&self, seen: &[Seen], sure: usize) -> Result<(), String> {
         let Some(first) = seen.first() else {
             let lost = self.records[..sure].iter().find(|record| self.needs(record));
@@ -77,25 +79,25 @@ impl Told {
     }
 }
 
-/// Runs `steps` random steps of `seed` against the log. `told` is kept up to date, so that it is
-/// right when a step fails.
-pub(super) fn run(wal: &Wal, seed: u64, steps: u32, told: &mut Told) {
+/// Runs `steps` random operations, chosen by `seed`, against the log. `acks` is updated after each
+/// operation, so that it is accurate if an operation fails.
+pub(super) fn run(wal: &Wal, seed: u64, steps: u32, acks: &mut Acknowledgements) {
     let mut random = Random(seed);
-    // The end of an earlier log may have left some.
+    // Discard callback results left over from an earlier log.
     take_called();
     for _ in 0..steps {
         match random.below(16) {
-            0..=7 => append_one(wal, &mut random, told),
-            8 | 9 => commit_one(wal, &mut random, told, Level::Sync),
-            10 | 11 => commit_one(wal, &mut random, told, Level::Buffered),
-            12 => note(told, wal.maintain()),
-            13 => release_some(wal, &mut random, told),
-            14 => register(wal, told),
+            0..=7 => append_one(wal, &mut random, acks),
+            8 | 9 => commit_one(wal, &mut random, acks, Level::Sync),
+            10 | 11 => commit_one(wal, &mut random, acks, Level::Buffered),
+            12 => note(acks, wal.maintain()),
+            13 => release_some(wal, &mut random, acks),
+            14 => register(wal, acks),
             _ => _ = wal.drive(),
         }
-        // The answer to a callback counts like a returned commit.
+        // A successful callback is an acknowledgement, just like a commit that returned.
         for (count, level) in take_called() {
-            told.reached(count, level);
+            acks.reached(count, level);
         }
     }
 }
@@ -108,67 +110,67 @@ fn take_called() -> Vec<(usize, Level)> {
     CALLED.with_borrow_mut(std::mem::take)
 }
 
-fn note(told: &mut Told, outcome: Result<()>) {
+fn note(acks: &mut Acknowledgements, outcome: Result<()>) {
     match outcome {
         Ok(()) | Err(Error::Io { operation: Operation::Remove, .. }) => {}
-        Err(Error::DiskFull { .. }) => told.disk_full += 1,
-        Err(Error::Poisoned { .. }) => told.poisoned = true,
-        Err(error @ Error::Io { .. }) if error.changed_nothing() => told.not_made += 1,
-        Err(error) => panic!("no step may fail so: {error}"),
+        Err(Error::DiskFull { .. }) => acks.disk_full += 1,
+        Err(Error::Poisoned { .. }) => acks.poisoned = true,
+        Err(error @ Error::Io { .. }) if error.changed_nothing() => acks.not_made += 1,
+        Err(error) => panic!("unexpected error: {error}"),
     }
 }
 
-fn append_one(wal: &Wal, random: &mut Random, told: &mut Told) {
+fn append_one(wal: &Wal, random: &mut Random, acks: &mut Acknowledgements) {
     let owner = Owner(random.below(3));
     let kind = Kind(16 + u8::try_from(random.below(4)).expect("small"));
     // Now and then a record is larger than a segment.
     let length = if random.below(24) == 0 { 3000 } else { random.below(300) };
-    let number = told.records.len() as u64;
+    let number = acks.records.len() as u64;
     let byte = |n: u64| ((n * 7 + number) % 251).to_le_bytes()[0];
     let body: Vec<u8> = (0..length).map(byte).collect();
     match wal.append(owner, kind, &[&body]) {
         Ok(position) => {
-            assert!(!told.poisoned, "appended to a poisoned log");
-            told.needed.entry(owner).or_insert(position);
-            told.records.push(Seen { position, owner, kind, body });
+            assert!(!acks.poisoned, "appended to a poisoned log");
+            acks.needed.entry(owner).or_insert(position);
+            acks.records.push(Seen { position, owner, kind, body });
         }
-        Err(error) => note(told, Err(error)),
+        Err(error) => note(acks, Err(error)),
     }
 }
 
-fn commit_one(wal: &Wal, random: &mut Random, told: &mut Told, level: Level) {
-    let count = told.records.len();
+fn commit_one(wal: &Wal, random: &mut Random, acks: &mut Acknowledgements, level: Level) {
+    let count = acks.records.len();
     if count == 0 {
         return;
     }
     // Mostly commits the newest record.
     let index = count - 1 - usize::try_from(random.below(4)).expect("small").min(count - 1);
-    let outcome = wal.commit(told.records[index].position, level);
+    let outcome = wal.commit(acks.records[index].position, level);
     if outcome.is_ok() {
-        told.reached(index + 1, level);
+        acks.reached(index + 1, level);
     }
-    note(told, outcome);
+    note(acks, outcome);
 }
 
-fn release_some(wal: &Wal, random: &mut Random, told: &mut Told) {
-    let count = told.records.len();
+fn release_some(wal: &Wal, random: &mut Random, acks: &mut Acknowledgements) {
+    let count = acks.records.len();
     if count == 0 {
         return;
     }
     // Only durable records are released, as by an engine that has flushed, or a group that has
     // purged.
-    let index = usize::try_from(random.below(count as u64)).expect("small").min(told.synced);
-    let Some(position) = told.records.get(index).map(|record| record.position) else { return };
+    let index = usize::try_from(random.below(count as u64)).expect("small").min(acks.synced);
+    let Some(position) = acks.records.get(index).map(|record| record.position) else { return };
     for owner in 0..3 {
-        let needed = told.needed.entry(Owner(owner)).or_insert(position);
+        let needed = acks.needed.entry(Owner(owner)).or_insert(position);
         *needed = (*needed).max(position);
         wal.release(Owner(owner), *needed);
     }
 }
 
-fn register(wal: &Wal, told: &Told) {
-    let Some(last) = told.records.last() else { return };
-    let count = told.records.len();
+fn register(wal: &Wal, acks: &Acknowledgements) {
+    let Some(last) = acks.records.last() else { return };
+    let count = acks.records.len();
     let callback = move |outcome: Result<()>| {
         if outcome.is_ok() {
             CALLED.with_borrow_mut(|called| called.push((count, Level::Sync)));
