@@ -1,14 +1,14 @@
-//! Byte codings shared by everything that goes to disk: LEB128 varints and checked reads from a
-//! slice.
+//! Encoding primitives shared by all on-disk formats: LEB128 varints and bounds-checked reads from
+//! a slice.
 //!
-//! All fixed-width numbers of this project are little-endian unless a format says otherwise.
+//! Fixed-width numbers are little-endian unless a format specifies otherwise.
 
-/// Most bytes of an encoded varint.
+/// Maximum length of an encoded varint.
 pub const VARINT_BYTES_MAX: usize = 10;
 
-/// Appends `value` as a LEB128 varint: 7 bits for each byte, lowest first, the high bit says that
-/// more follow.
-#[expect(clippy::cast_possible_truncation, reason = "the low byte is what is meant")]
+/// Appends `value` as a LEB128 varint: 7 bits per byte, least significant first, with the high bit
+/// as the continuation flag.
+#[expect(clippy::cast_possible_truncation, reason = "only the low byte is needed")]
 pub fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         buffer.push((value & 0x7f) as u8 | 0x80);
@@ -23,8 +23,8 @@ pub fn put_slice(buffer: &mut Vec<u8>, bytes: &[u8]) {
     buffer.extend_from_slice(bytes);
 }
 
-/// Reads from the front of a slice. Every read is checked, and returns `None` if the bytes do not
-/// suffice or are malformed. After a `None` the position is unspecified.
+/// Reads from the front of a slice. Every read is bounds-checked, and returns `None` if the input
+/// is too short or malformed. After a `None`, the position is unspecified.
 #[derive(Debug, Clone, Copy)]
 pub struct Cursor<'a> {
     rest: &'a [u8],

@@ -1,12 +1,12 @@
-//! Places in the code between which other threads may run, for tests that try the orders
-//! (`shuttle`). Outside of tests they do nothing.
+//! Named yield points for tests that explore thread interleavings with `shuttle`. They are no-ops
+//! outside tests.
 //!
-//! A model runs all its threads on one, and changes between them only at such places. So no place
-//! may lie where a lock is held that another thread of the model takes. That is why a model names
-//! the places that it means. Stores that one processor sees too early or too late from another are
-//! not tried: that is for miri and the sanitizers.
+//! A shuttle model runs all of its threads on one OS thread, and only switches between them at
+//! yield points. A yield point must therefore not be reached while holding a lock that another
+//! thread of the model takes, which is why each model enables only the points that it names. Weak
+//! memory ordering is not explored; Miri and the sanitizers cover that.
 
-/// Lets other threads run here, in a model of `place`.
+/// Yields to other threads if the running model has enabled the yield point `place`.
 #[inline]
 pub(crate) fn at(place: &'static str) {
     #[cfg(test)]
@@ -32,11 +32,11 @@ mod model {
         }
     }
 
-    /// Tries this many random orders of the threads of `story`, which may change at `place`. A
-    /// failure prints the schedule that led to it; `shuttle::replay` repeats that.
-    pub(crate) fn explore(place: &'static str, orders: usize, story: fn()) {
+    /// Runs `scenario` under `orders` random thread schedules, switching threads at the yield point
+    /// `place`. A failure prints its schedule, which `shuttle::replay` can reproduce.
+    pub(crate) fn explore(place: &'static str, orders: usize, scenario: fn()) {
         PLACE.set(Some(place));
-        shuttle::check_random(story, orders);
+        shuttle::check_random(scenario, orders);
         PLACE.set(None);
     }
 }

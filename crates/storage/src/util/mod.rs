@@ -1,7 +1,6 @@
-//! Foundations that know nothing of this project: time, checksums and codings, the file system
-//! seam.
+//! General-purpose utilities: time, encodings, text decoding and the file system abstraction.
 //!
-//! Invariant: imports nothing from the crate.
+//! This module must not depend on the rest of the crate.
 
 pub mod coding;
 pub mod fs;

@@ -1,8 +1,10 @@
-//! Reads JSON text as people and their tools save it: with a byte-order mark, or in UTF-16.
+//! Decodes JSON text as editors and shells save it, which may be with a byte-order mark (BOM) or in
+//! UTF-16.
 //!
-//! [`decode`] reads a whole document, [`Reader`] a stream of any length. Both give UTF-8 without
-//! the mark, or refuse the bytes with a reason. Nothing is guessed. A mark names the encoding.
-//! Without a mark the first character tells it, because JSON begins with ASCII.
+//! [`decode`] handles a complete document, and [`Reader`] a stream of any length. Both produce
+//! UTF-8 without a BOM, or return an error. Detection uses no heuristics: a BOM identifies the
+//! encoding, and otherwise the first character does, because JSON always starts with an ASCII
+//! character.
 
 pub use crate::compat::util_text::*;
 use std::borrow::Cow;
@@ -12,24 +14,24 @@ use std::str::Utf8Error;
 /// Bytes that a [`Reader`] reads at a time.
 const READ_BYTES: usize = 64 << 10;
 
-/// The longest character and the longest mark, in bytes.
+/// Maximum length of a character or a BOM, in bytes.
 const MARK_BYTES_MAX: usize = 4;
 
-/// The reason why bytes are no text.
+/// The reason why bytes could not be decoded as text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// A byte that UTF-8 does not have there.
+    /// An invalid UTF-8 byte.
     #[error(
         "byte 0x{0:02X} is not UTF-8; save text in an older code page, such as Windows-1252, as UTF-8"
     )]
     Byte(u8),
-    /// Half of a pair.
-    #[error("the UTF-16 text has half a character there")]
+    /// An unpaired UTF-16 surrogate.
+    #[error("the UTF-16 text has an unpaired surrogate")]
     Half,
-    /// The last character is cut off.
+    /// The last character is truncated.
     #[error("the text ends in the middle of a character")]
     Cut,
-    /// An encoding that JSON does not have.
+    /// The text is UTF-32, which is not supported.
     #[error("the text is UTF-32; save it as UTF-8")]
     Utf32,
 }
@@ -48,7 +50,7 @@ enum Order {
 }
 
 impl Encoding {
-    /// Tells the encoding of a text by its first bytes, and the length of its mark.
+    /// Detects the encoding from the first bytes of a text. Also returns the length of the BOM.
     fn of(start: &[u8]) -> Result<(Self, usize), DecodeError> {
         const ASCII: std::ops::RangeInclusive<u8> = b'\t'..=b'~';
         Ok(match *start {
@@ -65,8 +67,8 @@ impl Encoding {
         })
     }
 
-    /// Decodes the start of `bytes`. Returns the text, the number of bytes that it took, and the
-    /// reason if the next character is wrong.
+    /// Decodes the longest valid prefix of `bytes`. Returns the text, the number of bytes consumed,
+    /// and an error if the next character is invalid.
     fn decode(self, bytes: &[u8]) -> (Cow<'_, str>, usize, Option<DecodeError>) {
         match self {
             Self::Utf8 => match std::str::from_utf8(bytes) {
@@ -98,7 +100,7 @@ fn decode_utf16(bytes: &[u8], order: Order) -> (String, usize, Option<DecodeErro
                 text.push(character);
                 taken += 2 * character.len_utf16();
             }
-            // The second half may be in the bytes that follow.
+            // The low surrogate may be in the next chunk.
             Err(half) if half.unpaired_surrogate() < 0xDC00 && taken + 4 > bytes.len() => break,
             Err(_) => return (text, taken, Some(DecodeError::Half)),
         }
@@ -106,11 +108,11 @@ fn decode_utf16(bytes: &[u8], order: Order) -> (String, usize, Option<DecodeErro
     (text, taken, None)
 }
 
-/// Decodes `bytes` and leaves the byte-order mark out.
+/// Decodes `bytes` and strips the byte-order mark.
 ///
 /// # Errors
 ///
-/// The position of the first wrong byte, and the reason.
+/// The offset of the first invalid byte, and the reason.
 pub fn decode(mut bytes: Vec<u8>) -> Result<String, (usize, DecodeError)> {
     let (encoding, mark) = Encoding::of(&bytes).map_err(|wrong| (0, wrong))?;
     let Encoding::Utf16(order) = encoding else {
@@ -132,17 +134,17 @@ fn not_utf8(bytes: &[u8], error: Utf8Error) -> (usize, Option<DecodeError>) {
     (at, error.error_len().map(|_| DecodeError::Byte(bytes[at])))
 }
 
-/// Gives the text of `input` as UTF-8. All text before a wrong byte comes first, then an error that
-/// holds a [`DecodeError`].
+/// Transcodes `input` to UTF-8. On invalid input, it first yields all preceding text, and then an
+/// I/O error that wraps a [`DecodeError`].
 #[derive(Debug)]
 pub struct Reader<R> {
     input: R,
-    /// `None` until the first bytes have come.
+    /// `None` until the first bytes have been read.
     encoding: Option<Encoding>,
     /// Bytes that are not decoded yet.
     bytes: Vec<u8>,
     text: Vec<u8>,
-    /// Bytes of `text` that were given out.
+    /// Number of bytes of `text` that have been consumed.
     given: usize,
 }
 
@@ -237,7 +239,7 @@ mod tests {
         bytes.flatten().collect()
     }
 
-    /// Reads `bytes` in pieces of `piece` bytes, and returns the text and the refusal.
+    /// Reads `bytes` in chunks of `piece` bytes, and returns the text and any error.
     fn streamed(bytes: &[u8], piece: usize) -> (String, Option<DecodeError>) {
         struct Pieces<'a>(&'a [u8], usize);
         impl Read for Pieces<'_> {
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_named() {
+    fn invalid_text_reports_the_offset_and_reason() {
         let utf32: Vec<u8> = "{}".chars().flat_map(|c| u32::from(c).to_le_bytes()).collect();
         let mut half = utf16("{\"", true, Order::Little);
         half.extend([0x3D, 0xD8, b'"', 0]);

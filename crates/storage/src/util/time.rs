@@ -1,5 +1,5 @@
-//! Time as a value, and the clock as a seam: all code that needs the time asks a [`Clock`], so that
-//! a test can turn it.
+//! Timestamps and the clock abstraction. All code reads the time from a [`Clock`], so that tests
+//! can control it.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,8 +28,7 @@ impl Timestamp {
         self.0
     }
 
-    /// This time plus `duration`, rounded down to milliseconds; stays at the end of time instead of
-    /// wrapping.
+    /// Adds `duration`, rounded down to milliseconds. Saturates instead of overflowing.
     #[must_use]
     pub fn saturating_add(self, duration: Duration) -> Self {
         let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
@@ -48,22 +47,23 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// Tells the time. Callable from any thread at any time.
+/// A thread-safe source of time.
 pub trait Clock: Send + Sync + 'static {
-    /// Returns the present wall time. It jumps when the machine's clock is set, also backwards.
+    /// Returns the current wall-clock time. It can jump in either direction when the system clock
+    /// is set.
     fn now(&self) -> Timestamp;
 
-    /// Returns the time since a fixed moment, by a clock that is never set. It never goes back, and
-    /// begins anew with the process.
+    /// Returns the monotonic time since a fixed point. It never goes backwards, and is only
+    /// meaningful within one process.
     fn steady(&self) -> Duration;
 }
 
-/// The machine's clock.
+/// The system clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
 impl Clock for SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "this is the one place that asks the machine")]
+    #[expect(clippy::disallowed_methods, reason = "the only place that reads the system clock")]
     fn now(&self) -> Timestamp {
         let since = std::time::SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Timestamp::BEGINNING.saturating_add(since)
@@ -75,7 +75,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that stands still until a test turns it. Clones share the time.
+/// A clock that only moves when a test moves it. Clones share the same time.
 #[derive(Debug, Clone, Default)]
 pub struct ManualClock {
     wall: Arc<AtomicU64>,
@@ -90,12 +90,13 @@ impl ManualClock {
         clock
     }
 
-    /// Sets the wall time to `now`, also backwards. No time passes by it.
+    /// Sets the wall-clock time to `now`, which may be in the past. The monotonic time is
+    /// unchanged.
     pub fn set(&self, now: Timestamp) {
         self.wall.store(now.as_millis(), Ordering::SeqCst);
     }
 
-    /// Lets time pass.
+    /// Advances both the wall-clock time and the monotonic time.
     pub fn advance(&self, by: Duration) {
         self.set(self.now().saturating_add(by));
         let steady = Timestamp(self.steady.load(Ordering::SeqCst)).saturating_add(by);

@@ -1,4 +1,5 @@
-//! Files in memory, for an engine that keeps nothing on disk. They end with the process.
+//! An in-memory file system, used with the memory engine. Its files are lost when the process
+//! exits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,10 +11,10 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{DirLock, File, FileSystem, Space};
 
-/// The size that a node without a disk reports.
+/// The capacity reported by a diskless node.
 const SPACE: Space = Space { total: u64::MAX, available: u64::MAX };
 
-/// See the [module](self).
+/// A `FileSystem` that keeps all files in memory.
 #[derive(Default)]
 pub struct MemoryFileSystem(Mutex<BTreeMap<PathBuf, Entry>>);
 
@@ -23,12 +24,12 @@ enum Entry {
     File(Arc<MemoryFile>),
 }
 
-/// An open file, or a named one.
+/// A file's contents, shared by its directory entries and open handles.
 #[derive(Default)]
 struct MemoryFile(RwLock<Vec<u8>>);
 
 impl MemoryFileSystem {
-    /// Makes a file system without files.
+    /// Creates an empty file system.
     pub fn new() -> Self {
         Self::default()
     }
@@ -85,7 +86,7 @@ impl FileSystem for MemoryFileSystem {
         let moved: Vec<_> = entries.keys().filter(|path| path.starts_with(from)).cloned().collect();
         for path in moved {
             let Some(entry) = entries.remove(&path) else { continue };
-            let rest = path.strip_prefix(from).expect("it was chosen by that");
+            let rest = path.strip_prefix(from).expect("paths were filtered by this prefix");
             let target = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
             entries.insert(target, entry);
         }
@@ -147,7 +148,7 @@ impl FileSystem for MemoryFileSystem {
         Ok(SPACE)
     }
 
-    /// Always succeeds: the files belong to this owner only.
+    /// Always succeeds, because no other process can access the files.
     fn lock(&self, _: &Path) -> io::Result<DirLock> {
         Ok(DirLock::new(()))
     }
@@ -163,7 +164,7 @@ impl fmt::Debug for MemoryFile {
     }
 }
 
-/// A position as an index. No file in memory is larger.
+/// Converts a file offset to an index, saturating because no in-memory file can be that large.
 fn index(offset: u64) -> usize {
     usize::try_from(offset).unwrap_or(usize::MAX)
 }

@@ -1,37 +1,41 @@
-//! Small files on which a whole node depends, kept twice. Damage to one copy then costs nothing.
+//! Mirrored files. Small files that the whole node depends on are stored twice, so that the node
+//! survives corruption of one copy.
 //!
-//! `NAME.copy` is written before `NAME`. So the copy is as new as the file, or one step newer: that
-//! of a change that a crash has cut short. A caller has to be able to go on from either, as after
-//! any crash.
+//! `NAME.copy` is written before `NAME`, so the copy is either identical to the primary file or, if
+//! a crash interrupted an update, one update ahead. Callers must be able to recover from either
+//! version, as after any crash.
 //!
-//! Only a damaged file is read from its copy. It is set aside as `NAME.damaged`. A missing file
-//! stays missing.
+//! The copy is only used if the primary file is corrupt, and the corrupt file is then kept as
+//! `NAME.damaged`. A missing primary file is not restored.
 
 use std::io;
 use std::path::Path;
 
 use super::{FileSystem, read_file, replace_file};
 
-/// End of the name of a second copy.
+/// File name suffix of the mirror copy.
 const COPY: &str = ".copy";
 
-/// End of the names of files and directories that were damaged and set aside.
+/// Name suffix of corrupt files and directories that have been quarantined.
 pub const DAMAGED: &str = ".damaged";
 
-/// Makes `dir/name` and its copy hold `bytes`; see [`replace_file`], which gives the errors.
+/// Replaces the contents of `dir/name` and its copy with `bytes`. Errors are as for
+/// [`replace_file`].
 pub fn replace_twice(fs: &dyn FileSystem, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     replace_file(fs, dir, &format!("{name}{COPY}"), bytes)?;
     replace_file(fs, dir, name, bytes)
 }
 
-/// Reads `dir/name`, of at most `size_max` bytes, by `decode`. Returns `None` if there is none.
+/// Reads `dir/name`, of at most `size_max` bytes, and parses it with `decode`. Returns `None` if
+/// the file does not exist.
 ///
-/// If the file is damaged and its copy is not, the copy takes its place. Otherwise the copy is
-/// brought up to date, in case an earlier program has changed the file alone.
+/// If the file is corrupt and its copy is intact, the file is restored from the copy. If the file
+/// is intact, the copy is brought up to date, in case an older release modified only the primary
+/// file.
 ///
 /// # Errors
 ///
-/// The file's own damage, as `decode` tells it, if both are damaged. Errors of the disk.
+/// The error from `decode` for the primary file if both files are corrupt, or an I/O error.
 pub fn read_twice<T, E: From<io::Error>>(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -49,7 +53,8 @@ pub fn read_twice<T, E: From<io::Error>>(
     let damage = match decode(&bytes) {
         Ok(value) => {
             if other.as_ref() != Some(&bytes) {
-                // Without a copy all goes on, as on a full disk. The next opening tries again.
+                // Ignore failures such as a full disk, because the node works without a copy. The
+                // next open retries.
                 let _ = replace_file(fs, dir, &copy, &bytes);
             }
             return Ok(Some(value));
@@ -83,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_file_is_replaced_by_its_copy_and_kept_aside() {
+    fn corrupt_file_is_quarantined_and_restored_from_its_copy() {
         let fs = SimFileSystem::new(1);
         assert_eq!(read(&fs).expect("there is none"), None);
         replace_twice(&fs, "/".as_ref(), NAME, b"sound 1").expect("there is room");
@@ -94,7 +99,7 @@ mod tests {
         let aside = read_file(&fs, "/facts.damaged".as_ref(), 100).expect("it is kept");
         assert_eq!(aside, b"bent");
 
-        // A program that knows no copies changes the file.
+        // An older release that does not write copies modifies the file.
         write(&fs, NAME, b"sound 2");
         assert_eq!(read(&fs).expect("the file").as_deref(), Some(&b"sound 2"[..]));
         write(&fs, NAME, b"bent");

@@ -1,44 +1,44 @@
-//! The file system as a seam: everything of this project that goes to disk goes through
-//! [`FileSystem`]. So a test can lose power at any step, fill the disk or break a write.
+//! The file system abstraction. All disk I/O goes through [`FileSystem`], so that tests can
+//! simulate a power loss at any step, a full disk or a failed write.
 //!
-//! There are three implementations: [`RealFileSystem`] (the machine's), [`MemoryFileSystem`] (for
-//! an engine without a disk) and `sim::SimFileSystem` (in memory, by seed, with crashes and
-//! faults). Callers: `wal`, `storage`, and modules that keep files beside them.
+//! There are three implementations: [`RealFileSystem`] (the operating system's),
+//! [`MemoryFileSystem`] (for diskless nodes) and `sim::SimFileSystem` (a deterministic in-memory
+//! simulator with crashes and fault injection). They are used by `wal`, `storage` and the other
+//! modules that keep files in the data directory.
 //!
 //! # Durability
 //!
-//! The contract is what POSIX and the weaker file systems promise, not what a good ext4 happens to
+//! The contract only assumes what POSIX and weaker file systems guarantee, not what ext4 happens to
 //! do:
 //!
-//! * **Content.** Bytes written to a file survive a power cut only after a later
-//!   [`File::sync_data`] on it has returned `Ok`. Without that, each sector written since is kept,
-//!   lost or torn, each on its own, in any order. A sector that was synced and then overwritten may
-//!   come back old, new or torn.
-//! * **Size.** A size that changed ([`File::write_at`] past the end, [`File::allocate`],
-//!   [`File::truncate`]) is durable with the same `sync_data`. Bytes between the written parts read
-//!   as zeros.
-//! * **Names.** [`FileSystem::sync_dir`] makes the names in a directory durable, after a file or
-//!   directory was created, renamed, linked or removed. `sync_data` on the file does not. Without
-//!   `sync_dir` each change of a directory may be kept or lost.
+//! * **Content.** Written bytes are only guaranteed to survive a power loss once a later
+//!   [`File::sync_data`] on the file has returned `Ok`. Until then, each written sector may
+//!   independently be kept, lost or torn, in any order. A synced sector that was later overwritten
+//!   may come back old, new or torn.
+//! * **Size.** A size change ([`File::write_at`] past the end, [`File::allocate`],
+//!   [`File::truncate`]) becomes durable with the same `sync_data`. Holes read as zeros.
+//! * **Names.** Creating, renaming, linking or removing a file or directory becomes durable with
+//!   [`FileSystem::sync_dir`] on its parent, not with `sync_data` on the file. Until then, each
+//!   directory change may be kept or lost.
 //! * **Rename** replaces its target atomically: after a crash the target is the old file or the new
-//!   one, never missing and never a mixture. It says nothing about the content: sync the file
-//!   *before* the rename.
-//! * **A failed sync is final.** After it, the state of everything unsynced is unknown. A second
-//!   call that returns `Ok` proves nothing (Rebello et al., ATC '20). Nothing here repeats a failed
-//!   sync; callers must not either. But a sync that found no handle ([`is_out_of_handles`]) has not
-//!   been tried.
+//!   file, never missing or a mixture. It does not make the content durable, so sync the file
+//!   *before* renaming it.
+//! * **A failed sync is fatal.** The state of all unsynced data is then unknown, and a retry that
+//!   returns `Ok` proves nothing (Rebello et al., ATC '20). This module never retries a failed
+//!   sync, and callers must not either. The exception is a sync that ran out of file descriptors
+//!   ([`is_out_of_handles`]), because it was never attempted.
 //!
 //! # Errors
 //!
-//! All calls return plain `io::Error`; the caller knows what it was doing and adds the path.
-//! Interrupted and short calls are continued inside. [`is_disk_full`] tells "no space" (also a
-//! quota) from the rest. [`is_out_of_handles`] tells that the process or the system has as many
-//! files open as it may. Then the call has not been tried, whichever it was.
+//! All calls return a plain `io::Error`, and the caller adds the operation and path. Interrupted
+//! and short reads and writes are continued internally. [`is_disk_full`] detects a full disk or an
+//! exceeded quota. [`is_out_of_handles`] detects that the process or system has reached its open
+//! file limit, in which case the operation was not attempted.
 //!
 //! # Concurrency
 //!
-//! Any thread may call anything. Positions are arguments: there is no cursor. Writes that overlap
-//! at the same time leave the content of either. Calls block.
+//! All methods are thread-safe and blocking. I/O is positional, so there is no file cursor.
+//! Concurrent overlapping writes leave the content of either write.
 
 mod memory;
 mod mirrored;
@@ -63,12 +63,13 @@ pub use real::RealFileSystem;
 pub use sealed::{inspect_sealed, read_sealed, write_sealed};
 pub use usage::{disk_usage, visit_usage};
 
-/// Opens, names and removes files. See the [module](self) for what survives a crash.
+/// Opens, renames and removes files. The module documentation specifies what survives a crash.
 ///
-/// A failed call has changed nothing that a caller can see, unless a sync failed. Only
-/// [`create_dir_all`](Self::create_dir_all) may have made some of the directories.
+/// A failed call has no visible effect, except for a failed sync, and for
+/// [`create_dir_all`](Self::create_dir_all), which may have created some of the directories.
 pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
-    /// Creates an empty file for reading and writing. `AlreadyExists` when the name is taken.
+    /// Creates an empty file for reading and writing. Fails with `AlreadyExists` if the path
+    /// exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
     /// Opens an existing file for reading only; its writing methods fail.
@@ -77,82 +78,84 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Opens an existing file for reading and writing.
     fn open_write(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// Removes the name of a file. Open handles stay usable; the space is freed with the last name
-    /// and handle.
+    /// Unlinks a file. Open handles stay usable, and the space is freed once the last link and
+    /// handle are gone.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Renames atomically, on one file system. A file replaces the file `to`, if there is one. A
-    /// directory goes with its content, and replaces the empty directory `to`, if there is one.
-    /// Between two directories, the `sync_dir` of either makes it durable in both.
+    /// Renames a file or directory atomically, within one file system. A file replaces any existing
+    /// file at `to`, and a directory replaces any existing empty directory. A rename between two
+    /// directories becomes durable in both with a `sync_dir` of either.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives the file `from` the further name `to`. Fails with `AlreadyExists` if that is taken.
+    /// Creates a hard link `to` for the file `from`. Fails with `AlreadyExists` if `to` exists.
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Returns the names in a directory, sorted by their bytes, files and directories alike. A name
-    /// that is not UTF-8 comes with replacement characters, so it matches no name of this project.
+    /// Returns the names of the files and subdirectories in a directory, sorted bytewise. Names
+    /// that are not UTF-8 are converted lossily, so they never match a name that kvstore uses.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
     /// True if there is a file or directory of that name.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
-    /// Creates a directory and its missing parents. Returns `Ok` if it exists already. The names
-    /// become durable like all names: by [`sync_dir`](Self::sync_dir) of each parent.
+    /// Creates a directory and any missing parents, and succeeds if it already exists. The new
+    /// directories become durable with a [`sync_dir`](Self::sync_dir) of each parent.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
     /// Removes an empty directory.
     fn remove_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Makes all names in the directory durable as they are now.
+    /// Makes the directory's current entries durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Capacity and room of the file system that holds `dir`.
+    /// Returns the capacity and free space of the file system that holds `dir`.
     fn space(&self, dir: &Path) -> io::Result<Space>;
 
-    /// Takes the directory for this process until the guard is dropped or the process ends. Fails
-    /// with `WouldBlock` if another process, or another guard of this one, has it. Leaves a file
-    /// named [`LOCK_FILE`] in the directory.
+    /// Locks the directory exclusively until the guard is dropped or the process exits. Fails with
+    /// `WouldBlock` if another process, or another guard in this process, holds the lock. Leaves a
+    /// file named [`LOCK_FILE`] in the directory.
     fn lock(&self, dir: &Path) -> io::Result<DirLock>;
 
-    /// Keeps others from [locking](Self::lock) the directory, for a caller that only reads and
-    /// leaves nothing behind. Returns `None` if there is no [`LOCK_FILE`]: then no process has the
-    /// directory.
+    /// Takes a shared lock that prevents others from [locking](Self::lock) the directory, without
+    /// creating any file. Intended for read-only tools. Returns `None` if there is no
+    /// [`LOCK_FILE`], in which case no process is using the directory.
     fn lock_to_read(&self, dir: &Path) -> io::Result<Option<DirLock>>;
 }
 
-/// An open file. See the [module](self) for what survives a crash.
+/// An open file. The module documentation specifies what survives a crash.
 pub trait File: fmt::Debug + Send + Sync {
-    /// Reads into `buffer` from `offset` on. Fewer bytes than asked for mean that the file ends
-    /// there.
+    /// Reads into `buffer`, starting at `offset`. A short read means that the end of the file was
+    /// reached.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// Writes all of `bytes` at `offset`. The file grows if they reach past its end. After an error
     /// any part of them may have been written, and the size may have changed accordingly.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Makes content and size durable. A failure is final, see the [module](self).
+    /// Makes the content and size durable. A failure must not be retried, because the state of the
+    /// unsynced data is then unknown.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Grows the file to at least `len` bytes and reserves the space. So later writes below `len`
-    /// neither change the size nor run out of space. New bytes read as zeros, and the old content
-    /// stays. After an error the size may lie between.
+    /// Grows the file to at least `len` bytes and reserves the space, so that later writes below
+    /// `len` neither change the size nor run out of space. Existing content is kept, and new bytes
+    /// read as zeros. After an error, the size may be anywhere between the old and the new size.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
-    /// Sets the size to `len`: cuts, or grows with zeros without reserving space.
+    /// Sets the size to `len`, either truncating the file or extending it with zeros without
+    /// reserving space.
     fn truncate(&self, len: u64) -> io::Result<()>;
 
     /// The size in bytes.
     fn size(&self) -> io::Result<u64>;
 
-    /// Fills `buffer` from `offset` on, or fails with `UnexpectedEof`; the buffer's content is
-    /// unspecified then.
+    /// Fills `buffer`, starting at `offset`. If the file is too short, fails with `UnexpectedEof`
+    /// and leaves the buffer's content unspecified.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let read = self.read_at(buffer, offset)?;
         if read == buffer.len() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 }
 
-/// Bytes that [`write_again`] holds at a time.
+/// Buffer size for [`write_again`].
 const AGAIN_BYTES: usize = 256 << 10;
 
 /// The file that [`FileSystem::lock`] leaves in a directory. It is empty and stays there.
@@ -167,7 +170,7 @@ pub struct Space {
     pub available: u64,
 }
 
-/// Holds a directory for this process. Dropping it releases the directory.
+/// An advisory lock on a directory, released on drop.
 pub struct DirLock {
     _guard: Box<dyn Send + Sync>,
 }
@@ -185,14 +188,14 @@ impl fmt::Debug for DirLock {
     }
 }
 
-/// True if the call failed because the disk, or the user's share of it, is full.
+/// True if the call failed because the disk is full or a quota is exceeded.
 pub fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
-/// True if no file handle was left for the call, in this process or in the system. Such a call has
-/// not been tried.
+/// True if the call failed because the process or system ran out of file descriptors. The operation
+/// was then not attempted.
 pub fn is_out_of_handles(error: &io::Error) -> bool {
     let codes = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
@@ -215,9 +218,11 @@ pub fn read_file(fs: &dyn FileSystem, path: &Path, size_max: u64) -> io::Result<
     Ok(bytes)
 }
 
-/// Makes the bytes `from..to` of a file durable by writing them once more. They were read, but may
-/// not be on the disk. A sync alone is not enough. After a failed sync, in this process or an
-/// earlier one, Linux takes the unwritten bytes for written. Then the next sync passes them over.
+/// Makes the bytes `from..to` of a file durable by rewriting and syncing them.
+///
+/// The bytes may be readable without being on disk. A sync alone is not enough, because after a
+/// failed sync, in this process or an earlier one, Linux marks the unwritten pages as clean and
+/// later syncs skip them.
 ///
 /// # Errors
 ///
@@ -238,11 +243,12 @@ pub fn write_again(file: &dyn File, from: u64, to: u64) -> Result<(), (Operation
     file.sync_data().map_err(|error| (Operation::Sync, error))
 }
 
-/// Makes `dir/name` hold `bytes`, atomically and durably. After a crash at any point, the file has
-/// its old content or `bytes`. The content goes through `dir/name.tmp`, which a crash may leave
-/// behind and the next call replaces.
+/// Atomically and durably replaces the contents of `dir/name` with `bytes`. After a crash, the file
+/// has either its old or its new contents. The data is first written to `dir/name.tmp`, which a
+/// crash may leave behind and the next call replaces.
 ///
-/// The old content stays after an error that [`is_disk_full`] or [`is_out_of_handles`] tells.
+/// The old contents are intact after an error that matches [`is_disk_full`] or
+/// [`is_out_of_handles`].
 pub fn replace_file(fs: &dyn FileSystem, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     if fs.exists(&temporary)? {
@@ -252,10 +258,10 @@ pub fn replace_file(fs: &dyn FileSystem, dir: &Path, name: &str, bytes: &[u8]) -
     file.write_at(bytes, 0)?;
     // Synced before the rename: a name must never become durable ahead of its content.
     file.sync_data()?;
-    // This frees the handle for the sync of the directory.
+    // Close the file to free a descriptor for the directory sync.
     drop(file);
     fs.rename(&temporary, &dir.join(name))?;
-    // After a failure here, the state after a crash is unknown. So the error must be of no kind
-    // that callers wait out.
+    // If this fails, it is unknown which version survives a crash. Wrap the error, so that callers
+    // cannot mistake it for a transient error such as a full disk.
     fs.sync_dir(dir).map_err(io::Error::other)
 }

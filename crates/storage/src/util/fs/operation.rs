@@ -1,12 +1,12 @@
-//! The calls of the file system by name. An error says which call failed, and a simulated fault
-//! says which call is to fail.
+//! Names for file system operations, used to report which call failed and to select the call that a
+//! simulated fault hits.
 
 use std::fmt;
 
-/// A call of [`FileSystem`](super::FileSystem) or [`File`](super::File).
+/// A method of [`FileSystem`](super::FileSystem) or [`File`](super::File).
 ///
-/// The consequence of a failure depends on the call. After a failed sync, the content of the disk
-/// is unknown. But a file that could not be created changes nothing.
+/// The consequences of a failure depend on the operation. For example, a failed sync leaves the
+/// disk contents unknown, while a failed create changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Operation {
     /// `FileSystem::create`.
@@ -15,9 +15,9 @@ pub enum Operation {
     Open,
     /// `FileSystem::remove`.
     Remove,
-    /// `FileSystem::rename`, under the name it gives.
+    /// `FileSystem::rename`, reported with the destination path.
     Rename,
-    /// `FileSystem::hard_link`, under the name it gives.
+    /// `FileSystem::hard_link`, reported with the destination path.
     HardLink,
     /// `FileSystem::list`.
     List,
@@ -45,19 +45,19 @@ pub enum Operation {
     Truncate,
     /// `File::size`.
     Size,
-    /// Work of a library or of an engine from elsewhere, which is no call of the file system. The
-    /// state after a failure is unknown.
+    /// An operation other than a file system call, such as a call into a library or a third-party
+    /// engine. The state after a failure is unknown.
     Other(&'static str),
 }
 
 impl Operation {
-    /// True if it changes something, and counts as a step of a simulation.
+    /// True if the operation modifies the disk, and therefore counts as a simulation step.
     pub const fn is_step(self) -> bool {
         use Operation::{Exists, List, Lock, Open, Other, Read, Size, Space};
         !matches!(self, Open | List | Exists | Space | Lock | Read | Size | Other(_))
     }
 
-    /// True if it needs a file handle of its own.
+    /// True if the operation needs a new file descriptor.
     pub const fn opens(self) -> bool {
         matches!(self, Self::Create | Self::Open | Self::List | Self::SyncDir)
     }

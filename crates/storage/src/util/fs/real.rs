@@ -1,4 +1,4 @@
-//! The machine's file system behind the [`FileSystem`] trait: thin calls to the operating system.
+//! The [`FileSystem`] implementation for real disks: thin wrappers around system calls.
 
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
@@ -11,10 +11,10 @@ use rustix::io::Errno;
 
 use super::{DirLock, File, FileSystem, LOCK_FILE, Space};
 
-/// Bytes of zeros written at a time where the file system cannot reserve space.
+/// Chunk size for writing zeros on file systems without `fallocate`.
 const ZEROS_BYTES: usize = 1 << 20;
 
-/// The machine's file system.
+/// The operating system's file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealFileSystem;
 
@@ -102,8 +102,8 @@ impl FileSystem for RealFileSystem {
     }
 }
 
-/// A lock, released by a call. Closing the file is not enough: a child that another thread is just
-/// starting may still have a copy of it.
+/// A file lock that is explicitly unlocked on drop. Closing the file is not enough, because a child
+/// process that another thread is spawning may have inherited the descriptor.
 struct FileLock(fs::File);
 
 impl Drop for FileLock {
@@ -113,14 +113,14 @@ impl Drop for FileLock {
     }
 }
 
-/// A file of the machine.
+/// An open file on the real file system.
 #[derive(Debug)]
 struct RealFile {
     file: fs::File,
 }
 
 impl RealFile {
-    /// Does the work of `fallocate` on file systems that do not have it.
+    /// Emulates `fallocate` on file systems that do not support it.
     fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
         let zeros = vec![0; ZEROS_BYTES];
         let mut offset = from;
@@ -226,16 +226,16 @@ mod tests {
         let guard = RealFileSystem.lock(dir.path()).expect("locked");
         let error = RealFileSystem.lock(dir.path()).expect_err("locked already");
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
-        let error = RealFileSystem.lock_to_read(dir.path()).expect_err("nor may anybody look");
+        let error = RealFileSystem.lock_to_read(dir.path()).expect_err("readers are locked out too");
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         drop(guard);
         let readers = [(); 2].map(|()| RealFileSystem.lock_to_read(dir.path()).expect("free"));
         assert!(readers.iter().all(Option::is_some));
-        RealFileSystem.lock(dir.path()).expect_err("somebody reads");
+        RealFileSystem.lock(dir.path()).expect_err("readers hold the lock");
         drop(readers);
         RealFileSystem.lock(dir.path()).expect("free again");
         let never = tempfile::tempdir().expect("a temporary directory");
-        assert!(RealFileSystem.lock_to_read(never.path()).expect("nobody has it").is_none());
+        assert!(RealFileSystem.lock_to_read(never.path()).expect("not locked").is_none());
         assert!(!never.path().join(LOCK_FILE).exists(), "nothing is left behind");
     }
 

@@ -1,20 +1,20 @@
-//! Small files with a checksum that are read and replaced as a whole. They have text, a line feed,
-//! the CRC-32C of the text in eight hexadecimal digits, and a line feed.
+//! Sealed files: small checksummed text files that are always read and replaced in full. The format
+//! is the text, a line feed, the text's CRC-32C as eight hexadecimal digits, and a line feed.
 //!
-//! Any pager can show them, and a flipped bit or a cut is found. Callers keep a few facts there
-//! that must not change unseen. They are kept twice (`mirrored`).
+//! The files are human-readable, and bit flips and truncation are detected. They hold metadata that
+//! must never change unnoticed, and are stored twice (see `mirrored`).
 
 use std::io;
 use std::path::Path;
 
 use super::{FileSystem, read_file, read_twice, replace_twice};
 
-/// Reads the file `dir/name`, of at most `size_max` bytes. Returns `None` if there is none.
+/// Reads the file `dir/name`, of at most `size_max` bytes. Returns `None` if it does not exist.
 ///
 /// # Errors
 ///
-/// Returns `InvalidData` with a description if the file and its copy are damaged, and errors of the
-/// disk.
+/// Returns `InvalidData` with a description if both the file and its copy are corrupt, or an I/O
+/// error.
 pub fn read_sealed(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -24,11 +24,11 @@ pub fn read_sealed(
     read_twice(fs, dir, name, size_max, unseal)
 }
 
-/// Does the same as [`read_sealed`] without the copy, and changes nothing.
+/// Like [`read_sealed`], but ignores the copy and never modifies any file.
 ///
 /// # Errors
 ///
-/// Those of [`read_sealed`].
+/// The same as for [`read_sealed`].
 pub fn inspect_sealed(
     fs: &dyn FileSystem,
     path: &Path,
@@ -45,18 +45,18 @@ pub fn inspect_sealed(
 fn unseal(content: &[u8]) -> io::Result<Vec<u8>> {
     let damaged = |what| Err(io::Error::new(io::ErrorKind::InvalidData, what));
     let text = content.strip_suffix(b"\n").and_then(|text| text.split_last_chunk::<9>());
-    let Some((text, checksum)) = text else { return damaged("it is cut off") };
+    let Some((text, checksum)) = text else { return damaged("it is truncated") };
     if checksum[..] != *seal(text).as_bytes() {
         return damaged("its checksum does not match");
     }
     Ok(text.to_vec())
 }
 
-/// Makes `dir/name` hold `text`, atomically and durably; see [`replace_twice`].
+/// Atomically and durably replaces the contents of `dir/name` with `text`, using [`replace_twice`].
 ///
 /// # Errors
 ///
-/// Returns errors of the disk.
+/// Returns any I/O error.
 pub fn write_sealed(
     fs: &dyn FileSystem,
     dir: &Path,

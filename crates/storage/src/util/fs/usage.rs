@@ -1,25 +1,25 @@
-//! The bytes that a directory takes on disk.
+//! Measures the disk usage of a directory, like `du`.
 
 use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Bytes of a block, independent of the file system's own block size.
+/// The unit of `st_blocks`, which is independent of the file system's block size.
 const BLOCK_BYTES: u64 = 512;
 
-/// Returns the bytes that `directory` takes with everything below it, as `du` counts them: whole
-/// blocks, and each file once, however many names it has.
+/// Returns the recursive disk usage of `directory` as `du` counts it: in allocated blocks, and
+/// counting hard-linked files once.
 ///
-/// Files come and go meanwhile, so a file that cannot be read counts nothing.
+/// Files that cannot be read count as zero, because files may be deleted concurrently.
 pub fn disk_usage(directory: &Path) -> u64 {
     let mut bytes = 0;
     visit_usage(directory, &mut |_, more| bytes += more);
     bytes
 }
 
-/// Does the same as [`disk_usage`], file by file. `visit` gets each path, relative to `directory`,
-/// and the bytes that it takes. For a file with several names, it gets the first in order.
+/// Like [`disk_usage`], but calls `visit` with each path, relative to `directory`, and its usage. A
+/// hard-linked file is reported once, under its first path in sort order.
 pub fn visit_usage(directory: &Path, visit: &mut dyn FnMut(&Path, u64)) {
     let mut linked = HashSet::new();
     let mut rest = vec![PathBuf::new()];
@@ -58,10 +58,10 @@ mod tests {
         std::os::unix::fs::symlink(path("b"), path("again")).expect("linked");
 
         let mut command = Command::new("du");
-        let told = command.args(["-s", "--block-size=1"]).arg(place.path()).output();
-        let told = String::from_utf8(told.expect("du runs").stdout).expect("text");
-        let told = told.split_whitespace().next().and_then(|bytes| bytes.parse().ok());
-        assert_eq!(Some(disk_usage(place.path())), told);
+        let reported = command.args(["-s", "--block-size=1"]).arg(place.path()).output();
+        let reported = String::from_utf8(reported.expect("du runs").stdout).expect("text");
+        let reported = reported.split_whitespace().next().and_then(|bytes| bytes.parse().ok());
+        assert_eq!(Some(disk_usage(place.path())), reported);
         let mut links = Vec::new();
         visit_usage(place.path(), &mut |path, bytes| {
             if bytes >= 100_000 {

@@ -1,5 +1,5 @@
-//! The failures that a test can cause, and the record of all calls: [`Fault`], [`Operation`],
-//! [`LogEntry`].
+//! Fault injection for the simulated file system. A [`Fault`] makes a chosen [`Operation`] fail,
+//! and a [`LogEntry`] records each call.
 
 use std::fmt;
 use std::io;
@@ -8,19 +8,19 @@ use std::sync::Arc;
 
 use crate::util::fs::Operation;
 
-/// The moment at which a fault strikes.
+/// Selects the calls that a fault applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trigger {
     /// At the mutating call with this number, counted from zero.
     Step(u64),
-    /// At calls of this kind on paths that contain `path`. First `skip` of them go well, then
-    /// `times` fail.
+    /// At calls of this kind on paths that contain `path`. The first `skip` calls succeed, and the
+    /// next `times` calls fail.
     Calls {
         /// The kind of call.
         operation: Operation,
-        /// A part of the path; empty: any.
+        /// A substring of the path. Empty matches any path.
         path: String,
-        /// How many matching calls go well first.
+        /// How many matching calls succeed first.
         skip: u64,
         /// How many fail after that.
         times: u64,
@@ -30,13 +30,13 @@ pub enum Trigger {
 /// The way in which the call fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// `EIO`. After a sync that fails so, it stays unknown for ever which bytes are on the disk, as
-    /// on Linux.
+    /// `EIO`. As on Linux, after a sync fails this way it is permanently unknown which bytes
+    /// reached the disk.
     Io,
     /// `ENOSPC`, nothing changed.
     DiskFull,
-    /// A write puts down a part of its bytes, chosen by the seed, then fails with `EIO`. Other
-    /// calls fail as with [`Effect::Io`].
+    /// A write stores a random prefix of its bytes, then fails with `EIO`. Other calls fail as with
+    /// [`Effect::Io`].
     ShortWrite,
     /// The same as [`Effect::ShortWrite`], but with `ENOSPC`. Other calls fail as with
     /// [`Effect::DiskFull`].
@@ -47,7 +47,7 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// Returns the effect that it has at a call of this kind.
+    /// Returns the effect that applies to `operation`.
     pub(super) fn at(self, operation: Operation) -> Self {
         if self == Self::NoHandles && !operation.opens() { Self::Io } else { self }
     }
@@ -61,7 +61,7 @@ impl Effect {
         }
     }
 
-    /// True if a write gets some of its bytes down first.
+    /// True if a write stores some of its bytes before it fails.
     pub(super) fn is_short(self) -> bool {
         matches!(self, Self::ShortWrite | Self::ShortWriteDiskFull)
     }
@@ -70,7 +70,7 @@ impl Effect {
 /// A failure to inject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// The moment at which it strikes.
+    /// When the fault fires.
     pub trigger: Trigger,
     /// The way in which the call fails.
     pub effect: Effect,
@@ -87,14 +87,14 @@ impl Fault {
         Self::after(operation, path, 0, effect)
     }
 
-    /// Makes one call of this kind on a path that contains `path` fail, after `skip` of them went
-    /// well.
+    /// Makes one call of this kind on a path that contains `path` fail, after `skip` such calls
+    /// have succeeded.
     pub fn after(operation: Operation, path: &str, skip: u64, effect: Effect) -> Self {
         let trigger = Trigger::Calls { operation, path: path.to_owned(), skip, times: 1 };
         Self { trigger, effect }
     }
 
-    /// True if it strikes at this call. Counts the call.
+    /// Counts the call, and returns true if the fault fires on it.
     pub(super) fn strikes(&mut self, operation: Operation, path: &Path, step: u64) -> bool {
         match &mut self.trigger {
             Trigger::Step(at) => operation.is_step() && *at == step,
@@ -117,11 +117,11 @@ impl Fault {
 /// One call, for failure messages.
 #[derive(Debug, Clone)]
 pub struct LogEntry {
-    /// Steps that were done before it.
+    /// The number of steps before this call.
     pub step: u64,
     /// The call.
     pub operation: Operation,
-    /// The path that it was for.
+    /// The path that the call operated on.
     pub path: Arc<Path>,
     /// Position in the file, in bytes; zero where the call has none.
     pub offset: u64,

@@ -1,16 +1,15 @@
-//! One simulated file: its live content, and the part of it that would survive a power loss.
+//! A simulated file, which tracks both its live content and what would survive a power loss.
 //!
-//! Live content is a sparse map of sectors of [`SECTOR_BYTES`]; absent sectors read as zeros. Each
-//! sector that was written since the last sync keeps its durable content beside it, the *before
-//! image*. So a sync is "forget the before images". A power loss is "choose, sector by sector,
-//! between before, after and a mixture".
+//! The live content is a sparse map of sectors of [`SECTOR_BYTES`], where absent sectors read as
+//! zeros. Each sector written since the last sync also keeps its durable content, the *before
+//! image*. A sync discards the before images. A power loss picks the old content, the new content
+//! or a mixture for each such sector.
 
 use std::collections::BTreeMap;
 
 use super::Random;
 
-/// The unit in which unsynced content survives or not: the smallest a disk may tear at. Tearing
-/// also happens inside.
+/// The granularity at which unsynced data is kept or lost. A sector can also be torn internally.
 pub const SECTOR_BYTES: usize = 512;
 
 type Sector = [u8; SECTOR_BYTES];
@@ -26,9 +25,9 @@ pub(super) struct FileImage {
     durable_size: u64,
     /// Before images of sectors that the next sync makes durable.
     unsynced: BTreeMap<u64, Sector>,
-    /// Before images of sectors that a *failed* sync left behind: live, marked clean, and no later
-    /// sync writes them.
-    forsaken: BTreeMap<u64, Sector>,
+    /// Before images of sectors that a *failed* sync left behind. Their new content is readable,
+    /// but is marked clean, so no later sync writes it.
+    failed_writeback: BTreeMap<u64, Sector>,
 }
 
 impl FileImage {
@@ -98,28 +97,28 @@ impl FileImage {
         self.durable_size = self.size;
     }
 
-    /// Does what Linux does when writeback fails: the pages count as clean, and it is unknown if
-    /// they reached the disk.
+    /// Simulates a writeback failure on Linux: the pages are marked clean, although they may not
+    /// have reached the disk.
     pub(super) fn fail_sync(&mut self) {
-        self.forsaken.append(&mut self.unsynced);
+        self.failed_writeback.append(&mut self.unsynced);
     }
 
     /// Flips the bits of `mask` in the byte at `offset`, on the disk and in memory alike.
     pub(super) fn corrupt(&mut self, offset: u64, mask: u8) {
         let (sector, within) = locate(offset);
         self.sectors.entry(sector).or_insert(ZEROS)[within] ^= mask;
-        for before in [&mut self.unsynced, &mut self.forsaken] {
+        for before in [&mut self.unsynced, &mut self.failed_writeback] {
             if let Some(content) = before.get_mut(&sector) {
                 content[within] ^= mask;
             }
         }
     }
 
-    /// Returns the file that a power loss leaves. All its content is durable.
+    /// Returns the file as it is after a power loss, with all of its content durable.
     ///
-    /// One of four outcomes is drawn for the file, so that the extremes are as likely as the
-    /// mixtures. All unsynced sectors are kept, all are lost, or a prefix is kept with its last
-    /// sector torn. In the fourth, each sector is kept, lost or torn on its own.
+    /// One of four modes is chosen per file, so that the extreme outcomes are as likely as the
+    /// mixed ones: all unsynced sectors are kept, all are lost, a prefix is kept with its last
+    /// sector torn, or each sector is independently kept, lost or torn.
     pub(super) fn after_power_loss(&self, random: &mut Random) -> Self {
         let mut image = Self {
             size: self.surviving_size(random),
@@ -128,22 +127,22 @@ impl FileImage {
             ..Self::default()
         };
         let mut before = self.unsynced.clone();
-        before.extend(self.forsaken.iter().map(|(&sector, content)| (sector, *content)));
-        let mood = random.below(4);
+        before.extend(self.failed_writeback.iter().map(|(&sector, content)| (sector, *content)));
+        let mode = random.below(4);
         let prefix = random.below(before.len() as u64 + 1);
         for (index, (sector, old)) in (0u64..).zip(before) {
             let new = self.sectors.get(&sector).unwrap_or(&ZEROS);
-            let fate = match mood {
-                0 => Fate::Kept,
-                2 if index < prefix => Fate::Kept,
-                2 if index == prefix => Fate::Torn,
-                1 | 2 => Fate::Lost,
-                _ => [Fate::Kept, Fate::Lost, Fate::Torn][random.index(3)],
+            let outcome = match mode {
+                0 => SectorOutcome::Kept,
+                2 if index < prefix => SectorOutcome::Kept,
+                2 if index == prefix => SectorOutcome::Torn,
+                1 | 2 => SectorOutcome::Lost,
+                _ => [SectorOutcome::Kept, SectorOutcome::Lost, SectorOutcome::Torn][random.index(3)],
             };
-            let survivor = match fate {
-                Fate::Kept => *new,
-                Fate::Lost => old,
-                Fate::Torn => tear(&old, new, random),
+            let survivor = match outcome {
+                SectorOutcome::Kept => *new,
+                SectorOutcome::Lost => old,
+                SectorOutcome::Torn => tear(&old, new, random),
             };
             image.sectors.insert(sector, survivor);
         }
@@ -154,7 +153,7 @@ impl FileImage {
         image
     }
 
-    /// An unsynced change of the size is kept, lost, or caught on the way.
+    /// An unsynced size change is kept, lost or partially applied.
     fn surviving_size(&self, random: &mut Random) -> u64 {
         let (low, high) = (self.size.min(self.durable_size), self.size.max(self.durable_size));
         match random.below(3) {
@@ -164,23 +163,23 @@ impl FileImage {
         }
     }
 
-    /// Returns the live sector, to be changed. Remembers its before image.
+    /// Returns the live sector for modification, after saving its before image.
     fn touch(&mut self, sector: u64) -> &mut Sector {
         let live = self.sectors.entry(sector).or_insert(ZEROS);
-        let forsaken = &mut self.forsaken;
-        self.unsynced.entry(sector).or_insert_with(|| forsaken.remove(&sector).unwrap_or(*live));
+        let failed_writeback = &mut self.failed_writeback;
+        self.unsynced.entry(sector).or_insert_with(|| failed_writeback.remove(&sector).unwrap_or(*live));
         live
     }
 }
 
 #[derive(Clone, Copy)]
-enum Fate {
+enum SectorOutcome {
     Kept,
     Lost,
     Torn,
 }
 
-/// One run of new bytes in the old sector, or the other way round.
+/// Returns a torn sector: the old content with one run of new bytes, or vice versa.
 fn tear(old: &Sector, new: &Sector, random: &mut Random) -> Sector {
     let (below, above) = if random.below(2) == 0 { (old, new) } else { (new, old) };
     let start = random.index(SECTOR_BYTES);
@@ -190,8 +189,8 @@ fn tear(old: &Sector, new: &Sector, random: &mut Random) -> Sector {
     torn
 }
 
-/// Cuts `[offset, offset + length)` at sector borders: sector number, first byte in it, range of
-/// the caller's bytes.
+/// Splits `[offset, offset + length)` at sector boundaries. Yields the sector number, the offset
+/// within the sector, and the range in the caller's buffer.
 fn pieces(
     offset: u64,
     length: usize,
@@ -209,7 +208,7 @@ fn pieces(
     })
 }
 
-/// Returns the sector that holds the byte at `offset`, and the place in it.
+/// Returns the sector that holds the byte at `offset`, and the offset within that sector.
 fn locate(offset: u64) -> (u64, usize) {
     let within = usize::try_from(offset % SECTOR_BYTES as u64).expect("below SECTOR_BYTES");
     (offset / SECTOR_BYTES as u64, within)

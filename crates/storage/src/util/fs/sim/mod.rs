@@ -1,24 +1,24 @@
-//! A file system in memory that loses power, fails and fills up when a test says so.
+//! A deterministic in-memory file system that simulates power loss, I/O errors and full disks, for
+//! testing any code that writes files.
 //!
-//! It does everything that the contract in [`util::fs`](super) allows a disk to do:
+//! It exercises every behaviour that the contract in [`util::fs`](super) allows:
 //!
-//! * **Power loss** ([`SimFileSystem::restart`]): every sector of 512 bytes that was written and
-//!   not synced is kept, lost or torn. A torn one has a run of new bytes in old ones, or the
-//!   reverse. An unsynced size is kept, lost or caught between. Unsynced changes of names survive
-//!   as a prefix of their order (as with a journal) or as any subset, each one whole.
-//! * **Kill** ([`SimFileSystem::restart_killed`]): nothing is lost but the handles and locks.
-//! * **Steps**: each call that changes something has a number, from zero.
-//!   [`SimFileSystem::crash_at`] makes that call and every later one fail, so a workload with N
-//!   steps can be cut in N places.
-//! * **Faults** ([`Fault`]): `EIO`, `ENOSPC` or a short write at a step or at the n-th call of a
-//!   kind on a path. After a failed sync the content reads back fine, but no later sync makes it
-//!   durable. A capacity limit ([`SimFileSystem::set_capacity`]) gives `ENOSPC` until something is
-//!   removed.
-//! * **Damage**: [`SimFileSystem::corrupt`] flips bits.
+//! * **Power loss** ([`SimFileSystem::restart`]): each unsynced 512-byte sector is kept, lost or
+//!   torn. A torn sector has a run of new bytes within old bytes, or vice versa. An unsynced size
+//!   change is kept, lost or partially applied. Unsynced directory changes are each atomic, and
+//!   survive either as a prefix (as with a journal) or as an arbitrary subset.
+//! * **Process kill** ([`SimFileSystem::restart_killed`]): only handles and locks are lost.
+//! * **Steps**: mutating calls are numbered from zero. [`SimFileSystem::crash_at`] fails the given
+//!   call and all later calls, so a workload with N steps has N crash points.
+//! * **Faults** ([`Fault`]): `EIO`, `ENOSPC` or a short write, at a given step or at the n-th call
+//!   of a kind on a path. After a failed sync the content still reads back, but no later sync makes
+//!   it durable. A capacity limit ([`SimFileSystem::set_capacity`]) causes `ENOSPC` until space is
+//!   freed.
+//! * **Corruption**: [`SimFileSystem::corrupt`] flips bits.
 //!
-//! Everything random comes from the seed given to `restart` (or [`SimFileSystem::new`]), so a run
-//! on one thread repeats exactly. A restart copies: the original file system stays as it was, so
-//! one crash can be survived in many ways. Callers: tests of all code that writes files.
+//! All randomness comes from the seed passed to `restart` or [`SimFileSystem::new`], so
+//! single-threaded runs are exactly reproducible. A restart returns a copy and leaves the original
+//! unchanged, so that a test can explore many outcomes of the same crash.
 
 mod fault;
 mod image;
@@ -40,7 +40,7 @@ use self::tree::{NodeId, Tree};
 pub use super::Operation;
 use super::{DirLock, File, FileSystem, LOCK_FILE, Space};
 
-/// Calls kept for failure messages; older ones are forgotten.
+/// Number of recent calls kept for failure messages.
 const LOG_ENTRIES_MAX: usize = 2_000;
 
 /// A simulated file system. Clones are handles to the same one.
@@ -52,7 +52,7 @@ pub struct SimFileSystem {
 #[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
-    /// Signalled when held syncs may go on, and when another one waits.
+    /// Signalled when blocked syncs are released, and when another sync blocks.
     syncs: Condvar,
 }
 
@@ -70,18 +70,18 @@ struct State {
     locked: BTreeSet<NodeId>,
     counts: BTreeMap<Operation, u64>,
     log: VecDeque<LogEntry>,
-    held: Held,
+    held: BlockedSyncs,
     syncs_waiting: u64,
 }
 
-/// The calls of `sync_data` that wait before they do anything.
+/// Which `sync_data` calls block before they take effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Held {
+enum BlockedSyncs {
     None,
     All,
-    /// The next one of a file with this text in its path.
+    /// The next sync of a file whose path contains this string.
     Next(String),
-    /// One that waits already, and no further ones.
+    /// Only the sync that is already blocked.
     One,
 }
 
@@ -105,15 +105,15 @@ impl SimFileSystem {
             locked: BTreeSet::new(),
             counts: BTreeMap::new(),
             log: VecDeque::new(),
-            held: Held::None,
+            held: BlockedSyncs::None,
             syncs_waiting: 0,
         };
         Self { shared: Arc::new(Shared { state: Mutex::new(state), syncs: Condvar::new() }) }
     }
 
-    /// Returns the disk that the next process finds after a power loss at this moment. That is one
-    /// of many possibilities, chosen by `seed`. It has no planned faults, its steps count from
-    /// zero, and everything that survived is durable.
+    /// Returns one possible state of the disk after a power loss now, chosen by `seed`. The new
+    /// file system has no pending faults, its steps count from zero, and all surviving data is
+    /// durable.
     #[must_use]
     pub fn restart(&self, seed: u64) -> Self {
         let state = self.shared.state.lock();
@@ -124,8 +124,8 @@ impl SimFileSystem {
         next
     }
 
-    /// Returns the disk that the next process finds after a kill at this moment: everything, synced
-    /// or not.
+    /// Returns the state of the disk after the process is killed now. Both synced and unsynced data
+    /// survive.
     #[must_use]
     pub fn restart_killed(&self) -> Self {
         let state = self.shared.state.lock();
@@ -146,7 +146,7 @@ impl SimFileSystem {
         self.shared.syncs.notify_all();
     }
 
-    /// True if the crash has come.
+    /// True if the simulated crash has happened.
     pub fn crashed(&self) -> bool {
         self.shared.state.lock().crashed
     }
@@ -161,17 +161,17 @@ impl SimFileSystem {
         self.shared.state.lock().counts.get(&operation).copied().unwrap_or(0)
     }
 
-    /// Plans a fault. If several strike at one call, the first planned one decides.
+    /// Schedules a fault. If several faults fire on the same call, the first one scheduled applies.
     pub fn inject(&self, fault: Fault) {
         self.shared.state.lock().faults.push(fault);
     }
 
-    /// Forgets planned faults.
+    /// Cancels all scheduled faults.
     pub fn clear_faults(&self) {
         self.shared.state.lock().faults.clear();
     }
 
-    /// Returns how many faults took effect. A test whose fault never struck has shown nothing.
+    /// Returns how many faults have fired. A test whose fault never fired proves nothing.
     pub fn faults_struck(&self) -> u64 {
         self.shared.state.lock().faults_struck
     }
@@ -181,7 +181,7 @@ impl SimFileSystem {
         self.shared.state.lock().capacity = bytes;
     }
 
-    /// Takes all handles away, as if other programs had them, or gives them back.
+    /// Simulates file descriptor exhaustion if `are_there` is false, and ends it if true.
     pub fn set_handles(&self, are_there: bool) {
         self.shared.state.lock().no_handles = !are_there;
     }
@@ -205,17 +205,17 @@ impl SimFileSystem {
 
     /// Makes each `sync_data` wait before it does anything, while `held` is set.
     pub fn hold_syncs(&self, held: bool) {
-        self.shared.state.lock().held = if held { Held::All } else { Held::None };
+        self.shared.state.lock().held = if held { BlockedSyncs::All } else { BlockedSyncs::None };
         self.shared.syncs.notify_all();
     }
 
-    /// Makes the next `sync_data` of a file with `part` in its path wait until
-    /// [`hold_syncs(false)`](Self::hold_syncs). No others wait.
+    /// Blocks the next `sync_data` of a file whose path contains `part`, until
+    /// [`hold_syncs(false)`](Self::hold_syncs). Other syncs are not blocked.
     pub fn hold_next_sync(&self, part: &str) {
-        self.shared.state.lock().held = Held::Next(part.to_owned());
+        self.shared.state.lock().held = BlockedSyncs::Next(part.to_owned());
     }
 
-    /// Blocks until a held `sync_data` waits.
+    /// Waits until a `sync_data` call is blocked.
     pub fn wait_for_held_sync(&self) {
         let mut state = self.shared.state.lock();
         while state.syncs_waiting == 0 {
@@ -258,7 +258,8 @@ impl SimFileSystem {
 }
 
 impl State {
-    /// Handles what every call passes first: crash, step, fault, log.
+    /// The common prologue of every call: checks for a crash, counts the step, applies faults and
+    /// logs the call.
     fn call(
         &mut self,
         operation: Operation,
@@ -272,7 +273,7 @@ impl State {
         }
     }
 
-    /// Does the same as [`Self::call`], for calls that react to a fault in their own way.
+    /// Like [`Self::call`], but returns the fault's effect for the caller to apply.
     fn call_with_effect(
         &mut self,
         operation: Operation,
@@ -470,7 +471,7 @@ impl FileSystem for SimFileSystem {
     }
 }
 
-/// A held directory.
+/// A directory lock.
 struct SimLock {
     fs: SimFileSystem,
     node: NodeId,
@@ -525,17 +526,17 @@ impl File for SimFile {
         let mut state = self.fs.shared.state.lock();
         let is_next = |part: &str| self.path.to_string_lossy().contains(part);
         let waits = match &state.held {
-            Held::None | Held::One => false,
-            Held::All => true,
-            Held::Next(part) => is_next(part),
+            BlockedSyncs::None | BlockedSyncs::One => false,
+            BlockedSyncs::All => true,
+            BlockedSyncs::Next(part) => is_next(part),
         };
-        if waits && state.held != Held::All {
-            state.held = Held::One;
+        if waits && state.held != BlockedSyncs::All {
+            state.held = BlockedSyncs::One;
         }
         if waits {
             state.syncs_waiting += 1;
             self.fs.shared.syncs.notify_all();
-            while state.held != Held::None && !state.crashed {
+            while state.held != BlockedSyncs::None && !state.crashed {
                 self.fs.shared.syncs.wait(&mut state);
             }
             state.syncs_waiting -= 1;
@@ -580,8 +581,8 @@ impl Drop for SimFile {
     }
 }
 
-/// Numbers from a seed (SplitMix64): the same on every machine and in every version, unlike a
-/// library's generator.
+/// A SplitMix64 generator. Unlike a library generator, its output is stable across platforms and
+/// versions.
 #[derive(Debug, Clone)]
 struct Random(u64);
 
@@ -598,7 +599,7 @@ impl Random {
     fn below(&mut self, bound: u64) -> u64 {
         self.next().checked_rem(bound).unwrap_or(0)
     }
-    /// Does the same as [`Self::below`], for positions in memory.
+    /// Like [`Self::below`], but for `usize` indexes.
     fn index(&mut self, bound: usize) -> usize {
         usize::try_from(self.below(bound as u64)).expect("below a usize")
     }

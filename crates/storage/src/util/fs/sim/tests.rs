@@ -1,4 +1,5 @@
-//! The simulated file system keeps its own contract: it loses unsynced changes, and nothing else.
+//! Tests that the simulated file system follows the contract: it may lose unsynced changes, but
+//! nothing else.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -56,7 +57,7 @@ fn an_unsynced_overwrite_is_kept_lost_or_torn_by_sector() {
     };
     let pairs: BTreeSet<_> =
         seen.iter().map(|bytes| (sector(bytes, 1), sector(bytes, 2))).collect();
-    // Each of the two sectors: all old, all new, or a mixture; every combination comes up.
+    // Each of the two sectors is old, new or torn, and all nine combinations occur.
     assert_eq!(pairs.len(), 9, "{pairs:?}");
     for bytes in &seen {
         assert_eq!(sector(bytes, 0), BTreeSet::from([1]), "an untouched sector stays");
@@ -65,7 +66,7 @@ fn an_unsynced_overwrite_is_kept_lost_or_torn_by_sector() {
 }
 
 #[test]
-fn an_unsynced_size_is_kept_lost_or_caught_between() {
+fn an_unsynced_size_change_is_kept_lost_or_partial() {
     let (fs, file) = with_durable_file();
     let (old, new) = (4 * SECTOR_BYTES, 4 * SECTOR_BYTES + 1000);
     file.write_at(&[2; 1000], old as u64).expect("written");
@@ -216,7 +217,7 @@ fn after_the_crash_every_call_fails_until_the_restart() {
 }
 
 #[test]
-fn replace_file_cut_at_every_step_leaves_old_or_new() {
+fn replace_file_is_atomic_across_a_crash_at_any_step() {
     let mut seen = BTreeSet::new();
     for step in 0.. {
         let fs = new_fs();
@@ -237,29 +238,29 @@ fn replace_file_cut_at_every_step_leaves_old_or_new() {
 }
 
 #[test]
-fn a_failed_sync_is_never_made_good_by_a_later_one() {
+fn retrying_a_failed_sync_does_not_make_data_durable() {
     let (fs, file) = with_durable_file();
     file.write_at(&[2; SECTOR_BYTES], 0).expect("written");
     fs.inject(Fault::next(Operation::Sync, "a", Effect::Io));
     file.sync_data().expect_err("injected");
-    file.sync_data().expect("the lie");
+    file.sync_data().expect("falsely reports success");
     assert_eq!(fs.faults_struck(), 1);
     assert_eq!(read(&fs, "a").expect("read")[0], 2, "it still reads back");
     let seen = outcomes(&fs, |fs| read(fs, "a").expect("read")[0]);
     assert_eq!(seen, BTreeSet::from([1, 2]));
-    // Writing it again does help.
+    // Rewriting the data does make it durable.
     file.write_at(&[2; SECTOR_BYTES], 0).expect("written");
     file.sync_data().expect("synced");
     assert_eq!(outcomes(&fs, |fs| read(fs, "a").expect("read")[0]), BTreeSet::from([2]));
 }
 
 #[test]
-fn a_failed_directory_sync_is_never_made_good_by_a_later_one() {
+fn retrying_a_failed_directory_sync_does_not_make_names_durable() {
     let fs = new_fs();
     fs.create(&path("a")).expect("created");
     fs.inject(Fault::next(Operation::SyncDir, "data", Effect::Io));
     fs.sync_dir(Path::new("/data")).expect_err("injected");
-    fs.sync_dir(Path::new("/data")).expect("the lie");
+    fs.sync_dir(Path::new("/data")).expect("falsely reports success");
     let seen = outcomes(&fs, |fs| fs.exists(&path("a")).expect("looked"));
     assert_eq!(seen, BTreeSet::from([false, true]));
 }
@@ -323,7 +324,9 @@ fn file_is_unchanged_if_its_replacement_lacks_handles_or_space() {
             replace_file(&fs, dir, "a", b"new").expect("again");
         }
     }
-    // Create; create, write, sync and rename; those four, and the sync of the directory with each.
+    // Unchanged: `NoHandles` at create, and `DiskFull` at create, write, sync and rename. In doubt:
+    // `NoHandles` at the three calls that open nothing and at the directory sync, `Io` at all five
+    // steps, and `DiskFull` at the directory sync.
     assert_eq!((unchanged, in_doubt), (1 + 4, 4 + 5 + 1));
 }
 

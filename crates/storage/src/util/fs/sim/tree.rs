@@ -1,10 +1,10 @@
-//! The simulated name space: directories and files as numbered nodes, live names beside durable
-//! ones.
+//! The simulated namespace. Directories and files are numbered nodes, like inodes, and each
+//! directory tracks both its live and its durable entries.
 //!
-//! A change of names is a list of entry settings; a rename sets two. It survives as a whole or not
-//! at all. Changes wait in one ordered list until a `sync_dir` makes them durable. A power loss
-//! keeps a part of that list, chosen by the seed. That is either a prefix (a journaling file system
-//! such as ext4) or any subset (as POSIX allows).
+//! A namespace change is an atomic list of entry updates; for example, a rename updates two
+//! entries. Changes stay in one ordered list until a `sync_dir` makes them durable. A power loss
+//! keeps a random part of that list: either a prefix, like a journaling file system such as ext4,
+//! or an arbitrary subset, as POSIX allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,9 +26,9 @@ enum Node {
     Dir { live: Entries, durable: Entries },
 }
 
-/// Makes `dir/name` stand for `target`.
+/// Points `dir/name` at `target`, or removes the entry if `target` is `None`.
 #[derive(Debug, Clone)]
-struct Setting {
+struct EntryUpdate {
     dir: NodeId,
     name: String,
     target: Option<NodeId>,
@@ -37,12 +37,12 @@ struct Setting {
 /// The changes that one call made in directories.
 #[derive(Debug, Clone)]
 struct Change {
-    settings: Vec<Setting>,
-    /// A failed sync left it behind: no later sync makes it durable.
-    forsaken: bool,
+    updates: Vec<EntryUpdate>,
+    /// True if a sync of this change failed, so that no later sync makes it durable.
+    sync_failed: bool,
 }
 
-/// The place of a name: the directory and the last component.
+/// The location of a directory entry: the parent directory and the final path component.
 #[derive(Debug, Clone)]
 pub(super) struct Place {
     dir: NodeId,
@@ -71,7 +71,7 @@ impl Tree {
         Ok(node)
     }
 
-    /// Returns the place that a path names, which may be free.
+    /// Resolves a path to its entry location. The entry itself need not exist.
     pub(super) fn place(&self, path: &Path) -> io::Result<Place> {
         let name = components(path)?.pop().ok_or(io::ErrorKind::InvalidInput)?;
         let dir = self.find(path.parent().unwrap_or(Path::new("")))?;
@@ -114,18 +114,18 @@ impl Tree {
     }
 
     pub(super) fn link(&mut self, node: NodeId, to: Place) {
-        self.change(vec![Setting { dir: to.dir, name: to.name, target: Some(node) }]);
+        self.change(vec![EntryUpdate { dir: to.dir, name: to.name, target: Some(node) }]);
     }
 
     pub(super) fn unlink(&mut self, place: Place) {
-        self.change(vec![Setting { dir: place.dir, name: place.name, target: None }]);
+        self.change(vec![EntryUpdate { dir: place.dir, name: place.name, target: None }]);
     }
 
     pub(super) fn rename(&mut self, from: Place, to: Place) {
         let target = self.get(&from);
         self.change(vec![
-            Setting { dir: from.dir, name: from.name, target: None },
-            Setting { dir: to.dir, name: to.name, target },
+            EntryUpdate { dir: from.dir, name: from.name, target: None },
+            EntryUpdate { dir: to.dir, name: to.name, target },
         ]);
     }
 
@@ -136,8 +136,9 @@ impl Tree {
         }
     }
 
-    /// Makes the names in `dir` durable. A change over two directories takes along the earlier
-    /// changes in the other. So durable names are always a state that existed.
+    /// Makes the entries of `dir` durable. A change that spans two directories also makes the
+    /// earlier changes in the other directory durable, so that the durable namespace is always a
+    /// state that once existed.
     pub(super) fn sync_dir(&mut self, dir: NodeId) -> io::Result<()> {
         self.entries(dir)?;
         for change in self.take_changes(dir) {
@@ -150,11 +151,12 @@ impl Tree {
         Ok(())
     }
 
-    /// Notes a failed sync of `dir`: the changes that it should have made durable stay in doubt.
+    /// Records a failed sync of `dir`. The changes that it should have made durable remain in
+    /// doubt.
     pub(super) fn fail_sync_dir(&mut self, dir: NodeId) {
         for change in &mut self.unsynced {
-            if change.settings.iter().any(|setting| setting.dir == dir) {
-                change.forsaken = true;
+            if change.updates.iter().any(|update| update.dir == dir) {
+                change.sync_failed = true;
             }
         }
     }
@@ -202,7 +204,7 @@ impl Tree {
         tree
     }
 
-    /// Returns the tree that the end of the process leaves: everything but its handles.
+    /// Returns the tree after a process kill, which only closes the open handles.
     pub(super) fn after_kill(&self) -> Self {
         let mut tree = self.clone();
         for node in tree.nodes.values_mut() {
@@ -229,8 +231,8 @@ impl Tree {
         id
     }
 
-    fn change(&mut self, settings: Vec<Setting>) {
-        let change = Change { settings, forsaken: false };
+    fn change(&mut self, updates: Vec<EntryUpdate>) {
+        let change = Change { updates, sync_failed: false };
         self.apply(&change, |node| match node {
             Node::Dir { live, .. } => Some(live),
             Node::File { .. } => None,
@@ -239,7 +241,7 @@ impl Tree {
     }
 
     fn apply(&mut self, change: &Change, names: fn(&mut Node) -> Option<&mut Entries>) {
-        for Setting { dir, name, target } in &change.settings {
+        for EntryUpdate { dir, name, target } in &change.updates {
             let Some(entries) = self.nodes.get_mut(dir).and_then(names) else { continue };
             match target {
                 Some(node) => entries.insert(name.clone(), *node),
@@ -255,9 +257,9 @@ impl Tree {
         let mut taken = Vec::new();
         for index in (0..self.unsynced.len()).rev() {
             let change = &self.unsynced[index];
-            let touches = change.settings.iter().any(|setting| dirs.contains(&setting.dir));
-            if touches && !change.forsaken {
-                dirs.extend(change.settings.iter().map(|setting| setting.dir));
+            let touches = change.updates.iter().any(|update| dirs.contains(&update.dir));
+            if touches && !change.sync_failed {
+                dirs.extend(change.updates.iter().map(|update| update.dir));
                 taken.push(self.unsynced.remove(index));
             }
         }
@@ -265,11 +267,11 @@ impl Tree {
         taken
     }
 
-    /// Forgets nodes that nothing can reach.
+    /// Garbage-collects unreachable nodes.
     fn collect(&mut self) {
         let mut reachable = BTreeSet::from([ROOT]);
         for change in &self.unsynced {
-            reachable.extend(change.settings.iter().filter_map(|setting| setting.target));
+            reachable.extend(change.updates.iter().filter_map(|update| update.target));
         }
         let mut queue: Vec<NodeId> = reachable.iter().copied().collect();
         while let Some(id) = queue.pop() {
