@@ -1,10 +1,11 @@
-//! Compares the log with the bare calls that it is made of, in one run on one disk. Synced commits
-//! of many threads run against a loop of write and fdatasync into a preallocated file. Buffered
-//! commits run against a loop of write.
+//! Benchmarks the WAL against the raw system calls it is built on, in one run on one disk. Synced
+//! commits from many threads are compared with a write + fdatasync loop on a preallocated file.
+//! Buffered commits are compared with a plain write loop.
 //!
-//! `cargo bench -p kvstore-storage --bench wal [-- DIRECTORY]`; the directory chooses the disk
-//! (default: that of `target`). The parts alternate over [`ROUNDS`] rounds. The output has medians,
-//! and the ratio to the bare loop of the same round. Compare ratios, not digits.
+//! Run with `cargo bench -p kvstore-storage --bench wal [-- DIRECTORY]`. The directory selects the
+//! disk (default: the disk that holds `target`). The benchmarks are interleaved over [`ROUNDS`]
+//! rounds. The output shows medians, and the ratio to the raw loop of the same round. Compare
+//! ratios rather than absolute numbers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,7 +57,7 @@ fn fresh<T>(dir: &Path, work: impl FnOnce(&Path) -> T) -> T {
 }
 
 fn per_second(count: u64, since: Instant) -> f64 {
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+    #[expect(clippy::cast_precision_loss, reason = "approximate benchmark output")]
     let count = count as f64;
     count / since.elapsed().as_secs_f64()
 }
@@ -140,7 +141,7 @@ fn buffered(dir: &Path, threads: u64, committed: bool) -> f64 {
 /// Name, unit, and for each round the value and its ratio to the bare loop.
 type Row = (String, &'static str, Vec<(f64, f64)>);
 
-/// Rows in the order in which they first came.
+/// Result rows, in insertion order.
 #[derive(Default)]
 struct Table {
     rows: Vec<Row>,

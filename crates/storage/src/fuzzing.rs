@@ -1,12 +1,12 @@
-//! One function for each decoder of bytes that come from a disk: for fuzzers (`fuzz/`), and for the
-//! test here, which runs their seeds. Built only for those.
+//! Fuzz targets, one for each decoder of on-disk data. They are built only for the fuzzers in
+//! `fuzz/` and for the tests that replay the seed corpus.
 //!
-//! Each function takes any bytes, and holds the decoder to three things. It does not panic. It
-//! reserves no memory without bound. Everything that it accepts can be walked, searched and written
-//! again, and reads back the same.
+//! Each target accepts arbitrary bytes and checks three properties: the decoder does not panic, its
+//! allocations are bounded, and anything it accepts can be iterated, searched and re-encoded, and
+//! round-trips unchanged.
 //!
-//! Random bytes do not pass a checksum. So the bytes are tried as they are, and then once more with
-//! every checksum corrected.
+//! Because random bytes would never pass a checksum, each input is tried twice: unmodified, and
+//! with all checksums fixed up.
 
 pub mod seeds;
 
@@ -16,7 +16,7 @@ pub use crate::storage::lsm::fuzzing::{
 };
 pub use crate::wal::fuzzing::{wal_record, wal_segment};
 
-/// A function of this module.
+/// A fuzz target function.
 pub type Target = fn(&[u8]);
 
 /// All targets by name. The fuzz target and the directory of its seeds have the same name.

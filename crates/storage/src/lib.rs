@@ -1,15 +1,16 @@
-//! The storage side of kvstore: the data that one node keeps on its disk. `kvstore` re-exports it.
+//! kvstore's local storage layer: the data that one node keeps on disk. Re-exported by `kvstore`.
 //!
-//! | module | what |
+//! | module | contents |
 //! |---|---|
-//! | [`storage`] | ordered maps from keys to values: an LSM tree, sled, and one in memory |
-//! | [`wal`] | the append log that they and the Raft groups write |
-//! | [`util`] | time, codings, and the file system with its simulated twin |
+//! | [`storage`] | ordered key/value engines: an LSM tree, sled, and an in-memory engine |
+//! | [`wal`] | the write-ahead log used by the engines and the Raft groups |
+//! | [`util`] | time, encodings, and the file system abstraction with its simulator |
 //!
-//! Invariants: synchronous, no async runtime; knows no network, no replication and no protobuf.
+//! The crate is synchronous and does not depend on an async runtime, networking, replication or
+//! protobuf.
 //!
-//! The feature `testing` adds helpers for tests of other crates: the simulated file system, an
-//! engine whose syncs wait or fail, and the fuzz targets. No program that is shipped has it.
+//! The `testing` feature adds helpers for other crates' tests: the simulated file system, an engine
+//! whose syncs block or fail, and the fuzz targets. Released binaries do not enable it.
 
 mod compat;
 #[cfg(any(test, feature = "testing"))]

@@ -1,18 +1,19 @@
-//! Compares a hot table with a ceiling: the same rows in one sorted array, with a binary search.
+//! Benchmarks a fully cached SSTable against an ideal baseline (the "ceiling"): binary search over
+//! the same rows in one sorted array.
 //!
-//! `cargo bench -p kvstore-storage --bench table`. All contestants of a row are measured in one
-//! process, in turns, five rounds. The output has the median in nanoseconds for each operation, the
-//! range over rounds, and the ratio to the ceiling. The sources of the engine are compiled in as
-//! they are, because a table is not visible outside of the crate.
+//! Run with `cargo bench -p kvstore-storage --bench table`. All variants of a benchmark run
+//! interleaved in one process, for five rounds. The output shows the median nanoseconds per
+//! operation, the range across rounds, and the ratio to the ceiling. The engine's sources are
+//! compiled in directly, because the table type is private to the crate.
 //!
-//! Rows: 1,000,000 x (16 byte key, 100 byte value), about 116 MB, all in the cache; keys are asked
-//! for in random order. Arguments: `rows=N`, `seed=N`.
+//! The data set is 1,000,000 rows of a 16-byte key and a 100-byte value, about 116 MB, all cached.
+//! Keys are looked up in random order. Arguments: `rows=N`, `seed=N`.
 
 #![allow(dead_code, unused_imports, reason = "the bench uses a part of what it includes")]
 #![allow(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
-    reason = "figures for people"
+    reason = "approximate benchmark output"
 )]
 #![allow(unfulfilled_lint_expectations, reason = "what the engine expects is allowed here")]
 #![allow(clippy::disallowed_methods, reason = "a bench measures time")]
@@ -58,7 +59,7 @@ fn main() {
     builds(rows, dir.path());
 }
 
-/// Random numbers that repeat for a seed (SplitMix64).
+/// A deterministic pseudo-random number generator (SplitMix64).
 struct Random(u64);
 
 impl Random {
@@ -78,7 +79,7 @@ fn key(number: u64) -> [u8; 16] {
 fn value(number: u64) -> [u8; 100] {
     let mut random = Random(number);
     let mut value = [0; 100];
-    // Half random, so that compression has something to do.
+    // Only half of the value is random, so that it is compressible.
     value[..50].iter_mut().for_each(|byte| *byte = random.next().to_le_bytes()[0]);
     value
 }
@@ -87,7 +88,7 @@ fn build(path: &Path, rows: u64, options: TableOptions) -> u64 {
     let mut builder =
         TableBuilder::create(&RealFileSystem, path, TableUid(rows), options).expect("created");
     for number in 0..rows {
-        // Even numbers only: the odd ones are missing keys that lie between.
+        // Store even numbers only, so that odd numbers give missing keys within the table's range.
         let (key, value) = (key(number * 2), value(number));
         let entry = InternalEntry::put(&key, Seqno(number + 1), &value, None);
         builder.add(&entry, KeyHash::of(&key)).expect("in order");
@@ -125,12 +126,12 @@ impl Bench {
             ("without filter", TableOptions { filter_bits_per_key: 0, ..default.clone() }),
             ("16 KiB blocks", TableOptions { block_bytes: 16 << 10, ..default.clone() }),
             ("4 KiB blocks", TableOptions { block_bytes: 4 << 10, ..default.clone() }),
-            ("cut index", TableOptions { index_bytes_max: 1, ..default }),
+            ("partitioned index", TableOptions { index_bytes_max: 1, ..default }),
         ];
         let tables = variants.map(|(name, options)| {
             let path = dir.join(name);
             build(&path, rows, options);
-            (name, Table::open(&RealFileSystem, &path, &cache, None).expect("sound"))
+            (name, Table::open(&RealFileSystem, &path, &cache, None).expect("valid table"))
         });
         let mut random = Random(seed);
         let mut draw = || random.next() % rows * 2;
@@ -143,9 +144,9 @@ impl Bench {
         let bench = Self { ceiling, tables: tables.into(), hits, misses };
         for (_, table) in &bench.tables {
             let mut cursor = Table::cursor(table, Access::Scan, KeyRange::ALL);
-            let mut found = cursor.seek_to_first().expect("sound");
+            let mut found = cursor.seek_to_first().expect("valid table");
             while found {
-                found = cursor.next().expect("sound");
+                found = cursor.next().expect("valid table");
             }
         }
         bench
@@ -180,11 +181,11 @@ impl Bench {
                 let mut cursor = Table::cursor(table, Access::Scan, KeyRange::ALL);
                 let mut sum = 0;
                 for key in keys {
-                    let mut found = cursor.seek(key, Seqno(1 << 50)).expect("sound");
+                    let mut found = cursor.seek(key, Seqno(1 << 50)).expect("valid table");
                     for _ in 0..SCAN_ENTRIES {
                         let Some(entry) = cursor.entry().filter(|_| found) else { break };
                         sum += first(entry.value);
-                        found = cursor.next().expect("sound");
+                        found = cursor.next().expect("valid table");
                     }
                 }
                 sum
@@ -208,18 +209,18 @@ impl Bench {
                     if access == Access::Sequential && *name != "table" {
                         continue;
                     }
-                    let name = if access == Access::Scan { name } else { "table, past the cache" };
+                    let name = if access == Access::Scan { name } else { "table, cache bypassed" };
                     race.add(name, move || {
                         let mut cursor = Table::cursor(table, access, KeyRange::ALL);
                         let mut found =
                             if forward { cursor.seek_to_first() } else { cursor.seek_to_last() }
-                                .expect("sound");
+                                .expect("valid table");
                         let mut sum = 0;
                         while found {
                             let Some(entry) = cursor.entry() else { break };
                             sum += first(entry.key) + first(entry.value);
                             found =
-                                if forward { cursor.next() } else { cursor.prev() }.expect("sound");
+                                if forward { cursor.next() } else { cursor.prev() }.expect("valid table");
                         }
                         sum
                     });
@@ -235,7 +236,7 @@ impl Bench {
         let mut race = Race::new("parts of a get", self.hits.len());
         race.add("hash", || self.hits.iter().map(|key| KeyHash::of(key).0 & 1).sum());
         race.add("hash + filter", || {
-            let may = |key: &[u8; 16]| table.may_contain(KeyHash::of(key)).expect("sound");
+            let may = |key: &[u8; 16]| table.may_contain(KeyHash::of(key)).expect("valid table");
             self.hits.iter().map(|key| u64::from(may(key))).sum()
         });
         race.add("get", || self.hits.iter().map(|key| get(table, key)).sum());
@@ -248,7 +249,7 @@ fn get(table: &Table, key: &[u8; 16]) -> u64 {
     let mut sum = 0;
     table
         .get(key, KeyHash::of(key), Seqno(1 << 50), |entry| sum = first(entry.value))
-        .expect("sound");
+        .expect("valid table");
     sum
 }
 
@@ -301,7 +302,7 @@ fn builds(rows: u64, dir: &Path) {
     }
 }
 
-/// Contestants that take turns.
+/// A set of benchmark variants, measured in interleaved rounds.
 struct Race<'a> {
     what: &'a str,
     operations: usize,

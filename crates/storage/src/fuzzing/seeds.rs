@@ -1,8 +1,8 @@
-//! Runs the seeds of fuzz targets in `fuzz/corpus/`, as they are and mutated. The tests of each
-//! crate with targets call this.
+//! Replays the seed corpus in `fuzz/corpus/`, both unmodified and mutated. Called by the tests of
+//! every crate that has fuzz targets.
 //!
-//! `KVSTORE_TEST_SEED` chooses other mutations, and `KVSTORE_TEST_MUTATIONS` their number for each
-//! target. `KVSTORE_TEST_WRITE_SEEDS=1` writes the samples of the tests to the corpus.
+//! `KVSTORE_TEST_SEED` seeds the mutations, and `KVSTORE_TEST_MUTATIONS` sets the number of
+//! mutations per target. `KVSTORE_TEST_WRITE_SEEDS=1` writes the tests' samples to the corpus.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::Target;
 
-/// Mutations of the seeds of each target.
+/// Default number of mutated inputs per target.
 const MUTATIONS: u64 = 3_000;
 
-/// Longest mutation.
+/// Maximum size of a mutated input.
 const BYTES_MAX: usize = 64 << 10;
 
 /// The directory with the seeds of a target.
@@ -38,7 +38,7 @@ fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// Runs the target. A panic shows the bytes.
+/// Runs the target, and prints the input if the target panics.
 pub fn run(target: Target, bytes: &[u8], what: &str) {
     if catch_unwind(AssertUnwindSafe(|| target(bytes))).is_err() {
         let shown = &bytes[..bytes.len().min(2_000)];
@@ -46,8 +46,8 @@ pub fn run(target: Target, bytes: &[u8], what: &str) {
     }
 }
 
-/// Runs a valid sample of a target, which has some already. Writes it to the corpus if that is
-/// asked for.
+/// Runs a target on a valid sample. If `KVSTORE_TEST_WRITE_SEEDS` is set, also writes the sample
+/// and a truncated copy to the corpus.
 pub fn run_sample((name, target): (&str, Target), number: usize, bytes: &[u8]) {
     run(target, bytes, name);
     if std::env::var_os("KVSTORE_TEST_WRITE_SEEDS").is_some() {
@@ -85,7 +85,8 @@ pub fn run_mutations(targets: &[(&str, Target)]) {
     }
 }
 
-/// Returns a seed with one to four changes, of the kinds that libFuzzer makes most.
+/// Returns a random seed with one to four mutations, of the kinds that libFuzzer applies most
+/// often.
 fn mutation(seeds: &[(PathBuf, Vec<u8>)], random: &mut StdRng) -> Vec<u8> {
     let any = |random: &mut StdRng| seeds[random.random_range(0..seeds.len())].1.clone();
     let mut bytes = any(random);

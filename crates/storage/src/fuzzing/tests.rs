@@ -1,4 +1,4 @@
-//! The seeds of the fuzz targets: see [`seeds`](super::seeds).
+//! Runs the fuzz targets on their seed corpus, using [`seeds`](super::seeds).
 
 mod samples;
 

@@ -1,9 +1,9 @@
-//! A batch of writes as one contiguous encoding, which is also its form in a log.
+//! Atomic write batches. A batch is one contiguous buffer, which is written to the log as is.
 //!
 //! | field | bytes | |
 //! |---|---|---|
-//! | clock | 8 | little-endian milliseconds; 0: leave the clock |
-//! | operation | * | repeated to the end |
+//! | clock | 8 | little-endian milliseconds; 0 leaves the clock unchanged |
+//! | operation | * | repeated until the end |
 //!
 //! | operation | bytes |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | delete | `3`, varint key length, key |
 //! | delete range | `4`, varint start length, varint end length, start, end |
 //!
-//! Tags are never renumbered. Callers: shards build batches, engines and their logs read them.
+//! Tags must never be renumbered. Shards build batches, and engines and their logs read them.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ const TAG_DELETE: u8 = 3;
 const TAG_DELETE_RANGE: u8 = 4;
 const CLOCK_BYTES: usize = 8;
 
-/// Writes that apply together or not at all, in their order.
+/// A sequence of writes that are applied atomically and in order.
 #[derive(Clone, PartialEq, Eq)]
 pub struct WriteBatch {
     encoded: Vec<u8>,
@@ -37,16 +37,16 @@ pub struct WriteBatch {
 /// One write of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation<'a> {
-    /// Stores a value, replacing an older one together with its expiry.
+    /// Stores a value, replacing any previous value and its expiry.
     Put {
         /// The key.
         key: &'a [u8],
         /// The value.
         value: &'a [u8],
-        /// When it expires; `None`: never.
+        /// The expiry time, or `None` if the entry never expires.
         expires_at: Option<Timestamp>,
     },
-    /// Removes a key. Nothing happens if it has no entry.
+    /// Removes a key. A no-op if the key does not exist.
     Delete {
         /// The key.
         key: &'a [u8],
@@ -55,25 +55,25 @@ pub enum Operation<'a> {
     DeleteRange {
         /// First key of the range.
         start: &'a [u8],
-        /// First key beyond it.
+        /// End of the range, exclusive.
         end: &'a [u8],
     },
 }
 
 impl WriteBatch {
-    /// A batch that changes nothing.
+    /// Creates an empty batch.
     pub fn new() -> Self {
         Self::with_capacity(0)
     }
 
-    /// A batch that changes nothing, with room for `bytes` of operations.
+    /// Creates an empty batch with capacity for `bytes` of encoded operations.
     pub fn with_capacity(bytes: usize) -> Self {
         let mut encoded = Vec::with_capacity(CLOCK_BYTES + bytes);
         encoded.extend_from_slice(&[0; CLOCK_BYTES]);
         Self { encoded, count: 0, is_unlimited: false }
     }
 
-    /// Reads an encoded batch. Returns `None` if `bytes` are none.
+    /// Decodes a batch. Returns `None` if `bytes` is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut operations = Operations { cursor: Cursor::new(bytes.get(CLOCK_BYTES..)?) };
         let mut count = 0;
@@ -84,18 +84,18 @@ impl WriteBatch {
         Some(Self { encoded: bytes.to_vec(), count, is_unlimited: false })
     }
 
-    /// Returns the encoding, in the form of the module's table.
+    /// Returns the encoded batch. The module documentation describes the format.
     pub fn encoded(&self) -> &[u8] {
         &self.encoded
     }
 
-    /// Returns the last seqno of the batch if `first` is its first. A batch takes one seqno for
-    /// each operation, and one if it has none.
+    /// Returns the batch's last seqno, given its first. A batch consumes one seqno per operation,
+    /// and at least one.
     pub(crate) fn last_seqno(&self, first: Seqno) -> Seqno {
         Seqno(first.0 + self.count.max(1) as u64 - 1)
     }
 
-    /// Removes all operations and keeps the memory.
+    /// Resets the batch, keeping its allocation.
     pub fn clear(&mut self) {
         self.encoded.truncate(CLOCK_BYTES);
         self.encoded.fill(0);
@@ -115,7 +115,8 @@ impl WriteBatch {
         self.is_unlimited
     }
 
-    /// Stores the concatenation of `value` under that of `key`. Parts spare the caller a copy.
+    /// Stores a value under a key. Both are passed as parts to concatenate, which saves the caller
+    /// a copy.
     pub fn put(&mut self, key: &[&[u8]], value: &[&[u8]], expires_at: Option<Timestamp>) {
         if let Some(expires_at) = expires_at {
             self.encoded.push(TAG_PUT_EXPIRING);
@@ -126,7 +127,7 @@ impl WriteBatch {
         self.put_pair(key, value);
     }
 
-    /// Removes the concatenation of `key`.
+    /// Removes a key, passed as parts to concatenate.
     pub fn delete(&mut self, key: &[&[u8]]) {
         self.encoded.push(TAG_DELETE);
         put_varint(&mut self.encoded, total(key) as u64);
@@ -140,15 +141,15 @@ impl WriteBatch {
         self.put_pair(&[start], &[end]);
     }
 
-    /// Moves the engine's clock to `now`, if that is later. Within a batch the latest call counts,
-    /// and the clock moves with the batch as a whole.
+    /// Advances the engine's clock to `now`, unless it is already later. If called several times,
+    /// the latest timestamp wins. The clock advances atomically with the whole batch.
     pub fn advance_clock(&mut self, now: Timestamp) {
         let latest = self.clock().max(now);
         self.encoded[..CLOCK_BYTES].copy_from_slice(&latest.as_millis().to_le_bytes());
     }
 
-    /// Returns the time that the batch moves the clock to; the beginning of time leaves the clock
-    /// alone.
+    /// Returns the time that the batch advances the clock to. `Timestamp::BEGINNING` leaves the
+    /// clock unchanged.
     pub fn clock(&self) -> Timestamp {
         let bytes = self.encoded.first_chunk().expect("a batch begins with its clock");
         Timestamp::from_millis(u64::from_le_bytes(*bytes))
@@ -159,12 +160,12 @@ impl WriteBatch {
         self.count
     }
 
-    /// True if it changes nothing, the clock included.
+    /// True if the batch has no operations and does not advance the clock.
     pub fn is_empty(&self) -> bool {
         self.count == 0 && self.clock() == Timestamp::BEGINNING
     }
 
-    /// Bytes of the encoding.
+    /// Encoded size in bytes.
     pub const fn size_bytes(&self) -> usize {
         self.encoded.len()
     }
@@ -249,7 +250,7 @@ impl<'a> Iterator for Operations<'a> {
         if self.cursor.is_empty() {
             return None;
         }
-        Some(self.read().expect("a batch holds only what it encoded or checked itself"))
+        Some(self.read().expect("batch was validated when it was built or decoded"))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Reads checkpoints where they lie, whatever kind of engine made them. No environment is needed,
-//! and no file changes.
+//! Read-only access to checkpoints of any engine kind. Checkpoints are read in place, without
+//! opening an environment or modifying any file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::{Direction, EntryRef, Error, KeyRange, Reader as _, Result};
 use crate::util::fs::{FileSystem, Operation};
 use crate::util::time::Timestamp;
 
-/// A checkpoint, open for reads. All of it was checked.
+/// A fully verified checkpoint, open for reading.
 #[derive(Debug)]
 pub struct Checkpoint(Source);
 
@@ -23,22 +23,23 @@ enum Source {
 /// A file of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointFile {
-    /// Its name.
+    /// The file name.
     pub name: String,
-    /// Its size.
+    /// The file size.
     pub bytes: u64,
-    /// The uid of a table. A table never changes, and other checkpoints of the engine may have it.
+    /// The table's uid, if the file is an SSTable. Tables are immutable, so other checkpoints of
+    /// the same engine may contain the same table.
     pub uid: Option<u64>,
 }
 
 impl Checkpoint {
-    /// Opens the checkpoint in `directory`, which an engine of `kind` made. Reads all of it. Only
-    /// engines with tables use `fs`, here and when they make one.
+    /// Opens the checkpoint that an engine of `kind` wrote to `directory`, and verifies all of it.
+    /// Only the LSM engine uses `fs`, both here and when it creates a checkpoint.
     ///
     /// # Errors
     ///
-    /// [`Error::Corruption`] names the file and the place. [`Error::Invalid`] if there is no
-    /// checkpoint, or one of another kind.
+    /// [`Error::Corruption`] with the file and offset. [`Error::Invalid`] if there is no
+    /// checkpoint, or if it is of a different kind.
     pub fn open(fs: &Arc<dyn FileSystem>, kind: &str, directory: &Path) -> Result<Self> {
         let kind = match kind {
             "lsm" => {
@@ -47,7 +48,7 @@ impl Checkpoint {
             }
             "sled" => Kind::Sled,
             "memory" => Kind::Memory,
-            other => return Err(Error::Invalid(format!("there is no engine {other:?}"))),
+            other => return Err(Error::Invalid(format!("unknown engine kind {other:?}"))),
         };
         let mut reader = DumpReader::open(directory, kind)?;
         while reader.next()?.is_some() {}
@@ -55,7 +56,7 @@ impl Checkpoint {
         Ok(Self(Source::Dump { directory: directory.to_owned(), kind, clock }))
     }
 
-    /// Returns the clock at which reads happen.
+    /// Returns the clock that reads use to hide expired entries.
     pub fn clock(&self) -> Timestamp {
         match &self.0 {
             Source::Tables(engine) => engine.clock(),
@@ -63,7 +64,7 @@ impl Checkpoint {
         }
     }
 
-    /// Hands `visit` each entry of `range`, in the order of the keys. Stops at the first error.
+    /// Calls `visit` for each entry in `range`, in key order. Stops at the first error.
     pub fn read<E: From<Error>>(
         &self,
         range: KeyRange<'_>,
@@ -93,7 +94,7 @@ impl Checkpoint {
 ///
 /// # Errors
 ///
-/// Those of the disk; [`Error::Corruption`] if the file that names the tables is damaged.
+/// I/O errors, or [`Error::Corruption`] if the file that lists the tables is corrupt.
 pub fn checkpoint_files(fs: &dyn FileSystem, directory: &Path) -> Result<Vec<CheckpointFile>> {
     let names = fs.list(directory).map_err(|error| Error::io(Operation::List, directory, error))?;
     let uids = if names.iter().any(|name| name == lsm::CHECKPOINT) {
@@ -111,11 +112,11 @@ pub fn checkpoint_files(fs: &dyn FileSystem, directory: &Path) -> Result<Vec<Che
     names.into_iter().map(with_facts).collect()
 }
 
-/// Reads every byte of the table at `path`, which must have this uid.
+/// Verifies the entire table at `path`, and checks that it has the given uid.
 ///
 /// # Errors
 ///
-/// [`Error::Corruption`] names the place.
+/// [`Error::Corruption`] with the file and offset.
 pub fn check_table(fs: &dyn FileSystem, path: &Path, uid: u64) -> Result<()> {
     lsm::check_table(fs, path, uid)
 }
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_has_what_was_written_before_it_was_taken() {
+    fn checkpoint_contains_only_writes_before_it_was_taken() {
         let place = tempfile::tempdir().expect("a temporary directory");
         let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
         for environment in environments(place.path()) {
@@ -166,7 +167,7 @@ mod tests {
             engine.checkpoint_at(&copy, at).expect("is made");
             assert_eq!(taken, 1);
             assert!(value(&*engine, b"b").is_some());
-            let read = Checkpoint::open(&fs, environment.kind(), &copy).expect("is whole");
+            let read = Checkpoint::open(&fs, environment.kind(), &copy).expect("is intact");
             let mut keys = Vec::new();
             let note = |entry: EntryRef<'_>| {
                 keys.push(entry.key.to_vec());
@@ -179,8 +180,8 @@ mod tests {
                 let path = copy.join(&file.name);
                 assert_eq!(file.bytes, path.metadata().expect("is there").len());
                 if let Some(uid) = file.uid {
-                    check_table(&*fs, &path, uid).expect("is whole");
-                    check_table(&*fs, &path, uid ^ 1).expect_err("is another");
+                    check_table(&*fs, &path, uid).expect("is intact");
+                    check_table(&*fs, &path, uid ^ 1).expect_err("wrong uid");
                 }
             }
             let tables = files.iter().filter(|file| file.uid.is_some()).count();

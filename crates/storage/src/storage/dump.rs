@@ -1,38 +1,40 @@
-//! The checkpoint file of engines that have no files of their own to share. It has all visible
-//! entries in key order, and every byte is under a checksum.
+//! The checkpoint format for engines that have no immutable files to share (memory and sled). A
+//! dump contains all visible entries in key order, and every byte is covered by a checksum.
 //!
-//! The file is called `dump`. It is written under another name, synced, and renamed: so a file of
-//! that name is complete. Numbers are little-endian; checksums are CRC-32C.
+//! The file is named `dump`. It is written under a temporary name, synced and then renamed, so a
+//! file with the final name is always complete. Numbers are little-endian, and checksums are
+//! CRC-32C.
 //!
 //! | header | bytes | |
 //! |---|---|---|
-//! | magic | 8 | `kvdump\r\n` (the line end shows a file that was mangled as text) |
+//! | magic | 8 | `kvdump\r\n` (the line ending detects text-mode conversion) |
 //! | version | 4 | 1 |
-//! | kind | 4 | engine that wrote it: 1 memory, 2 sled |
+//! | kind | 4 | engine that wrote the dump: 1 memory, 2 sled |
 //! | clock | 8 | the engine's clock, milliseconds |
-//! | seqno | 8 | its newest batch |
+//! | seqno | 8 | the engine's latest batch |
 //! | checksum | 4 | of the fields above |
 //!
 //! | block | bytes | |
 //! |---|---|---|
 //! | length | 4 | of the payload, never 0 |
 //! | checksum | 4 | of length and payload |
-//! | payload | length | whole entries |
+//! | payload | length | complete entries |
 //!
 //! | entry | bytes | |
 //! |---|---|---|
 //! | flags | 1 | bit 0: an expiry follows |
-//! | expiry | 8 | only if so, milliseconds |
+//! | expiry | 8 | milliseconds; present only if bit 0 is set |
 //! | key | * | varint length, bytes |
 //! | value | * | varint length, bytes |
 //!
 //! | end | bytes | |
 //! |---|---|---|
-//! | zero | 4 | where a block would have its length |
-//! | entries | 8 | how many there are |
+//! | zero | 4 | in place of a block length |
+//! | entries | 8 | total number of entries |
 //! | checksum | 4 | of the two fields above |
 //!
-//! Nothing follows. Keys ascend strictly. Versions, kinds and flags are never renumbered.
+//! No bytes follow the end marker. Keys are strictly ascending. Versions, kinds and flags must
+//! never be renumbered.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -51,7 +53,7 @@ const HEADER_BYTES: usize = 36;
 const END_BYTES: usize = 16;
 const FLAG_EXPIRES: u8 = 1;
 
-/// A block ends with the first entry that reaches this size.
+/// Target block size. A block ends after the entry that reaches it.
 const BLOCK_BYTES: usize = 64 * 1024;
 const BLOCK_BYTES_MAX: usize =
     BLOCK_BYTES + 1 + 8 + 2 * VARINT_BYTES_MAX + KEY_BYTES_MAX + VALUE_BYTES_MAX;
@@ -79,18 +81,18 @@ impl Kind {
     }
 }
 
-/// The facts about the engine in a dump, besides its entries.
+/// The engine metadata stored in a dump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
-    /// The engine that wrote it.
+    /// The engine that wrote the dump.
     pub(super) kind: Kind,
-    /// Its clock.
+    /// The engine's clock.
     pub(super) clock: Timestamp,
-    /// Its newest batch.
+    /// The engine's latest batch.
     pub(super) seqno: Seqno,
 }
 
-/// Writes the entries of `scan` into `directory`, which must be empty or not exist, durably.
+/// Durably writes the entries of `scan` to `directory`, which must be empty or not exist.
 pub(super) fn write(directory: &Path, header: Header, scan: &mut dyn Scan) -> Result<()> {
     prepare_directory(directory)?;
     let unfinished = directory.join(UNFINISHED_NAME);
@@ -99,8 +101,8 @@ pub(super) fn write(directory: &Path, header: Header, scan: &mut dyn Scan) -> Re
         fs::rename(&unfinished, &path).map_err(|error| failed(Operation::Rename, &path, error))
     });
     if let Err(error) = written {
-        // Best effort: the name shows that the file is worthless, and the first error is the one to
-        // report.
+        // Best-effort cleanup. The temporary name already marks the file as incomplete, and the
+        // original error is the one to report.
         let _ = fs::remove_file(&unfinished);
         return Err(error);
     }
@@ -108,7 +110,7 @@ pub(super) fn write(directory: &Path, header: Header, scan: &mut dyn Scan) -> Re
     directory.parent().map_or(Ok(()), sync_directory)
 }
 
-/// Makes the names in `directory` durable.
+/// Fsyncs `directory`, which makes its entries durable.
 pub(super) fn sync_directory(directory: &Path) -> Result<()> {
     // The parent of a relative path of one component is empty.
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
@@ -201,8 +203,8 @@ fn failed(operation: Operation, path: &Path, error: io::Error) -> Error {
     Error::io(operation, path, error)
 }
 
-/// Reads a dump entry by entry, and checks all of it on the way. Only the `None` of [`Self::next`]
-/// proves that it is complete.
+/// Reads and verifies a dump, entry by entry. The dump is only known to be complete once
+/// [`Self::next`] returns `None`.
 pub(super) struct DumpReader {
     path: PathBuf,
     input: BufReader<File>,
@@ -218,8 +220,8 @@ pub(super) struct DumpReader {
 }
 
 impl DumpReader {
-    /// Opens the dump in `directory`. Returns [`Error::Invalid`] if there is none, or another kind
-    /// of engine wrote it.
+    /// Opens the dump in `directory`. Returns [`Error::Invalid`] if there is no dump, or if a
+    /// different kind of engine wrote it.
     pub(super) fn open(directory: &Path, kind: Kind) -> Result<Self> {
         let path = directory.join(FILE_NAME);
         let file = match File::open(&path) {
@@ -248,12 +250,12 @@ impl DumpReader {
         Ok(reader)
     }
 
-    /// Returns the facts about the engine.
+    /// Returns the engine metadata.
     pub(super) const fn header(&self) -> Header {
         self.header
     }
 
-    /// Returns the next entry. `None` means that there are no more, and that the file is complete.
+    /// Returns the next entry, or `None` once the end of the dump has been reached and verified.
     pub(super) fn next(&mut self) -> Result<Option<EntryRef<'_>>> {
         if self.position == self.block.len() && !self.read_block()? {
             return Ok(None);
@@ -263,7 +265,7 @@ impl DumpReader {
             return Err(self.damaged("malformed entry"));
         };
         if self.last_key.as_deref().is_some_and(|last| entry.key <= last) {
-            return Err(self.damaged("keys do not ascend"));
+            return Err(self.damaged("keys are not in ascending order"));
         }
         self.position = self.block.len() - cursor.rest().len();
         self.entries += 1;
@@ -279,7 +281,7 @@ impl DumpReader {
             return Err(self.damaged("not a dump: wrong magic"));
         }
         let mut cursor = Cursor::new(&bytes[8..]);
-        let mut u32_field = || cursor.u32().expect("the header is read whole");
+        let mut u32_field = || cursor.u32().expect("the header was read in full");
         let (version, tag) = (u32_field(), u32_field());
         self.check_seal(&bytes)?;
         if version != VERSION {
@@ -295,7 +297,7 @@ impl DumpReader {
                 kind.name()
             )));
         }
-        let mut u64_field = || cursor.u64().expect("the header is read whole");
+        let mut u64_field = || cursor.u64().expect("the header was read in full");
         let (clock, seqno) = (Timestamp::from_millis(u64_field()), Seqno(u64_field()));
         Ok(Header { kind, clock, seqno })
     }
@@ -332,14 +334,14 @@ impl DumpReader {
         let rest: [u8; END_BYTES - 4] = self.read_array()?;
         bytes[4..].copy_from_slice(&rest);
         self.check_seal(&bytes)?;
-        let entries = Cursor::new(&rest).u64().expect("the end is read whole");
+        let entries = Cursor::new(&rest).u64().expect("the end was read in full");
         if entries != self.entries {
             return Err(self.damaged("number of entries does not match"));
         }
         let mut beyond = [0];
         match self.input.read(&mut beyond) {
             Ok(0) => Ok(()),
-            Ok(_) => Err(self.damaged("bytes beyond the end")),
+            Ok(_) => Err(self.damaged("trailing bytes after the end marker")),
             Err(error) => Err(Error::io(Operation::Read, &self.path, error)),
         }
     }
@@ -368,7 +370,7 @@ impl DumpReader {
 
 fn cut_or_failed(path: &Path, offset: u64, error: io::Error) -> Error {
     if error.kind() == io::ErrorKind::UnexpectedEof {
-        return Error::corruption(path, offset, "the file is cut off");
+        return Error::corruption(path, offset, "the file is truncated");
     }
     Error::io(Operation::Read, path, error)
 }
@@ -439,15 +441,15 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_bit_and_any_cut_is_found() {
+    fn any_bit_flip_or_truncation_is_detected() {
         let directory = tempfile::tempdir().expect("tempdir");
         sample(directory.path(), 8);
         let path = directory.path().join(FILE_NAME);
         let whole = fs::read(&path).expect("reads");
         for at in 0..whole.len() {
-            let mut bent = whole.clone();
-            bent[at] ^= 1 << (at % 8);
-            fs::write(&path, &bent).expect("writes");
+            let mut corrupted = whole.clone();
+            corrupted[at] ^= 1 << (at % 8);
+            fs::write(&path, &corrupted).expect("writes");
             let error = read_all(directory.path()).expect_err("a changed bit must not be read");
             assert!(names(&error, &path), "byte {at}: {error}");
             fs::write(&path, &whole[..at]).expect("writes");
@@ -463,7 +465,8 @@ mod tests {
         matches!(error, Error::Corruption { file, .. } if file == path)
     }
 
-    /// Returns the offsets where the parts of a dump begin, its end included.
+    /// Returns the start offsets of the header, each block and the end marker, followed by the file
+    /// size.
     fn parts(bytes: &[u8]) -> Vec<usize> {
         let mut parts = vec![0, HEADER_BYTES];
         let mut at = HEADER_BYTES;
@@ -479,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_found_at_the_borders_of_every_block() {
+    fn corruption_is_detected_at_every_block_boundary() {
         let directory = tempfile::tempdir().expect("tempdir");
         sample(directory.path(), 700);
         let path = directory.path().join(FILE_NAME);
@@ -488,9 +491,9 @@ mod tests {
         assert!(parts.len() > 5, "there are many blocks");
         for border in parts {
             for at in border.saturating_sub(5)..(border + 12).min(whole.len()) {
-                let mut bent = whole.clone();
-                bent[at] ^= 0x80 >> (at % 8);
-                for content in [&bent[..], &whole[..at]] {
+                let mut corrupted = whole.clone();
+                corrupted[at] ^= 0x80 >> (at % 8);
+                for content in [&corrupted[..], &whole[..at]] {
                     fs::write(&path, content).expect("writes");
                     let error = read_all(directory.path()).expect_err("is damaged");
                     assert!(names(&error, &path), "at {at}: {error}");
@@ -508,22 +511,22 @@ mod tests {
         let at = parts(&whole);
         let part = |number: usize| &whole[at[number]..at[number + 1]];
         let rest = &whole[at[3]..];
-        let bent = [
+        let corrupted = [
             [part(0), part(2), rest].concat(),
             [part(0), part(1), part(1), part(2), rest].concat(),
             [part(0), part(2), part(1), rest].concat(),
             [part(1), rest].concat(),
             [part(0), &whole[at[at.len() - 2]..]].concat(),
         ];
-        for (number, content) in bent.iter().enumerate() {
+        for (number, content) in corrupted.iter().enumerate() {
             fs::write(&path, content).expect("writes");
             let error =
-                read_all(directory.path()).expect_err("every checksum fits, the whole does not");
+                read_all(directory.path()).expect_err("the checksums match, but the block sequence is wrong");
             assert!(names(&error, &path), "{number}: {error}");
         }
     }
 
-    /// Makes a dump that is wrong although every checksum is right.
+    /// Builds a dump from arbitrary blocks, with valid checksums.
     fn forged(blocks: &[&[u8]], entries: u64) -> Vec<u8> {
         let header = Header { kind: Kind::Sled, clock: Timestamp::BEGINNING, seqno: Seqno(1) };
         let mut bytes = encode_header(header);
@@ -535,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_blocks_are_found_behind_their_checksums() {
+    fn malformed_blocks_with_valid_checksums_are_detected() {
         let directory = tempfile::tempdir().expect("tempdir");
         let path = directory.path().join(FILE_NAME);
         let entry = |key: &[u8]| {
@@ -564,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn dump_of_a_later_version_is_no_damage() {
+    fn dump_of_a_later_version_is_not_reported_as_corruption() {
         let directory = tempfile::tempdir().expect("tempdir");
         sample(directory.path(), 1);
         let path = directory.path().join(FILE_NAME);

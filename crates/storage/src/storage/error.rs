@@ -1,4 +1,5 @@
-//! Errors of an engine, by what the caller has to do about them. The cause is kept as source.
+//! Storage engine errors, classified by how the caller must react. The underlying cause is kept as
+//! the error's source.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,59 +13,59 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// A failed engine call.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// Bytes on disk differ from those that were written. The data is damaged, so another copy must
-    /// answer. Nothing is retried or repaired silently.
+    /// The bytes on disk differ from those that were written, so the request must be served from
+    /// another replica. The engine never retries or repairs silently.
     #[error("corruption in {} at offset {offset}: {detail}", file.display())]
     Corruption {
-        /// The damaged file.
+        /// The corrupt file.
         file: PathBuf,
-        /// The offset in it, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// A description of the damage.
+        /// A description of the corruption.
         detail: String,
     },
-    /// The operating system refused something. A failed write has poisoned the engine, unless the
-    /// engine says that it is writable. Then nothing was changed.
+    /// A system call failed. A failed write has poisoned the engine, unless the engine still
+    /// reports itself as writable, in which case nothing was changed.
     #[error("{operation} of {} failed: {source}", path.display())]
     Io {
         /// The call that failed.
         operation: Operation,
         /// The file or directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: Arc<io::Error>,
     },
-    /// An earlier write or sync failed; writes are refused until the environment is opened again.
+    /// An earlier write or sync failed. Writes are rejected until the environment is reopened.
     #[error("writes are refused after an earlier failure: {cause}")]
     Poisoned {
         /// The first failure.
         cause: String,
     },
-    /// No space left. Nothing was written; deleting or adding space helps.
+    /// The disk is full. Nothing was written. Delete data or add space to recover.
     #[error(
-        "no space left for {}: writes need more than kvstore.storage.disk-free-min free, deletes are still taken",
+        "no space left for {}: writes need more free space than kvstore.storage.disk-free-min; deletes are still accepted",
         path.display()
     )]
     DiskFull {
         /// The file or directory that could not grow.
         path: PathBuf,
     },
-    /// This process or the system has as many files open as it may. Nothing was changed. Closing
-    /// some files, or a higher limit, helps.
+    /// The process or the system has reached its open file limit. Nothing was changed. Close files
+    /// or raise the limit to recover.
     #[error(
-        "no file handle is left for {} ({source}): this process may open only so many files (ulimit -n), and up to kvstore.storage.open-files-max of them are tables",
+        "no file handle is left for {} ({source}): raise the open file limit (ulimit -n), or lower kvstore.storage.open-files-max, which limits open tables",
         path.display()
     )]
     NoHandles {
-        /// The file that could not be opened or made.
+        /// The file that could not be opened or created.
         path: PathBuf,
         /// The error of the operating system.
         source: Arc<io::Error>,
     },
-    /// The caller broke the contract. Nothing was changed.
+    /// The caller violated the contract. Nothing was changed.
     #[error("{0}")]
     Invalid(String),
-    /// Another process has the data directory.
+    /// Another process holds the lock on the data directory.
     #[error("{} is in use by another process", path.display())]
     Locked {
         /// The directory.
@@ -79,7 +80,7 @@ impl Error {
         Self::Io { operation, path, source: Arc::new(source) }
     }
 
-    /// Returns the error for damage in `file` at `offset`.
+    /// Creates a corruption error for `file` at `offset`.
     pub fn corruption(file: impl AsRef<Path>, offset: u64, detail: impl Into<String>) -> Self {
         Self::Corruption { file: file.as_ref().to_owned(), offset, detail: detail.into() }
     }

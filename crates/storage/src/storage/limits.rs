@@ -1,13 +1,13 @@
-//! The limits of a batch, and its share of a disk that is nearly full. Every engine checks them
-//! before it changes anything.
+//! Batch size limits and the free-space reserve. Every engine checks them before it modifies
+//! anything.
 
 use super::{
     BATCH_BYTES_MAX, Error, KEY_BYTES_MAX, Operation, RESERVED_PREFIX, Result, VALUE_BYTES_MAX,
     WriteBatch,
 };
 
-/// Returns [`Error::Invalid`] if `batch` is over a limit of the contract. The error names the limit
-/// and the size.
+/// Returns [`Error::Invalid`] if `batch` exceeds a size limit. The error includes the limit and the
+/// actual size.
 pub(super) fn check_batch(batch: &WriteBatch) -> Result<()> {
     if !batch.is_unlimited() {
         check("batch", batch.size_bytes(), BATCH_BYTES_MAX)?;
@@ -20,7 +20,8 @@ pub(super) fn check_batch(batch: &WriteBatch) -> Result<()> {
             }
             Operation::Delete { key } => check("key", key.len(), KEY_BYTES_MAX)?,
             Operation::DeleteRange { start, end } => {
-                // The first key beyond the longest key is one byte longer.
+                // Range bounds may be one byte longer, to express the successor of a maximum-length
+                // key.
                 check("range start", start.len(), KEY_BYTES_MAX + 1)?;
                 check("range end", end.len(), KEY_BYTES_MAX + 1)?;
             }
@@ -29,9 +30,9 @@ pub(super) fn check_batch(batch: &WriteBatch) -> Result<()> {
     Ok(())
 }
 
-/// Returns the bytes that must stay free on the disk after `batch`, where `reserve_bytes` are kept.
-/// Deletes may use three quarters of the reserve, because they help. So may the caller's
-/// bookkeeping that goes with them.
+/// Returns how many bytes must remain free on disk after `batch`, given a reserve of
+/// `reserve_bytes`. Deletes may use three quarters of the reserve because they free up space, and
+/// so may the caller's accompanying metadata writes to reserved keys.
 pub(super) fn reserve_for(batch: &WriteBatch, reserve_bytes: u64) -> u64 {
     let grows = |operation| match operation {
         Operation::Put { key, .. } => key.first() != Some(&RESERVED_PREFIX),

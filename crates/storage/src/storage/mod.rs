@@ -1,24 +1,27 @@
-//! The storage engine seam: an ordered map from byte keys to byte values, durable on one node.
+//! The storage engine interface: an ordered map from byte keys to byte values, durable on one node.
 //!
-//! A shard stands on a [`StorageEngine`]. `lsm`, `sled` and `memory` implement it, and pass the
-//! same scripts and model tests (`storage/tests`). An [`Environment`] holds all engines of a node:
-//! one data directory, one lock, shared caches and one group commit.
+//! Each shard stores its data in a [`StorageEngine`]. The trait is implemented by `lsm`, `sled` and
+//! `memory`, which all pass the same golden scripts and model tests (`storage/tests`). An
+//! [`Environment`] holds all engines of a node, which share a data directory, a lock, caches and
+//! group commit.
 //!
-//! Invariants: synchronous; knows no async runtime, no replication, no protobuf, no shard id. It
-//! never asks for the time, which comes in batches. Could be published alone.
+//! The module is synchronous, and independent of async runtimes, replication, protobuf and shard
+//! ids, so it could be published as a separate crate. It never reads the system clock: time is
+//! passed in through batches.
 //!
 //! # Expiry
 //!
-//! An entry may carry `expires_at`. Every engine has a **clock**, a [`Timestamp`] that is durable
-//! with its batches. Only batches move it ([`WriteBatch::advance_clock`]), never backwards. A read
-//! hides every entry whose `expires_at` is at or before the clock of the read. So all replicas that
-//! applied the same batches answer alike. Engines reclaim hidden entries by themselves, at any
-//! time; that is never visible.
+//! An entry may have an `expires_at` time. Every engine has a **clock**, a [`Timestamp`] that is
+//! persisted with its batches. Only batches advance the clock ([`WriteBatch::advance_clock`]), and
+//! it never goes backwards. A read hides every entry whose `expires_at` is at or before the read's
+//! clock, so replicas that have applied the same batches return the same results. Engines may
+//! reclaim expired entries at any time, which readers cannot observe.
 //!
 //! # Reserved keys
 //!
-//! Keys whose first byte is [`RESERVED_PREFIX`] are the caller's bookkeeping: stored and scanned
-//! like all others, but left out of [`EngineStatus::keys`] and [`EngineStatus::bytes`].
+//! Keys whose first byte is [`RESERVED_PREFIX`] hold the caller's metadata. They are stored and
+//! scanned like any other key, but are excluded from [`EngineStatus::keys`] and
+//! [`EngineStatus::bytes`].
 
 mod batch;
 mod checkpoint;
@@ -49,32 +52,33 @@ use crate::wal;
 /// First byte of the keys that are not counted in [`EngineStatus`].
 pub const RESERVED_PREFIX: u8 = 0;
 
-/// Longest key an engine must take, in bytes. Longer ones are [`Error::Invalid`].
+/// Maximum key length in bytes. Longer keys are rejected with [`Error::Invalid`].
 pub const KEY_BYTES_MAX: usize = 8 * 1024;
 
-/// Longest value an engine must take, in bytes. Longer ones are [`Error::Invalid`].
+/// Maximum value length in bytes. Longer values are rejected with [`Error::Invalid`].
 pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Largest batch an engine must take, in bytes of its encoding. Larger ones are [`Error::Invalid`].
+/// Maximum encoded batch size in bytes. Larger batches are rejected with [`Error::Invalid`].
 pub const BATCH_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// The safety of a write when `write` returns. Later levels include earlier ones.
+/// How durable a write is when `write` returns. Each level includes the guarantees of the lower
+/// levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Durability {
-    /// No promise yet. The write is visible, and in the buffer of the engine's log if it keeps one.
-    /// A later write or barrier of a higher level covers it. Costs no system call. In an
-    /// environment without a log of its own, only a flush makes it durable. The caller then replays
-    /// from its own log.
+    /// No durability guarantee, and no system call. The write is visible, and is in the engine's
+    /// log buffer if the engine has a log. A later write or barrier with a higher level also covers
+    /// this write. If the environment has no log of its own, only a flush makes the write durable,
+    /// and the caller recovers by replaying its own log.
     None,
-    /// Handed to the operating system: survives a killed process, not a power loss.
+    /// Written to the operating system. Survives a process crash, but not a power loss.
     Buffered,
-    /// On stable storage: survives a power loss. So does every earlier write of this engine,
-    /// whatever its level was.
+    /// Synced to stable storage. Survives a power loss, as does every earlier write to this engine
+    /// regardless of its level.
     Sync,
 }
 
-/// Numbers the batches of one engine, in the order in which they took effect. Zero is before the
-/// first.
+/// A sequence number that orders an engine's batches as they were applied. Zero precedes the first
+/// batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seqno(pub u64);
 
@@ -90,9 +94,9 @@ pub enum Direction {
 /// The keys from `start`, inclusive, to `end`, exclusive. Empty if `end` is at or before `start`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyRange<'a> {
-    /// First key in the range; empty for the first key of all.
+    /// Inclusive start key. Empty for an unbounded start.
     pub start: &'a [u8],
-    /// First key beyond it; `None` includes the last key of all.
+    /// Exclusive end key, or `None` for an unbounded end.
     pub end: Option<&'a [u8]>,
 }
 
@@ -100,7 +104,7 @@ impl<'a> KeyRange<'a> {
     /// All keys.
     pub const ALL: KeyRange<'static> = KeyRange { start: &[], end: None };
 
-    /// The keys from `start` to before `end`.
+    /// Creates the range from `start`, inclusive, to `end`, exclusive.
     pub const fn new(start: &'a [u8], end: Option<&'a [u8]>) -> Self {
         Self { start, end }
     }
@@ -123,7 +127,7 @@ pub struct EntryRef<'a> {
     pub key: &'a [u8],
     /// The value.
     pub value: &'a [u8],
-    /// The time when it expires; `None`: never. Always after the clock of the read.
+    /// The expiry time, or `None` if the entry never expires. Always later than the read's clock.
     pub expires_at: Option<Timestamp>,
 }
 
@@ -132,20 +136,20 @@ pub struct EntryRef<'a> {
 pub struct Entry {
     /// The value.
     pub value: Bytes,
-    /// The time when it expires; `None`: never. Always after the clock of the read.
+    /// The expiry time, or `None` if the entry never expires. Always later than the read's clock.
     pub expires_at: Option<Timestamp>,
 }
 
-/// Reads entries, either the newest ([`StorageEngine`]) or those of one moment
+/// Reads entries, either from the latest state ([`StorageEngine`]) or from a snapshot
 /// ([`StorageEngine::view`]).
 ///
 /// # Concurrency
 ///
-/// Any thread may call anything at any time. Calls may read from disk; none waits for a write or a
-/// sync.
+/// All methods are thread-safe. They may read from disk, but never wait for a write or a sync.
 pub trait Reader: Send + Sync {
-    /// Hands the entry under `key` to `visit` without copying it. Returns false if there is none.
-    /// `visit` is called at most once, and must be short: it may run under a lock or a pin.
+    /// Passes the entry for `key` to `visit` without copying it. Returns false if there is no
+    /// entry. `visit` is called at most once, and must be quick because it may run while a lock or
+    /// pin is held.
     fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> Result<bool>;
 
     /// Returns a copy of the entry under `key`.
@@ -160,22 +164,21 @@ pub trait Reader: Send + Sync {
         Ok(found)
     }
 
-    /// Does the same as [`Self::get_with`] for many keys. `visit` gets the position in `keys` of
-    /// each key that has an entry, in any order. Keys may repeat. All keys are read at one moment.
+    /// Like [`Self::get_with`], but for many keys, all read from the same snapshot. `visit` is
+    /// called in any order with the index in `keys` of each key that has an entry. Keys may repeat.
     fn get_many(&self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, EntryRef<'_>)) -> Result<()>;
 
-    /// Returns the entries of `range` in order, all at the moment of the call.
+    /// Returns the entries in `range` in order, from a snapshot taken by this call.
     fn scan<'a>(&'a self, range: KeyRange<'_>, direction: Direction) -> Result<Box<dyn Scan + 'a>>;
 
-    /// Returns the clock at which reads happen.
+    /// Returns the clock that reads use to hide expired entries.
     fn clock(&self) -> Timestamp;
 }
 
-/// A running scan. It holds back garbage collection until it is dropped, so it should be short:
-/// callers cut long listings into many scans.
+/// An open scan. It blocks garbage collection until it is dropped, so callers should split long
+/// listings into several short scans.
 pub trait Scan: Send {
-    /// Returns the next entry, or `None` at the end and ever after. An error ends the scan: it
-    /// returns `None` from then on.
+    /// Returns the next entry. After the end of the scan or an error, always returns `None`.
     fn next(&mut self) -> Result<Option<EntryRef<'_>>>;
 }
 
@@ -183,80 +186,82 @@ pub trait Scan: Send {
 ///
 /// # Contract
 ///
-/// * [`write`](Self::write) applies the whole batch or nothing, also across a crash; its operations
-///   apply in their order.
-/// * The writes that survive a crash are a prefix of all: a lost write is never older than one that
-///   survived. [`Durability`] tells how long the prefix is at least.
-/// * An **empty batch** with [`Durability::Sync`] is a barrier: it makes every earlier write
-///   durable and does nothing else. It costs a sync only if none has begun since this engine's last
-///   write, for any engine of the environment.
-/// * A batch written with `None` or `Buffered` is visible when the call returns; readers may see it
+/// * [`write`](Self::write) applies a batch atomically, even across a crash. Its operations are
+///   applied in order.
+/// * The writes that survive a crash are a prefix of all writes: a lost write is never older than a
+///   surviving one. [`Durability`] determines the minimum length of that prefix.
+/// * An **empty batch** with [`Durability::Sync`] is a barrier: it only makes all earlier writes
+///   durable. It needs a new sync only if no engine in the environment has started one since this
+///   engine's last write.
+/// * A batch written with `None` or `Buffered` is visible when the call returns. Readers may see it
 ///   before it is durable.
-/// * A read sees every batch whose `write` returned before the read began. It sees no part of a
-///   batch that has not taken effect.
-/// * After a failed write or sync of the log the engine is **poisoned**: every later write is
-///   [`Error::Poisoned`] until the environment is opened again. The reason is that the content of
-///   the page cache after a failed sync is unknown (Rebello et al., ATC '20). Reads go on.
-///   [`Error::DiskFull`] found *before* anything was written does not poison. Nor does a file that
-///   cannot be made, of which [`Error::NoHandles`] is one cause.
-/// * [`Error::Invalid`], [`Error::Poisoned`], [`Error::DiskFull`] and [`Error::NoHandles`] change
-///   nothing. Nor does any other error that leaves the engine writable, such as damage that was met
-///   before anything was written. After an error that poisons, the batch may be visible, and may or
-///   may not survive. So a writer whose batch is applied, but whose shared sync fails, gets
-///   [`Error::Io`], not [`Error::Poisoned`].
+/// * A read sees every batch whose `write` returned before the read began, and never sees a
+///   partially applied batch.
+/// * After a log write or sync fails, the engine is **poisoned**: all later writes return
+///   [`Error::Poisoned`] until the environment is reopened, because the state of the page cache is
+///   unknown after a failed fsync (Rebello et al., ATC '20). Reads still work. [`Error::DiskFull`]
+///   does not poison the engine if it is detected *before* anything is written, and neither does a
+///   failure to create a file, such as [`Error::NoHandles`].
+/// * [`Error::Invalid`], [`Error::Poisoned`], [`Error::DiskFull`] and [`Error::NoHandles`] mean
+///   that nothing was changed. So does any other error that leaves the engine writable, such as
+///   corruption detected before anything was written. After an error that poisons the engine, the
+///   batch may be visible, and may or may not survive a restart. A writer whose batch was applied
+///   but whose shared sync failed therefore gets [`Error::Io`] rather than [`Error::Poisoned`].
 ///
 /// # Concurrency
 ///
-/// Any thread may call anything. Writes may block on disk and on back-pressure, so async code must
-/// not call them from a runtime thread. Concurrent synced writes share syncs, also over engines of
-/// one environment.
+/// All methods are thread-safe. Writes may block on disk I/O and backpressure, so async code must
+/// not call them on a runtime thread. Concurrent synced writes share syncs (group commit),
+/// including across the engines of one environment.
 pub trait StorageEngine: Reader + 'static {
-    /// Applies `batch`. Returns its number once it is visible and as safe as `durability` says.
+    /// Applies `batch`, and returns its sequence number once it is visible and has reached
+    /// `durability`.
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<Seqno>;
 
-    /// True if a write without durability may have to wait: for the disk, or because the engine is
-    /// behind. This is a hint for async code, which can then move other tasks out of the way first.
-    /// The call itself never waits.
+    /// True if even a `Durability::None` write may block, on disk I/O or because of a write stall.
+    /// Async code can use this hint to move other tasks off the thread first. This method never
+    /// blocks.
     fn may_wait(&self) -> bool;
 
-    /// Freezes the present state for reading. Cheap; holds back garbage collection until dropped.
+    /// Returns a read-only snapshot of the current state. It is cheap, but blocks garbage
+    /// collection until it is dropped.
     fn view(&self) -> Result<Box<dyn Reader>>;
 
-    /// Makes everything written so far durable in the engine's own tables, so that the caller can
-    /// cut its own log.
+    /// Makes all previous writes durable in the engine's own tables, so that the caller can
+    /// truncate its log.
     fn flush(&self) -> Result<()>;
 
-    /// Rewrites the entries of `range` so that deleted, overwritten and expired ones give their
-    /// space back.
+    /// Compacts `range` to reclaim the space of deleted, overwritten and expired entries.
     fn compact(&self, range: KeyRange<'_>) -> Result<()>;
 
-    /// Writes a consistent, synced copy of the present state into `directory`, sharing files where
-    /// it can. The directory must be empty or not exist, else the error is [`Error::Invalid`].
-    /// [`Environment::install`] reads the copy.
+    /// Writes a consistent, synced copy of the current state to `directory`, sharing files where
+    /// possible. Returns [`Error::Invalid`] unless the directory is empty or does not exist. Use
+    /// [`Environment::install`] to restore the copy.
     fn checkpoint(&self, directory: &Path) -> Result<()>;
 
-    /// Does the same as [`Self::checkpoint`], and calls `taken` once as soon as no later write can
-    /// get into the copy. The copy has every write from before the call. So a caller that holds its
-    /// writes back can let them go on at `taken`, while the files are still being written.
+    /// Like [`Self::checkpoint`], but calls `taken` once, as soon as later writes can no longer end
+    /// up in the checkpoint. The checkpoint contains every write made before the call. A caller
+    /// that has paused its writes can therefore resume them in `taken`, while the files are still
+    /// being written.
     fn checkpoint_at(&self, directory: &Path, taken: &mut dyn FnMut()) -> Result<()> {
         self.checkpoint(directory)?;
         taken();
         Ok(())
     }
 
-    /// Sizes and counts for operators. Approximate while writes go on; `keys` and `bytes` may be
-    /// approximate at all times.
+    /// Returns statistics for operators. They are approximate during concurrent writes, and `keys`
+    /// and `bytes` may always be approximate.
     fn status(&self) -> EngineStatus;
 
     /// Returns the newest batch that would survive a power loss.
     fn durable(&self) -> Seqno;
 
-    /// Returns a time after the clock, and not after the next expiry. Returns `None` if nothing
-    /// will expire. It tells the caller when moving the clock is worth a batch.
+    /// Returns a lower bound for the next expiry that is later than the clock, or `None` if nothing
+    /// will expire. The caller uses it to decide when to write a batch that advances the clock.
     fn next_expiry(&self) -> Option<Timestamp>;
 
-    /// Returns the first damage that a call or the engine's own work has met since the opening. The
-    /// rest of the data may still be read.
+    /// Returns the first corruption that a call or background work has detected since the engine
+    /// was opened. The remaining data may still be readable.
     fn damage(&self) -> Option<Error> {
         None
     }
@@ -283,38 +288,39 @@ pub trait Scrub: Send {
     fn step(&mut self) -> Result<Option<u64>>;
 }
 
-/// Sizes and counts of one engine.
+/// Statistics for one engine.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct EngineStatus {
-    /// Entries that reads can see, without reserved keys.
+    /// Number of visible entries, excluding reserved keys.
     pub keys: u64,
-    /// Bytes of their keys and values.
+    /// Total key and value bytes of those entries.
     pub bytes: u64,
     /// Bytes of files that belong to this engine alone.
     pub disk_bytes: u64,
     /// Bytes of main memory that belong to this engine alone.
     pub memory_bytes: u64,
-    /// True if writes are taken; false once poisoned.
+    /// True if the engine accepts writes, false once it is poisoned.
     pub writable: bool,
-    /// More figures, by name; units are in the names. Not a contract.
+    /// Additional statistics by name, with the unit as part of the name. Not a stable interface.
     pub figures: BTreeMap<&'static str, f64>,
 }
 
-/// All engines of one node: one directory, locked against a second process; shared caches, budgets
-/// and group commit.
+/// All engines of one node. They share a directory, which is locked against other processes, as
+/// well as caches, budgets and group commit.
 ///
 /// # Contract
 ///
 /// * Names are 1 to 64 characters of `[a-z0-9-]`.
-/// * Opening an engine that does not exist creates it, durably. One engine is open at most once: a
-///   second `open` of a name that is still in use is [`Error::Invalid`].
-/// * An engine is open, and its name in use, as long as a handle or a view of it lives. Dropping
-///   the last one closes it. Writes stay as safe as they were, and nothing more is promised: call
-///   [`StorageEngine::flush`] or write a barrier first.
-/// * `remove` and `install` are atomic across a crash: afterwards there is the old engine, the new
-///   one, or none.
-/// * Damage of one engine's files does not hinder the others, where each has its own: only `open`
-///   of that engine is [`Error::Corruption`], until it is removed, set aside or replaced.
+/// * Opening an engine that does not exist durably creates it. An engine can only be open once:
+///   `open` returns [`Error::Invalid`] while the name is in use.
+/// * An engine stays open, and its name in use, until its last handle or view is dropped. Closing
+///   does not make writes any more durable, so call [`StorageEngine::flush`] or write a barrier
+///   first.
+/// * `remove` and `install` are crash-atomic: they leave the old engine, the new engine, or no
+///   engine.
+/// * If each engine has its own files, corruption in one engine does not affect the others. Only
+///   `open` of the corrupt engine returns [`Error::Corruption`], until that engine is removed,
+///   quarantined (`set_aside`) or replaced.
 pub trait Environment: Send + Sync + 'static {
     /// Returns the kind of the engines: `lsm`, `sled` or `memory`.
     fn kind(&self) -> &'static str;
@@ -322,12 +328,12 @@ pub trait Environment: Send + Sync + 'static {
     /// Opens the engine `name`, or creates it.
     fn open(&self, name: &str) -> Result<Arc<dyn StorageEngine>>;
 
-    /// Erases the engine `name`, which must not be open. It is no error if there is none.
+    /// Deletes the engine `name`, which must not be open. Succeeds if the engine does not exist.
     fn remove(&self, name: &str) -> Result<()>;
 
-    /// Forgets the engine `name`, which must not be open, and keeps its files for those who want to
-    /// look at them. Returns where they are; `None` if engines have no files of their own, and it
-    /// was erased. Only the newest few are kept.
+    /// Removes the engine `name`, which must not be open, and quarantines its files for inspection.
+    /// Returns their location, or `None` if engines have no files of their own, in which case the
+    /// engine is deleted. Only the most recent few quarantined engines are kept.
     fn set_aside(&self, name: &str) -> Result<Option<PathBuf>> {
         self.remove(name).map(|()| None)
     }
@@ -335,33 +341,33 @@ pub trait Environment: Send + Sync + 'static {
     /// Returns the names of all engines, sorted.
     fn list(&self) -> Result<Vec<String>>;
 
-    /// Replaces the engine `name`, which must not be open, by a copy. [`StorageEngine::checkpoint`]
-    /// of an engine of the same kind must have made it. The copy is checked first and stays
-    /// unchanged.
+    /// Replaces the engine `name`, which must not be open, with a checkpoint that
+    /// [`StorageEngine::checkpoint`] wrote for an engine of the same kind. The checkpoint is
+    /// verified first, and is not modified.
     fn install(&self, name: &str, checkpoint: &Path) -> Result<()>;
 
-    /// Returns the sizes of everything that all engines share and hold together.
+    /// Returns statistics for all engines and their shared resources.
     fn status(&self) -> EnvironmentStatus;
 
-    /// Returns why an engine takes no writes until the environment is opened again; `None` if all
-    /// take them. Cheap.
+    /// Returns the reason why an engine rejects writes until the environment is reopened, or `None`
+    /// if all engines are writable. This call is cheap.
     fn failure(&self) -> Option<String> {
         (!self.status().writable).then(|| "a write or sync failed".to_owned())
     }
 }
 
-/// Sizes of an environment.
+/// Statistics for an environment.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct EnvironmentStatus {
-    /// Bytes of all its files.
+    /// Total size of the environment's files.
     pub disk_bytes: u64,
-    /// Bytes of main memory it holds: caches, memtables, indexes.
+    /// Memory used by caches, memtables and indexes.
     pub memory_bytes: u64,
-    /// True if every engine takes writes.
+    /// True if every engine accepts writes.
     pub writable: bool,
-    /// Counts of the engines' log; `None` if there is none, or it keeps no counts.
+    /// Counters of the engines' shared log, or `None` if there is no log or it keeps no counters.
     pub log: Option<wal::Counts>,
-    /// More figures, by name; units are in the names. Not a contract.
+    /// Additional statistics by name, with the unit as part of the name. Not a stable interface.
     pub figures: BTreeMap<&'static str, f64>,
 }
 

@@ -1,5 +1,5 @@
-//! The engines of an environment that are in use. So no engine is open twice, and none is removed
-//! or replaced while it is open.
+//! Tracks which engine names are in use, so that an engine cannot be opened twice, or be removed or
+//! replaced while it is open.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(super) struct NameGuard {
 }
 
 impl NamesInUse {
-    /// Takes `name`. Returns [`Error::Invalid`] if it is no name or already in use.
+    /// Claims `name`. Returns [`Error::Invalid`] if the name is invalid or already in use.
     pub(super) fn claim(&self, name: &str) -> Result<NameGuard> {
         check_name(name)?;
         if self.0.lock().insert(name.to_owned()) {

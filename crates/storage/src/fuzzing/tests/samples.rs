@@ -14,10 +14,10 @@ use crate::util::time::Timestamp;
 
 const ROOT: &str = "/data";
 
-/// Largest seed: larger files make no good ones.
+/// Maximum seed size. Larger files make poor seeds.
 const SEED_BYTES_MAX: usize = 12 << 10;
 
-/// Number of seeds of one target.
+/// Maximum number of seeds per target.
 const SEEDS_MAX: usize = 6;
 
 type Samples = Vec<(&'static str, Vec<u8>)>;
@@ -60,7 +60,7 @@ fn samples() -> Samples {
     samples
 }
 
-/// Writes, flushes, compacts and copies.
+/// Populates an engine with writes, flushes, a compaction and a checkpoint.
 fn fill(fs: &SimFileSystem, root: &str, seed: u64, samples: &mut Samples) {
     let options = LsmOptions { threads: 0, log_segment_bytes: 4096, ..LsmOptions::tiny(seed) };
     let environment = LsmEnvironment::open(Arc::new(fs.clone()), root, options).expect("opens");
@@ -106,7 +106,7 @@ fn has_extension(name: &str, extension: &str) -> bool {
     Path::new(name).extension().is_some_and(|found| found == extension)
 }
 
-/// Collects the files of a directory, each under the name of its target.
+/// Recursively collects the files in a directory, each labelled with its fuzz target.
 fn gather(fs: &SimFileSystem, directory: &Path, samples: &mut Samples) {
     for name in fs.list(directory).expect("lists") {
         let path = directory.join(&name);

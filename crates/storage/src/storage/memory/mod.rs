@@ -1,17 +1,15 @@
-//! The engine that keeps everything in main memory: the reference of behaviour for the others, and
-//! an engine for tests and caches.
+//! The in-memory engine. It is the reference implementation for the other engines, and is also used
+//! for tests and caches.
 //!
-//! Nothing survives the process, so every [`Durability`] means the same here. Within the process,
-//! the [`MemoryEnvironment`] keeps the entries of its engines while they are closed, as a directory
-//! would.
+//! No data survives the process, so all [`Durability`] levels are equivalent. Within the process,
+//! the [`MemoryEnvironment`] retains the entries of closed engines, as a data directory would.
 //!
-//! Invariants:
-//! * The state of an engine lies behind one lock. A write changes it in place, so a read waits at
-//!   most for the batch that is being applied.
-//! * Views and scans own a copy of the persistent map. Taking one is O(1), and later writes copy
-//!   the few tree nodes that they change.
-//! * Reads of single keys use a hash index beside the map. A write that makes it grow rehashes all
-//!   of it.
+//! Design:
+//! * One lock guards an engine's state. Writes modify the state in place, so a read waits for at
+//!   most the batch that is being applied.
+//! * Views and scans own a clone of a persistent (copy-on-write) map. Cloning is O(1), and later
+//!   writes copy only the few tree nodes that they modify.
+//! * Point reads use a separate hash index. A write that grows the index rehashes all of it.
 
 mod state;
 
@@ -32,17 +30,16 @@ use super::{
 };
 use crate::util::time::Timestamp;
 
-/// Hidden entries that one write reclaims at most, so that a batch that moves the clock far stays
-/// short.
+/// Maximum number of expired entries that one write reclaims. This bounds the latency of a batch
+/// that advances the clock by a lot.
 const RECLAIM_PER_WRITE_MAX: usize = 1_000;
 
-/// Entries that a scan takes out of the map at once. Large enough to make the search for the first
-/// one cheap.
+/// Number of entries that a scan copies from the map at a time. Large enough to amortize the seek.
 const SCAN_CHUNK: usize = 64;
 
 /// All memory engines of a node.
 ///
-/// Any thread may call anything. Dropping it forgets the engines that are not open.
+/// Thread-safe. Dropping the environment discards the engines that are not open.
 #[derive(Debug, Default)]
 pub struct MemoryEnvironment {
     names: NamesInUse,
@@ -50,7 +47,7 @@ pub struct MemoryEnvironment {
 }
 
 impl MemoryEnvironment {
-    /// An environment without engines.
+    /// Creates an empty environment.
     pub fn new() -> Self {
         Self::default()
     }
@@ -97,7 +94,7 @@ impl Environment for MemoryEnvironment {
 
 struct MemoryEngine {
     state: Arc<RwLock<State>>,
-    /// In use as long as the engine or one of its views lives.
+    /// Keeps the name claimed while the engine or any of its views is alive.
     name: Arc<NameGuard>,
 }
 
@@ -168,8 +165,8 @@ impl StorageEngine for MemoryEngine {
     }
 
     fn compact(&self, _range: KeyRange<'_>) -> Result<()> {
-        // Deleted and overwritten entries are gone at once; only hidden ones take space. The lock
-        // is released in between.
+        // Deleted and overwritten entries are removed immediately, so only expired entries need to
+        // be reclaimed. The lock is released between rounds.
         while self.state.write().reclaim(RECLAIM_PER_WRITE_MAX) == RECLAIM_PER_WRITE_MAX {}
         Ok(())
     }
@@ -207,7 +204,7 @@ impl StorageEngine for MemoryEngine {
     }
 }
 
-/// The state at one moment.
+/// A point-in-time snapshot of an engine.
 struct MemoryView {
     map: Map,
     clock: Timestamp,
@@ -256,7 +253,7 @@ fn visit_visible(
     true
 }
 
-/// Takes entries out of a view in chunks, and narrows the range after each.
+/// Copies entries from a view in chunks, narrowing the range after each chunk.
 struct MemoryScan {
     view: MemoryView,
     start: Bytes,
@@ -280,8 +277,8 @@ impl MemoryScan {
         }
     }
 
-    /// Fills the chunk with the next visible entries. One pass looks at a bounded number of
-    /// entries, hidden ones included.
+    /// Fills the chunk with the next visible entries. Each call examines a bounded number of
+    /// entries, including expired ones.
     fn fill(&mut self) {
         let range = state::range(&self.view.map, &self.start, self.end.as_deref());
         let mut last = None;

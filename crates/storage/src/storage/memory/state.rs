@@ -1,10 +1,10 @@
-//! The content of one memory engine as a plain value: the map, an index for reads of single keys,
-//! the order in which entries expire, and the counters.
+//! The state of one memory engine: the ordered map, a hash index for point reads, an expiry index
+//! and the counters.
 //!
 //! Invariants:
 //! * `index` and `map` hold exactly the same entries.
-//! * `expiries` holds exactly the pairs (expiry, key) of the entries in `map` that have an expiry.
-//! * `keys` and `bytes` count exactly the entries in `map` whose key is not reserved. Hidden
+//! * `expiries` holds exactly the (expiry, key) pairs of the entries in `map` that have an expiry.
+//! * `keys` and `bytes` count exactly the entries in `map` whose key is not reserved. Expired
 //!   entries count until they are reclaimed.
 
 use std::borrow::Borrow;
@@ -20,14 +20,14 @@ use imbl::OrdMap;
 use crate::storage::{Entry, EntryRef, KeyRange, Operation, RESERVED_PREFIX, Seqno, WriteBatch};
 use crate::util::time::Timestamp;
 
-/// Entries by key; copies share their nodes.
+/// A persistent ordered map of entries. Clones share their tree nodes.
 pub(super) type Map = OrdMap<RowKey, Row>;
 
-/// Longest key that lies in the map's nodes. With this size both kinds of keys take the same space.
+/// Maximum length of an inline key, chosen so that both `RowKey` variants have the same size.
 const SHORT_BYTES_MAX: usize = 38;
 
-/// A key of the map. Short keys lie in its nodes, so that a search follows no pointer to compare
-/// them. Such pointers were a third of the time of a read.
+/// A map key. Short keys are stored inline in the tree nodes, so that comparing them needs no
+/// pointer dereference. Without inlining, pointer chasing takes a third of the time of a read.
 #[derive(Clone)]
 pub(super) enum RowKey {
     Short { length: u8, bytes: [u8; SHORT_BYTES_MAX] },
@@ -84,7 +84,7 @@ impl PartialEq for RowKey {
 
 impl Eq for RowKey {}
 
-/// Hashes like the bytes, because lookups use them.
+/// Must hash like the underlying bytes, because lookups use byte slices.
 impl Hash for RowKey {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (**self).hash(hasher);
@@ -97,7 +97,7 @@ impl fmt::Debug for RowKey {
     }
 }
 
-/// Estimated bytes that an entry takes besides its own: its places in tree and index, and a
+/// Estimated memory overhead per entry: its slots in the tree and the index, and a
 /// reference-counted buffer.
 const ENTRY_OVERHEAD_BYTES: u64 = 260;
 
@@ -109,7 +109,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// True if reads at `clock` see it.
+    /// True if the row has not expired at `clock`.
     pub(super) fn is_visible(&self, clock: Timestamp) -> bool {
         self.expires_at.is_none_or(|expires_at| expires_at > clock)
     }
@@ -137,7 +137,7 @@ pub(super) fn range<'a>(
 #[derive(Debug, Default)]
 pub(super) struct State {
     map: Map,
-    /// Costs a read one or two cache misses, where the tree costs a dozen.
+    /// Serves a point read with one or two cache misses, compared to about a dozen for the tree.
     index: HashMap<RowKey, Row>,
     expiries: BTreeSet<(Timestamp, RowKey)>,
     clock: Timestamp,
@@ -156,7 +156,7 @@ impl State {
         &self.map
     }
 
-    /// The row under `key`, unless the clock hides it.
+    /// Returns the row for `key`, unless it has expired.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
         self.index.get(key).filter(|row| row.is_visible(self.clock))
     }
@@ -177,7 +177,7 @@ impl State {
         self.bytes
     }
 
-    /// An estimate of the main memory it takes.
+    /// Returns the estimated memory usage.
     pub(super) fn memory_bytes(&self) -> u64 {
         self.bytes + self.map.len() as u64 * ENTRY_OVERHEAD_BYTES
     }
@@ -188,7 +188,7 @@ impl State {
         self.expiries.range((after_clock, RowKey::new(&[]))..).next().map(|(at, _)| *at)
     }
 
-    /// Applies a batch that was checked.
+    /// Applies a validated batch.
     pub(super) fn apply(&mut self, batch: &WriteBatch) -> Seqno {
         self.clock = self.clock.max(batch.clock());
         for operation in batch.operations() {
@@ -220,7 +220,7 @@ impl State {
         self.map.insert(key, row);
     }
 
-    /// Drops up to `count_max` entries that the clock hides. Returns their number.
+    /// Removes up to `count_max` expired entries, and returns how many were removed.
     pub(super) fn reclaim(&mut self, count_max: usize) -> usize {
         for count in 0..count_max {
             match self.expiries.first() {

@@ -1,8 +1,8 @@
-//! The changes of a batch in the tree of an engine: each touched entry with its row before and
-//! after.
+//! Computes the row changes that a batch makes to an engine's tree: the row before and after, for
+//! each affected entry.
 //!
-//! Invariant: computed from the tree under the engine's writer lock, so that nothing moves in
-//! between. The computation itself changes nothing.
+//! The changes must be computed under the engine's writer lock, so that the tree cannot change
+//! before they are applied. Computing them has no side effects.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use super::store::Store;
 use crate::storage::{KeyRange, Operation, Result, Seqno, WriteBatch};
 use crate::util::time::Timestamp;
 
-/// Hidden entries that one batch reclaims at most, so that a batch that moves the clock far stays
-/// short.
+/// Maximum number of expired entries that one batch reclaims. This bounds the latency of a batch
+/// that advances the clock by a lot.
 pub(super) const RECLAIM_PER_BATCH_MAX: usize = 1_000;
 
 struct Change {
@@ -32,8 +32,8 @@ pub(super) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Computes the changes that `batch` makes to `tree`, whose state is `state`. They include
-    /// hidden entries that it reclaims.
+    /// Computes the changes that `batch` makes to `tree`, whose current state is `state`. They
+    /// include the removal of expired entries.
     pub(super) fn of(
         store: &'a Store,
         tree: &'a sled::Tree,
@@ -64,12 +64,12 @@ impl<'a> Changes<'a> {
         self.state
     }
 
-    /// Returns the number of hidden entries that it reclaims.
+    /// Returns the number of expired entries that the batch reclaims.
     pub(super) const fn reclaimed(&self) -> usize {
         self.reclaimed
     }
 
-    /// Returns the rows that readers of earlier moments must go on seeing.
+    /// Returns the before-images of the changed rows, which older snapshots must still see.
     pub(super) fn images(&self) -> impl Iterator<Item = (IVec, Option<IVec>)> {
         self.entries
             .iter()
@@ -77,7 +77,7 @@ impl<'a> Changes<'a> {
             .map(|(key, change)| (key.clone(), change.before.clone()))
     }
 
-    /// Returns the batch of rows, the state row included.
+    /// Returns the sled batch to apply, including the state row.
     pub(super) fn rows(&self) -> Result<sled::Batch> {
         let mut batch = sled::Batch::default();
         for (key, Change { before, after }) in &self.entries {
@@ -118,7 +118,7 @@ impl<'a> Changes<'a> {
             return Ok(());
         }
         let (start, end) = (rows::entry_key(start), rows::entry_key(end));
-        // Handles entries that only this batch has first, then those of the tree.
+        // Delete the entries that this batch has already touched, then those in the tree.
         for (_, change) in self.entries.range_mut(start.clone()..end.clone()) {
             change.after = None;
         }
@@ -129,7 +129,7 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Adds entries that the clock hides, oldest first.
+    /// Adds deletions for expired entries, oldest first.
     fn reclaim(&mut self) -> Result<()> {
         let after_clock = self.state.clock.as_millis().saturating_add(1);
         let hidden = rows::expiry_bound(Timestamp::BEGINNING)

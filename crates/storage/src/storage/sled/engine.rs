@@ -1,14 +1,14 @@
-//! One engine: a tree of the store, the overlay for readers of one moment, and the write path.
+//! One sled engine: a tree in the store, the before-image overlay for snapshot reads, and the write
+//! path.
 //!
-//! The steps of a write; 1 to 4 happen under the engine's writer lock:
+//! A write has five steps, of which the first four run under the engine's writer lock:
 //!
-//! 1. Its changes are computed from the tree. Nothing has happened yet, so any error leaves
-//!    everything as it was.
-//! 2. The present rows go into the overlay.
-//! 3. The new rows go into the tree, in one sled batch with the state row. A failure here poisons
-//!    the environment, and readers go on seeing the overlay.
-//! 4. The new moment is published: readers see the batch.
-//! 5. Without any lock, the writer waits for the shared sync that the durability asks for.
+//! 1. Compute the changes from the tree. An error here has no effect.
+//! 2. Copy the current rows into the overlay.
+//! 3. Write the new rows and the state row to the tree in one sled batch. A failure here poisons
+//!    the environment, and readers continue to see the rows in the overlay.
+//! 4. Publish the new sequence number, which makes the batch visible.
+//! 5. Wait, with no lock held, for the shared sync that the durability level requires.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -34,7 +34,7 @@ use crate::util::time::Timestamp;
 
 /// The state that an engine and its views share.
 pub(super) struct Core {
-    // Constant.
+    // Immutable.
     pub(super) store: Arc<Store>,
     pub(super) tree: sled::Tree,
     // Lock order: `writer`, the locks of the store, `versions`, `progress`.
@@ -42,15 +42,15 @@ pub(super) struct Core {
     writer: Mutex<State>,
     pub(super) versions: RwLock<Versions>,
     progress: Mutex<Progress>,
-    // Dropped last: the name is free when everything else is gone.
+    // Dropped last, so that the name is only released after everything else.
     _name: NameGuard,
 }
 
-/// The progress of durability.
+/// Tracks which batches are durable.
 struct Progress {
     durable: Seqno,
-    /// Newest batch that each coming sync will make durable. At most one more than syncs can
-    /// overlap.
+    /// The latest batch that each upcoming sync will make durable. The length is at most one more
+    /// than the number of syncs that can overlap.
     pending: VecDeque<(Round, Seqno)>,
     /// The syncs that cover the newest batch.
     cover: CoveringRounds,
@@ -76,7 +76,8 @@ impl Progress {
 }
 
 impl Core {
-    /// Reads the row of an entry as of `moment`, given the overlay locked for reading.
+    /// Reads an entry's row as of the sequence number `moment`. The caller holds the overlay's read
+    /// lock.
     fn read(&self, versions: &Versions, entry_key: &IVec, moment: Seqno) -> Result<Option<IVec>> {
         if let Some(image) = versions.image(entry_key, moment) {
             return Ok(image.clone());
@@ -84,7 +85,7 @@ impl Core {
         self.store.call("read", || self.tree.get(entry_key))
     }
 
-    /// Hands the entry to `visit`, if there is one that `clock` does not hide.
+    /// Passes the entry to `visit` if it exists and has not expired at `clock`.
     fn visit(
         &self,
         entry_key: &IVec,
@@ -110,8 +111,8 @@ pub(super) struct SledEngine {
 }
 
 impl SledEngine {
-    /// Opens the engine in `tree`, and makes it durable: the last writes before it was closed may
-    /// not be.
+    /// Opens the engine in `tree` and syncs it, because the last writes before it was closed may
+    /// not be durable yet.
     pub(super) fn open(
         store: Arc<Store>,
         tree: sled::Tree,
@@ -144,7 +145,8 @@ impl SledEngine {
         Ok(SledView { core: self.core.clone(), state })
     }
 
-    /// Steps 1 to 4 of a write. Returns the new state and how many hidden entries it reclaimed.
+    /// Runs steps 1 to 4 of a write. Returns the new state, the sync rounds that cover the write,
+    /// and the number of expired entries reclaimed.
     fn apply(&self, batch: &WriteBatch) -> Result<(State, CoveringRounds, usize)> {
         let core = &*self.core;
         let mut writer = core.writer.lock();
@@ -213,7 +215,7 @@ impl StorageEngine for SledEngine {
     }
 
     fn may_wait(&self) -> bool {
-        // sled reads and writes its pages at any time.
+        // sled may do page I/O at any time.
         true
     }
 
@@ -225,9 +227,8 @@ impl StorageEngine for SledEngine {
         self.write(&WriteBatch::new(), Durability::Sync).map(|_| ())
     }
 
-    /// Makes all hidden entries of the engine obsolete, whatever the range. sled takes no order to
-    /// compact. Its background thread rewrites segments of the log that are mostly obsolete, over
-    /// all trees.
+    /// Removes all expired entries, regardless of the range. sled has no manual compaction: its
+    /// background thread rewrites mostly obsolete log segments, across all trees.
     fn compact(&self, _range: KeyRange<'_>) -> Result<()> {
         self.core.store.check_writable()?;
         while self.apply(&WriteBatch::new())?.2 == RECLAIM_PER_BATCH_MAX {}
@@ -275,13 +276,13 @@ impl StorageEngine for SledEngine {
         let after_clock = Timestamp::from_millis(self.clock().as_millis().checked_add(1)?);
         let start = rows::expiry_bound(after_clock);
         let mut expiries = self.core.tree.range(start.as_slice()..rows::BEYOND_EXPIRIES);
-        // Damage is ignored here: reads and writes of those entries report it.
+        // Ignore corruption here, because reads and writes of the affected entries report it.
         let (row_key, _) = self.core.store.next(&mut expiries).ok()??;
         rows::decode_expiry_key(&row_key).map(|(expires_at, _)| expires_at)
     }
 }
 
-/// A view: the state at one moment, which the overlay keeps readable.
+/// A snapshot, kept readable by the overlay's before-images.
 pub(super) struct SledView {
     pub(super) core: Arc<Core>,
     pub(super) state: State,
@@ -322,7 +323,7 @@ impl Reader for SledView {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for operators are exact to 2^53")]
+#[expect(clippy::cast_precision_loss, reason = "statistics are exact up to 2^53")]
 const fn figure(number: usize) -> f64 {
     number as f64
 }

@@ -1,21 +1,21 @@
-//! Coalescing of syncs: callers that wait at the same time share one.
+//! Group commit: concurrent callers share one sync.
 //!
-//! Syncs are numbered rounds. A round covers everything that is written before it begins. So a
-//! writer asks, after its write, for the number of the **next** round, and waits until that one has
-//! ended. The first thread that waits while no round runs leads it.
+//! Syncs run in numbered rounds, and a round covers everything written before it starts. After
+//! writing, a writer therefore gets the number of the **next** round and waits for that round to
+//! finish. If no round is running, the first waiting thread becomes the leader and runs it.
 
 use parking_lot::{Condvar, Mutex};
 
 use crate::storage::Result;
 
-/// Numbers a sync. Zero was before the first.
+/// The number of a sync round. Zero precedes the first round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Round(u64);
 
 #[derive(Debug, Default)]
 struct Rounds {
     begun: Round,
-    /// The newest that succeeded.
+    /// The latest round that succeeded.
     ended: Round,
     running: bool,
 }
@@ -38,9 +38,9 @@ impl GroupSync {
         self.rounds.lock().ended
     }
 
-    /// Waits until `round` or a later one has succeeded. Leads a round by calling `sync` if no
-    /// other thread does. After a failure, every waiting thread leads a round of its own. So `sync`
-    /// has to refuse by itself once it has failed.
+    /// Waits until `round` or a later round has succeeded, calling `sync` as the leader if no round
+    /// is running. After a failure every waiting thread leads its own round, so once `sync` has
+    /// failed it must keep failing.
     pub(super) fn wait(&self, round: Round, sync: impl Fn() -> Result<()>) -> Result<()> {
         let mut rounds = self.rounds.lock();
         while rounds.ended < round {

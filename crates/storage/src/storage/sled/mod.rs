@@ -1,32 +1,35 @@
-//! The engine on sled 0.34: a baseline to compare with, and a choice for those who trust it.
+//! A storage engine built on sled 0.34, as a benchmark baseline and an alternative to the LSM
+//! engine.
 //!
-//! A directory holds `lock` (locked while the environment is open) and `sled/`, one `sled::Db` for
-//! all engines of the node. Each engine is one tree of it (`rows`); the default tree is the
-//! catalogue:
+//! The directory contains `lock`, which is locked while the environment is open, and `sled/`, a
+//! single `sled::Db` for all engines of the node. Each engine is one sled tree (see `rows`), and
+//! the default tree is the catalogue:
 //!
 //! | row | key | value |
 //! |---|---|---|
 //! | version | `version` | 1 (4, little-endian) |
 //! | engine | `engine/`, name | id of its tree (8, little-endian) |
 //!
-//! The tree with id `n` is called `tree-n`. Ids count up from the largest one in use. A tree that
-//! no row names is left over from a crash, while an engine was being created, replaced or removed.
-//! It is dropped at open.
+//! The tree with id `n` is named `tree-n`. New ids count up from the largest id in use. A tree
+//! without a catalogue row was orphaned by a crash while an engine was being created, replaced or
+//! removed, and is dropped on open.
 //!
-//! # Limits of this engine
+//! # Limitations
 //!
-//! * [`Durability::Buffered`] costs a flush of sled's log, shared by all that wait (`store`).
-//! * Damage in the tail of sled's log is cut off silently (`store`).
-//! * A delete of a range reads and removes each of its entries, and holds all of them in memory as
+//! * [`Durability::Buffered`] requires a flush of sled's log, which concurrent writers share (see
+//!   `store`).
+//! * Corruption in the tail of sled's log is silently truncated (see `store`).
+//! * A range delete reads and removes each entry in the range, and holds all of them in memory as
 //!   one batch.
-//! * A view costs memory for rows that are overwritten while it is open. Beyond
-//!   [`SledOptions::view_bytes_max`] it is given up, and its reads fail with [`Error::Invalid`].
-//! * sled keeps a leaf of up to 16 entries as one page, in memory and on disk; large values are
-//!   rewritten with their page.
-//! * sled has one lock for all its databases. So the *process* applies one batch at a time,
-//!   whatever its engine, and reads wait for it. None of them waits for a sync.
-//! * Opening reads the whole log since sled's last own snapshot, but counts nothing: each engine's
-//!   counters are a row.
+//! * A view uses memory for the rows that are overwritten while it is open. Above
+//!   [`SledOptions::view_bytes_max`] the view is invalidated, and its reads fail with
+//!   [`Error::Invalid`].
+//! * sled stores a leaf of up to 16 entries as one page, in memory and on disk, so large values are
+//!   rewritten along with their page.
+//! * sled has one global lock for all databases. The whole *process* therefore applies one batch at
+//!   a time across all engines, and reads wait for that batch. Neither waits for a sync.
+//! * Opening reads the whole log since sled's last internal snapshot. It does not have to count
+//!   entries, because each engine stores its counters in a row.
 
 mod changes;
 mod engine;
@@ -55,19 +58,19 @@ const VERSION_KEY: &[u8] = b"version";
 const ENGINE_PREFIX: &[u8] = b"engine/";
 const TREE_PREFIX: &str = "tree-";
 
-/// An installed checkpoint is written in batches that end at this size.
+/// Target batch size when installing a checkpoint.
 const INSTALL_BATCH_BYTES: usize = 1024 * 1024;
 
-/// Settings for operators.
+/// Options for the sled engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SledOptions {
     /// Bytes of main memory for sled's page cache, over all engines.
     pub cache_bytes: u64,
-    /// Free bytes of the file system that writes leave. A write that would need them is refused
-    /// with [`Error::DiskFull`]. Batches that only delete may use three quarters of them.
+    /// Free disk space to keep in reserve. A write that would use it is rejected with
+    /// [`Error::DiskFull`]. Delete-only batches may use three quarters of the reserve.
     pub disk_reserve_bytes: u64,
-    /// Bytes of main memory that each engine may take for rows that open views still see and writes
-    /// have replaced. Beyond it the oldest views are given up.
+    /// Memory limit per engine for overwritten rows that open views still need. When it is
+    /// exceeded, the oldest views are invalidated.
     pub view_bytes_max: usize,
 }
 
@@ -84,8 +87,8 @@ impl Default for SledOptions {
 
 /// All sled engines of a node, in one directory.
 ///
-/// Any thread may call anything. The directory stays locked until the environment, its engines and
-/// their views are dropped.
+/// Thread-safe. The directory stays locked until the environment, its engines and their views are
+/// all dropped.
 pub struct SledEnvironment {
     store: Arc<Store>,
     names: NamesInUse,
@@ -164,8 +167,8 @@ impl SledEnvironment {
         self.store.secure(self.store.cover(), Durability::Sync)
     }
 
-    /// Makes `name` stand for the tree `id`, durably and in one step, and drops the tree that it
-    /// stood for before. The log keeps its order, so the row is never durable without the tree.
+    /// Atomically and durably points `name` at the tree `id`, then drops its previous tree. Because
+    /// sled's log preserves write order, the catalogue row is never durable before the tree.
     fn switch(&self, name: &str, id: u64) -> Result<()> {
         let old = self.tree_id(name)?;
         self.set_row(&engine_key(name), &id.to_le_bytes())?;
@@ -245,7 +248,7 @@ impl Environment for SledEnvironment {
         let mut reader = DumpReader::open(checkpoint, Kind::Sled)?;
         let (id, tree) = self.new_tree()?;
         if let Err(error) = self.fill(&tree, &mut reader) {
-            // No row names the tree. If this fails too, the next open drops it.
+            // The tree is not in the catalogue, so if dropping it fails, the next open drops it.
             let _ = self.drop_tree(id);
             return Err(error);
         }
@@ -255,7 +258,7 @@ impl Environment for SledEnvironment {
     fn status(&self) -> EnvironmentStatus {
         EnvironmentStatus {
             disk_bytes: self.store.disk_bytes(),
-            // sled does not tell how much of its cache is filled; this is the limit.
+            // sled does not expose its cache usage, so report the limit.
             memory_bytes: self.options.cache_bytes,
             writable: self.store.check_writable().is_ok(),
             ..EnvironmentStatus::default()

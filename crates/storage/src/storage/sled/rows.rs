@@ -1,7 +1,7 @@
-//! The rows of an engine's sled tree. Everything of an engine lies in one tree, because sled's
-//! batches are atomic within one.
+//! The row format of an engine's sled tree. All of an engine's data is in one tree, because sled
+//! batches are only atomic within a tree.
 //!
-//! Numbers in keys are big-endian, so that rows sort by them; those in values are little-endian.
+//! Numbers in keys are big-endian so that they sort correctly. Numbers in values are little-endian.
 //!
 //! | row | key | value |
 //! |---|---|---|
@@ -9,9 +9,9 @@
 //! | expiry | `1`, expiry in milliseconds (8, big-endian), key | empty |
 //! | entry | `2`, key | flags (1), expiry in milliseconds (8, only if bit 0 of flags is set), value |
 //!
-//! Entries come last and together, so a scan of them meets nothing else. Each entry with an expiry
-//! has its expiry row, and each expiry row has its entry. The state row goes into every batch. sled
-//! checks a CRC of every page that it reads.
+//! Entry rows are contiguous and sort last, so a scan over them sees no other rows. Expiry rows
+//! correspond one-to-one to the entries that have an expiry. Every batch rewrites the state row.
+//! sled verifies the CRC of every page that it reads.
 
 use sled::IVec;
 
@@ -27,16 +27,16 @@ const ENTRY_PREFIX: u8 = 2;
 const BEYOND_ENTRIES: &[u8] = &[ENTRY_PREFIX + 1];
 const FLAG_EXPIRES: u8 = 1;
 
-/// The state of an engine besides its entries, as of one batch.
+/// An engine's metadata as of one batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct State {
     /// The newest batch.
     pub(super) seqno: Seqno,
     /// The clock.
     pub(super) clock: Timestamp,
-    /// Entries without reserved keys; hidden ones count until they are reclaimed.
+    /// Number of entries, excluding reserved keys. Expired entries count until they are reclaimed.
     pub(super) keys: u64,
-    /// Bytes of their keys and values.
+    /// Total key and value bytes of those entries.
     pub(super) bytes: u64,
 }
 
@@ -49,7 +49,7 @@ impl State {
         row
     }
 
-    /// Returns `None` if it is not a row of this version.
+    /// Returns `None` if the row is malformed or has a different version.
     pub(super) fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
         if cursor.u8()? != STATE_VERSION {
@@ -86,22 +86,22 @@ fn counted_bytes(entry_key: &[u8], value: &[u8]) -> Option<u64> {
     (key.first() != Some(&RESERVED_PREFIX)).then_some((key.len() + value.len()) as u64)
 }
 
-/// The key of the row of the entry under `key`.
+/// Returns the row key for the user key `key`.
 pub(super) fn entry_key(key: &[u8]) -> IVec {
     [&[ENTRY_PREFIX], key].concat().into()
 }
 
-/// The key of the first row beyond the range that ends at `end`.
+/// Returns the exclusive row key bound for a user key range that ends at `end`.
 pub(super) fn entry_end(end: Option<&[u8]>) -> IVec {
     end.map_or_else(|| BEYOND_ENTRIES.into(), entry_key)
 }
 
-/// The user's key in the key of an entry row.
+/// Extracts the user key from an entry's row key.
 pub(super) fn user_key(entry_key: &[u8]) -> &[u8] {
     &entry_key[1..]
 }
 
-/// The row of an entry.
+/// Encodes an entry's row value.
 pub(super) fn encode_entry(value: &[u8], expires_at: Option<Timestamp>) -> IVec {
     let mut row = Vec::with_capacity(1 + 8 + value.len());
     if let Some(expires_at) = expires_at {
@@ -114,7 +114,7 @@ pub(super) fn encode_entry(value: &[u8], expires_at: Option<Timestamp>) -> IVec 
     row.into()
 }
 
-/// Returns the entry in a row, or `None` if it is none.
+/// Decodes an entry row. Returns `None` if it is malformed.
 pub(super) fn decode_entry<'a>(entry_key: &'a [u8], row: &'a [u8]) -> Option<EntryRef<'a>> {
     let mut cursor = Cursor::new(row);
     let expires_at = match cursor.u8()? {
@@ -142,8 +142,8 @@ pub(super) fn expiry_bound(expires_at: Timestamp) -> Vec<u8> {
 /// The first key beyond all expiry rows.
 pub(super) const BEYOND_EXPIRIES: &[u8] = &[ENTRY_PREFIX];
 
-/// Returns the expiry and the key of the entry row. Returns `None` if this is not the key of an
-/// expiry row.
+/// Decodes an expiry row's key into the expiry time and the entry's row key. Returns `None` for any
+/// other key.
 pub(super) fn decode_expiry_key(row_key: &[u8]) -> Option<(Timestamp, IVec)> {
     let (&prefix, rest) = row_key.split_first()?;
     let (millis, key) = rest.split_first_chunk()?;

@@ -1,7 +1,8 @@
-//! A scan of one moment: rows of the tree, corrected by the images of the overlay.
+//! Snapshot scans, which merge the tree's current rows with the overlay's before-images.
 //!
-//! Rows are taken in chunks, each under the overlay's read lock, so that a long scan holds up no
-//! writer for long. Between chunks, the view that the scan owns keeps its moment readable.
+//! Rows are read in chunks, and the overlay's read lock is held for only one chunk at a time, so
+//! that a long scan does not stall writers. Between chunks, the scan's view keeps the snapshot
+//! readable.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -15,8 +16,8 @@ use super::store::Store;
 use super::versions::Image;
 use crate::storage::{Direction, EntryRef, KeyRange, Result, Scan};
 
-/// A chunk ends at either limit. They bound the time under the lock, and the work that is lost if
-/// the scan is given up.
+/// A chunk ends at whichever limit it reaches first. The limits bound the lock hold time, and the
+/// work wasted if the scan is dropped early.
 const CHUNK_ROWS: usize = 64;
 const CHUNK_BYTES: usize = 1024 * 1024;
 
@@ -45,7 +46,7 @@ impl SledScan {
         }
     }
 
-    /// Takes the next chunk of rows of the view's moment, hidden entries included.
+    /// Reads the next chunk of rows from the snapshot, including expired entries.
     fn fill(&mut self) -> Result<()> {
         let core = &*self.view.core;
         let moment = self.view.state.seqno;
@@ -71,8 +72,7 @@ impl SledScan {
         Ok(())
     }
 
-    /// Moves the next entry that the clock does not hide to `current`. Returns false if there is
-    /// none.
+    /// Moves the next unexpired entry to `current`. Returns false at the end of the scan.
     fn advance(&mut self) -> Result<bool> {
         loop {
             while let Some((key, row)) = self.chunk.pop_front() {
@@ -108,7 +108,8 @@ impl Scan for SledScan {
     }
 }
 
-/// Merges two runs of rows in the same order. An image counts more than a row of the tree.
+/// Merges the tree's rows with the before-images, both in scan order. A before-image takes
+/// precedence over the tree's row.
 struct Merge<'a, T, I: Iterator> {
     store: &'a Store,
     tree: T,

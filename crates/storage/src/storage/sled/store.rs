@@ -1,31 +1,31 @@
-//! The one `sled::Db` of an environment, with the work that sled 0.34 leaves to its user:
-//! durability, failures, a full disk.
+//! Wraps an environment's single `sled::Db`, and adds what sled 0.34 leaves to the application:
+//! durability, failure handling and full-disk handling.
 //!
-//! # Behaviour of sled, and additions to it
+//! # sled's behaviour and the workarounds for it
 //!
-//! All trees of a `Db` share one log. So `Db::flush` covers every tree, and the log keeps the order
-//! of all writes. These facts from its source explain this module:
+//! All trees of a `Db` share one log, so `Db::flush` covers every tree and the log preserves the
+//! order of all writes. The design follows from these properties of sled's source code:
 //!
-//! * A batch lies in buffers of the process until a flush or until its buffer is full. So
-//!   [`Durability::Buffered`] needs a flush; there is no cheaper way to hand it to the operating
-//!   system.
-//! * A flush ends with `sync_file_range`, which neither syncs the size of the file nor empties the
-//!   drive's cache. Values (and pages) above 128 KiB go to files of their own, which sled never
-//!   syncs. So [`Durability::Sync`] is a flush, then `fdatasync` of the log file. Then each new one
-//!   of those files is synced, and their directory.
-//! * A flush holds a process-wide lock as a reader, `apply_batch` takes it as a writer, and readers
-//!   queue behind a waiting writer. So without care a `get` would wait for a flush. Therefore flush
-//!   and apply take turns by a lock of their own (`turn`), and none of them ever waits inside
-//!   sled's lock. Its fair hand-over lets all waiting batches go before the next flush.
-//! * The background thread of sled stays on: only it gives back the space of obsolete log segments.
-//!   It also flushes and syncs, once a second, but only logs its failures. The next sync of this
-//!   module sees them again. The kernel reports a writeback error once for each open file
-//!   description, and this module has its own.
-//! * Damage of the log shows as an error or as a panic. Panics are caught and reported as
-//!   [`Error::Corruption`]. sled cuts off damage in the tail of the log at open, silently: it
-//!   cannot tell it from a torn write. That is a limit of this engine.
+//! * A batch stays in user-space buffers until a flush, or until its buffer is full.
+//!   [`Durability::Buffered`] therefore needs a flush, because there is no cheaper way to pass the
+//!   batch to the operating system.
+//! * A flush ends with `sync_file_range`, which syncs neither the file size nor the drive's cache.
+//!   Values and pages above 128 KiB are stored in separate blob files, which sled never syncs.
+//!   [`Durability::Sync`] is therefore a flush, an `fdatasync` of the log file, and a sync of each
+//!   new blob file and of the blob directory.
+//! * A flush takes a process-wide read lock, `apply_batch` takes the write lock, and readers queue
+//!   behind a waiting writer, so a `get` could end up waiting for a flush. To prevent that, flushes
+//!   and applies are serialized by a separate mutex (`turn`), and never wait inside sled's lock.
+//!   The mutex is unlocked fairly, so that all waiting batches run before the next flush.
+//! * sled's background thread stays enabled, because nothing else reclaims obsolete log segments.
+//!   It also flushes and syncs once a second, but only logs failures. This module's next sync still
+//!   sees those failures, because the kernel reports a writeback error once per open file
+//!   description, and this module opens its own.
+//! * Log corruption surfaces as an error or a panic. Panics are caught and reported as
+//!   [`Error::Corruption`]. On open, sled silently truncates a corrupt log tail, because it cannot
+//!   distinguish it from a torn write. This is a limitation of the engine.
 //!
-//! Lock order: an engine's writer, `turn`, then the leaves (`written`, `synced`, `failure`,
+//! Lock order: an engine's `writer`, `turn`, then the leaf locks (`written`, `synced`, `failure`,
 //! `blobs`).
 
 use std::collections::HashSet;
@@ -50,20 +50,20 @@ use crate::util::fs::Operation;
 const DATABASE_DIRECTORY: &str = "sled";
 const LOCK_FILE: &str = "lock";
 
-/// Time between two runs of sled's own thread, which flushes and cleans. Durability does not depend
-/// on it.
+/// Interval at which sled's background thread flushes and reclaims space. Durability does not
+/// depend on it.
 const MAINTENANCE_INTERVAL_MS: u64 = 1_000;
 
-/// Longest wait for threads of sled's pool that still hold the file of an environment that was
-/// closed in this process.
+/// How long to wait for sled's pool threads to release the file of an environment that this process
+/// has just closed.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSING_POLL: Duration = Duration::from_millis(2);
 
-/// Most log bytes that a batch takes for each byte of its own: now and then, rows are rewritten
-/// with their pages.
+/// Assumed maximum write amplification of a batch in sled's log. Rows are occasionally rewritten
+/// along with their pages.
 const LOG_BYTES_PER_BYTE: u64 = 2;
 
-/// Rounds that cover a write.
+/// The flush round and the sync round that cover a write.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CoveringRounds {
     written: Round,
@@ -79,11 +79,11 @@ impl CoveringRounds {
 
 /// The database of an environment.
 pub(super) struct Store {
-    // Fields are dropped in this order: the lock goes last.
+    // Fields are dropped in declaration order, so the lock is released last.
     database: sled::Db,
     /// Used for `fdatasync`, and to see writeback errors that sled's own handle has swallowed.
     log_file: File,
-    /// Files beside the log that are durable.
+    /// The blob files that have already been synced.
     blobs: Mutex<HashSet<OsString>>,
     turn: Mutex<()>,
     written: GroupSync,
@@ -133,8 +133,8 @@ impl Store {
             disk_reserve_bytes: options.disk_reserve_bytes,
             _lock: lock,
         };
-        // A killed process may have left bytes only in the page cache. They count as durable from
-        // here on.
+        // After a process crash, some data may exist only in the page cache. Sync it, because it is
+        // treated as durable from now on.
         store.sync()?;
         let conf = root.join("conf");
         File::open(&conf)
@@ -150,7 +150,7 @@ impl Store {
         &self.database
     }
 
-    /// Calls into sled; its errors and panics come back as errors of this crate.
+    /// Calls into sled, converting its errors and panics into this crate's errors.
     pub(super) fn call<T>(
         &self,
         operation: &'static str,
@@ -167,7 +167,7 @@ impl Store {
         self.call("read", || rows.next().transpose())
     }
 
-    /// Returns the error for damage in rows.
+    /// Returns a corruption error for a malformed row.
     pub(super) fn damaged(&self, detail: &str) -> Error {
         Error::corruption(&self.paths.log, 0, detail)
     }
@@ -180,8 +180,8 @@ impl Store {
         }
     }
 
-    /// Converts an error for a batch that is applied and waits to become safe. The failure of
-    /// another thread's sync would look as if nothing had been applied.
+    /// Converts an error for a batch that has been applied and is waiting for durability. If
+    /// another thread's sync failed, `Poisoned` would wrongly imply that nothing was applied.
     pub(super) fn after_apply(&self, error: Error) -> Error {
         match error {
             Error::Poisoned { cause } => {
@@ -191,13 +191,13 @@ impl Store {
         }
     }
 
-    /// Returns [`Error::DiskFull`] if `batch` could meet the end of the disk, which would poison
-    /// the environment.
+    /// Returns [`Error::DiskFull`] if `batch` could fill the disk, which would poison the
+    /// environment.
     pub(super) fn check_space(&self, batch: &WriteBatch) -> Result<()> {
         self.check_room(batch.size_bytes() as u64, reserve_for(batch, self.disk_reserve_bytes))
     }
 
-    /// Does the same as [`Self::check_space`] for `bytes` that are to be stored.
+    /// Like [`Self::check_space`], but for storing `bytes` bytes.
     pub(super) fn check_room_for(&self, bytes: u64) -> Result<()> {
         self.check_room(bytes, self.disk_reserve_bytes)
     }
@@ -214,14 +214,14 @@ impl Store {
         Err(Error::DiskFull { path: directory.clone() })
     }
 
-    /// Applies a batch to a tree as a whole. A failure may leave an unknown part of it, and then
-    /// nothing is ever written again.
+    /// Applies a batch to a tree atomically. A failure may leave it partially applied, and poisons
+    /// the environment.
     pub(super) fn apply(&self, tree: &sled::Tree, batch: sled::Batch) -> Result<CoveringRounds> {
         self.change("apply", || tree.apply_batch(batch))?;
         Ok(self.cover())
     }
 
-    /// Runs a change other than a batch, with the same consequences of a failure.
+    /// Runs a mutating sled call. A failure poisons the environment.
     pub(super) fn change<T>(
         &self,
         operation: &'static str,
@@ -235,12 +235,12 @@ impl Store {
         result
     }
 
-    /// Returns the syncs that cover everything written until this moment.
+    /// Returns the rounds that cover everything written so far.
     pub(super) fn cover(&self) -> CoveringRounds {
         CoveringRounds { written: self.written.next_round(), synced: self.synced.next_round() }
     }
 
-    /// Waits until the writes of `cover` are as safe as `durability` says.
+    /// Waits until the writes covered by `cover` have reached `durability`.
     pub(super) fn secure(&self, cover: CoveringRounds, durability: Durability) -> Result<()> {
         match durability {
             Durability::None => Ok(()),
@@ -259,7 +259,7 @@ impl Store {
         self.call("size", || self.database.size_on_disk()).unwrap_or(0)
     }
 
-    /// Hands everything to the operating system.
+    /// Writes all buffered data to the operating system.
     fn flush(&self) -> Result<()> {
         self.change("flush", || self.database.flush().map(|_| ()))
     }
@@ -274,7 +274,7 @@ impl Store {
             .map_err(|error| self.poison(error))
     }
 
-    /// Syncs the files beside the log that are new. They are never written twice.
+    /// Syncs new blob files. Blobs are immutable, so each needs only one sync.
     fn sync_blobs(&self) -> Result<()> {
         let failed = |error| Error::io(Operation::Sync, &self.paths.blobs, error);
         let mut durable = self.blobs.lock();
@@ -284,7 +284,7 @@ impl Store {
             if !durable.contains(&name) {
                 match File::open(self.paths.blobs.join(&name)) {
                     Ok(file) => file.sync_all().map_err(failed)?,
-                    // sled's cleaner was faster: the file is obsolete.
+                    // sled's cleaner has already deleted the file as obsolete.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     Err(error) => return Err(failed(error)),
                 }
@@ -319,9 +319,9 @@ fn lock(directory: &Path) -> Result<File> {
     }
 }
 
-/// Opens sled's database. The lock of the directory is held here, so any other holder of sled's
-/// file is about to let go. That is a thread of sled's pool that finishes its last write after the
-/// database was dropped.
+/// Opens sled's database, retrying while its file is locked. Because the caller holds the directory
+/// lock, the only other possible holder is a sled pool thread that is finishing its last write
+/// after the database was dropped.
 fn open_database(config: &sled::Config, paths: &Paths) -> Result<sled::Db> {
     let begun = Instant::now();
     loop {
@@ -342,8 +342,8 @@ fn guarded<T>(
     paths: &Paths,
     call: impl FnOnce() -> sled::Result<T>,
 ) -> Result<T> {
-    // Unwind safety: after a panic in a write nothing is written again; reads change no state of
-    // this crate.
+    // Unwind safety: a panic in a write poisons the environment, and reads do not modify any of
+    // this crate's state.
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(result) => result.map_err(|error| explain(operation, paths, error)),
         Err(panic) => {
@@ -364,11 +364,11 @@ fn explain(operation: &'static str, paths: &Paths, error: sled::Error) -> Error 
         sled::Error::Unsupported(message) => Error::Invalid(message),
         sled::Error::Corruption { at, .. } => {
             let offset = at.map_or(0, |at| at.lid());
-            Error::corruption(&paths.log, offset, format!("sled found damage in {operation}"))
+            Error::corruption(&paths.log, offset, format!("sled detected corruption during {operation}"))
         }
         sled::Error::CollectionNotFound(name) => {
             let name = String::from_utf8_lossy(&name);
-            Error::corruption(&paths.log, 0, format!("tree {name} is gone"))
+            Error::corruption(&paths.log, 0, format!("tree {name} is missing"))
         }
         sled::Error::ReportableBug(message) => Error::corruption(&paths.log, 0, message),
     }

@@ -1,5 +1,5 @@
-//! Tests of this engine only: failed syncs, a full disk, views that are given up, and files after a
-//! crash or another program.
+//! sled-specific tests: failed syncs, a full disk, invalidated views, and files left by a crash or
+//! by another release.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ fn open(directory: &Path) -> SledEnvironment {
     SledEnvironment::open(directory, SledOptions::default()).expect("opens")
 }
 
-/// Makes every later sync fail, as a broken disk would: a sync looks into this directory.
+/// Simulates a broken disk. Every later sync fails, because a sync lists the blob directory.
 fn break_syncs(directory: &Path) {
     fs::remove_dir_all(directory.join("sled").join("blobs")).expect("it is there");
 }
@@ -49,7 +49,7 @@ fn failed_sync_poisons_all_engines_until_reopening() {
     assert!(!environment.status().writable);
     assert!(matches!(environment.open("new").err(), Some(Error::Poisoned { .. })));
 
-    // Reads go on, and refused writes never show.
+    // Reads still work, and rejected writes are never visible.
     assert_eq!(value(&*engine, b"safe").as_deref(), Some(&b"1"[..]));
     assert_eq!(value(&*engine, b"never"), None);
     assert!(engine.view().is_ok());
@@ -61,7 +61,7 @@ fn failed_sync_poisons_all_engines_until_reopening() {
     engine.write(&put(b"again", b"1"), Durability::Sync).expect("takes writes again");
 }
 
-/// A writer that waits for a sync that fails must not be told that nothing was applied.
+/// A writer whose shared sync fails must not get an error which claims that nothing was applied.
 #[test]
 fn poisoned_means_that_nothing_of_the_batch_was_applied() {
     const WRITERS: u8 = 8;
@@ -95,7 +95,7 @@ fn poisoned_means_that_nothing_of_the_batch_was_applied() {
     }
 }
 
-/// Free bytes of the file system; other programs move it a little all the time.
+/// Returns the file system's free space, which fluctuates because of other processes.
 fn free_bytes(directory: &Path) -> u64 {
     let disk = rustix::fs::statvfs(directory).expect("the file system answers");
     disk.f_bavail * disk.f_frsize
@@ -135,7 +135,7 @@ fn only_the_view_beyond_the_limit_fails() {
     let old = engine.view().expect("freezes");
     let mut scan = old.scan(KeyRange::ALL, Direction::Forward).expect("scans");
     for number in 0..100 {
-        engine.write(&put(b"k", &[number; 1_000]), Durability::None).expect("writes go on");
+        engine.write(&put(b"k", &[number; 1_000]), Durability::None).expect("writes still work");
     }
     for refused in
         [old.get(b"k").err(), old.get(b"none").err(), old.get_many(&[b"k"], &mut |_, _| ()).err()]
@@ -155,7 +155,7 @@ fn only_the_view_beyond_the_limit_fails() {
     assert!(engine.status().memory_bytes < 1_000, "images go with the views");
 }
 
-/// Opens the files as sled itself does.
+/// Opens the database directly with sled.
 fn raw(directory: &Path) -> sled::Db {
     // A pool thread of the earlier database may still hold the file for a moment.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
@@ -169,7 +169,7 @@ fn raw(directory: &Path) -> sled::Db {
 }
 
 #[test]
-fn tree_that_no_engine_names_is_dropped_at_open() {
+fn orphaned_tree_is_dropped_on_open() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let environment = open(directory.path());
     environment
@@ -183,7 +183,7 @@ fn tree_that_no_engine_names_is_dropped_at_open() {
     drop(database);
 
     let environment = open(directory.path());
-    // The ids of new trees are higher, so that nothing of the dropped tree can show again.
+    // New trees get higher ids, so that data from the dropped tree cannot reappear.
     environment.open("new").expect("opens");
     assert_eq!(environment.list().expect("lists"), ["main", "new"]);
     assert_eq!(rows(&*environment.open("main").expect("opens")).len(), 1);
@@ -232,7 +232,7 @@ fn malformed_row_is_corruption_that_names_the_file() {
     }
     assert!(matches!(scan.next(), Ok(None)), "the scan is over");
     assert_eq!(value(&*engine, b"t").as_deref(), Some(&b"1"[..]), "the others are fine");
-    assert!(engine.status().writable, "damage that was read is no failed write");
+    assert!(engine.status().writable, "corruption found by a read must not poison the engine");
 }
 
 #[test]

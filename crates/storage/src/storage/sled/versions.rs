@@ -1,20 +1,23 @@
-//! The rows at earlier moments of a tree that has only a newest state: before-images.
+//! Snapshot reads for sled, implemented with an overlay of before-images (an undo log).
 //!
-//! sled has no snapshots. So each batch copies the rows that it is about to change here, **before**
-//! it is applied. The moment `m` of a reader is the number of the newest batch that it may see. It
-//! reads the tree *and then* this overlay, both under the read lock of [`Versions`]:
+//! sled has no snapshots, so each batch copies the rows that it will change into this overlay
+//! **before** it is applied. A reader's snapshot `m` (`moment` in the code) is the sequence number
+//! of the latest batch that the reader may see. The reader consults both the tree and the overlay
+//! under the read lock of [`Versions`]:
 //!
-//! * If batches after `m` have left images of the row, the earliest image is the row at `m`.
-//! * Otherwise no batch after `m` had changed the row when it was read from the tree. It would have
-//!   left an image first, and needs the write lock for that. So the tree's row is the one of `m`.
+//! * If batches after `m` have recorded images of the row, the earliest such image is the row at
+//!   `m`.
+//! * Otherwise, no batch after `m` can have changed the row in the tree, because it would first
+//!   have needed the write lock to record an image. The tree's row is therefore the row at `m`.
 //!
-//! New readers read at [`Versions::now`], which moves on only when a whole batch has been applied.
-//! So a batch shows at once, and a batch that failed half-way never shows: its images stay.
+//! New readers read at [`Versions::now`], which only advances once a batch is fully applied.
+//! Batches thus become visible atomically, and a partially applied batch never becomes visible
+//! because its images are kept.
 //!
-//! Images are dropped as soon as no view is old enough to need them. Without views, that is when
-//! their batch has been applied. Their size is bounded: beyond it the oldest views are given up,
-//! and their reads fail from then on. Only the images of the batch that is being applied are always
-//! kept, whatever their size.
+//! Images are dropped as soon as no view is old enough to need them, which without views is right
+//! after their batch is applied. Their total size is bounded: above the limit, the oldest views are
+//! invalidated and their reads fail. The images of the batch that is being applied are always kept,
+//! regardless of size.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -24,7 +27,7 @@ use sled::IVec;
 use super::rows::State;
 use crate::storage::{Error, Result, Seqno};
 
-/// Estimated bytes that an image takes besides its own.
+/// Estimated memory overhead per image.
 const IMAGE_OVERHEAD_BYTES: usize = 96;
 
 /// A row before a batch changed it; `None` if it did not exist.
@@ -37,11 +40,11 @@ pub(super) struct Versions {
     now: State,
     /// The images of each row, oldest first, each with the batch that replaced it.
     images: BTreeMap<IVec, Vec<(Seqno, Image)>>,
-    /// The rows with an image of each batch, in the order of the batches.
+    /// The keys of the rows that each batch recorded images for, in batch order.
     touched: VecDeque<(Seqno, Vec<IVec>)>,
-    /// Open views by moment, with their number.
+    /// The number of open views at each sequence number.
     views: BTreeMap<Seqno, usize>,
-    /// Views of earlier moments were given up.
+    /// Views older than this have been invalidated.
     oldest_valid: Seqno,
     bytes: usize,
     bytes_max: usize,
@@ -74,7 +77,7 @@ impl Versions {
         self.views.values().sum()
     }
 
-    /// Keeps `moment` readable until it is released as often as it was held.
+    /// Pins the snapshot at `moment`. Each call must be paired with a `release`.
     pub(super) fn hold(&mut self, moment: Seqno) -> Result<()> {
         self.check(moment)?;
         *self.views.entry(moment).or_insert(0) += 1;
@@ -82,7 +85,7 @@ impl Versions {
     }
 
     pub(super) fn release(&mut self, moment: Seqno) {
-        // Absent when the view was given up.
+        // The entry is absent if the view was invalidated.
         if let Some(count) = self.views.get_mut(&moment) {
             *count -= 1;
             if *count == 0 {
@@ -92,23 +95,24 @@ impl Versions {
         }
     }
 
-    /// Fails if the view of `moment` was given up.
+    /// Fails if the view at `moment` has been invalidated.
     pub(super) fn check(&self, moment: Seqno) -> Result<()> {
         if moment >= self.oldest_valid {
             return Ok(());
         }
         Err(Error::Invalid(format!(
-            "the view was given up: writes since it was taken fill more than the {} bytes that the sled engine keeps for views",
+            "the view was invalidated: rows overwritten since it was created exceed the {} bytes that the sled engine keeps for views",
             self.bytes_max
         )))
     }
 
-    /// Returns the row as a reader of `moment` must see it, if the tree has another one.
+    /// Returns the row's before-image for the snapshot at `moment`, or `None` if the row has not
+    /// changed since.
     pub(super) fn image(&self, row_key: &[u8], moment: Seqno) -> Option<&Image> {
         earliest_after(self.images.get(row_key)?, moment)
     }
 
-    /// Does the same as [`Self::image`] for the rows from `start` to before `end`.
+    /// Like [`Self::image`], but for the rows from `start`, inclusive, to `end`, exclusive.
     pub(super) fn images_between<'a>(
         &'a self,
         start: &'a [u8],
@@ -120,7 +124,7 @@ impl Versions {
             .filter_map(move |(key, images)| Some((key, earliest_after(images, moment)?)))
     }
 
-    /// Keeps the present form of the rows that the batch `seqno` is about to change.
+    /// Records before-images of the rows that batch `seqno` is about to change.
     pub(super) fn record(&mut self, seqno: Seqno, rows: impl Iterator<Item = (IVec, Image)>) {
         let mut keys = Vec::new();
         for (key, image) in rows {
@@ -129,7 +133,8 @@ impl Versions {
             keys.push(key);
         }
         self.touched.push_back((seqno, keys));
-        // Views of the present need only the images of this batch, which are kept in any case.
+        // Views of the current state are never invalidated, because they only need this batch's
+        // images, which are always kept.
         while self.bytes > self.bytes_max
             && let Some(oldest) = self.views.first_entry()
             && *oldest.key() < self.now.seqno
@@ -145,13 +150,13 @@ impl Versions {
         self.collect();
     }
 
-    /// Drops the images that neither a view nor a new reader can ask for.
+    /// Drops the images that no view or new reader needs.
     fn collect(&mut self) {
         let oldest = self.views.keys().next().map_or(self.now.seqno, |view| *view);
         while let Some((seqno, _)) = self.touched.front()
             && *seqno <= oldest
         {
-            let (seqno, keys) = self.touched.pop_front().expect("it was just looked at");
+            let (seqno, keys) = self.touched.pop_front().expect("the queue is not empty");
             for key in keys {
                 self.drop_image(&key, seqno);
             }
@@ -196,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn each_view_gets_the_image_of_its_moment() {
+    fn each_view_gets_the_image_for_its_snapshot() {
         let mut versions = Versions::new(state(1), usize::MAX);
         versions.hold(Seqno(1)).expect("holds");
         change(&mut versions, 2, "k", "at 1");
@@ -224,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_views_are_given_up_beyond_the_limit() {
+    fn oldest_views_are_invalidated_above_the_limit() {
         let mut versions = Versions::new(state(1), 3 * (IMAGE_OVERHEAD_BYTES + 10));
         versions.hold(Seqno(1)).expect("holds");
         change(&mut versions, 2, "a", "1234");

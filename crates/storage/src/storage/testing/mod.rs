@@ -1,5 +1,5 @@
-//! Helpers for tests that store something, also for those of other crates (feature `testing`): rows
-//! to compare, and random tests that repeat ([`property`]).
+//! Storage test helpers, also available to other crates through the `testing` feature: comparable
+//! rows, and reproducible property tests ([`property`]).
 
 pub mod property;
 

@@ -1,15 +1,15 @@
-//! Random tests that can be repeated: their number, their seed, and the place where failures are
-//! kept.
+//! A runner for reproducible property tests. It controls the number of cases, the seed, and where
+//! failures are persisted.
 //!
-//! `KVSTORE_TEST_OPERATIONS` sets how many operations each random test runs, for example
+//! `KVSTORE_TEST_OPERATIONS` sets how many operations each property test runs, for example:
 //!
 //! ```text
 //! KVSTORE_TEST_OPERATIONS=1000000 \
 //!     cargo test --release -p kvstore-storage --lib model -- --include-ignored
 //! ```
 //!
-//! A failure prints its seed; `PROPTEST_RNG_SEED` takes one. Failing cases are also kept under
-//! `proptest-regressions/`. They run first from then on, and belong into the repository together
+//! A failing test prints its seed, which can be passed in `PROPTEST_RNG_SEED`. Failing cases are
+//! also saved under `proptest-regressions/` and replayed first on later runs. Commit them together
 //! with the fix.
 
 use proptest::prelude::*;
@@ -27,7 +27,7 @@ pub fn check<S: Strategy>(
 ) {
     let operations = match std::env::var(OPERATIONS) {
         Ok(number) => {
-            number.parse().unwrap_or_else(|_| panic!("{OPERATIONS} is no number: {number}"))
+            number.parse().unwrap_or_else(|_| panic!("{OPERATIONS} is not a number: {number}"))
         }
         Err(_) => operations,
     };
@@ -47,7 +47,7 @@ pub fn check<S: Strategy>(
     }
 }
 
-/// Returns the seed that was asked for, or a random one. Prints it in any case.
+/// Returns the configured seed, or a random seed, and prints it.
 pub fn seed() -> u64 {
     let seed = match Config::default().rng_seed {
         RngSeed::Fixed(seed) => seed,

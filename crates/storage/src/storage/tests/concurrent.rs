@@ -1,7 +1,8 @@
-//! Many threads on one engine: each reader sees only moments between batches.
+//! Concurrency tests, which check that readers only observe states between batches.
 //!
-//! Accounts hold amounts. Each batch moves some from one to another, so the sum is always the same.
-//! A reader that saw half a batch, or two moments in one read, would find another sum.
+//! This is a bank test: each batch transfers money between accounts, so the total is constant. A
+//! reader that saw a partial batch, or mixed two snapshots in one read, would compute a different
+//! total.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -33,7 +34,7 @@ fn amount(value: &[u8]) -> u64 {
 }
 
 fn set(batch: &mut WriteBatch, number: usize, amount: u64, expires: bool) {
-    // Some amounts have an expiry, far ahead: the engines keep those in more than one place.
+    // Some balances get a far-future expiry, because engines also store those in an expiry index.
     let expires_at = expires.then(|| Timestamp::from_millis(1 << 40));
     batch.put(&[&account(number)], &[&amount.to_le_bytes(), &[7; 40]], expires_at);
 }
@@ -52,7 +53,7 @@ fn scanned(reader: &dyn Reader, direction: Direction) -> u64 {
     sum
 }
 
-/// The sum over all accounts by one read of many keys.
+/// Sums all accounts with one multi-key read.
 fn read_at_once(reader: &dyn Reader) -> u64 {
     let keys: Vec<_> = (0..ACCOUNTS).map(account).collect();
     let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
@@ -61,8 +62,7 @@ fn read_at_once(reader: &dyn Reader) -> u64 {
     sum
 }
 
-/// Returns the sum over all accounts by one read each. Only on a view is that the sum of one
-/// moment.
+/// Sums all accounts with one point read each. The result is only consistent on a view.
 fn read_one_by_one(view: &dyn Reader) -> u64 {
     let read = |number| {
         let mut found = 0;
@@ -108,8 +108,8 @@ fn readers_see_only_whole_batches(subject: &'static Subject) {
             assert_eq!(read_at_once(&*view), sum, "a view does not move");
             sum
         });
-        // There is one writer, because it reads before it writes. Another thread makes changes that
-        // must not matter.
+        // Only one thread makes transfers, because they are read-modify-write. A second thread
+        // makes unrelated changes.
         let transfers = scope.spawn(move || transfer(engine, seed));
         let (home, finished) = (&home, &finished);
         scope.spawn(move || disturb(home, engine, finished));
@@ -147,7 +147,7 @@ fn transfer(engine: &dyn StorageEngine, seed: u64) {
     }
 }
 
-/// Writes other keys, and runs housekeeping and copies.
+/// Writes unrelated keys, and runs compactions, flushes and checkpoints.
 fn disturb(home: &Home, engine: &dyn StorageEngine, finished: &AtomicBool) {
     let mut round = 0u64;
     while !finished.load(Ordering::SeqCst) {

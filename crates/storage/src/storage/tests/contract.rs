@@ -1,5 +1,5 @@
-//! The parts of the contract that a script cannot tell: durability, damage, limits, names and locks
-//! in use.
+//! Tests for the parts of the engine contract that golden scripts cannot express: durability,
+//! corruption, limits, name claims and directory locks.
 
 use std::fs;
 use std::path::Path;
@@ -17,12 +17,12 @@ on_each_engine!(
     barrier_makes_all_earlier_writes_durable,
     reopened_engine_claims_no_more_than_is_durable,
     killed_process_leaves_a_prefix_of_its_writes,
-    scan_shows_the_moment_of_its_call,
-    large_values_are_whole_after_a_restart,
+    scan_reads_a_snapshot_taken_at_its_start,
+    large_values_are_intact_after_a_restart,
     value_over_the_limit_changes_nothing,
     many_entries_that_expire_at_once_are_gone_at_once,
-    damaged_checkpoint_is_refused_or_whole,
-    cut_checkpoint_is_refused,
+    corrupt_checkpoint_is_rejected_or_installs_intact,
+    truncated_checkpoint_is_rejected,
     checkpoint_of_another_kind_is_refused,
 );
 
@@ -40,7 +40,7 @@ fn second_environment_on_a_directory_is_refused(subject: &'static Subject) {
         matches!(&second, Some(Error::Locked { path }) if *path == home.data()),
         "{second:?} names the directory"
     );
-    // An engine keeps the directory as well: it may still write.
+    // An open engine also keeps the directory locked, because it may still write.
     let engine = home.open("main");
     home.environment = None;
     assert!(matches!((subject.open)(&home.data()).err(), Some(Error::Locked { .. })));
@@ -78,7 +78,7 @@ fn barrier_makes_all_earlier_writes_durable(subject: &'static Subject) {
     }
     assert_eq!(engine.write(&barrier(), Durability::Sync).expect("syncs"), newest);
     assert_eq!(engine.durable(), newest);
-    // There is nothing new, so there is nothing to do, and the answer is the same.
+    // Without new writes, a second barrier is a no-op and returns the same seqno.
     assert_eq!(engine.write(&barrier(), Durability::Sync).expect("is covered"), newest);
 
     // A synced write makes earlier ones durable too, and so does a flush of the engine.
@@ -108,9 +108,8 @@ fn reopened_engine_claims_no_more_than_is_durable(subject: &'static Subject) {
     assert_eq!(engine.durable(), newest);
 }
 
-/// Copies the environment's files, as a process that is killed at this moment would leave them.
-/// Background threads may make and remove files meanwhile. Then the copy is not of one moment, and
-/// is made again.
+/// Copies the environment's files as they would be if the process were killed now. Retries if
+/// background threads create or remove files meanwhile, because the copy would be inconsistent.
 fn copy_of(home: &Home) -> std::path::PathBuf {
     const TRIES_MAX: usize = 100;
     let (from, to) = (home.data(), home.beside("as-left"));
@@ -142,7 +141,7 @@ fn copy_files(from: &Path, to: &Path) {
     }
     for file in files_below(from) {
         let name = file.strip_prefix(from).expect("it lies below").to_owned();
-        // Files that come and go are the engine's own business: errors do not matter.
+        // Ignore errors, because the engine may delete files concurrently.
         let _ = fs::copy(&file, to.join(name));
     }
 }
@@ -153,8 +152,7 @@ fn killed_process_leaves_a_prefix_of_its_writes(subject: &'static Subject) {
     }
     let home = Home::new(subject);
     let engines = [home.open("one"), home.open("two")];
-    // The content of each engine after each of its writes. One value in it is the number of the
-    // write.
+    // The contents of each engine after each of its writes. One key holds the write's number.
     let mut histories = [vec![Vec::new()], vec![Vec::new()]];
     let mut safe = [0, 0];
     for round in 0..60u8 {
@@ -173,8 +171,8 @@ fn killed_process_leaves_a_prefix_of_its_writes(subject: &'static Subject) {
         if durability != Durability::None {
             safe[which] = histories[which].len() - 1;
         }
-        // Copies at once after a write that must survive: a later one might carry it to the disk by
-        // chance.
+        // Copy right after a write that must survive, because a later write could mask a bug by
+        // flushing it.
         if durability == Durability::None && round % 9 != 8 {
             continue;
         }
@@ -183,13 +181,13 @@ fn killed_process_leaves_a_prefix_of_its_writes(subject: &'static Subject) {
         for (which, name) in ["one", "two"].into_iter().enumerate() {
             let found = rows(&*left.open(name).expect("it was created durably"));
             let survived = histories[which].iter().position(|state| *state == found);
-            let survived = survived.unwrap_or_else(|| panic!("{name} is no state there was"));
+            let survived = survived.unwrap_or_else(|| panic!("{name} matches no earlier state"));
             assert!(survived >= safe[which], "{name}: {survived} is before {}", safe[which]);
         }
     }
 }
 
-fn scan_shows_the_moment_of_its_call(subject: &'static Subject) {
+fn scan_reads_a_snapshot_taken_at_its_start(subject: &'static Subject) {
     let home = Home::new(subject);
     let engine = home.open("main");
     let key = |number: u32| format!("{number:04}").into_bytes();
@@ -216,7 +214,7 @@ fn scan_shows_the_moment_of_its_call(subject: &'static Subject) {
     }
 }
 
-fn large_values_are_whole_after_a_restart(subject: &'static Subject) {
+fn large_values_are_intact_after_a_restart(subject: &'static Subject) {
     let mut home = Home::new(subject);
     let engine = home.open("main");
     let large = |seed: u8| -> Vec<u8> {
@@ -242,7 +240,7 @@ fn value_over_the_limit_changes_nothing(subject: &'static Subject) {
     batch.put(&[b"large"], &[&vec![7; VALUE_BYTES_MAX + 1]], None);
     let error = engine.write(&batch, Durability::None).expect_err("over the limit").to_string();
     assert!(error.contains("value") && error.contains(&VALUE_BYTES_MAX.to_string()), "{error}");
-    // Two values that are allowed each make a batch that is not.
+    // Two maximum-size values together exceed the batch limit.
     let half = vec![7; VALUE_BYTES_MAX];
     let mut batch = put(b"one", &half);
     batch.put(&[b"two"], &[&half], None);
@@ -258,7 +256,7 @@ fn value_over_the_limit_changes_nothing(subject: &'static Subject) {
         assert!(matches!(error, Error::Invalid(_)), "{error}");
     }
     assert_eq!(rows(&*engine), []);
-    // Reads of keys that cannot exist are no errors.
+    // Reading an oversized key is not an error.
     assert_eq!(value(&*engine, &vec![b'k'; 100_000]), None);
 }
 
@@ -301,8 +299,9 @@ fn checkpoint(home: &Home, name: &str) -> Vec<Row> {
     rows(&*engine)
 }
 
-/// Installs the checkpoint in `copy` over an engine with other entries. Either an error names
-/// `file`, and those entries stay, or the engine then has the rows `whole`.
+/// Installs the checkpoint in `copy` over an engine that has other entries. Either the install
+/// fails with an error that names `file` and keeps those entries, or the engine ends up with
+/// exactly the rows `whole`.
 fn install_damaged(home: &Home, copy: &Path, file: &Path, whole: &[Row], what: &str) {
     if let Err(error) = home.environment().install("target", copy) {
         assert!(error.to_string().contains(&*file.to_string_lossy()), "{what}: {error}");
@@ -322,7 +321,7 @@ fn delete_all() -> WriteBatch {
     batch
 }
 
-fn damaged_checkpoint_is_refused_or_whole(subject: &'static Subject) {
+fn corrupt_checkpoint_is_rejected_or_installs_intact(subject: &'static Subject) {
     let home = Home::new(subject);
     let whole = checkpoint(&home, "copy");
     home.open("target").write(&put(b"kept", b"1"), Durability::None).expect("writes");
@@ -330,9 +329,9 @@ fn damaged_checkpoint_is_refused_or_whole(subject: &'static Subject) {
     for file in files_below(&copy) {
         let bytes = fs::read(&file).expect("reads");
         for at in 0..bytes.len() {
-            let mut bent = bytes.clone();
-            bent[at] ^= 1 << (at % 8);
-            fs::write(&file, bent).expect("writes");
+            let mut corrupted = bytes.clone();
+            corrupted[at] ^= 1 << (at % 8);
+            fs::write(&file, corrupted).expect("writes");
             let what = format!("{} byte {at}", file.display());
             install_damaged(&home, &copy, &file, &whole, &what);
         }
@@ -342,7 +341,7 @@ fn damaged_checkpoint_is_refused_or_whole(subject: &'static Subject) {
     assert_eq!(rows(&*home.open("target")), whole);
 }
 
-fn cut_checkpoint_is_refused(subject: &'static Subject) {
+fn truncated_checkpoint_is_rejected(subject: &'static Subject) {
     let home = Home::new(subject);
     checkpoint(&home, "copy");
     home.open("target").write(&put(b"kept", b"1"), Durability::None).expect("writes");

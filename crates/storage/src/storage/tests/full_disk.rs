@@ -1,14 +1,14 @@
-//! A disk with only the engines' reserve left: deletes go on, and everything else is refused before
-//! anything is written. Each engine's own tests fill the disk. A simulated disk gets a size; for a
-//! real one, the reserve is set higher.
+//! Shared checks for a disk whose free space is below the reserve: deletes succeed, and all other
+//! writes are rejected before anything is written. Each engine's own tests set up the full disk,
+//! either by limiting the size of a simulated disk or by raising the reserve on a real one.
 
 use std::path::Path;
 
 use crate::storage::testing::{put, rows, value};
 use crate::storage::{Durability, Environment, Error};
 
-/// Checks an `environment` in `directory`, which has the engine `main` with the one key `k`. Half
-/// of its reserve must be left on the disk.
+/// Checks an `environment` in `directory` that has an engine `main` with the single key `k`. The
+/// free space must be half of the reserve.
 pub(crate) fn takes_deletes_only(environment: &dyn Environment, directory: &Path) {
     let engine = environment.open("main").expect("what is there opens");
     let refused = engine.write(&put(b"l", b"1"), Durability::None).expect_err("there is no room");
@@ -18,7 +18,7 @@ pub(crate) fn takes_deletes_only(environment: &dyn Environment, directory: &Path
     assert!(engine.status().writable, "nothing was written, so nothing is unknown");
     assert_eq!(rows(&*engine).len(), 1);
 
-    // Writes that help go on: deletes, with the caller's bookkeeping.
+    // Deletes are still accepted, along with the caller's metadata writes.
     let mut batch = put(b"\0v", b"2");
     batch.delete(&[b"k"]);
     engine.write(&batch, Durability::Sync).expect("a delete helps");

@@ -1,8 +1,8 @@
-//! Tests that every engine passes: scripts that read as stories (`script`), random histories
-//! against a map (`model`), each sentence of the contract (`contract`), and many threads at once
-//! (`concurrent`). Engines that have a disk also pass `full_disk`.
+//! The conformance suite that every engine must pass: golden scripts (`script`), randomized
+//! comparison with a map (`model`), each clause of the contract (`contract`), and concurrency tests
+//! (`concurrent`). On-disk engines also pass `full_disk`.
 //!
-//! An engine joins by one [`Subject`] and one line in [`on_each_engine`].
+//! To add an engine, define a [`Subject`] and add it to [`on_each_engine`].
 
 mod concurrent;
 mod contract;
@@ -27,7 +27,7 @@ pub(crate) struct Subject {
     pub(crate) kind: &'static str,
     /// Opens the environment in a directory.
     pub(crate) open: fn(&Path) -> Result<Arc<dyn Environment>>,
-    /// True if an environment that is opened again has its old content.
+    /// True if the environment keeps its data when it is reopened.
     pub(crate) keeps_files: bool,
     /// True if `keys` and `bytes` of a status are exact once a write has returned.
     pub(crate) counts_exactly: bool,
@@ -54,8 +54,8 @@ pub(crate) const LSM: Subject = Subject {
     counts_exactly: false,
 };
 
-/// Takes another shape at each opening, so small that flushes, compactions and new log segments
-/// happen often.
+/// Uses random, tiny options on each open, so that flushes, compactions and log rotations are
+/// frequent.
 pub(crate) const LSM_TINY: Subject = Subject {
     kind: "lsm",
     open: |directory| {
@@ -72,21 +72,21 @@ fn open_lsm(directory: &Path, options: LsmOptions) -> Result<Arc<dyn Environment
     Ok(Arc::new(LsmEnvironment::open(fs, directory, options)?))
 }
 
-/// Makes a test of each engine out of functions that take a [`Subject`], so that a failure names
-/// both.
+/// Generates one test per engine for each function that takes a [`Subject`], so that a failure
+/// names both the engine and the test.
 macro_rules! on_each_engine {
-    ($($(#[$attribute:meta])* $story:ident),* $(,)?) => {
+    ($($(#[$attribute:meta])* $scenario:ident),* $(,)?) => {
         mod memory {
-            $(#[test] $(#[$attribute])* fn $story() { super::$story(&$crate::storage::tests::MEMORY); })*
+            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::storage::tests::MEMORY); })*
         }
         mod sled {
-            $(#[test] $(#[$attribute])* fn $story() { super::$story(&$crate::storage::tests::SLED); })*
+            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::storage::tests::SLED); })*
         }
         mod lsm {
-            $(#[test] $(#[$attribute])* fn $story() { super::$story(&$crate::storage::tests::LSM); })*
+            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::storage::tests::LSM); })*
         }
         mod lsm_tiny {
-            $(#[test] $(#[$attribute])* fn $story() { super::$story(&$crate::storage::tests::LSM_TINY); })*
+            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::storage::tests::LSM_TINY); })*
         }
     };
 }

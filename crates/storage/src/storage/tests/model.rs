@@ -1,8 +1,8 @@
-//! Random histories on an engine, and on the plainest thing that behaves as the contract says: a
-//! map and a clock.
+//! Model-based tests, which run random operation histories against an engine and against a
+//! reference model: a map and a clock.
 //!
-//! Keys come from a small set, so that histories meet the same keys again and again. Views are kept
-//! over writes. Engines are closed and opened, copied and replaced in the middle.
+//! Keys come from a small set, so that operations often hit the same keys. Views stay open across
+//! writes, and engines are reopened, checkpointed and replaced along the way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::storage::testing::{Row, property};
 use crate::storage::{Direction, Durability, KeyRange, Reader, Seqno, StorageEngine, WriteBatch};
 use crate::util::time::Timestamp;
 
-/// Operations of one history, on average.
+/// Average number of operations per history.
 const OPERATIONS_EACH: u32 = 100;
 
 on_each_engine!(engine_behaves_as_a_map_with_a_clock);
 
 fn engine_behaves_as_a_map_with_a_clock(subject: &'static Subject) {
-    // Syncs cost time, so engines with files get fewer.
+    // On-disk engines run fewer operations because syncs are slow.
     let operations = if subject.keeps_files { 4_000 } else { 20_000 };
     let histories = vec(step(), 1..2 * OPERATIONS_EACH as usize);
     property::check(file!(), (operations, OPERATIONS_EACH), &histories, |history| {
@@ -69,7 +69,7 @@ enum Step {
     Reopen {
         environment: bool,
     },
-    /// Goes on with the content of a checkpoint, under a new name or the old one.
+    /// Continues from a checkpoint, installed under a new name or the current name.
     Copy {
         over: bool,
     },
@@ -248,7 +248,7 @@ fn scan(reader: &dyn Reader, range: KeyRange<'_>, direction: Direction, limit: u
     let mut rows = Vec::new();
     while rows.len() < limit {
         let Some(entry) = scan.next().expect("reads") else {
-            assert_eq!(scan.next().expect("is over"), None, "over is over");
+            assert_eq!(scan.next().expect("is over"), None, "a finished scan stays finished");
             break;
         };
         let expires_at = entry.expires_at.map(Timestamp::as_millis);

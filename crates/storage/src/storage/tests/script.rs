@@ -1,9 +1,10 @@
-//! Runs the scripts in `storage/testscripts` on every engine: one text, one outcome.
+//! Runs the golden scripts in `storage/testscripts` on every engine. All engines must produce the
+//! same output.
 //!
-//! A script begins with an empty engine called `main`. Commands act on it. With a prefix, reads act
-//! on the view of that name (`v: get a`). `"\xff"` in a script is the byte, as in the output. After
-//! an intended change of behaviour, run `UPDATE_GOLDENFILES=1 cargo test -p kvstore-storage --lib
-//! script`, then read the difference.
+//! A script starts with an empty engine named `main`, which the commands act on. A read with a
+//! prefix uses the view of that name (`v: get a`). `"\xff"` denotes a raw byte, in both input and
+//! output. After an intended change of behaviour, run `UPDATE_GOLDENFILES=1 cargo test -p
+//! kvstore-storage --lib script` and review the diff.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -21,14 +22,14 @@ use crate::util::time::Timestamp;
 
 const SCRIPTS: &str = "src/storage/testscripts";
 
-on_each_engine!(scripts_tell_the_same);
+on_each_engine!(golden_scripts_match);
 
-fn scripts_tell_the_same(subject: &'static Subject) {
+fn golden_scripts_match(subject: &'static Subject) {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join(SCRIPTS);
     let mut ran = 0;
     for entry in std::fs::read_dir(scripts).expect("there are scripts") {
         let path = entry.expect("an entry").path();
-        // The output shows only if the test fails: the comparison itself does not name the script.
+        // Print the script's name, because the comparison does not. It is only shown on failure.
         println!("{} on {}", path.display(), subject.kind);
         goldenscript::run(&mut Runner::new(subject), &path).expect("the script runs");
         ran += 1;
@@ -58,7 +59,7 @@ enum Command {
         #[arg(key)]
         expires: Option<u64>,
     },
-    /// Stores a value of a size under a key of a size, without showing them.
+    /// Stores a key and a value of the given sizes, without printing them.
     PutSized {
         key_bytes: usize,
         value_bytes: usize,
@@ -108,7 +109,7 @@ enum Command {
         name: String,
         checkpoint: String,
     },
-    /// Goes on with another engine.
+    /// Switches to another engine.
     Open(String),
     /// Opens one more engine and closes it at once.
     TryOpen(String),
@@ -159,7 +160,7 @@ impl Runner {
 
     fn count(&self) -> String {
         let status = self.engine().status();
-        // Shows a difference between the engine's status and a scan.
+        // Cross-check the engine's status against a scan.
         let counted = rows(self.engine());
         let counted = counted.iter().filter(|(key, ..)| key.first() != Some(&0));
         let (keys, bytes) = counted.fold((0, 0), |(keys, bytes), (key, value, _)| {
