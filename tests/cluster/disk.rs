@@ -76,7 +76,11 @@ async fn fail_disks(nodes: usize) {
             if cluster.nodes[node].has_ended() {
                 break;
             }
-            assert!(Instant::now() < deadline, "the node did not exit:\n{}", cluster.nodes[node].tail());
+            assert!(
+                Instant::now() < deadline,
+                "the node did not exit:\n{}",
+                cluster.nodes[node].tail()
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let status = cluster.nodes[node].ended().await;

@@ -219,8 +219,8 @@ impl Bench {
                         while found {
                             let Some(entry) = cursor.entry() else { break };
                             sum += first(entry.key) + first(entry.value);
-                            found =
-                                if forward { cursor.next() } else { cursor.prev() }.expect("valid table");
+                            found = if forward { cursor.next() } else { cursor.prev() }
+                                .expect("valid table");
                         }
                         sum
                     });

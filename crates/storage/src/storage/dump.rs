@@ -520,8 +520,8 @@ mod tests {
         ];
         for (number, content) in corrupted.iter().enumerate() {
             fs::write(&path, content).expect("writes");
-            let error =
-                read_all(directory.path()).expect_err("the checksums match, but the block sequence is wrong");
+            let error = read_all(directory.path())
+                .expect_err("the checksums match, but the block sequence is wrong");
             assert!(names(&error, &path), "{number}: {error}");
         }
     }

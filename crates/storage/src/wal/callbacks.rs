@@ -75,7 +75,9 @@ impl Shared {
     ) -> Result<()> {
         let mut state = self.state.lock();
         if position >= state.end {
-            return Err(Error::Invalid(format!("position {position} is beyond the end of the log")));
+            return Err(Error::Invalid(format!(
+                "position {position} is beyond the end of the log"
+            )));
         }
         while state.callbacks.len() >= self.options.callbacks_max
             && state.callbacks.driver != Some(thread::current().id())

@@ -278,7 +278,8 @@ impl Shared {
         debug_assert!(target <= state.written, "only what is written can be synced");
         let before_target =
             |segment: &Segment| Position::new(segment.number, SEGMENT_HEADER_BYTES) < target;
-        let dirty: Vec<_> = state.dirty.iter().filter(|segment| before_target(segment)).cloned().collect();
+        let dirty: Vec<_> =
+            state.dirty.iter().filter(|segment| before_target(segment)).cloned().collect();
         state.syncing.take(target);
         let requests = std::mem::take(&mut state.sync_requests);
         let begin = Instant::now();

@@ -308,7 +308,9 @@ fn check_size(segment: &Segment) -> Result<()> {
 
 fn unsound(found: &DiscoveredSegment) -> Error {
     let reason = found.begin.as_ref().err().map_or("", String::as_str);
-    let detail = format!("{reason}; this segment must have been in use, because the previous one was truncated");
+    let detail = format!(
+        "{reason}; this segment must have been in use, because the previous one was truncated"
+    );
     Error::corruption(&found.segment.path, SEGMENT_HEADER_BYTES, detail)
 }
 

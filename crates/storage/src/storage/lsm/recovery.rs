@@ -61,7 +61,10 @@ pub(super) fn open_catalogue(shared: &Shared) -> Result<Catalogue> {
     let names = fs.list(directory).map_err(|error| Error::io(Operation::List, directory, error))?;
     let ours = |name: &&String| *name == LOG_DIRECTORY || EngineId::parse(name).is_some();
     if let Some(name) = names.iter().find(ours) {
-        return Err(Catalogue::damaged(directory, &format!("the file is missing, but {name} exists")));
+        return Err(Catalogue::damaged(
+            directory,
+            &format!("the file is missing, but {name} exists"),
+        ));
     }
     let catalogue = Catalogue::default();
     catalogue.store(fs, directory)?;
@@ -155,7 +158,8 @@ fn replay(
             if catalogue.knew(id) {
                 return Ok(());
             }
-            let why = format!("the catalogue is stale: the log has writes of unknown engine {}", id.0);
+            let why =
+                format!("the catalogue is stale: the log has writes of unknown engine {}", id.0);
             return Err(Catalogue::damaged(&shared.directory, &why));
         };
         engine.replay(path, &record)?;

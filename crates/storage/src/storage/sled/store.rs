@@ -364,7 +364,11 @@ fn explain(operation: &'static str, paths: &Paths, error: sled::Error) -> Error 
         sled::Error::Unsupported(message) => Error::Invalid(message),
         sled::Error::Corruption { at, .. } => {
             let offset = at.map_or(0, |at| at.lid());
-            Error::corruption(&paths.log, offset, format!("sled detected corruption during {operation}"))
+            Error::corruption(
+                &paths.log,
+                offset,
+                format!("sled detected corruption during {operation}"),
+            )
         }
         sled::Error::CollectionNotFound(name) => {
             let name = String::from_utf8_lossy(&name);

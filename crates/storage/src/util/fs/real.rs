@@ -226,7 +226,8 @@ mod tests {
         let guard = RealFileSystem.lock(dir.path()).expect("locked");
         let error = RealFileSystem.lock(dir.path()).expect_err("locked already");
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
-        let error = RealFileSystem.lock_to_read(dir.path()).expect_err("readers are locked out too");
+        let error =
+            RealFileSystem.lock_to_read(dir.path()).expect_err("readers are locked out too");
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         drop(guard);
         let readers = [(); 2].map(|()| RealFileSystem.lock_to_read(dir.path()).expect("free"));

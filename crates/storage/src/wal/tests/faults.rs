@@ -41,7 +41,12 @@ fn failure_of_any_call_keeps_acknowledged_records() {
 
 fn steps_of(workload: u64) -> u64 {
     let fs = SimFileSystem::new(workload);
-    run(&open(&fs, workload).expect("opened").wal, workload, STEPS, &mut Acknowledgements::default());
+    run(
+        &open(&fs, workload).expect("opened").wal,
+        workload,
+        STEPS,
+        &mut Acknowledgements::default(),
+    );
     fs.steps()
 }
 

@@ -98,7 +98,8 @@ impl Manifest {
     /// installing a checkpoint, its tables must already be in the directory and synced.
     pub(crate) fn create(directory: &Arc<TableDirectory>, version: &Version) -> Result<Self> {
         let snapshot = version.snapshot();
-        let (version, _) = Version::default().apply(&snapshot, directory).expect("a version's snapshot is valid");
+        let (version, _) =
+            Version::default().apply(&snapshot, directory).expect("a version's snapshot is valid");
         if let Some(number) = version.tables().map(|(_, table)| table.number()).max() {
             directory.skip(number);
         }

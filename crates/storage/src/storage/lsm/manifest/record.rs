@@ -196,7 +196,10 @@ pub(super) fn parse(
     let made = u64::from(header.made_steps) * RESERVE_BYTES;
     let least = (end as u64).next_multiple_of(RESERVE_BYTES).max(made);
     if header.made_steps > 0 && (bytes.len() as u64) < least {
-        return Err((bytes.len(), format!("the file is truncated: expected at least {least} bytes")));
+        return Err((
+            bytes.len(),
+            format!("the file is truncated: expected at least {least} bytes"),
+        ));
     }
     let torn = bytes[end..].iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     Ok(Records { edits, snapshot_end, end, torn })

@@ -94,7 +94,10 @@ impl Arena {
     #[inline]
     pub(super) fn at(&self, place: ArenaOffset) -> *mut u8 {
         let (chunk, offset) = locate(u64::from(place.number()));
-        let start = self.chunks[chunk].get().expect("an allocated offset lies in an initialised chunk").start;
+        let start = self.chunks[chunk]
+            .get()
+            .expect("an allocated offset lies in an initialised chunk")
+            .start;
         // SAFETY: `locate` gives an offset within the chunk.
         unsafe { start.as_ptr().add(offset).cast() }
     }

@@ -82,7 +82,8 @@ pub(crate) struct DataBlock {
 impl DataBlock {
     /// Validates the layout of a payload and takes ownership of it. Does not allocate.
     pub(crate) fn parse(bytes: Vec<u8>) -> Result<Self, TableCorruption> {
-        let block = Self::parse_trailer(bytes).ok_or("data block trailer is invalid or does not match its size")?;
+        let block = Self::parse_trailer(bytes)
+            .ok_or("data block trailer is invalid or does not match its size")?;
         block.check_offsets()?;
         Ok(block)
     }
@@ -153,7 +154,9 @@ impl DataBlock {
         };
         match last {
             Ok(last) if last as usize == end => Ok(()),
-            Ok(_) => Err(format!("the last {part} of a data block does not end at its section's end")),
+            Ok(_) => {
+                Err(format!("the last {part} of a data block does not end at its section's end"))
+            }
             Err(index) => Err(format!("{part} {index} of a data block ends before it begins")),
         }
     }
@@ -224,8 +227,9 @@ impl DataBlock {
         let kind = ordinal.kind().expect("kinds were checked when the block was read");
         let stored = self.stored(index);
         let (expires_at, value) = if kind == Kind::PutTtl {
-            let (expiry, value) =
-                stored.split_first_chunk().expect("expiry lengths were checked when the block was read");
+            let (expiry, value) = stored
+                .split_first_chunk()
+                .expect("expiry lengths were checked when the block was read");
             (Some(Timestamp::from_millis(u64::from_le_bytes(*expiry))), value)
         } else {
             (None, stored)

@@ -76,7 +76,11 @@ impl TableBuilder {
         uid: TableUid,
         options: TableOptions,
     ) -> Result<Self> {
-        assert!(options.block_bytes <= BLOCK_BYTES_MAX, "block size {} is too large", options.block_bytes);
+        assert!(
+            options.block_bytes <= BLOCK_BYTES_MAX,
+            "block size {} is too large",
+            options.block_bytes
+        );
         let file = fs.create(path).map_err(|error| Error::io(Operation::Create, path, error))?;
         Ok(Self {
             file,

@@ -120,7 +120,8 @@ pub fn filter(data: &[u8]) {
     let (shape, lines) = builder.finish(usize::from(probes % 20));
     let pieces = lines.chunks(PIECE_BYTES).zip(0..);
     let pieces = pieces.map(|(lines, number)| FilterPiece::parse(shape, number, lines.to_vec()));
-    let pieces: Vec<_> = pieces.map(|piece| piece.expect("the pieces have the right size")).collect();
+    let pieces: Vec<_> =
+        pieces.map(|piece| piece.expect("the pieces have the right size")).collect();
     for hash in hashes.into_iter().map(KeyHash).filter(|_| shape.lines > 0) {
         let (piece, line) = shape.place(hash);
         assert!(pieces[piece as usize].may_contain(line, hash, shape.probes));
@@ -172,7 +173,8 @@ fn judge(bytes: &[u8]) {
     let fs = SimFileSystem::new(0);
     let path = Path::new("/000001.sst");
     fs.create(path).and_then(|file| file.write_at(bytes, 0)).expect("written");
-    let is_corruption = |error: &Error| matches!(error, Error::Corruption { file, .. } if file == path);
+    let is_corruption =
+        |error: &Error| matches!(error, Error::Corruption { file, .. } if file == path);
     let table = match Table::open(&fs, path, &BlockCache::new(1 << 16), None) {
         Ok(table) => table,
         Err(error) => return assert!(is_corruption(&error), "{error}"),
@@ -206,7 +208,10 @@ fn judge(bytes: &[u8]) {
             seen = Some(entry.ordinal());
         });
         assert!(found.expect("it was read before"), "get finds a scanned entry");
-        assert!(seen.is_some_and(|seen| seen.seqno() == ordinal.seqno()), "get returns that version");
+        assert!(
+            seen.is_some_and(|seen| seen.seqno() == ordinal.seqno()),
+            "get returns that version"
+        );
     }
 }
 

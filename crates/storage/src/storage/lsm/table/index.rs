@@ -66,7 +66,8 @@ pub(crate) struct IndexBlock {
 impl IndexBlock {
     /// Validates the layout of a payload and takes ownership of it. Does not allocate.
     pub(crate) fn parse(bytes: Vec<u8>) -> Result<Self, TableCorruption> {
-        let index = Self::parse_trailer(bytes).ok_or("index trailer is invalid or does not match its size")?;
+        let index = Self::parse_trailer(bytes)
+            .ok_or("index trailer is invalid or does not match its size")?;
         index.check()?;
         Ok(index)
     }

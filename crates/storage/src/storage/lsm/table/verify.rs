@@ -187,7 +187,9 @@ impl<'a> Walk<'a> {
             }
             let end = place.offset.checked_add(place.bytes);
             let Some(end) = end.filter(|&end| end <= source.footer().filter) else {
-                return Err(source.corruption(index_offset, "the index points past the data blocks"));
+                return Err(
+                    source.corruption(index_offset, "the index points past the data blocks")
+                );
             };
             let block = self.readahead.read(source, place)?;
             self.readahead.visited(place);

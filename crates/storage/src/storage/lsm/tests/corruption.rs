@@ -231,7 +231,10 @@ fn assert_names(errors: &[Error], files: &[&Path], what: &str) {
         let text = error.to_string();
         let name = |path: &&Path| path.file_name().expect("a file").to_string_lossy().into_owned();
         assert!(files.iter().any(|path| text.contains(&name(path))), "{what}: {text}");
-        assert!(matches!(error, Error::Corruption { .. }), "{what}: not a corruption error: {text}");
+        assert!(
+            matches!(error, Error::Corruption { .. }),
+            "{what}: not a corruption error: {text}"
+        );
     }
 }
 

@@ -173,7 +173,8 @@ fn directories_of_earlier_versions_keep_their_content() {
         let data = scratch.path().join("data");
         copy(&fixture.join("data"), &data);
         let expected = fs::read_to_string(fixture.join("contents.ndjson")).expect("readable");
-        let inspection = Inspection::open(Arc::new(RealFileSystem), &data).expect("the directory is not locked");
+        let inspection =
+            Inspection::open(Arc::new(RealFileSystem), &data).expect("the directory is not locked");
         let found = inspection.verify();
         assert!(found.is_sound(), "{name}: {:?}", found.damage);
         assert_eq!(inspected(&inspection), expected, "{name}, without opening it");

@@ -225,7 +225,8 @@ fn survivors(environment: &LsmEnvironment, histories: &[History], what: &str) ->
         let engine = environment.open(name).unwrap_or_else(|error| panic!("{what}: {error}"));
         let found = rows(&*engine);
         let number = history.states.iter().rposition(|state| *state == found);
-        let number = number.unwrap_or_else(|| panic!("{what}: {name} matches no state in its history"));
+        let number =
+            number.unwrap_or_else(|| panic!("{what}: {name} matches no state in its history"));
         assert!(number >= history.safe, "{what}: {name} is at {number}, below {}", history.safe);
         let mut entries = BTreeMap::new();
         for (key, value, expiry) in found {

@@ -137,7 +137,9 @@ impl FileImage {
                 2 if index < prefix => SectorOutcome::Kept,
                 2 if index == prefix => SectorOutcome::Torn,
                 1 | 2 => SectorOutcome::Lost,
-                _ => [SectorOutcome::Kept, SectorOutcome::Lost, SectorOutcome::Torn][random.index(3)],
+                _ => {
+                    [SectorOutcome::Kept, SectorOutcome::Lost, SectorOutcome::Torn][random.index(3)]
+                }
             };
             let survivor = match outcome {
                 SectorOutcome::Kept => *new,
@@ -167,7 +169,9 @@ impl FileImage {
     fn touch(&mut self, sector: u64) -> &mut Sector {
         let live = self.sectors.entry(sector).or_insert(ZEROS);
         let failed_writeback = &mut self.failed_writeback;
-        self.unsynced.entry(sector).or_insert_with(|| failed_writeback.remove(&sector).unwrap_or(*live));
+        self.unsynced
+            .entry(sector)
+            .or_insert_with(|| failed_writeback.remove(&sector).unwrap_or(*live));
         live
     }
 }

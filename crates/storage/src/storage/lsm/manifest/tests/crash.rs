@@ -25,7 +25,8 @@ fn check(disk: &SimFileSystem, outcome: &ScenarioOutcome, what: &str) -> Option<
 fn crash_while_opening(disk: &SimFileSystem, outcome: &ScenarioOutcome, what: &str) {
     let whole = disk.restart_killed();
     let Some(engine) = check(&whole, outcome, what) else { return };
-    let expected = ScenarioOutcome { state: Some(state(&engine.manifest)), ..ScenarioOutcome::default() };
+    let expected =
+        ScenarioOutcome { state: Some(state(&engine.manifest)), ..ScenarioOutcome::default() };
     for step in 0..whole.steps() {
         let disk = disk.restart_killed();
         disk.crash_at(step);
@@ -82,7 +83,8 @@ fn state_shown_after_a_kill_survives_a_power_loss() {
         let what = format!("kill at step {step}");
         let disk = fs.restart_killed();
         let Some(engine) = check(&disk, &outcome, &what) else { continue };
-        let shown = ScenarioOutcome { state: Some(state(&engine.manifest)), ..ScenarioOutcome::default() };
+        let shown =
+            ScenarioOutcome { state: Some(state(&engine.manifest)), ..ScenarioOutcome::default() };
         for survival in 0..SURVIVALS {
             check(&disk.restart(survival), &shown, &what);
         }

@@ -27,13 +27,17 @@ fn a_failure_at_any_step_poisons_or_changes_nothing() {
             let fs = new_disk(1);
             fs.inject(Fault::at_step(step, effect));
             let Ok(mut engine) = Engine::create(&fs) else { continue };
-            let mut outcome = ScenarioOutcome { state: Some(state(&engine.manifest)), ..ScenarioOutcome::default() };
+            let mut outcome = ScenarioOutcome {
+                state: Some(state(&engine.manifest)),
+                ..ScenarioOutcome::default()
+            };
             for number in 0..COMMITS {
                 let before = state(&engine.manifest);
                 let Err(error) = engine.step(number, &mut outcome) else { continue };
                 if outcome.pending.is_none() || engine.manifest.poison().is_none() {
                     // Writing a table, removing garbage or reserving space for the edit has failed.
-                    let again = outcome.pending.is_some() || outcome.state.as_ref() == Some(&before);
+                    let again =
+                        outcome.pending.is_some() || outcome.state.as_ref() == Some(&before);
                     assert!(engine.manifest.poison().is_none(), "{what}: {error}");
                     if again {
                         engine.step(number, &mut outcome).unwrap_or_else(|e| panic!("{what}: {e}"));
@@ -50,8 +54,8 @@ fn a_failure_at_any_step_poisons_or_changes_nothing() {
             for survival in 0..3 {
                 let opened = open(&fs.restart(survival));
                 let found = state(&opened.unwrap_or_else(|error| panic!("{what}: {error}")));
-                let either =
-                    Some(&found) == outcome.state.as_ref() || Some(&found) == outcome.pending.as_ref();
+                let either = Some(&found) == outcome.state.as_ref()
+                    || Some(&found) == outcome.pending.as_ref();
                 assert!(either, "{what}: found {found:?}");
             }
         }

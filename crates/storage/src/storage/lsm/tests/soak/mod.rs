@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use self::run::{Statistics, Run};
+use self::run::{Run, Statistics};
 
 /// Operations of one history.
 const OPERATIONS_EACH: u64 = 10_000;
