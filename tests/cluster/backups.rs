@@ -16,9 +16,9 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::cluster::{Cluster, Setup};
 use crate::renewal::{QUICK, renew};
 use crate::scenario::TURN;
-use crate::upgrade::{earlier, exchange};
+use crate::upgrade::{earlier, swap_binary};
 use crate::watch_mirror::read;
-use crate::{PATIENCE, rounds};
+use crate::{WAIT_TIMEOUT, rounds};
 
 /// Writes 1, 2, 3 and so on. Each put waits until the previous put is acknowledged.
 struct Writer {
@@ -46,14 +46,14 @@ impl Writer {
     }
 
     /// Waits until one more number is acknowledged, and returns that number.
-    async fn goes_on(&self) -> u64 {
+    async fn wait_for_progress(&self) -> u64 {
         let before = self.acknowledged.load(Ordering::SeqCst);
         let next = async {
             while self.acknowledged.load(Ordering::SeqCst) == before {
                 tokio::time::sleep(Duration::from_millis(2)).await; // bounded poll
             }
         };
-        tokio::time::timeout(PATIENCE, next).await.expect("writes make progress");
+        tokio::time::timeout(WAIT_TIMEOUT, next).await.expect("writes make progress");
         before + 1
     }
 }
@@ -78,7 +78,7 @@ pub(crate) async fn until_done(command: impl Fn() -> Command) -> Result<(), Stri
                 Err(String::from_utf8_lossy(&ended.stderr).into())
             };
         }
-        assert!(lives < PATIENCE, "{command:?} does not end");
+        assert!(lives < WAIT_TIMEOUT, "{command:?} does not end");
         (lives, kills) = (lives * 5 / 4, kills + 1);
     }
 }
@@ -98,7 +98,8 @@ async fn backups_preserve_write_order_while_leaders_are_killed() {
     let writers =
         pairs.clone().map(|pair| Writer::start(cluster.client(0), move |_| pair.to_vec()));
     for cycle in 0..10 * u32::try_from(rounds()).expect("a few") {
-        let acknowledged = futures::future::join_all(writers.iter().map(Writer::goes_on)).await;
+        let acknowledged =
+            futures::future::join_all(writers.iter().map(Writer::wait_for_progress)).await;
         let name = cycle.to_string();
         let create = ["backup", "create", place, "--name", &name, "-o", "json"];
         let child = cluster.command(&create).stdout(Stdio::piped()).spawn().expect("built");
@@ -137,15 +138,15 @@ async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes() {
     let place = directory.path().to_str().expect("text");
     let writer = Writer::start(cluster.client(0), |number| vec![format!("{number:09}")]);
     for node in 0..3 {
-        writer.goes_on().await;
-        exchange(&mut cluster, node, None).await;
+        writer.wait_for_progress().await;
+        swap_binary(&mut cluster, node, None).await;
     }
-    cluster.kvstore_at_last(&["cluster", "upgrade", "--now"]).await;
+    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
     cluster.kill_node(1);
     cluster.nodes[1].wipe();
     cluster.start_node(1);
     renew(&mut cluster, 1).await;
-    let acknowledged = usize::try_from(writer.goes_on().await).expect("a few");
+    let acknowledged = usize::try_from(writer.wait_for_progress().await).expect("a few");
     until_done(|| cluster.command(&["backup", "create", place])).await.expect("it ends well");
     cluster.done(&["backup", "verify", place, "--deep"]).await;
     drop(writer);

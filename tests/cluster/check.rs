@@ -16,7 +16,7 @@ use rand::rngs::SmallRng;
 use rand::{RngCore as _, SeedableRng as _};
 use serde_json::Value;
 
-use crate::PATIENCE;
+use crate::WAIT_TIMEOUT;
 use crate::cluster::{Cluster, Setup};
 use crate::process::{Process, admin, channel};
 use crate::scenario::{OPERATIONS_BETWEEN, Scene, TURN, run};
@@ -26,7 +26,7 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const ENGINE: &str = "KVSTORE_STORAGE_ENGINE";
 
 async fn eventually(cluster: &Cluster, what: &str, holds: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !holds().await {
         assert!(Instant::now() < deadline, "not in time: {what}\n{}", cluster.tails());
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -73,7 +73,7 @@ fn faults(report: &Value) -> Vec<String> {
 
 /// Repeats the check while it is inconclusive, for example because a node has just restarted.
 async fn conclusive_faults(cluster: &Cluster) -> Vec<String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let report = check(cluster).await;
         if report["consistent"] == true || !faults(&report).is_empty() {
@@ -188,7 +188,7 @@ async fn altered_replica_is_found_and_replaced_under_load() {
             let read = ["get", "planted", "--consistency", "stale", "--endpoint", &endpoint];
             let error = cluster.kvstore(&read).await.expect_err("the row is gone");
             assert!(error.contains("KEY_NOT_FOUND"), "{error}");
-            scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+            scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
         }
         Ok(())
     })

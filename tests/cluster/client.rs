@@ -64,7 +64,7 @@ impl Client {
     }
 
     /// Fails over to the next node.
-    pub(crate) fn turn(&mut self) {
+    pub(crate) fn fail_over(&mut self) {
         self.connection = None;
         self.node += 1;
     }
@@ -85,7 +85,7 @@ impl Client {
             let endpoint = Endpoint::from_shared(endpoint).expect("an address");
             match endpoint.connect_timeout(CONNECT_MAX).connect().await {
                 Ok(channel) => self.connection = Some(KvServiceClient::new(channel)),
-                Err(_) => self.turn(),
+                Err(_) => self.fail_over(),
             }
         }
         self.connection.is_some()
@@ -112,7 +112,7 @@ impl Client {
             Err(status) => {
                 let outcome = outcome(action, &status);
                 if !matches!(outcome, Outcome::Ok(_)) {
-                    self.turn();
+                    self.fail_over();
                 }
                 (outcome, Some(status))
             }
@@ -217,18 +217,18 @@ fn encode(value: Value) -> String {
 pub(crate) fn decode(content: Option<get_response::Content>) -> Value {
     match content {
         Some(get_response::Content::Value(text)) => parse(&text),
-        _ => NOBODYS,
+        _ => NEVER_WRITTEN,
     }
 }
 
 /// Does the same as [`decode`] for text.
 pub(crate) fn parse(text: &str) -> Value {
-    let value = text.trim().parse().map_or(NOBODYS, Value);
-    if encode(value) == text { value } else { NOBODYS }
+    let value = text.trim().parse().map_or(NEVER_WRITTEN, Value);
+    if encode(value) == text { value } else { NEVER_WRITTEN }
 }
 
 /// Sentinel value that no client writes.
-const NOBODYS: Value = Value(u64::MAX);
+const NEVER_WRITTEN: Value = Value(u64::MAX);
 
 #[cfg(test)]
 mod tests {
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn altered_value_parses_as_the_sentinel() {
         assert_eq!(parse(&encode(Value(17))), Value(17));
-        assert_eq!(parse("17"), NOBODYS);
-        assert_eq!(parse(&encode(Value(17)).replace('1', "x")), NOBODYS);
+        assert_eq!(parse("17"), NEVER_WRITTEN);
+        assert_eq!(parse(&encode(Value(17)).replace('1', "x")), NEVER_WRITTEN);
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::process::{PROGRAM, Process, admin, free_port};
 use crate::proxy::{Link, Network};
-use crate::{PATIENCE, Void};
+use crate::{Void, WAIT_TIMEOUT};
 
 /// The setup of a cluster.
 #[derive(Debug, Clone)]
@@ -148,7 +148,7 @@ impl Cluster {
         self.nodes[node].set("KVSTORE_CLUSTER_JOIN", &seeds);
         self.start_node(node);
         self.nodes[node].ready().await;
-        self.tell_clients();
+        self.publish_addresses();
         node
     }
 
@@ -157,7 +157,7 @@ impl Cluster {
         let seeds: Vec<String> = self.others(node).map(|other| other.grpc.to_string()).collect();
         self.nodes[node].set("KVSTORE_CLUSTER_JOIN", &seeds.join(","));
         self.nodes[node].grpc = (Ipv4Addr::LOCALHOST, free_port()).into();
-        self.tell_clients();
+        self.publish_addresses();
     }
 
     /// Forgets a node that was removed from the cluster. Stops it first if it runs.
@@ -167,7 +167,7 @@ impl Cluster {
             assert_eq!(status.code(), Some(0), "{} does not stop cleanly", self.nodes[node].name);
         }
         self.nodes.remove(node);
-        self.tell_clients();
+        self.publish_addresses();
     }
 
     /// Returns the seed addresses for a joining node.
@@ -191,7 +191,7 @@ impl Cluster {
     }
 
     /// Publishes the current node addresses to the clients.
-    pub(crate) fn tell_clients(&self) {
+    pub(crate) fn publish_addresses(&self) {
         let reach = |node: &Process| Reach { name: node.name.clone(), grpc: node.grpc };
         let reached = self.nodes.iter().map(reach).collect();
         self.reached.send_if_modified(|known| {
@@ -203,18 +203,18 @@ impl Cluster {
 
     pub(crate) fn start_node(&mut self, node: usize) {
         self.nodes[node].start();
-        self.tell_network(node);
+        self.update_proxy_pid(node);
     }
 
     pub(crate) fn kill_node(&mut self, node: usize) {
         self.nodes[node].kill();
-        self.tell_network(node);
+        self.update_proxy_pid(node);
     }
 
     /// Stops a node gracefully and waits for it to exit.
     pub(crate) async fn stop_node(&mut self, node: usize) -> ExitStatus {
         let status = self.nodes[node].stop().await;
-        self.tell_network(node);
+        self.update_proxy_pid(node);
         status
     }
 
@@ -225,11 +225,11 @@ impl Cluster {
         }
         for node in 0..self.nodes.len() {
             self.nodes[node].wait();
-            self.tell_network(node);
+            self.update_proxy_pid(node);
         }
     }
 
-    fn tell_network(&self, node: usize) {
+    fn update_proxy_pid(&self, node: usize) {
         if let Some(network) = &self.network {
             network.set_pid(node, self.nodes[node].pid());
         }
@@ -256,9 +256,9 @@ impl Cluster {
         for node in &mut self.nodes {
             node.ready().await;
         }
-        self.tell_clients();
+        self.publish_addresses();
         let nodes = self.reached.borrow().clone();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let views = views(&nodes).await;
             if views.iter().all(Option::is_some) && agree(&views, self.shards) {
@@ -284,14 +284,14 @@ impl Cluster {
     /// Waits until a node other than `old` leads the shard, which proves that the fault took
     /// effect.
     pub(crate) async fn leader_moves(&self, shard: u32, old: usize) -> Result<usize, Void> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             match self.leader_of(shard).await {
                 Some(leader) if leader != old => return Ok(leader),
                 _ if Instant::now() > deadline => {
                     let old = &self.nodes[old].name;
                     return Err(Void(format!(
-                        "{old} still leads shard {shard} after {PATIENCE:?}"
+                        "{old} still leads shard {shard} after {WAIT_TIMEOUT:?}"
                     )));
                 }
                 _ => tokio::time::sleep(Duration::from_millis(20)).await,
@@ -313,7 +313,7 @@ impl Cluster {
         let nodes = self.nodes.iter().cycle().skip(first).take(self.nodes.len());
         let endpoints =
             nodes.map(|node| format!("http://{}", node.grpc).parse().expect("an address"));
-        Client::new(endpoints, PATIENCE)
+        Client::new(endpoints, WAIT_TIMEOUT)
     }
 
     /// Returns the tail of each node's log, for failure reports.

@@ -17,9 +17,9 @@ use tonic::{Code, Request, Status};
 
 use crate::cluster::{Cluster, Setup};
 use crate::process::{admin, channel};
-use crate::{PATIENCE, seed};
+use crate::{WAIT_TIMEOUT, seed};
 
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Enough documents to cover every shard.
 const DOCUMENTS: usize = 40;
@@ -40,11 +40,11 @@ const fn kind(ending: &'static str, from: u64, bytes: u64) -> Kind {
 }
 
 /// Mirrored files, which survive the corruption of one copy.
-const TWICE: [Kind; 3] =
+const MIRRORED_FILES: [Kind; 3] =
     [kind("identity.json", 0, 60), kind("replicas.json", 0, 60), kind("catalogue", 0, 30)];
 
 /// Per-engine files. The meta group has an engine too.
-const OF_ENGINES: [Kind; 3] =
+const ENGINE_FILES: [Kind; 3] =
     [kind("CURRENT", 0, 10), kind(".manifest", 0, 41), kind(".sst", 0, 20)];
 
 /// The write-ahead log that all replicas share.
@@ -124,11 +124,11 @@ async fn damage(grpc: SocketAddr) -> Option<Vec<String>> {
 
 /// Writes all documents, and flushes them into tables on every node.
 async fn fill(cluster: &Cluster, value: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for number in 0..DOCUMENTS {
         while let Err(error) = put(cluster.nodes[0].grpc, number, value).await {
             assert!(Instant::now() < deadline, "{error}");
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     for node in &cluster.nodes {
@@ -140,10 +140,10 @@ async fn fill(cluster: &Cluster, value: &str) {
 /// Waits until a node has no corrupt replica left and its local replicas have all documents.
 async fn heals(cluster: &Cluster, node: usize, value: &str) {
     let node = &cluster.nodes[node];
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let in_time = |what: &dyn std::fmt::Debug| {
         assert!(Instant::now() < deadline, "{}: {what:?}\n{}", node.name, cluster.tails());
-        tokio::time::sleep(LOOK_AGAIN)
+        tokio::time::sleep(POLL_INTERVAL)
     };
     loop {
         // Read locally, because SSTable corruption is only detected on a read.
@@ -171,7 +171,7 @@ async fn member_recovers_from_a_flipped_bit_through_its_peers() {
     let mut random = SmallRng::seed_from_u64(seed);
     let mut cluster = Cluster::start(&Setup::of(3).shards(2).with(&QUICK)).await;
     let first = random.random_range(0..3);
-    for (round, kind) in TWICE.iter().chain(&OF_ENGINES).chain([&LOG]).enumerate() {
+    for (round, kind) in MIRRORED_FILES.iter().chain(&ENGINE_FILES).chain([&LOG]).enumerate() {
         let (node, value) = ((first + round) % 3, round.to_string());
         fill(&cluster, &value).await;
         cluster.stop_node(node).await;
@@ -191,11 +191,11 @@ async fn member_recovers_from_a_flipped_bit_through_its_peers() {
     for node in 0..3 {
         cluster.stop_node(node).await;
         let other = cluster.nodes[(node + 1) % 3].grpc;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         for number in 0..DOCUMENTS {
             while let Err(error) = get(other, number, Consistency::Linearizable).await {
                 assert!(Instant::now() < deadline, "{error}\n{}", cluster.tails());
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         cluster.start_node(node);
@@ -210,7 +210,7 @@ async fn standalone_node_rejects_requests_only_for_the_corrupt_shard() {
     println!("KVSTORE_TEST_CLUSTER_SEED={seed}");
     let mut random = SmallRng::seed_from_u64(seed);
     let mut cluster = Cluster::start(&Setup::of(1)).await;
-    for kind in TWICE {
+    for kind in MIRRORED_FILES {
         fill(&cluster, "1").await;
         cluster.stop_node(0).await;
         flip(&cluster.nodes[0].path("data"), &kind, &mut random);
@@ -289,11 +289,11 @@ async fn standalone_node_reports_corruption_of_its_only_shard() {
     bytes[40] ^= 4;
     std::fs::write(&manifest, bytes).expect("writable");
     cluster.start_node(0);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let grpc = cluster.nodes[0].grpc;
     while damage(grpc).await.is_none() {
         assert!(Instant::now() < deadline, "{}", cluster.tails());
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let health = cluster.kvstore(&["health"]).await.expect_err("it serves nothing");
     assert!(health.contains("all shards of this node are damaged"), "{health}");

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::PATIENCE;
+use crate::WAIT_TIMEOUT;
 use crate::cluster::{Cluster, Setup};
 use crate::readiness::{get, put};
 use crate::scenario::TURN;
@@ -66,7 +66,7 @@ async fn fail_disks(nodes: usize) {
         }
         std::fs::write(cluster.nodes[node].path(FLAG), "").expect("a writable directory");
         let other = cluster.nodes[(node + 1) % nodes].grpc;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         for number in 0.. {
             let key = format!("{round}/{number}");
             // Writes with an unknown outcome may be applied too, but are not checked.

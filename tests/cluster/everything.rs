@@ -33,7 +33,7 @@ async fn all_features_work_through_the_life_of_a_cluster() {
 
 async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void> {
     let cluster = &mut *scene.cluster;
-    mixed.goes_on().await;
+    mixed.wait_for_progress().await;
     cluster.join().await;
     cluster.join().await;
     cluster.all_settle().await;
@@ -44,7 +44,7 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void>
     cluster.join().await;
     cluster.logs_anywhere("splitting the only shard").await;
     cluster.nodes[source].pause();
-    mixed.goes_on().await;
+    mixed.wait_for_progress().await;
     cluster.nodes[source].resume();
     cluster.shards = SHARDS;
     cluster.all_settle().await;
@@ -53,11 +53,11 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void>
     cluster.all_settle().await;
     cluster.ready().await;
     cluster.replace_leader(0).await;
-    mixed.goes_on().await;
+    mixed.wait_for_progress().await;
 
     let leaving = scene.random.random_range(1..cluster.nodes.len());
     let name = cluster.nodes[leaving].name.clone();
-    cluster.kvstore_at_last(&["node", "remove", &name]).await;
+    cluster.kvstore_until_ok(&["node", "remove", &name]).await;
     cluster.others_settle(&[&name]).await;
     cluster.forget(leaving).await;
 
@@ -66,7 +66,7 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void>
     cluster.nodes[wiped].wipe();
     cluster.start_node(wiped);
     renew(cluster, wiped).await;
-    mixed.goes_on().await;
+    mixed.wait_for_progress().await;
     Ok(())
 }
 
@@ -74,7 +74,7 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void>
 async fn restore(cluster: &Cluster, mixed: &MixedLoad) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let target = directory.path().to_str().expect("text");
-    cluster.kvstore_at_last(&["backup", "create", target]).await;
+    cluster.kvstore_until_ok(&["backup", "create", target]).await;
     let restored = Cluster::start(&Setup::of(1).whole()).await;
     restored.done(&["backup", "restore", target]).await;
     mixed.verify(&restored.client(0)).await;

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::cluster::{Cluster, Setup};
 use crate::scenario::TURN;
 use crate::watch::Distribution;
-use crate::{PATIENCE, rounds};
+use crate::{WAIT_TIMEOUT, rounds};
 
 /// Time limit of a write. The client then tries the next node.
 const DEADLINE: Duration = Duration::from_millis(300);
@@ -24,7 +24,7 @@ const DEADLINE: Duration = Duration::from_millis(300);
 const AGAIN_AFTER: Duration = Duration::from_millis(5);
 
 /// Minimum number of rounds for a meaningful p99.
-const ROUNDS_OF_WORTH: usize = 50;
+const MIN_ROUNDS_FOR_P99: usize = 50;
 
 /// Limits on the p99 write stall: for a killed leader (with default timeouts), and for a leader
 /// that is stopped gracefully.
@@ -48,7 +48,7 @@ async fn writes_hardly_stop_when_a_leader_is_stopped() {
 }
 
 fn assert_within(gaps: &Distribution, p99_max: Duration) {
-    if rounds() >= ROUNDS_OF_WORTH {
+    if rounds() >= MIN_ROUNDS_FOR_P99 {
         assert!(gaps.percentile(99) <= p99_max, "more than {p99_max:?} at p99: {gaps}");
     }
 }
@@ -112,7 +112,7 @@ impl Probe {
     /// Waits for the first successful write that started after `at`, and returns its completion
     /// time.
     async fn first_after(&self, at: Instant) -> Instant {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             {
                 let writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -121,7 +121,7 @@ impl Probe {
                     return *returned;
                 }
             }
-            assert!(Instant::now() < deadline, "no write for {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "no write for {WAIT_TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }

@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, Setup};
 use crate::process::Process;
 use crate::scenario::TURN;
 use crate::transfers::request;
-use crate::{PATIENCE, upgrade};
+use crate::{WAIT_TIMEOUT, upgrade};
 
 /// Values of 1 MB in the participant shard, more than one log entry may write.
 const VALUES: usize = 140;
@@ -41,7 +41,7 @@ async fn connect(cluster: &Cluster) -> KvServiceClient<Channel> {
 
 /// Retries a request across leader changes. Returns the response, or the reason for its rejection.
 async fn answered<T>(call: impl AsyncFn() -> Result<T, tonic::Status>) -> Result<T, String> {
-    let deadline = Instant::now() + 4 * PATIENCE;
+    let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
     loop {
         match call().await {
             Err(status) if status.code() == tonic::Code::InvalidArgument => {
@@ -74,7 +74,7 @@ async fn transaction_that_would_write_too_much_is_rejected() {
         answered(async || client.clone().put(put.clone()).await).await.expect("stored");
     }
     if earlier != setup.program {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !cluster.nodes.iter().any(|node| node.has_logged("at most 134217728")) {
             assert!(Instant::now() < deadline, "no node of the earlier release has stopped");
             let mut client = client.clone();

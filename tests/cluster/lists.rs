@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::cluster::{Cluster, Setup};
 use crate::scenario::TURN;
 use crate::transfers::request;
-use crate::{PATIENCE, seconds, seed};
+use crate::{WAIT_TIMEOUT, seconds, seed};
 
 /// Number of active lists, and number of transactions after which a new list replaces the oldest.
 const LISTS: u64 = 10;
@@ -90,8 +90,8 @@ impl Shared {
         }
     }
 
-    async fn goes_on(&self) {
-        let (wanted, deadline) = (self.lists.appended() + 30, Instant::now() + PATIENCE);
+    async fn wait_for_progress(&self) {
+        let (wanted, deadline) = (self.lists.appended() + 30, Instant::now() + WAIT_TIMEOUT);
         while self.lists.appended() < wanted {
             assert!(Instant::now() < deadline, "transactions make no progress");
             tokio::time::sleep(Duration::from_millis(20)).await; // bounded poll
@@ -114,16 +114,16 @@ async fn appends_while_leaders_fail_have_no_cycle() {
         }
     });
     let faults = async {
-        shared.goes_on().await;
+        shared.wait_for_progress().await;
         let end = Instant::now() + seconds();
         while Instant::now() < end {
             cluster.replace_leader(0).await;
-            shared.goes_on().await;
+            shared.wait_for_progress().await;
             let leader = cluster.leader_of(1).await.expect("the shard has a leader");
             cluster.nodes[leader].pause();
             cluster.leader_moves(1, leader).await.expect("another node leads");
             cluster.heal().await;
-            shared.goes_on().await;
+            shared.wait_for_progress().await;
         }
         shared.stops.store(true, Ordering::Relaxed);
     };

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use crate::client::{Client, DEADLINE, why};
 use crate::cluster::Reach;
 use crate::watch::Gaps;
-use crate::{PATIENCE, Void};
+use crate::{Void, WAIT_TIMEOUT};
 
 /// Number of clients that do not retry.
 const PLAIN: u32 = 4;
@@ -106,9 +106,9 @@ impl Load {
     }
 
     /// Waits until `operations` more operations have succeeded.
-    pub(crate) async fn goes_on(&mut self, operations: u64) -> Result<(), Void> {
+    pub(crate) async fn wait_for_ops(&mut self, operations: u64) -> Result<(), Void> {
         let wanted = self.shared.answered.load(Ordering::SeqCst) + operations;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.shared.answered.load(Ordering::SeqCst) < wanted {
             if let Some(ended) = self.clients.try_join_next() {
                 ended.expect("no client panics");
@@ -117,7 +117,7 @@ impl Load {
             if Instant::now() > deadline {
                 let missing = wanted - self.shared.answered.load(Ordering::SeqCst);
                 let what = format!("of {operations} operations {missing} are not answered");
-                return Err(Void(format!("{what} after {PATIENCE:?}")));
+                return Err(Void(format!("{what} after {WAIT_TIMEOUT:?}")));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

@@ -50,7 +50,7 @@ mod watch_mirror;
 use std::time::Duration;
 
 /// Timeout for an expected event.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The reason why a run is inconclusive, for example because a fault had no effect.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use rand::seq::{IteratorRandom as _, SliceRandom as _};
 
 use crate::cluster::{Cluster, Setup};
 use crate::load::Shared;
-use crate::operator::{LOOK_AGAIN, SETTLES_WITHIN, Seen};
+use crate::operator::{POLL_INTERVAL, SETTLES_WITHIN, Seen};
 use crate::scenario::{OPERATIONS_BETWEEN, Scene, run};
 use crate::{Void, rounds};
 
@@ -75,15 +75,15 @@ async fn one_shard_is_split_when_a_fourth_node_joins() {
 /// A fourth node joins under load. Then the leader of shard 0 is killed and restarted.
 async fn outgrow_one_shard(scene: &mut Scene<'_>) -> Result<(), Void> {
     if scene.cluster.nodes.len() == 3 {
-        scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+        scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
         scene.cluster.shards = SHARDS;
         scene.cluster.join().await;
         scene.cluster.all_settle().await;
     }
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     let Some(leader) = scene.cluster.leader_of(0).await else { return Ok(()) };
     scene.cluster.kill_node(leader);
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     scene.cluster.start_node(leader);
     scene.cluster.ready().await;
     Ok(())
@@ -97,7 +97,7 @@ async fn grow_and_shrink(scene: &mut Scene<'_>) -> Result<(), Void> {
         scene.cluster.join().await;
     }
     scene.cluster.all_settle().await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     let governs = scene.cluster.nodes[scene.cluster.meta_leader().await].name.clone();
     let others = old.iter().filter(|name| **name != governs);
     let other = others.choose(scene.random).expect("there were three");
@@ -111,7 +111,7 @@ async fn grow_and_shrink(scene: &mut Scene<'_>) -> Result<(), Void> {
         scene.cluster.forget(node).await;
     }
     scene.cluster.ready().await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,18 +124,19 @@ async fn standalone_node_grows_to_three_that_reconnect_after_an_address_change()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn standalone_node_grows_to_three_and_shrinks_again() {
-    let shared = run("one to three to one", Setup::of(1).shards(SHARDS), grow_and_be_alone).await;
+    let shared =
+        run("one to three to one", Setup::of(1).shards(SHARDS), grow_and_shrink_to_one).await;
     assert_no_repeated_operation_failed(&shared);
 }
 
 /// Two nodes join and leave again. The remaining node is then killed, and must restart without any
 /// peers.
-async fn grow_and_be_alone(scene: &mut Scene<'_>) -> Result<(), Void> {
+async fn grow_and_shrink_to_one(scene: &mut Scene<'_>) -> Result<(), Void> {
     while scene.cluster.nodes.len() < 3 {
         scene.cluster.join().await;
     }
     scene.cluster.all_settle().await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     scene.cluster.done(&["cluster", "settings", "--replication-factor", "1"]).await;
     for name in ["n2", "n3"] {
         scene.cluster.done(&["node", "remove", name]).await;
@@ -143,11 +144,11 @@ async fn grow_and_be_alone(scene: &mut Scene<'_>) -> Result<(), Void> {
         let node = scene.cluster.position(name).expect("it is not forgotten yet");
         scene.cluster.forget(node).await;
     }
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     scene.cluster.kill_node(0);
     scene.cluster.start_node(0);
     scene.cluster.ready().await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await
 }
 
 /// Grows a single node to three. All nodes are killed, and one of the joined nodes gets a new
@@ -158,7 +159,7 @@ async fn grow_from_one(scene: &mut Scene<'_>) -> Result<(), Void> {
         scene.cluster.join().await;
     }
     scene.cluster.all_settle().await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     scene.cluster.kill_all();
     let moved = scene.random.random_range(1..3);
     scene.cluster.move_node(moved);
@@ -173,7 +174,7 @@ async fn grow_from_one(scene: &mut Scene<'_>) -> Result<(), Void> {
     scene.cluster.start_node(others[1]);
     scene.cluster.ready().await;
     scene.cluster.all_settle().await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await
 }
 
 #[cfg(target_os = "linux")]
@@ -191,7 +192,7 @@ async fn change_all_addresses(scene: &mut Scene<'_>) -> Result<(), Void> {
         scene.cluster.stop_node(node).await;
         let ip = std::net::Ipv4Addr::new(127, 0, 0, scene.random.random_range(2..250));
         scene.cluster.nodes[node].move_to(ip);
-        scene.cluster.tell_clients();
+        scene.cluster.publish_addresses();
         scene.cluster.start_node(node);
         scene.cluster.ready().await;
         let (name, grpc) = {
@@ -203,9 +204,9 @@ async fn change_all_addresses(scene: &mut Scene<'_>) -> Result<(), Void> {
         let deadline = Instant::now() + SETTLES_WITHIN;
         while !scene.cluster.done(&["node", "list"]).await.contains(&grpc) {
             assert!(Instant::now() < deadline, "{name} is still listed at its old address");
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+        scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     }
     Ok(())
 }
@@ -237,7 +238,7 @@ async fn lose_and_replace(scene: &mut Scene<'_>) -> Result<(), Void> {
     assert_eq!(status.code(), Some(4), "{said}");
     assert!(said.contains("was removed from this cluster while it waited"), "{said}");
     cluster.forget(lost).await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
 
     cluster.join().await;
     cluster.all_settle().await;
@@ -250,13 +251,13 @@ async fn lose_and_replace(scene: &mut Scene<'_>) -> Result<(), Void> {
     cluster.forget(lost).await;
     cluster.done(&["cluster", "settings", "--replace-after", "30m"]).await;
     cluster.ready().await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
-    given_up_and_found_again(scene).await
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
+    force_remove_and_restart(scene).await
 }
 
 /// An unreachable node can only be removed with `--force`. If it restarts with its data, it detects
 /// the removal and exits.
-async fn given_up_and_found_again(scene: &mut Scene<'_>) -> Result<(), Void> {
+async fn force_remove_and_restart(scene: &mut Scene<'_>) -> Result<(), Void> {
     let cluster = &mut *scene.cluster;
     cluster.join().await;
     cluster.all_settle().await;
@@ -274,7 +275,7 @@ async fn given_up_and_found_again(scene: &mut Scene<'_>) -> Result<(), Void> {
     assert!(said.contains("kvstore: this node was removed from its cluster"), "{said}");
     cluster.forget(lost).await;
     cluster.ready().await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -307,7 +308,7 @@ async fn drain_and_add(scene: &mut Scene<'_>) -> Result<(), Void> {
         (node.state.as_str(), node.replicas) == ("draining", 0)
     };
     cluster.settles_when(&names, is_drained).await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     let address = cluster.nodes[cluster.position(&name).expect("it is there")].grpc.to_string();
     cluster.done(&["node", "add", &name, &address]).await;
     let is_back = |seen: &Seen| seen.nodes[&name].state == "up" && seen.nodes[&name].replicas > 0;
@@ -344,11 +345,11 @@ async fn kill_in_moves(scene: &mut Scene<'_>) -> Result<(), Void> {
     let victims = [Victim::Source, Victim::Target, Victim::MetaLeader];
     for victim in victims.into_iter().cycle().take(rounds()) {
         let name = if let Some(name) = drained.take() {
-            cluster.kvstore_at_last(&["node", "add", &name, "127.0.0.1:1"]).await;
+            cluster.kvstore_until_ok(&["node", "add", &name, "127.0.0.1:1"]).await;
             name
         } else {
             let name = cluster.names().into_iter().choose(scene.random).expect("four");
-            cluster.kvstore_at_last(&["node", "drain", &name]).await;
+            cluster.kvstore_until_ok(&["node", "drain", &name]).await;
             drained = Some(name.clone());
             name
         };
@@ -371,10 +372,10 @@ async fn kill_in_moves(scene: &mut Scene<'_>) -> Result<(), Void> {
         }
         cluster.ready().await;
         cluster.all_settle().await;
-        scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+        scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     }
     if let Some(name) = drained {
-        cluster.kvstore_at_last(&["node", "add", &name, "127.0.0.1:1"]).await;
+        cluster.kvstore_until_ok(&["node", "add", &name, "127.0.0.1:1"]).await;
         cluster.all_settle().await;
     }
     if hits == 0 { Err(Void("nothing moved when nodes were killed".to_owned())) } else { Ok(()) }

@@ -14,7 +14,7 @@ use kvstore::proto::v1::{
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::PATIENCE;
+use crate::WAIT_TIMEOUT;
 use crate::cluster::{Cluster, Reach};
 use crate::transfers::request;
 use crate::watch_mirror::{assert_mirrors_equal, mirror};
@@ -59,7 +59,7 @@ fn batch(kind: &str, round: usize, value: &str) -> BatchPutRequest {
 
 /// Retries an idempotent request until it succeeds.
 async fn until_ok<T>(attempt: impl AsyncFn() -> Result<T, Failure>) -> T {
-    let deadline = Instant::now() + 2 * PATIENCE;
+    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
     loop {
         match attempt().await {
             Ok(response) => return response,
@@ -125,8 +125,8 @@ impl MixedLoad {
     }
 
     /// Waits until a few more rounds have completed.
-    pub(crate) async fn goes_on(&self) {
-        let (wanted, deadline) = (self.started.get() + CLIENTS, Instant::now() + 2 * PATIENCE);
+    pub(crate) async fn wait_for_progress(&self) {
+        let (wanted, deadline) = (self.started.get() + CLIENTS, Instant::now() + 2 * WAIT_TIMEOUT);
         while self.rounds.borrow().len() < wanted {
             assert!(Instant::now() < deadline, "the mixed load makes no progress");
             tokio::time::sleep(PAUSE).await;
@@ -149,7 +149,7 @@ impl MixedLoad {
         let nodes = self.nodes.borrow();
         let endpoints = nodes.iter().cycle().skip(first % nodes.len()).take(nodes.len());
         let parse = |node: &Reach| format!("http://{}", node.grpc).parse().expect("an address");
-        Client::new(endpoints.map(parse), PATIENCE)
+        Client::new(endpoints.map(parse), WAIT_TIMEOUT)
     }
 
     async fn round(&self, number: usize) {

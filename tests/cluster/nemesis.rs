@@ -8,10 +8,10 @@ use rand::seq::IteratorRandom as _;
 
 use crate::proxy::{Link, Network};
 use crate::scenario::{OPERATIONS_BETWEEN, Scene};
-use crate::{PATIENCE, Void};
+use crate::{Void, WAIT_TIMEOUT};
 
 /// How long a standalone node is paused, since there is no failover to wait for.
-const PAUSE_ALONE: Duration = Duration::from_millis(1500);
+const STANDALONE_PAUSE: Duration = Duration::from_millis(1500);
 
 impl Scene<'_> {
     fn any_shard(&mut self) -> u32 {
@@ -46,7 +46,7 @@ impl Scene<'_> {
         if held > 0 { Ok(()) } else { Err(Void("the partition had no effect".to_owned())) }
     }
 
-    fn is_alone(&self) -> bool {
+    fn is_standalone(&self) -> bool {
         self.cluster.nodes.len() == 1
     }
 
@@ -61,9 +61,9 @@ impl Scene<'_> {
 pub(crate) async fn kill_leader(scene: &mut Scene<'_>) -> Result<(), Void> {
     let (shard, leader) = scene.any_leader().await?;
     scene.cluster.kill_node(leader);
-    if !scene.is_alone() {
+    if !scene.is_standalone() {
         scene.cluster.leader_moves(shard, leader).await?;
-        scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+        scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     }
     scene.start_again(leader).await;
     Ok(())
@@ -73,7 +73,7 @@ pub(crate) async fn kill_leader(scene: &mut Scene<'_>) -> Result<(), Void> {
 pub(crate) async fn kill_follower(scene: &mut Scene<'_>) -> Result<(), Void> {
     let follower = scene.any_follower().await?;
     scene.cluster.kill_node(follower);
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     scene.start_again(follower).await;
     Ok(())
 }
@@ -92,12 +92,12 @@ pub(crate) async fn kill_all(scene: &mut Scene<'_>) -> Result<(), Void> {
 pub(crate) async fn pause_leader(scene: &mut Scene<'_>) -> Result<(), Void> {
     let (shard, leader) = scene.any_leader().await?;
     scene.cluster.nodes[leader].pause();
-    let moved = if scene.is_alone() {
-        tokio::time::sleep(PAUSE_ALONE).await;
+    let moved = if scene.is_standalone() {
+        tokio::time::sleep(STANDALONE_PAUSE).await;
         Ok(())
     } else {
         match scene.cluster.leader_moves(shard, leader).await {
-            Ok(_) => scene.load.goes_on(OPERATIONS_BETWEEN).await,
+            Ok(_) => scene.load.wait_for_ops(OPERATIONS_BETWEEN).await,
             Err(void) => Err(void),
         }
     };
@@ -123,13 +123,13 @@ pub(crate) async fn restart_storm(scene: &mut Scene<'_>) -> Result<(), Void> {
 }
 
 /// Performs a rolling restart with SIGTERM. Each node must exit with code 0.
-pub(crate) async fn stop_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
+pub(crate) async fn rolling_restart(scene: &mut Scene<'_>) -> Result<(), Void> {
     for node in 0..scene.cluster.nodes.len() {
         let status = scene.cluster.stop_node(node).await;
         let name = &scene.cluster.nodes[node].name;
         assert_eq!(status.code(), Some(0), "{name} did not stop cleanly");
-        if !scene.is_alone() {
-            scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+        if !scene.is_standalone() {
+            scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
         }
         scene.start_again(node).await;
     }
@@ -149,10 +149,10 @@ pub(crate) const SMALL_LOG: [(&str, &str); 2] =
 /// if necessary.
 pub(crate) async fn miss_the_log(scene: &mut Scene<'_>) -> Result<(), Void> {
     let node = scene.random.random_range(0..scene.cluster.nodes.len());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while Instant::now() < deadline {
         scene.cluster.kill_node(node);
-        scene.load.goes_on(MISSED).await?;
+        scene.load.wait_for_ops(MISSED).await?;
         scene.start_again(node).await;
         let arrives = Instant::now() + SNAPSHOT_ARRIVES;
         while Instant::now() < arrives {
@@ -196,7 +196,7 @@ pub(crate) async fn cut_leader(scene: &mut Scene<'_>, cut: Cut) -> Result<(), Vo
         }
     }
     scene.cluster.leader_moves(shard, leader).await?;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     scene.heal_network(held)?;
     scene.cluster.ready().await;
     Ok(())
@@ -214,7 +214,7 @@ pub(crate) async fn cut_triangle(scene: &mut Scene<'_>) -> Result<(), Void> {
     network.set(second, first, CUT);
     let end = Instant::now() + PARTIAL_CUT;
     while Instant::now() < end {
-        scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+        scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     }
     scene.heal_network(held)?;
     scene.cluster.ready().await;
@@ -233,10 +233,10 @@ pub(crate) async fn slow_network(scene: &mut Scene<'_>) -> Result<(), Void> {
     let (delay, jitter) = (Duration::from_millis(25), Duration::from_millis(100));
     scene.network().set_all(Link { cut: false, delay, jitter });
     for _ in 0..3 {
-        scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+        scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
         scene.network().reset_connections();
     }
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     scene.network().set_all(Link::default());
     scene.cluster.ready().await;
     Ok(())

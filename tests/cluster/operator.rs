@@ -15,7 +15,7 @@ use crate::process::{PROGRAM, admin};
 pub(crate) const SETTLES_WITHIN: Duration = Duration::from_mins(3);
 
 /// Polling interval.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Time limit for finding the leader of the meta group.
 const META_LED_WITHIN: Duration = Duration::from_secs(30);
@@ -49,13 +49,13 @@ impl Seen {
         if self.shards.len() != shards as usize {
             return Some(format!("{} shards are known", self.shards.len()));
         }
-        let moves = self.shards.iter().find(|shard| !is_at_home(shard));
+        let moves = self.shards.iter().find(|shard| !has_target_placement(shard));
         moves.map(|shard| format!("a shard moves: {shard:?}"))
     }
 }
 
 /// True if a shard has its target placement and no membership change is in progress.
-fn is_at_home(shard: &Shard) -> bool {
+fn has_target_placement(shard: &Shard) -> bool {
     let here: BTreeSet<&String> = shard.voters.iter().collect();
     let wanted: BTreeSet<&String> = shard.target.iter().collect();
     here == wanted && shard.change.is_none() && shard.learners.is_empty()
@@ -64,7 +64,8 @@ fn is_at_home(shard: &Shard) -> bool {
 impl Cluster {
     /// Builds a `kvstore` command whose endpoints are the running nodes.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let running = self.nodes.iter().filter(|node| node.is_running() && !node.is_outside());
+        let running =
+            self.nodes.iter().filter(|node| node.is_running() && !node.is_waiting_to_rejoin());
         let endpoints: Vec<String> = running.map(|node| format!("http://{}", node.grpc)).collect();
         let mut command = Command::new(PROGRAM);
         command.env_clear().env("KVSTORE_ENDPOINTS", endpoints.join(",")).args(arguments);
@@ -81,11 +82,11 @@ impl Cluster {
     }
 
     /// Retries [`Self::kvstore`] until it succeeds, as an operator would during node failures.
-    pub(crate) async fn kvstore_at_last(&self, arguments: &[&str]) {
+    pub(crate) async fn kvstore_until_ok(&self, arguments: &[&str]) {
         let deadline = Instant::now() + SETTLES_WITHIN;
         while let Err(why) = self.kvstore(arguments).await {
             assert!(Instant::now() < deadline, "{arguments:?}: {why}");
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -126,7 +127,7 @@ impl Cluster {
                     "{name} has not converged on members {members:?}: {why}\n{}",
                     self.tails()
                 );
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -138,7 +139,7 @@ impl Cluster {
             let sees = |seen: &Seen| seen.nodes.get(name).is_some_and(|node| node.state == state);
             while !Seen::of(node.grpc).await.is_some_and(|seen| sees(&seen)) {
                 assert!(Instant::now() < deadline, "{} does not see {name} {state}", node.name);
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -148,7 +149,7 @@ impl Cluster {
         let deadline = Instant::now() + SETTLES_WITHIN;
         while !self.nodes[node].has_logged(text) {
             assert!(Instant::now() < deadline, "{text}:\n{}", self.nodes[node].tail());
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -157,7 +158,7 @@ impl Cluster {
         let deadline = Instant::now() + SETTLES_WITHIN;
         while !self.nodes.iter().any(|node| node.has_logged(text)) {
             assert!(Instant::now() < deadline, "{text}:\n{}", self.tails());
-            tokio::time::sleep(LOOK_AGAIN / 10).await;
+            tokio::time::sleep(POLL_INTERVAL / 10).await;
         }
     }
 
@@ -180,7 +181,7 @@ impl Cluster {
                 return;
             }
             assert!(Instant::now() < deadline, "{}: {health}", self.nodes[node].name);
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -194,7 +195,7 @@ impl Cluster {
                 }
             }
             assert!(Instant::now() < deadline, "the meta group has no leader");
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

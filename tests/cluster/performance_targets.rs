@@ -74,7 +74,7 @@ const CALLERS: usize = 32;
 const CALLS_WITHIN: Duration = Duration::from_mins(2);
 
 /// Polling interval while waiting for enough requests.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Timeout of one attempt.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -108,7 +108,7 @@ async fn two_nodes_join_under_load() {
     let load = Pace::start(&cluster, rate);
     let before = Sent::by(&cluster).await;
     let begun = Instant::now();
-    load.goes_on(SCALE.calls).await;
+    load.wait_for_calls(SCALE.calls).await;
     let sent = Sent::by(&cluster).await - before;
     let anyway = sent.messages / begun.elapsed().as_secs_f64();
     let mut quiet = load.take("three nodes, nothing moves");
@@ -135,7 +135,7 @@ async fn two_nodes_join_under_load() {
         leaders_settle(&cluster).await;
         moving.extend(load.take(&format!("leaders move to {name}")));
         counted = load.shards();
-        load.goes_on(SCALE.calls).await;
+        load.wait_for_calls(SCALE.calls).await;
         quiet.extend(load.take(&format!("{} nodes, nothing moves", cluster.nodes.len())));
     }
     let parts = parts(&cluster, &counted, &load.shards()).await;
@@ -317,11 +317,11 @@ impl Pace {
     }
 
     /// Waits until `calls` requests have completed since the last `take`.
-    async fn goes_on(&self, calls: usize) {
+    async fn wait_for_calls(&self, calls: usize) {
         let deadline = Instant::now() + CALLS_WITHIN;
         while lock(&self.seen.took).len() < calls {
             assert!(Instant::now() < deadline, "not {calls} calls within {CALLS_WITHIN:?}");
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -13,7 +13,7 @@ use kvstore::proto::admin::admin_service_client::AdminServiceClient;
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::PATIENCE;
+use crate::WAIT_TIMEOUT;
 
 /// The binary under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
@@ -111,7 +111,7 @@ impl Process {
 
     /// Waits until the node is ready.
     pub(crate) async fn ready(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(status) = self.child.as_mut().and_then(|child| child.try_wait().ok()?) {
                 panic!(
@@ -162,7 +162,7 @@ impl Process {
     }
 
     /// True if the node has lost its data directory and is waiting to rejoin the cluster.
-    pub(crate) fn is_outside(&self) -> bool {
+    pub(crate) fn is_waiting_to_rejoin(&self) -> bool {
         let log = self.log_text();
         let has = |text: &str| log.matches(text).count();
         has("waiting to rejoin under this node's old id") > 0
@@ -188,7 +188,7 @@ impl Process {
 
     /// Waits for the process to exit.
     pub(crate) async fn ended(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let child = self.child.as_mut().expect("it runs");
         loop {
             if let Some(status) = child.try_wait().expect("it is ours") {

@@ -14,12 +14,12 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_types::StatusExt as _;
 
-use crate::PATIENCE;
+use crate::WAIT_TIMEOUT;
 use crate::cluster::{Cluster, Setup};
 use crate::process::{admin, channel, free_port};
 use crate::scenario::TURN;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Time limit for a fail-fast rejection; waiting for a leader would take four seconds. It allows
 /// for one request in flight to a dead leader.
@@ -43,12 +43,12 @@ async fn is_ready(http: SocketAddr) -> bool {
 
 /// Waits until a node reports the expected readiness.
 async fn readiness_is(cluster: &Cluster, node: usize, ready: bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let http = cluster.nodes[node].http;
     while is_ready(http).await != ready {
         let name = &cluster.nodes[node].name;
         assert!(Instant::now() < deadline, "{name}: ready is not {ready}\n{}", cluster.tails());
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -79,12 +79,12 @@ pub(crate) async fn get(grpc: SocketAddr, key: &str) -> Result<(), Status> {
 
 /// Writes twenty keys, which reach about every shard.
 async fn puts_all(grpc: SocketAddr) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for number in 0..20 {
         // Retry, because a shard may be electing a leader.
         while let Err(error) = put(grpc, &format!("all/{number}")).await {
             assert!(Instant::now() < deadline, "every shard has a majority: {error}");
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -95,7 +95,7 @@ fn reason(status: &Status) -> String {
 
 /// Waits until the shard health endpoint returns `code` and `is_so` holds for each shard.
 async fn every_shard_is(http: SocketAddr, code: u16, is_so: impl Fn(&serde_json::Value) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let (told, text) = page(http, "/actuator/health/shards").await;
         let page: serde_json::Value = serde_json::from_str(&text).expect("JSON");
@@ -104,17 +104,17 @@ async fn every_shard_is(http: SocketAddr, code: u16, is_so: impl Fn(&serde_json:
             return;
         }
         assert!(Instant::now() < deadline, "{text}");
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Checks that a node without a quorum reports this on every interface and rejects requests.
-async fn says_that_it_has_no_majority(cluster: &Cluster, node: usize, missing: &str) {
+async fn assert_reports_no_quorum(cluster: &Cluster, node: usize, missing: &str) {
     readiness_is(cluster, node, false).await;
     let node = &cluster.nodes[node];
     let why = format!("no majority: writes and reads are refused; missing: {missing}");
     let mut operator = admin(node.grpc).await.expect("it listens");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let status = operator.status(StatusRequest {}).await.expect("it answers").into_inner();
         if !status.ready && status.not_ready_reason == why {
@@ -123,7 +123,7 @@ async fn says_that_it_has_no_majority(cluster: &Cluster, node: usize, missing: &
         }
         // The node may not have detected yet that its peers are down.
         assert!(Instant::now() < deadline, "{status:?}");
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     assert_eq!(page(node.http, "/actuator/health/liveness").await.0, 200);
     // Each shard detects the loss of quorum independently.
@@ -163,17 +163,17 @@ async fn node_without_quorum_reports_it_and_fails_fast() {
     }
     cluster.kill_node(1);
     cluster.kill_node(2);
-    says_that_it_has_no_majority(&cluster, 0, "n2, n3").await;
+    assert_reports_no_quorum(&cluster, 0, "n2, n3").await;
     let said = cluster.kvstore(&["health"]).await.expect_err("it is not ready");
     assert!(said.contains("n1 is not ready: no majority"), "{said}");
     let nodes = cluster.kvstore(&["node", "list"]).await.expect("it answers");
     assert_eq!(nodes.matches("down (4 shards have no majority").count(), 2, "{nodes}");
     let shards = cluster.kvstore(&["shard", "list"]).await.expect("it answers");
     assert_eq!(shards.matches("none").count(), 4, "{shards}");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !cluster.nodes[0].has_logged("not ready: ") {
         assert!(Instant::now() < deadline, "{}", cluster.tails());
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let log = cluster.nodes[0].log_text();
     assert_eq!(log.matches("not ready: ").count(), 1, "{log}");
@@ -205,24 +205,24 @@ async fn partitioned_node_becomes_unready_and_its_peers_stay_ready() {
     let has_entries = |shard: &serde_json::Value| shard["details"]["lastIndex"] != 0;
     every_shard_is(cluster.nodes[0].http, 200, has_entries).await;
     let mut watching = client(cluster.nodes[0].grpc).await.expect("it listens");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut watch = loop {
         match watching.watch(WatchRequest::default()).await {
             Ok(watch) => break watch.into_inner(),
             Err(status) => assert!(Instant::now() < deadline, "no history begins: {status}"),
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     cut(true);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while is_ready(cluster.nodes[0].http).await {
         assert!(Instant::now() < deadline, "it does not notice:\n{}", cluster.tails());
         for other in [1, 2] {
             assert!(is_ready(cluster.nodes[other].http).await, "an election takes no node out");
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    says_that_it_has_no_majority(&cluster, 0, "n2, n3").await;
+    assert_reports_no_quorum(&cluster, 0, "n2, n3").await;
     puts_all(cluster.nodes[1].grpc).await;
     // The partitioned node cannot see these puts. Its watch must fail, because silence would
     // suggest that nothing changed.
@@ -234,7 +234,7 @@ async fn partitioned_node_becomes_unready_and_its_peers_stay_ready() {
             }
         }
     };
-    let ended = tokio::time::timeout(PATIENCE, ended).await.expect("the watch ends");
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, ended).await.expect("the watch ends");
     assert_eq!(reason(&ended), "NO_QUORUM", "{ended}");
     cut(false);
     readiness_is(&cluster, 0, true).await;
@@ -255,7 +255,7 @@ async fn a_node_that_comes_back_at_another_port_is_found_there() {
     let list = cluster.kvstore(&["node", "list"]).await.expect("it answers");
     assert!(list.contains(&cluster.nodes[2].grpc.to_string()), "{list}");
     cluster.kill_node(1);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while put(cluster.nodes[0].grpc, "k").await.is_err() {
         assert!(Instant::now() < deadline, "two of three are alive:\n{}", cluster.tails());
     }

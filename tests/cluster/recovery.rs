@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use kvstore::net::Client;
 use kvstore::proto::v1::{PutRequest, put_request};
 
-use crate::PATIENCE;
+use crate::WAIT_TIMEOUT;
 use crate::backups::until_done;
 use crate::cluster::{Cluster, Setup};
 use crate::readiness::{get, put};
@@ -113,7 +113,7 @@ async fn cluster_is_recovered_from_two_of_four_nodes_and_accepts_joins() {
     cluster.start_node(2);
     cluster.settles(&["n1", "n2"]).await;
     put(cluster.nodes[1].grpc, "new").await.expect("both are there");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !cluster.nodes.iter().any(|node| node.has_logged("node n3 belongs to cluster")) {
         assert!(Instant::now() < deadline, "{}", cluster.tails());
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -45,7 +45,7 @@ async fn wipe_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
     let advice = format!("wiped; to let it rejoin, run: kvstore node renew {name}");
     assert!(list.contains(&advice), "{list}");
     renew(cluster, first).await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
     refuses_old_directory(cluster, first, &old).await;
 
     let cluster = &mut *scene.cluster;
@@ -53,7 +53,7 @@ async fn wipe_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
     let name = cluster.nodes[second].name.clone();
     cluster.kill_node(second);
     cluster.nodes[second].wipe();
-    cluster.kvstore_at_last(&["node", "renew", &name]).await;
+    cluster.kvstore_until_ok(&["node", "renew", &name]).await;
     cluster.start_node(second);
     let moment = std::time::Duration::from_millis(scene.random.random_range(0..1_000));
     tokio::time::sleep(moment).await;
@@ -62,13 +62,13 @@ async fn wipe_one_after_the_other(scene: &mut Scene<'_>) -> Result<(), Void> {
     cluster.start_node(second);
     cluster.ready().await;
     cluster.all_settle().await;
-    scene.load.goes_on(OPERATIONS_BETWEEN).await
+    scene.load.wait_for_ops(OPERATIONS_BETWEEN).await
 }
 
 /// Renews a node as soon as that is allowed, and waits until it has its replicas again.
 pub(crate) async fn renew(cluster: &mut Cluster, node: usize) {
     let name = cluster.nodes[node].name.clone();
-    cluster.kvstore_at_last(&["node", "renew", &name]).await;
+    cluster.kvstore_until_ok(&["node", "renew", &name]).await;
     cluster.ready().await;
     cluster.all_settle().await;
 }
@@ -98,7 +98,7 @@ async fn wiped_node_is_renewed_automatically_if_configured() {
         cluster.logs(node, WAITS).await;
         cluster.ready().await;
         cluster.all_settle().await;
-        scene.load.goes_on(OPERATIONS_BETWEEN).await
+        scene.load.wait_for_ops(OPERATIONS_BETWEEN).await
     });
     assert_no_repeated_operation_failed(&shared.await);
 }

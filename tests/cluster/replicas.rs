@@ -55,6 +55,6 @@ three_nodes! {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn nodes_stopped_in_a_rolling_restart_fail_no_retried_operation() {
-    let shared = run("three, stops", Setup::of(3), nemesis::stop_one_after_the_other).await;
+    let shared = run("three, stops", Setup::of(3), nemesis::rolling_restart).await;
     assert_eq!(shared.failures(), Vec::<String>::new());
 }

@@ -34,7 +34,7 @@ use tonic::{Code, Request, Status};
 use crate::cluster::{Cluster, Setup};
 use crate::process::admin;
 use crate::scenario::TURN;
-use crate::{PATIENCE, rounds};
+use crate::{WAIT_TIMEOUT, rounds};
 
 /// Revocation delay limits for new requests and for open streams. They allow for a loaded machine;
 /// the targets are 100 ms and one second.
@@ -71,18 +71,18 @@ async fn revoked_token_is_rejected_on_every_node() {
     for round in 1..=rounds() {
         let took = revoke(&cluster).await;
         for (node, took) in cluster.nodes.iter().zip(&took) {
-            println!("revoked {round}: {} {}", node.name, told(took));
+            println!("revoked {round}: {} {}", node.name, format_delays(took));
             for (slowest, took) in slowest.iter_mut().zip(took) {
                 *slowest = (*slowest).max(*took);
             }
         }
     }
-    println!("revoked: slowest {}", told(&slowest));
+    println!("revoked: slowest {}", format_delays(&slowest));
     let [call, streams @ ..] = slowest;
     assert!(call < CALLS_MAX && streams.iter().all(|took| *took < STREAMS_MAX), "{slowest:?}");
 }
 
-fn told([call, session, watch, scan]: &Took) -> String {
+fn format_delays([call, session, watch, scan]: &Took) -> String {
     format!("call {call:.1?}, session {session:.1?}, watch {watch:.1?}, scan {scan:.1?}")
 }
 
@@ -220,13 +220,13 @@ async fn operation(
 
 /// Repeats a request until it is rejected, and returns the elapsed time.
 async fn refused(begun: Instant, mut ask: impl AsyncFnMut() -> Result<(), Status>) -> Duration {
-    while begun.elapsed() < PATIENCE {
+    while begun.elapsed() < WAIT_TIMEOUT {
         if let Err(status) = ask().await {
             return until(begun, &status);
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
-    panic!("the token is still accepted after {PATIENCE:?}")
+    panic!("the token is still accepted after {WAIT_TIMEOUT:?}")
 }
 
 /// Checks that `status` is an authentication error, and returns the time since `begun`.

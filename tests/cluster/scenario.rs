@@ -27,7 +27,7 @@ use crate::cluster::{Cluster, Setup};
 use crate::load::{Fresh, Load, Shared};
 use crate::process::channel;
 use crate::watch::Leaders;
-use crate::{PATIENCE, Void, seconds, seed};
+use crate::{Void, WAIT_TIMEOUT, seconds, seed};
 
 /// Allows only one cluster at a time, because several would compete for CPU and time out.
 pub(crate) static TURN: Mutex<()> = Mutex::const_new(());
@@ -93,13 +93,13 @@ async fn act(
     let end = Instant::now() + seconds;
     let mut rounds = 0;
     while rounds == 0 || Instant::now() < end {
-        load.goes_on(OPERATIONS_BETWEEN).await.map_err(void)?;
+        load.wait_for_ops(OPERATIONS_BETWEEN).await.map_err(void)?;
         let mut scene = Scene { cluster: &mut *cluster, load: &mut load, random: &mut random };
         fault(&mut scene).await.map_err(void)?;
         rounds += 1;
     }
     cluster.heal().await;
-    let after = load.goes_on(OPERATIONS_BETWEEN).await;
+    let after = load.wait_for_ops(OPERATIONS_BETWEEN).await;
     after.map_err(|Void(why)| format!("no service after all faults are healed: {why}"))?;
     let changes = leaders.changes();
     let shared = load.stop().await;
@@ -113,15 +113,15 @@ async fn act(
     for failure in shared.failures() {
         println!("{name}: a repeated operation failed: {failure}");
     }
-    questions(cluster, &shared).await?;
+    final_checks(cluster, &shared).await?;
     Ok(shared)
 }
 
 /// Runs the final checks on a healed, idle cluster.
-async fn questions(cluster: &Cluster, shared: &Shared) -> Result<(), Wrong> {
+async fn final_checks(cluster: &Cluster, shared: &Shared) -> Result<(), Wrong> {
     let keys: Vec<String> = shared.history.keys().into_iter().map(|(key, _)| key).collect();
     for key in &keys {
-        read_at_last(cluster, shared, key).await?;
+        final_read(cluster, shared, key).await?;
     }
     match check(&shared.history, STATES_MAX) {
         Verdict::Linearizable => {}
@@ -154,9 +154,9 @@ fn wrong_fresh(fresh: &Fresh, held: &Held) -> Option<Wrong> {
 }
 
 /// Adds a final read of a key to the history.
-async fn read_at_last(cluster: &Cluster, shared: &Shared, key: &str) -> Result<(), Wrong> {
+async fn final_read(cluster: &Cluster, shared: &Shared, key: &str) -> Result<(), Wrong> {
     let mut client = Client::new(cluster.reached(), 0);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if client.connect().await {
             let Some(call) = shared.history.call(u32::MAX, key, Action::Get, shared.now()) else {
@@ -193,7 +193,7 @@ async fn equal_copies(cluster: &Cluster, shared: &Shared, keys: &[String]) -> Re
 
 /// Waits until a shard's replicas are equal, and returns their contents.
 async fn equal_copies_of(cluster: &Cluster, shard: u32, keys: &[String]) -> Result<Held, Wrong> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let mut copies = Vec::new();
         for address in cluster.holders(shard).await {
@@ -246,7 +246,7 @@ fn difference(copies: &[Result<Held, String>]) -> String {
         let held: Vec<_> = copies.iter().map(|copy| copy.get(*key)).collect();
         format!("{key}: {held:?}")
     }));
-    format!("its replicas hold different data after {PATIENCE:?}:\n{}", lines.join("\n"))
+    format!("its replicas hold different data after {WAIT_TIMEOUT:?}:\n{}", lines.join("\n"))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ async fn a_node_that_is_killed_while_it_starts_loses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn gracefully_stopped_node_loses_nothing_and_fails_no_retried_operation() {
-    let shared = run("alone, stops", Setup::of(1), nemesis::stop_one_after_the_other).await;
+    let shared = run("alone, stops", Setup::of(1), nemesis::rolling_restart).await;
     assert_eq!(shared.failures(), Vec::<String>::new());
 }
 

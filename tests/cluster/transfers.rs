@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use crate::cluster::{Cluster, Reach, Setup};
 use crate::process::channel;
 use crate::scenario::TURN;
-use crate::{PATIENCE, seconds, seed};
+use crate::{WAIT_TIMEOUT, seconds, seed};
 
 const ACCOUNTS: usize = 5;
 
@@ -33,7 +33,7 @@ async fn send(
     turn: &mut usize,
     transaction: &TxnRequest,
 ) -> TxnResponse {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut last = String::new();
     while Instant::now() < deadline {
         *turn += 1;

@@ -31,7 +31,7 @@ fn earlier_at(version: &'static str) -> Setup {
 }
 
 /// Restarts a node with the current binary, or with `older` if given.
-pub(crate) async fn exchange(cluster: &mut Cluster, node: usize, older: Option<&Path>) {
+pub(crate) async fn swap_binary(cluster: &mut Cluster, node: usize, older: Option<&Path>) {
     assert_eq!(cluster.stop_node(node).await.code(), Some(0));
     cluster.nodes[node].program = older.unwrap_or(Path::new(PROGRAM)).into();
     cluster.nodes[node].set(VERSION_MAX, if older.is_some() { "1" } else { "0" });
@@ -42,15 +42,15 @@ pub(crate) async fn exchange(cluster: &mut Cluster, node: usize, older: Option<&
 /// Upgrades a cluster of version 2 node by node under load, and then raises its version.
 pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad) {
     for node in 0..cluster.nodes.len() {
-        mixed.goes_on().await;
+        mixed.wait_for_progress().await;
         assert_eq!(version(cluster).await, 2);
-        exchange(cluster, node, None).await;
+        swap_binary(cluster, node, None).await;
     }
-    mixed.goes_on().await;
+    mixed.wait_for_progress().await;
     // A node announces its new binary shortly after it is ready.
-    cluster.kvstore_at_last(&["cluster", "upgrade", "--now"]).await;
+    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
     cluster.set_for_new_nodes(VERSION_MAX, "0");
-    mixed.goes_on().await;
+    mixed.wait_for_progress().await;
     assert_eq!(version(cluster).await, NEWEST);
 }
 
@@ -76,8 +76,8 @@ async fn upgrade_and_rollback_under_load_are_linearizable() {
     let shared = run("there and back", setup, async |scene: &mut Scene<'_>| {
         for program in [None, Some(older.as_path())] {
             for node in 0..3 {
-                exchange(scene.cluster, node, program).await;
-                scene.load.goes_on(OPERATIONS_BETWEEN).await?;
+                swap_binary(scene.cluster, node, program).await;
+                scene.load.wait_for_ops(OPERATIONS_BETWEEN).await?;
             }
         }
         Ok(())
@@ -101,7 +101,7 @@ async fn new_features_are_enabled_after_the_last_node_is_upgraded() {
     assert!(refusal.contains("transactions need version 2 of the cluster"), "{refusal}");
     for node in 0..3 {
         assert_eq!(version(&cluster).await, 1);
-        exchange(&mut cluster, node, None).await;
+        swap_binary(&mut cluster, node, None).await;
         if node < 2 {
             let refusal = cluster.kvstore(&["cluster", "upgrade", "--now"]).await;
             let refusal = refusal.expect_err("the last node is old");
@@ -109,7 +109,7 @@ async fn new_features_are_enabled_after_the_last_node_is_upgraded() {
         }
     }
     // A node announces its supported cluster version shortly after it is ready.
-    cluster.kvstore_at_last(&["cluster", "upgrade", "--now"]).await;
+    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
     assert_eq!(version(&cluster).await, NEWEST);
     assert_eq!(cluster.kvstore(&count).await.expect("it is done").trim(), "visits\t1");
 
@@ -120,7 +120,7 @@ async fn new_features_are_enabled_after_the_last_node_is_upgraded() {
             .expect("a file")
             .contains(&format!("\"cluster-version\":{NEWEST}"))
     };
-    let deadline = std::time::Instant::now() + crate::PATIENCE;
+    let deadline = std::time::Instant::now() + crate::WAIT_TIMEOUT;
     while !noted(0).await {
         assert!(std::time::Instant::now() < deadline, "the node does not note the version");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;

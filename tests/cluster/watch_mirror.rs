@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, Setup};
 use crate::scenario::TURN;
-use crate::{PATIENCE, seconds, seed};
+use crate::{WAIT_TIMEOUT, seconds, seed};
 
 /// Number of keys that the writers contend for.
 const KEYS: usize = 50;
@@ -128,7 +128,7 @@ pub(crate) async fn assert_mirrors_equal(
     prefix: &str,
     mirrors: Vec<JoinHandle<Documents>>,
 ) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while read_under(reader, prefix).await.1 {
         assert!(Instant::now() < deadline, "keys do not expire");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -141,7 +141,7 @@ pub(crate) async fn assert_mirrors_equal(
     }
     let (stored, _) = read_under(reader, prefix).await;
     for mirror in mirrors {
-        let copy = tokio::time::timeout(PATIENCE, mirror).await.expect("in time");
+        let copy = tokio::time::timeout(WAIT_TIMEOUT, mirror).await.expect("in time");
         let copy = copy.expect("it sees no failure");
         let names = copy.keys().chain(stored.keys());
         let other = names.filter(|name| copy.get(*name) != stored.get(*name));

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::node::{PATIENCE, TestNode, get, put};
+use crate::node::{TestNode, WAIT_TIMEOUT, get, put};
 
 /// The reaction of a scripted node to a call.
 enum Step {
@@ -99,13 +99,13 @@ async fn write_is_retried_with_the_same_request_id_until_a_final_response() {
         Step::Answer(Code::Aborted, "VERSION_MISMATCH"),
     ])
     .await;
-    let failure = node.client(PATIENCE).put(put("k", "1")).await.expect_err("refused");
+    let failure = node.client(WAIT_TIMEOUT).put(put("k", "1")).await.expect_err("refused");
     assert_eq!(failure.reason, "VERSION_MISMATCH");
     assert!(!failure.maybe_applied, "the node knows the id, so its answer holds for all tries");
     let ids = node.request_ids();
     assert_eq!(ids.len(), 4);
     assert!(ids[0].is_some() && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
-    let other = node.client(PATIENCE).put(put("k", "1")).await.expect_err("refused");
+    let other = node.client(WAIT_TIMEOUT).put(put("k", "1")).await.expect_err("refused");
     assert_eq!(other.reason, "VERSION_MISMATCH");
     assert_ne!(node.request_ids()[4], ids[0], "another write has another id");
 }
@@ -118,12 +118,12 @@ async fn permanent_errors_are_not_retried() {
         (Code::DataLoss, "CORRUPTION"),
     ] {
         let node = Scripted::start([Step::Answer(code, reason)]).await;
-        let failure = node.client(PATIENCE).put(put("k", "1")).await.expect_err("refused");
+        let failure = node.client(WAIT_TIMEOUT).put(put("k", "1")).await.expect_err("refused");
         assert_eq!((failure.reason.as_str(), failure.maybe_applied), (reason, false));
         assert_eq!(node.requests.lock().len(), 1, "{reason}");
     }
     let node = Scripted::start([Step::Bare(Code::Unimplemented)]).await;
-    let failure = node.client(PATIENCE).get(get("k")).await.expect_err("no such service");
+    let failure = node.client(WAIT_TIMEOUT).get(get("k")).await.expect_err("no such service");
     assert_eq!((failure.word(), node.requests.lock().len()), ("UNIMPLEMENTED", 1));
 }
 
@@ -135,7 +135,8 @@ async fn mutation_without_request_id_is_retried_only_if_not_applied() {
     ])
     .await;
     let compact = CompactRequest { shard: None };
-    let failure = node.client(PATIENCE).compact(compact).await.expect_err("the connection broke");
+    let failure =
+        node.client(WAIT_TIMEOUT).compact(compact).await.expect_err("the connection broke");
     assert_eq!((failure.reason.as_str(), failure.maybe_applied), ("OUTCOME_UNKNOWN", true));
     assert_eq!(node.requests.lock().len(), 2);
 }
@@ -155,7 +156,7 @@ async fn deadline_covers_all_attempts_and_reports_unknown_outcomes() {
     let away = Client::new([nobody().await], timeout);
     let failure = away.put(put("k", "1")).await.expect_err("nobody is there");
     assert_eq!((failure.word(), failure.maybe_applied), ("UNAVAILABLE", false));
-    assert!(begun.elapsed() < PATIENCE / 2, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < WAIT_TIMEOUT / 2, "{:?}", begun.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,7 +165,7 @@ async fn calls_go_to_the_endpoint_that_answers() {
     let live: Endpoint = node.grpc_url().parse().expect("an endpoint");
     let stopping = Scripted::start([Step::Answer(Code::Unavailable, "NOT_SERVING")]).await;
     let endpoints = [nobody().await, stopping.endpoint.clone(), live];
-    let client = Client::new(endpoints, PATIENCE);
+    let client = Client::new(endpoints, WAIT_TIMEOUT);
     for key in ["a", "b", "c"] {
         client.put(put(key, "1")).await.expect("the third one stores it");
     }
@@ -223,7 +224,7 @@ async fn scan_resumes_after_a_broken_connection() {
         [(false, None, &keys[..]), (true, None, &keys[..]), (false, Some(250), &keys[..250])]
     {
         let (endpoint, connections) = breaking(target.clone(), 100_000).await;
-        let client = Client::new([endpoint], PATIENCE);
+        let client = Client::new([endpoint], WAIT_TIMEOUT);
         let request = ScanRequest { reverse, limit, ..ScanRequest::default() };
         let mut scan = client.scan(request);
         let mut found = Vec::new();

@@ -28,7 +28,7 @@ async fn reset(node: &TestNode, key: &str, exists: bool) -> u64 {
     client.put(put(key, "1")).await.expect("stored").into_inner().version
 }
 
-async fn told(response: Response) -> (u16, String) {
+async fn status_and_reason(response: Response) -> (u16, String) {
     let status = response.status().as_u16();
     let answer: serde_json::Value = response.json().await.unwrap_or_default();
     (status, answer["details"][0]["reason"].as_str().unwrap_or_default().to_owned())
@@ -84,7 +84,11 @@ async fn a_write_is_done_only_if_its_headers_allow_it() {
                     assert_eq!(now > version, method == Method::PUT, "{name}");
                     assert_eq!(now == 0, method == Method::DELETE, "{name}");
                 } else {
-                    assert_eq!(told(answer).await, (412, "VERSION_MISMATCH".to_owned()), "{name}");
+                    assert_eq!(
+                        status_and_reason(answer).await,
+                        (412, "VERSION_MISMATCH".to_owned()),
+                        "{name}"
+                    );
                     assert_eq!(now, version, "{name}");
                 }
             }
@@ -109,7 +113,11 @@ async fn version_condition_is_enforced_in_query_and_body() {
             let request = http.request(method.clone(), url).body(body.to_owned());
             let answer = with(request, headers, version).send().await.expect("an answer");
             let name = format!("{method} {path}{query} {body}");
-            assert_eq!(told(answer).await, (409, "VERSION_MISMATCH".to_owned()), "{name}");
+            assert_eq!(
+                status_and_reason(answer).await,
+                (409, "VERSION_MISMATCH".to_owned()),
+                "{name}"
+            );
             assert_eq!(version_of(&node, "k").await, Some(version), "{name}");
         }
         // The query and the header may name the same version. Two different versions never match.
@@ -156,7 +164,7 @@ async fn unsupported_parameters_are_rejected() {
         let name = format!("{method} {path} {body}");
         let request = http.request(method, node.url(path)).body(body);
         let answer = with(request, headers, version).send().await.expect("an answer");
-        assert_eq!(told(answer).await, (400, reason.to_owned()), "{name}");
+        assert_eq!(status_and_reason(answer).await, (400, reason.to_owned()), "{name}");
         assert_eq!(version_of(&node, "k").await, Some(version), "{name}");
     }
 }

@@ -28,7 +28,7 @@ async fn metric(node: &TestNode) -> f64 {
 }
 
 /// Waits until every disk usage report matches `du`. It polls because usage may still be changing.
-async fn says_what_du_says(node: &TestNode) {
+async fn assert_usage_matches_du(node: &TestNode) {
     eventually("the node says what du says", || async {
         let before = du(node);
         let status = node.admin().await.status(StatusRequest::default()).await;
@@ -60,7 +60,7 @@ async fn standalone_node_reports_its_disk_usage() {
     for engine in ["kvstore.storage.engine=lsm", "kvstore.storage.engine=sled"] {
         let node = TestNode::with(&[engine]).await;
         fill(&node).await;
-        says_what_du_says(&node).await;
+        assert_usage_matches_du(&node).await;
     }
 }
 
@@ -74,5 +74,5 @@ async fn member_reports_its_disk_usage() {
     })
     .await;
     fill(&node).await;
-    says_what_du_says(&node).await;
+    assert_usage_matches_du(&node).await;
 }

@@ -10,7 +10,7 @@ use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use serde_json::Value;
 
 use crate::cli::{Ended, kvstore, program, run};
-use crate::node::{PATIENCE, TestNode, put};
+use crate::node::{TestNode, WAIT_TIMEOUT, put};
 use crate::process::Program;
 use crate::released_data::{RELEASES, stored, unpacked};
 
@@ -174,7 +174,7 @@ async fn dump_after_kill_9_has_every_acknowledged_write() {
         let node = Program::start(directory.path(), &SMALL);
         let acknowledged = Mutex::new(BTreeMap::new());
         let kill = async {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + WAIT_TIMEOUT;
             while acknowledged.lock().expect("no panic").len() < wanted {
                 assert!(Instant::now() < deadline, "the load makes no progress");
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;

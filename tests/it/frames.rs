@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::node::{PATIENCE, TestNode};
+use crate::node::{TestNode, WAIT_TIMEOUT};
 
 pub(crate) const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -55,7 +55,7 @@ impl Frames {
             let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
             Some(Frame { kind: head[3], flags: head[4], stream, payload })
         };
-        timeout(PATIENCE, frame).await.expect("a frame arrives in time")
+        timeout(WAIT_TIMEOUT, frame).await.expect("a frame arrives in time")
     }
 
     /// Waits until the node has read everything. Returns the frames received meanwhile, or the

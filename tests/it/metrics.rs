@@ -3,7 +3,7 @@
 
 use crate::cli::{kvstore, program, run};
 use crate::engine::SMALL;
-use crate::node::{PATIENCE, TestNode, eventually, get, put};
+use crate::node::{TestNode, WAIT_TIMEOUT, eventually, get, put};
 
 async fn text(node: &TestNode) -> String {
     let answer = reqwest::get(node.url("/actuator/prometheus")).await.expect("an answer");
@@ -73,7 +73,7 @@ async fn synced_write_updates_the_wal_metrics() {
         }
         let after = Log::of(&node).await;
         assert!(after.syncs >= before.syncs + 10.0, "one after the other: {settings:?}");
-        assert!(after.seconds > before.seconds && after.seconds < PATIENCE.as_secs_f64());
+        assert!(after.seconds > before.seconds && after.seconds < WAIT_TIMEOUT.as_secs_f64());
         assert_eq!(after.groups, after.syncs, "every sync has a group");
         assert!(after.writes >= before.writes + 10.0, "each of them waits for its sync");
         assert!(after.alone > before.alone, "a single write is a group of one");

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use tonic::Code;
 
-use crate::node::{PATIENCE, get, put, text};
+use crate::node::{WAIT_TIMEOUT, get, put, text};
 
 /// Rounds of kill -9; `KVSTORE_TEST_KILLS` for more.
 const KILLS: u64 = 20;
@@ -72,7 +72,7 @@ impl Program {
     }
 
     pub(crate) fn wait(mut self) -> std::process::ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("it is ours") {
                 return status;
@@ -150,7 +150,7 @@ async fn kill_in_rounds(settings: &[&str], rounds: u64) {
         // Wait for enough acknowledged writes. The number differs by round, so that the kills come
         // at different moments.
         let wanted = before + 20 + round * 7 % 60;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while acknowledged.iter().map(|last| last.load(Ordering::SeqCst)).sum::<u64>() < wanted {
             assert!(Instant::now() < deadline, "the load makes no progress in round {round}");
             tokio::time::sleep(Duration::from_micros(200)).await;

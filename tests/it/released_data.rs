@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tempfile::TempDir;
 
-use crate::node::PATIENCE;
+use crate::node::WAIT_TIMEOUT;
 
 /// The releases whose directories are kept, named by their commits.
 pub(crate) const RELEASES: [&str; 2] = ["b71431e", "1ecc62f"];
@@ -104,7 +104,7 @@ impl Node {
 
     /// Returns all documents, retrying until the node responds.
     async fn documents(&mut self) -> BTreeMap<String, Document> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             match self.range(Consistency::Linearizable).await {
                 Ok(documents) => return documents,
@@ -117,7 +117,7 @@ impl Node {
 
     /// Waits until the node is a voter in every shard and no replica is moving.
     async fn holds_every_shard(&self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Ok(mut admin) = AdminServiceClient::connect(self.url()).await
                 && let Ok(shards) = admin.list_shards(ListShardsRequest {}).await
@@ -250,7 +250,7 @@ async fn cluster_of_an_earlier_release_opens_intact_at_new_addresses() {
         }
 
         // Healthy replicas that the earlier release wrote must pass a consistency check.
-        let (url, deadline) = (nodes[0].url(), Instant::now() + PATIENCE);
+        let (url, deadline) = (nodes[0].url(), Instant::now() + WAIT_TIMEOUT);
         loop {
             let [_, check] = [&["upgrade", "--now"][..], &["check"]].map(|arguments| {
                 let mut command = crate::cli::program();

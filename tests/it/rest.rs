@@ -8,7 +8,7 @@ use std::time::Duration;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 
-use crate::node::{PATIENCE, TestNode, get, put, text};
+use crate::node::{TestNode, WAIT_TIMEOUT, get, put, text};
 
 async fn stored(node: &TestNode, key: &str) -> (String, Option<u32>) {
     let found = node.client().await.get(get(key)).await.expect("stored").into_inner();
@@ -135,7 +135,7 @@ async fn key_named_like_an_endpoint_gets_a_canonical_link() {
 fn raw(node: &TestNode, request: &str) -> String {
     let address = node.url("").trim_start_matches("http://").to_owned();
     let mut stream = TcpStream::connect(address).expect("it listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
     stream.write_all(request.as_bytes()).expect("a write");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("the connection ends by itself");

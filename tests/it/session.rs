@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::node::{PATIENCE, TestNode, get, put, text};
+use crate::node::{TestNode, WAIT_TIMEOUT, get, put, text};
 
 type Answers = Streaming<kvstore::proto::v1::SessionResponse>;
 
@@ -29,7 +29,7 @@ fn operation(id: u64, operation: Operation) -> SessionRequest {
 }
 
 async fn next(answers: &mut Answers) -> Option<(u64, Answer)> {
-    let answer = timeout(PATIENCE, answers.message())
+    let answer = timeout(WAIT_TIMEOUT, answers.message())
         .await
         .expect("in time")
         .expect("the session is open")?;
@@ -177,8 +177,10 @@ async fn a_node_that_stops_answers_what_it_has_and_ends_the_session() {
     sender.send(operation(1, Operation::Put(put("a", "1")))).await.expect("it is read");
     assert!(matches!(next(&mut answers).await, Some((1, Answer::Put(_)))));
     let stop = tokio::spawn(async move { node.stop().await });
-    let end =
-        timeout(PATIENCE, answers.message()).await.expect("in time").expect_err("the session ends");
+    let end = timeout(WAIT_TIMEOUT, answers.message())
+        .await
+        .expect("in time")
+        .expect_err("the session ends");
     assert_eq!(end.code(), tonic::Code::Unavailable, "{end:?}");
     stop.await.expect("the node stops");
 }

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::node::{PATIENCE, put};
+use crate::node::{WAIT_TIMEOUT, put};
 use crate::process::Program;
 
 /// Waits until the file holds `word`.
 pub(crate) fn wait_for(path: &Path, word: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !std::fs::read_to_string(path).unwrap_or_default().contains(word) {
         assert!(Instant::now() < deadline, "{} does not hold {word}", path.display());
         std::thread::sleep(Duration::from_millis(5));

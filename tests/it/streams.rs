@@ -3,7 +3,7 @@
 use kvstore::proto::v1::{BatchPutRequest, ScanRequest, scan_response};
 use tonic::Code;
 
-use crate::node::{PATIENCE, TestNode, eventually, put, reason};
+use crate::node::{TestNode, WAIT_TIMEOUT, eventually, put, reason};
 
 async fn filled(settings: &[&str], keys: usize) -> TestNode {
     let node = TestNode::with(settings).await;
@@ -100,7 +100,7 @@ async fn a_scan_ends_at_its_deadline() {
     request.set_timeout(std::time::Duration::from_millis(300));
     let mut items = client.scan(request).await.expect("it begins").into_inner();
     tokio::time::sleep(std::time::Duration::from_millis(400)).await;
-    let ended = tokio::time::timeout(PATIENCE, async {
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, async {
         loop {
             match items.message().await {
                 Ok(Some(_)) => {}

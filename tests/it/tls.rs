@@ -16,7 +16,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
 
-use crate::node::{PATIENCE, TestNode, eventually, get, put};
+use crate::node::{TestNode, WAIT_TIMEOUT, eventually, get, put};
 use crate::process::Program;
 
 /// Runs the program with a security directory.
@@ -42,7 +42,7 @@ fn certificates(nodes: &[&str]) -> TempDir {
 
 fn client(endpoints: &[&str], security: Option<&Path>) -> Client {
     let endpoints = endpoints.iter().map(|endpoint| endpoint.parse().expect("an address"));
-    let client = Client::new(endpoints, PATIENCE);
+    let client = Client::new(endpoints, WAIT_TIMEOUT);
     match security {
         Some(directory) => client.secured(&CallerSecurity::read(directory).expect("it fits")),
         None => client,

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tonic::Streaming;
 
 use crate::cli::program;
-use crate::node::{PATIENCE, TestNode, eventually, put, reason};
+use crate::node::{TestNode, WAIT_TIMEOUT, eventually, put, reason};
 
 /// Settings for a very small change log.
 const SHORT: [&str; 2] =
@@ -27,11 +27,11 @@ async fn watch(node: &TestNode, request: WatchRequest) -> Streaming<WatchRespons
 }
 
 async fn next(messages: &mut Streaming<WatchResponse>) -> WatchResponse {
-    let message = tokio::time::timeout(PATIENCE, messages.message()).await.expect("in time");
+    let message = tokio::time::timeout(WAIT_TIMEOUT, messages.message()).await.expect("in time");
     message.expect("no error").expect("it does not end")
 }
 
-fn told(event: Event) -> String {
+fn describe_event(event: Event) -> String {
     let kind = event.kind();
     let item = event.item.expect("there is one");
     match (kind, item.content) {
@@ -48,7 +48,7 @@ async fn events(messages: &mut Streaming<WatchResponse>, count: usize) -> (Vec<S
     while events.len() < count || token.is_empty() {
         let message = next(messages).await;
         assert!(!message.reset, "nothing was lost");
-        events.extend(message.events.into_iter().map(told));
+        events.extend(message.events.into_iter().map(describe_event));
         token = message.token;
     }
     (events, token)
@@ -195,7 +195,7 @@ async fn browsers_and_curl_watch_and_poll_over_rest() {
         let mut answer = get(path, headers).await;
         assert_eq!(answer.headers()["content-type"], kind);
         assert_eq!(answer.headers()["x-accel-buffering"], "no");
-        let piece = tokio::time::timeout(PATIENCE, answer.chunk()).await;
+        let piece = tokio::time::timeout(WAIT_TIMEOUT, answer.chunk()).await;
         let piece = piece.expect("in time").expect("no error").expect("it does not end");
         let text = String::from_utf8(piece.to_vec()).expect("text");
         let line = text.lines().find_map(|line| line.strip_prefix("data: ")).unwrap_or(&text);
@@ -251,7 +251,7 @@ async fn command_prints_changes_and_ends_with_its_node() {
     assert_eq!((&change["kind"], &change["value"]), (&json!("put"), &json!(2)));
     drop(client);
     // Open watches do not delay the shutdown.
-    tokio::time::timeout(PATIENCE / 2, node.stop()).await.expect("it stops soon");
+    tokio::time::timeout(WAIT_TIMEOUT / 2, node.stop()).await.expect("it stops soon");
     let ended = tokio::task::spawn_blocking(move || child.wait());
     let ended = tokio::time::timeout(Duration::from_mins(1), ended).await.expect("it gives up");
     assert!(!ended.expect("no panic").expect("it ends").success());

@@ -29,7 +29,7 @@ pub(crate) enum Condition {
     Version(Version),
     /// The key has a version that appears in no response. Only a write whose value was never read
     /// can have produced it.
-    Untold,
+    UnknownVersion,
 }
 
 /// The precondition and effect of a step.
@@ -128,12 +128,12 @@ struct Write {
 /// Makes the plan for a key.
 pub(crate) fn plan(operations: &[Operation], forgotten: &Forgotten) -> Result<Plan, Contradiction> {
     let writes = writes(operations, forgotten)?;
-    let told = told(&writes)?;
+    let told = known_versions(&writes)?;
     let condition = |action: Action| match action.if_version() {
         None => Condition::None,
         Some(Version(0)) => Condition::Absent,
         Some(version) if told.contains(&version) => Condition::Version(version),
-        Some(_) => Condition::Untold,
+        Some(_) => Condition::UnknownVersion,
     };
     let mut plan = Plan::default();
     for (index, operation) in operations.iter().enumerate() {
@@ -236,7 +236,7 @@ fn writes(
 }
 
 /// Returns the versions that appear in responses. Fails if a version is 0 or is used twice.
-fn told(writes: &BTreeMap<Value, Write>) -> Result<HashSet<Version>, Contradiction> {
+fn known_versions(writes: &BTreeMap<Value, Write>) -> Result<HashSet<Version>, Contradiction> {
     let mut told: HashMap<Version, (usize, usize)> = HashMap::new();
     for write in writes.values() {
         let Some((version, told_by)) = write.version else { continue };
@@ -278,8 +278,8 @@ impl Optional {
             // These change nothing. The last one replaces one unread value by another.
             (Action::Get, _)
             | (Action::Delete { .. }, Condition::Absent)
-            | (Action::Put { .. }, Condition::Untold) => {}
-            (Action::Delete { .. }, Condition::Untold) => self.guesses.push(called),
+            | (Action::Put { .. }, Condition::UnknownVersion) => {}
+            (Action::Delete { .. }, Condition::UnknownVersion) => self.guesses.push(called),
             (Action::Put { .. }, Condition::None) => self.puts.push(called),
             (Action::Delete { .. }, Condition::None) => self.deletes.push(called),
             (Action::Put { .. }, Condition::Absent) => self.creates.push(called),

@@ -81,7 +81,7 @@ pub(crate) fn search(plan: &Plan, states_max: usize) -> Found {
     let mut seen = Seen::new();
     let mut frames: Vec<Frame> = Vec::new();
     loop {
-        search.look();
+        search.take_matching_reads();
         if search.left.is_empty() {
             return Found::Order;
         }
@@ -170,11 +170,13 @@ impl<'a> Search<'a> {
     }
 
     /// Takes every read-only step that matches the current state.
-    fn look(&mut self) {
+    fn take_matching_reads(&mut self) {
         let (steps, register) = (&self.plan.steps, self.state.register);
         loop {
-            let mut right =
-                self.left.next_ones().filter(|step| looks(steps[*step].effect, register));
+            let mut right = self
+                .left
+                .next_ones()
+                .filter(|step| is_matching_read(steps[*step].effect, register));
             let Some(step) = right.next() else { return };
             drop(right);
             self.take(step);
@@ -244,7 +246,7 @@ impl Wanted {
 }
 
 /// True if a step changes nothing and fits the register.
-fn looks(effect: Effect, register: Register) -> bool {
+fn is_matching_read(effect: Effect, register: Register) -> bool {
     matches!(effect, Effect::Saw(_) | Effect::Mismatch(_)) && after(effect, register).is_ok()
 }
 
@@ -278,7 +280,7 @@ fn holds(condition: Condition, register: Register) -> Result<(), Wanted> {
         Condition::None => (true, Wanted::NOTHING),
         Condition::Absent => (register == Register::Absent, Wanted::ABSENT),
         Condition::Version(version) => (register == Register::Version(version), Wanted::NOTHING),
-        Condition::Untold => (register == Register::Unread, Wanted::UNREAD),
+        Condition::UnknownVersion => (register == Register::Unread, Wanted::UNREAD),
     };
     if right { Ok(()) } else { Err(wanted) }
 }

@@ -262,10 +262,10 @@ impl DumpReader {
         }
         let mut cursor = Cursor::new(&self.block[self.position..]);
         let Some(entry) = read_entry(&mut cursor) else {
-            return Err(self.damaged("malformed entry"));
+            return Err(self.corruption("malformed entry"));
         };
         if self.last_key.as_deref().is_some_and(|last| entry.key <= last) {
-            return Err(self.damaged("keys are not in ascending order"));
+            return Err(self.corruption("keys are not in ascending order"));
         }
         self.position = self.block.len() - cursor.rest().len();
         self.entries += 1;
@@ -278,7 +278,7 @@ impl DumpReader {
     fn read_header(&mut self, kind: Kind) -> Result<Header> {
         let bytes: [u8; HEADER_BYTES] = self.read_array()?;
         if bytes[..8] != *MAGIC {
-            return Err(self.damaged("not a dump: wrong magic"));
+            return Err(self.corruption("not a dump: wrong magic"));
         }
         let mut cursor = Cursor::new(&bytes[8..]);
         let mut u32_field = || cursor.u32().expect("the header was read in full");
@@ -314,16 +314,16 @@ impl DumpReader {
             return Ok(false);
         }
         if length as usize > BLOCK_BYTES_MAX {
-            return Err(self.damaged("block length over the limit"));
+            return Err(self.corruption("block length over the limit"));
         }
         let checksum = u32::from_le_bytes(self.read_array()?);
         self.block.resize(length as usize, 0);
         self.position = 0;
         self.input
             .read_exact(&mut self.block)
-            .map_err(|error| cut_or_failed(&self.path, self.offset, error))?;
+            .map_err(|error| read_error(&self.path, self.offset, error))?;
         if block_checksum(length, &self.block) != checksum {
-            return Err(self.damaged("block checksum does not match"));
+            return Err(self.corruption("block checksum does not match"));
         }
         self.offset += u64::from(length);
         Ok(true)
@@ -336,12 +336,12 @@ impl DumpReader {
         self.check_seal(&bytes)?;
         let entries = Cursor::new(&rest).u64().expect("the end was read in full");
         if entries != self.entries {
-            return Err(self.damaged("number of entries does not match"));
+            return Err(self.corruption("number of entries does not match"));
         }
         let mut beyond = [0];
         match self.input.read(&mut beyond) {
             Ok(0) => Ok(()),
-            Ok(_) => Err(self.damaged("trailing bytes after the end marker")),
+            Ok(_) => Err(self.corruption("trailing bytes after the end marker")),
             Err(error) => Err(Error::io(Operation::Read, &self.path, error)),
         }
     }
@@ -350,7 +350,7 @@ impl DumpReader {
         let mut bytes = [0; N];
         self.input
             .read_exact(&mut bytes)
-            .map_err(|error| cut_or_failed(&self.path, self.offset, error))?;
+            .map_err(|error| read_error(&self.path, self.offset, error))?;
         self.offset += N as u64;
         Ok(bytes)
     }
@@ -360,15 +360,15 @@ impl DumpReader {
         if crc32c::crc32c(fields).to_le_bytes() == checksum {
             return Ok(());
         }
-        Err(self.damaged("checksum does not match"))
+        Err(self.corruption("checksum does not match"))
     }
 
-    fn damaged(&self, detail: &str) -> Error {
+    fn corruption(&self, detail: &str) -> Error {
         Error::corruption(&self.path, self.offset, detail)
     }
 }
 
-fn cut_or_failed(path: &Path, offset: u64, error: io::Error) -> Error {
+fn read_error(path: &Path, offset: u64, error: io::Error) -> Error {
     if error.kind() == io::ErrorKind::UnexpectedEof {
         return Error::corruption(path, offset, "the file is truncated");
     }

@@ -57,7 +57,8 @@ impl State {
     /// Removes the first callback if it is due: its level has been reached, or the log is poisoned.
     fn take_due(&mut self) -> Option<(Callback, Result<()>)> {
         let (position, level) = self.callbacks.first()?;
-        let outcome = if position < self.reached(level) { Ok(()) } else { self.check_alive() };
+        let outcome =
+            if position < self.reached(level) { Ok(()) } else { self.check_not_poisoned() };
         if position >= self.reached(level) && outcome.is_ok() {
             return None;
         }
@@ -132,7 +133,7 @@ impl Shared {
         self.barrier(Level::Sync)?;
         while self.drive() {}
         let mut state = self.state.lock();
-        state.check_alive()?;
+        state.check_not_poisoned()?;
         state.push_mark();
         state.closed = true;
         let last = state.last;
@@ -149,12 +150,13 @@ impl Shared {
     }
 
     /// Completes the callbacks that remain at shutdown, without committing anything for them.
-    pub(super) fn dismiss_callbacks(&self) {
+    pub(super) fn complete_remaining_callbacks(&self) {
         let mut state = self.state.lock();
         while let Some((position, level)) = state.callbacks.first() {
             let closed = || Error::Invalid("the log was closed".to_owned());
             let reached = position < state.reached(level);
-            let outcome = if reached { Ok(()) } else { state.check_alive().and(Err(closed())) };
+            let outcome =
+                if reached { Ok(()) } else { state.check_not_poisoned().and(Err(closed())) };
             let Some((_, (_, callback))) = state.callbacks.waiting.pop_first() else { return };
             drop(state);
             callback(outcome);

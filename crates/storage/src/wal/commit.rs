@@ -134,7 +134,7 @@ impl State {
         if level == Level::Buffered {
             return;
         }
-        self.sync_asked = Some(self.end.segment);
+        self.last_sync_request_segment = Some(self.end.segment);
         if self.synced > position || self.synced == self.end {
             return;
         }
@@ -186,7 +186,7 @@ impl Shared {
         position: Position,
     ) -> Result<()> {
         while state.written <= position && state.written < state.end {
-            state.check_alive()?;
+            state.check_not_poisoned()?;
             if state.writing.is_taken() {
                 self.writes.wait(state, |state| &state.writing, position);
             } else {
@@ -199,7 +199,7 @@ impl Shared {
     /// Returns once the record at `position` is on stable storage.
     fn sync_through(&self, state: &mut MutexGuard<'_, State>, position: Position) -> Result<()> {
         while state.synced <= position && state.synced < state.end {
-            state.check_alive()?;
+            state.check_not_poisoned()?;
             if state.syncing.is_taken() {
                 self.syncs.wait(state, |state| &state.syncing, position);
                 continue;
@@ -207,7 +207,7 @@ impl Shared {
             state.syncing.reserve();
             self.gather(state);
             let last = state.last;
-            let written = self.write_through(state, last).and_then(|()| state.check_alive());
+            let written = self.write_through(state, last).and_then(|()| state.check_not_poisoned());
             if let Err(error) = written {
                 state.syncing.target = None;
                 return Err(error);
@@ -240,7 +240,7 @@ impl Shared {
         target: Position,
     ) -> Result<()> {
         while state.synced < target {
-            state.check_alive()?;
+            state.check_not_poisoned()?;
             let last = Position::new(target.segment, 0);
             if state.syncing.is_taken() {
                 self.syncs.wait(state, |state| &state.syncing, last);

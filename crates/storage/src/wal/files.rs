@@ -21,8 +21,8 @@ use crate::util::fs::{DirLock, FileSystem, Operation};
 /// segments, including the active one.
 const SYNC_SEGMENTS: u32 = 2;
 
-/// The smallest preallocated segment is 1/`SMALL_PARTS` of the configured segment size.
-const SMALL_PARTS: u32 = 8;
+/// The smallest preallocated segment is 1/`SMALL_SEGMENT_DIVISOR` of the configured segment size.
+const SMALL_SEGMENT_DIVISOR: u32 = 8;
 
 /// Durably creates the directory, and locks it.
 pub(super) fn lock(fs: &dyn FileSystem, dir: &Path) -> Result<DirLock> {
@@ -48,7 +48,7 @@ fn create_dir(fs: &dyn FileSystem, dir: &Path) -> Result<()> {
 
 /// Returns the minimum size of a preallocated segment.
 pub(super) fn small_bytes(options: &Options) -> u32 {
-    let part = options.segment_bytes / SMALL_PARTS;
+    let part = options.segment_bytes / SMALL_SEGMENT_DIVISOR;
     (part - part % ALIGNMENT).max(SEGMENT_BYTES_MIN)
 }
 
@@ -71,7 +71,7 @@ impl Shared {
         state: MutexGuard<'a, State>,
         bytes: u32,
     ) -> Result<MutexGuard<'a, State>> {
-        let needed = segment_bytes_for(bytes).max(state.ahead_bytes(&self.options));
+        let needed = segment_bytes_for(bytes).max(state.next_segment_bytes(&self.options));
         drop(state);
         let made = {
             let _files = self.files.lock();
@@ -109,7 +109,7 @@ impl Shared {
     fn make_ready(&self, needed: u32) -> Result<()> {
         let (ready, number) = {
             let state = self.state.lock();
-            state.check_alive()?;
+            state.check_not_poisoned()?;
             (state.ready.clone(), state.next_number)
         };
         let segment = match &ready {
@@ -136,11 +136,11 @@ impl Shared {
     }
 
     pub(super) fn maintain(&self) -> Result<()> {
-        self.give_up_large()?;
+        self.discard_large_ready_segment()?;
         if let Err(error @ Error::Poisoned { .. }) = self.prepare_next() {
             return Err(error);
         }
-        self.rest();
+        self.roll_to_small_segment();
         self.sync_full_segments()?;
         let removed = self.remove_released();
         // Retry, because the removal may have freed the disk space or descriptor that the first
@@ -157,13 +157,13 @@ impl Shared {
 
     /// Removes the preallocated segment if it is large and all records are released, so that a
     /// small segment replaces it.
-    fn give_up_large(&self) -> Result<()> {
+    fn discard_large_ready_segment(&self) -> Result<()> {
         let _files = self.files.lock();
         let bytes = small_bytes(&self.options);
         let large = {
             let mut state = self.state.lock();
-            state.check_alive()?;
-            let spent = state.is_spent(bytes);
+            state.check_not_poisoned()?;
+            let spent = state.can_shrink(bytes);
             let Some(large) = state.ready.take_if(|ready| spent && ready.bytes > bytes) else {
                 return Ok(());
             };
@@ -178,11 +178,11 @@ impl Shared {
 
     /// Rolls over to a small segment if all records are released and the active segment is large,
     /// so that the large segment can be removed.
-    fn rest(&self) {
+    fn roll_to_small_segment(&self) {
         let bytes = small_bytes(&self.options);
         let mut state = self.state.lock();
         let small = state.ready.as_ref().is_some_and(|ready| ready.bytes <= bytes);
-        if small && !state.closed && state.is_spent(bytes) {
+        if small && !state.closed && state.can_shrink(bytes) {
             state.roll(0);
         }
     }
@@ -205,7 +205,7 @@ impl Shared {
         let Some(active) = &state.active else { return Ok(()) };
         let target = Position::new(active.segment.number, SEGMENT_HEADER_BYTES);
         let since = |asked: u32| active.segment.number - asked;
-        if state.sync_asked.is_none_or(|asked| since(asked) >= SYNC_SEGMENTS)
+        if state.last_sync_request_segment.is_none_or(|asked| since(asked) >= SYNC_SEGMENTS)
             || state.synced >= active.previous_end
         {
             return Ok(());
@@ -220,7 +220,7 @@ impl Shared {
         loop {
             let segment = {
                 let state = self.state.lock();
-                state.check_alive()?;
+                state.check_not_poisoned()?;
                 let Some(segment) = state.removable() else { return Ok(()) };
                 segment
             };
@@ -247,7 +247,7 @@ impl Shared {
     /// Grows the segment's file, and returns the updated segment. The new size becomes durable with
     /// the next sync.
     fn grow(&self, segment: &Segment, bytes: u32) -> Result<Segment> {
-        let Segment { number, salt, made_bytes, follows, path, file, .. } = segment;
+        let Segment { number, salt, initial_bytes: made_bytes, follows, path, file, .. } = segment;
         let _growing = self.growing.lock();
         file.allocate(u64::from(bytes)).map_err(|error| {
             if crate::util::fs::is_disk_full(&error) {
@@ -257,6 +257,6 @@ impl Shared {
         })?;
         let (number, salt, made_bytes, follows) = (*number, *salt, *made_bytes, *follows);
         let (path, file) = (path.clone(), Arc::clone(file));
-        Ok(Segment { number, salt, bytes, made_bytes, follows, path, file })
+        Ok(Segment { number, salt, bytes, initial_bytes: made_bytes, follows, path, file })
     }
 }

@@ -19,14 +19,14 @@ const SEGMENT_BYTES: u32 = 1 << 20;
 
 /// Fuzzes the decoding of one record at the start of `data`.
 pub fn wal_record(data: &[u8]) {
-    judge_record(data);
+    check_record(data);
     let mut sealed = data.to_vec();
     if seal_record(&mut sealed, 0, 1, 0).is_some() {
-        judge_record(&sealed);
+        check_record(&sealed);
     }
 }
 
-fn judge_record(bytes: &[u8]) {
+fn check_record(bytes: &[u8]) {
     let Ok(header) = RecordHeader::plausible(bytes, 1, SEGMENT_HEADER_BYTES, SEGMENT_BYTES) else {
         return;
     };
@@ -72,7 +72,7 @@ pub fn wal_segment(data: &[u8]) {
     let Some((cut, bytes)) = data.split_first_chunk() else { return };
     let cut = usize::from(u16::from_le_bytes(*cut)).min(bytes.len());
     let segments = [&bytes[..cut], &bytes[cut..]].map(<[u8]>::to_vec);
-    judge_log(&segments);
+    check_log(&segments);
     let mut sealed = segments;
     for (segment, number) in sealed.iter_mut().zip(1u32..) {
         let Ok(size) = u32::try_from(segment.len()) else { return };
@@ -84,10 +84,10 @@ pub fn wal_segment(data: &[u8]) {
             offset = end;
         }
     }
-    judge_log(&sealed);
+    check_log(&sealed);
 }
 
-fn judge_log(segments: &[Vec<u8>]) {
+fn check_log(segments: &[Vec<u8>]) {
     let fs = SimFileSystem::new(0);
     let made = fs.create_dir_all(Path::new(DIRECTORY));
     made.and_then(|()| fs.sync_dir(Path::new("/"))).expect("a directory");

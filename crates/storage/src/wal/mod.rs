@@ -469,7 +469,7 @@ impl Wal {
                 let _ = thread.join();
             }
         }
-        self.shared.dismiss_callbacks();
+        self.shared.complete_remaining_callbacks();
     }
 }
 

@@ -17,7 +17,7 @@ pub struct Pin {
 /// everything, so memory use is bounded by the number of such owners.
 #[derive(Debug, Default)]
 pub(super) struct Owners {
-    holdings: BTreeMap<Owner, RetainedRange>,
+    retained: BTreeMap<Owner, RetainedRange>,
 }
 
 /// Invariant: `needed <= last`.
@@ -34,24 +34,24 @@ impl Owners {
     /// positions.
     pub(super) fn appended(&mut self, owner: Owner, position: Position) {
         let fresh = RetainedRange { needed: position, last: position };
-        self.holdings.entry(owner).or_insert(fresh).last = position;
+        self.retained.entry(owner).or_insert(fresh).last = position;
     }
 
     pub(super) fn release(&mut self, owner: Owner, position: Position) {
-        let Some(holding) = self.holdings.get_mut(&owner) else { return };
+        let Some(holding) = self.retained.get_mut(&owner) else { return };
         holding.needed = holding.needed.max(position);
         if holding.needed > holding.last {
-            self.holdings.remove(&owner);
+            self.retained.remove(&owner);
         }
     }
 
     pub(super) fn release_all(&mut self, owner: Owner) {
-        self.holdings.remove(&owner);
+        self.retained.remove(&owner);
     }
 
     /// Returns the owner that needs the oldest record.
     pub(super) fn oldest(&self) -> Option<Pin> {
-        let pins = self.holdings.iter();
+        let pins = self.retained.iter();
         pins.map(|(&owner, holding)| Pin { owner, position: holding.needed })
             .min_by_key(|pin| pin.position)
     }

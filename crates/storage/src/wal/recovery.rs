@@ -44,7 +44,7 @@ use super::segment::{
 use super::state::{Shared, State};
 use super::status::Counts;
 use super::sync::{Condvar, Mutex};
-use super::tail::{ReplayEnd, judge, promise};
+use super::tail::{ReplayEnd, check_torn_tail, sync_watermark};
 use super::window::Window;
 use super::{Kind, Level, Options, Owner, Position, RecordRef};
 use crate::util::fs::{FileSystem, Operation, write_again};
@@ -109,7 +109,7 @@ struct Files {
 impl Files {
     /// Returns the highest number that was ever used.
     fn newest(&self) -> u32 {
-        let temporary = self.temporary.iter().filter_map(|name| number_held(name));
+        let temporary = self.temporary.iter().filter_map(|name| reserved_number(name));
         let found = self.found.iter().map(|found| found.segment.number);
         found.chain(temporary).max().unwrap_or(0)
     }
@@ -167,7 +167,7 @@ fn read<E: From<Error>>(
     let beyond = found.iter().map(|found| &found.segment);
     let beyond: Vec<&Segment> =
         beyond.filter(|segment| segment.number >= replayed.stop.position.segment).collect();
-    judge(&beyond, &replayed.stop)?;
+    check_torn_tail(&beyond, &replayed.stop)?;
     Ok((files, replayed))
 }
 
@@ -254,8 +254,9 @@ fn replay<E: From<Error>>(
             None => {
                 // If a next segment exists but its first record is invalid, report that segment as
                 // corrupt instead.
-                check_size(segment)
-                    .or_else(|error| next.map_or(Err(error), |next| Err(unsound(next))))?;
+                check_size(segment).or_else(|error| {
+                    next.map_or(Err(error), |next| Err(invalid_link_error(next)))
+                })?;
                 if !window.is_zero_from(end)? {
                     replayed.clean = false;
                     break;
@@ -282,7 +283,7 @@ fn check_next(
     });
     // A recovery without disk space for a new segment leaves such a placeholder file.
     let is_held =
-        || temporary.iter().filter_map(|name| number_held(name)).any(|number| number >= next);
+        || temporary.iter().filter_map(|name| reserved_number(name)).any(|number| number >= next);
     if is_there || is_held() {
         return Ok(());
     }
@@ -291,14 +292,14 @@ fn check_next(
 }
 
 /// Returns the segment number that a temporary file reserves.
-fn number_held(name: &str) -> Option<u32> {
+fn reserved_number(name: &str) -> Option<u32> {
     name.strip_suffix(TEMPORARY_SUFFIX).and_then(segment_number)
 }
 
 /// Checks that the file is not shorter than its initial size. A segment is only truncated after its
 /// successor has recorded where it ends.
 fn check_size(segment: &Segment) -> Result<()> {
-    let Segment { bytes, made_bytes, path, .. } = segment;
+    let Segment { bytes, initial_bytes: made_bytes, path, .. } = segment;
     if bytes >= made_bytes {
         return Ok(());
     }
@@ -306,7 +307,7 @@ fn check_size(segment: &Segment) -> Result<()> {
     Err(Error::corruption(path, *bytes, detail))
 }
 
-fn unsound(found: &DiscoveredSegment) -> Error {
+fn invalid_link_error(found: &DiscoveredSegment) -> Error {
     let reason = found.begin.as_ref().err().map_or("", String::as_str);
     let detail = format!(
         "{reason}; this segment must have been in use, because the previous one was truncated"
@@ -338,7 +339,7 @@ fn replay_segment<E: From<Error>>(
             Err(reason) => return Ok((offset, reason)),
         };
         let position = Position::new(segment.number, offset);
-        replayed.watermark = replayed.watermark.max(promise(&header, body));
+        replayed.watermark = replayed.watermark.max(sync_watermark(&header, body));
         replayed.last = position;
         replayed.next = None;
         if header.kind >= Kind::FIRST {
@@ -409,13 +410,13 @@ fn repair(
     let Files { mut found, temporary } = files;
     let recovery = replayed.report(&found);
     // If no new segment was created, keep the temporary file that reserves the highest number.
-    let goes = |name: &String| ready.is_some() || number_held(name) != Some(newest);
+    let goes = |name: &String| ready.is_some() || reserved_number(name) != Some(newest);
     for name in temporary.into_iter().filter(goes) {
         remove(&*fs, &dir, &dir.join(name))?;
     }
     let mut beyond = found.split_off(replayed.kept);
     if ready.is_none() {
-        hold_number(&*fs, &dir, beyond.pop())?;
+        reserve_number(&*fs, &dir, beyond.pop())?;
     }
     // Remove the newest segment first, so that a crash never leaves a gap before a used segment.
     while let Some(DiscoveredSegment { segment, .. }) = beyond.pop() {
@@ -425,7 +426,7 @@ fn repair(
     for DiscoveredSegment { segment, .. } in found {
         // Segments below the highest sync watermark are known to be durable already.
         if segment.number >= replayed.watermark.segment {
-            secure(&*fs, &segment, replayed)?;
+            make_durable(&*fs, &segment, replayed)?;
         }
         segments.insert(segment.number, Arc::new(segment));
     }
@@ -447,13 +448,13 @@ fn repair(
     let rolled = shared.state.lock().roll(0);
     if rolled {
         shared.barrier(Level::Sync)?;
-        shared.cut(replayed.last.segment, replayed.end)?;
+        shared.truncate_segment(replayed.last.segment, replayed.end)?;
     }
     Ok((shared, recovery))
 }
 
 /// Step 7 for one segment.
-fn secure(fs: &dyn FileSystem, segment: &Segment, replayed: &ReplayState) -> Result<()> {
+fn make_durable(fs: &dyn FileSystem, segment: &Segment, replayed: &ReplayState) -> Result<()> {
     let Segment { number, bytes, path, .. } = segment;
     let contains_watermark = *number == replayed.watermark.segment;
     let from = if contains_watermark { replayed.watermark.offset } else { SEGMENT_HEADER_BYTES };
@@ -472,7 +473,11 @@ fn remove(fs: &dyn FileSystem, dir: &Path, path: &Path) -> Result<()> {
 /// Keeps the highest segment number reserved when there was no space for a new segment. The newest
 /// discarded segment becomes an empty temporary file, which the next recovery takes into account
 /// and then removes.
-fn hold_number(fs: &dyn FileSystem, dir: &Path, newest: Option<DiscoveredSegment>) -> Result<()> {
+fn reserve_number(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    newest: Option<DiscoveredSegment>,
+) -> Result<()> {
     let Some(DiscoveredSegment { segment, .. }) = newest else { return Ok(()) };
     let path = &segment.path;
     let holder = dir.join(format!("{}{TEMPORARY_SUFFIX}", segment_name(segment.number)));
@@ -485,19 +490,20 @@ fn hold_number(fs: &dyn FileSystem, dir: &Path, newest: Option<DiscoveredSegment
 
 impl Shared {
     /// Step 9: truncates segment `number` to `end`.
-    fn cut(&self, number: u32, end: u32) -> Result<()> {
+    fn truncate_segment(&self, number: u32, end: u32) -> Result<()> {
         let mut state = self.state.lock();
         let Some(segment) = state.segments.get(&number).filter(|segment| segment.bytes > end)
         else {
             return Ok(());
         };
-        let Segment { salt, made_bytes, follows, ref path, .. } = **segment;
+        let Segment { salt, initial_bytes: made_bytes, follows, ref path, .. } = **segment;
         let file =
             self.fs.open_write(path).map_err(|error| Error::io(Operation::Open, path, error))?;
         let cut = file.truncate(u64::from(end));
         cut.map_err(|error| Error::io(Operation::Truncate, path, error))?;
         let path = path.clone();
-        let segment = Segment { number, salt, bytes: end, made_bytes, follows, path, file };
+        let segment =
+            Segment { number, salt, bytes: end, initial_bytes: made_bytes, follows, path, file };
         state.segments.insert(number, Arc::new(segment));
         Ok(())
     }
@@ -535,7 +541,7 @@ fn recovered_state(
         writing: CommitTurn::default(),
         syncing: CommitTurn::default(),
         sync_requests: 0,
-        sync_asked: None,
+        last_sync_request_segment: None,
         expected_requests: 0,
         last_sync: Duration::ZERO,
         callbacks: Callbacks::default(),

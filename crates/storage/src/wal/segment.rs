@@ -50,7 +50,7 @@ pub(super) struct Segment {
     /// Size of the file.
     pub(super) bytes: u32,
     /// The initial size of the file.
-    pub(super) made_bytes: u32,
+    pub(super) initial_bytes: u32,
     /// The preceding segment if recovery created this segment, otherwise 0.
     pub(super) follows: u32,
     pub(super) path: PathBuf,
@@ -89,7 +89,7 @@ impl Segment {
             let _ = fs.remove(&temporary);
         })?;
         fs.sync_dir(dir).map_err(|error| Error::io(Operation::SyncDir, dir, error))?;
-        Ok(Self { number, salt, bytes, made_bytes: bytes, follows, path, file })
+        Ok(Self { number, salt, bytes, initial_bytes: bytes, follows, path, file })
     }
 
     /// Opens an existing segment and checks its header.
@@ -103,7 +103,15 @@ impl Segment {
             .read_at(&mut header, 0)
             .map_err(|error| Error::io(Operation::Read, path, error))?;
         let (salt, made_bytes, follows) = check_header(&header[..read], path, number)?;
-        Ok(Self { number, salt, bytes, made_bytes, follows, path: path.to_owned(), file })
+        Ok(Self {
+            number,
+            salt,
+            bytes,
+            initial_bytes: made_bytes,
+            follows,
+            path: path.to_owned(),
+            file,
+        })
     }
 
     /// Reads and verifies the record at `offset`, and returns its header and body.

@@ -92,7 +92,7 @@ pub(super) struct State {
     /// Number of commits and callbacks that the next sync will serve.
     pub(super) sync_requests: u64,
     /// The segment that was active when a sync was last requested.
-    pub(super) sync_asked: Option<u32>,
+    pub(super) last_sync_request_segment: Option<u32>,
     /// The expected size of the next sync group: the requests that the last sync served, plus those
     /// waiting when it ended. `last_sync` is that sync's duration.
     pub(super) expected_requests: u64,
@@ -177,12 +177,12 @@ impl Shared {
         let bytes = record_bytes(body.bytes);
         let mut state = self.state.lock();
         loop {
-            state.check_alive()?;
-            if !state.buffer_takes(bytes, self.options.buffer_bytes_max) {
+            state.check_not_poisoned()?;
+            if !state.buffer_fits(bytes, self.options.buffer_bytes_max) {
                 state.counts.buffer_full += 1;
                 let last = state.last;
                 self.write_through(&mut state, last)?;
-            } else if state.active_takes(bytes) {
+            } else if state.active_fits(bytes) {
                 break;
             } else if state.roll(bytes) {
                 state.files_work = true;
@@ -233,7 +233,7 @@ impl Shared {
     }
 
     fn after_release(&self, state: &mut State) {
-        if state.removable().is_some() || state.is_spent(small_bytes(&self.options)) {
+        if state.removable().is_some() || state.can_shrink(small_bytes(&self.options)) {
             state.files_work = true;
             self.files_due.notify_one();
         }
@@ -259,7 +259,7 @@ impl Shared {
 }
 
 impl State {
-    pub(super) fn check_alive(&self) -> Result<()> {
+    pub(super) fn check_not_poisoned(&self) -> Result<()> {
         self.poison.clone().map_or(Ok(()), Err)
     }
 
@@ -281,7 +281,7 @@ impl State {
     }
 
     /// Returns the size of the next segment to preallocate.
-    pub(super) fn ahead_bytes(&self, options: &Options) -> u32 {
+    pub(super) fn next_segment_bytes(&self, options: &Options) -> u32 {
         let small = small_bytes(options);
         if self.owners.oldest().is_none() {
             return small;
@@ -300,16 +300,16 @@ impl State {
     }
 
     /// True if all records are released and the active segment is larger than `bytes`.
-    pub(super) fn is_spent(&self, bytes: u32) -> bool {
+    pub(super) fn can_shrink(&self, bytes: u32) -> bool {
         let large = |active: &Active| active.segment.bytes > bytes;
         self.owners.oldest().is_none() && self.active.as_ref().is_some_and(large)
     }
 
-    fn buffer_takes(&self, bytes: u32, bytes_max: usize) -> bool {
+    fn buffer_fits(&self, bytes: u32, bytes_max: usize) -> bool {
         self.chunk_bytes == 0 || self.chunk_bytes + bytes as usize <= bytes_max
     }
 
-    fn active_takes(&self, bytes: u32) -> bool {
+    fn active_fits(&self, bytes: u32) -> bool {
         let room = |active: &Active| active.segment.bytes.saturating_sub(self.end.offset);
         self.active.as_ref().is_some_and(|active| room(active) >= bytes + MARK_RECORD_BYTES)
     }

@@ -33,7 +33,7 @@ pub(super) struct ReplayEnd {
 
 /// Returns `Ok` if no sync watermark shows that data at or beyond `stop` was durable. `segments`
 /// contains the segment of `stop` and all later segments.
-pub(super) fn judge(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
+pub(super) fn check_torn_tail(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
     let mut search = Search { stop, checked_bytes: 0 };
     for &segment in segments {
         let from = if segment.number == stop.position.segment {
@@ -43,7 +43,7 @@ pub(super) fn judge(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
         };
         let proof = search.find_proof(segment, from).map_err(|error| match error {
             SearchResult::Failed(error) => error,
-            SearchResult::TooLong => search.refuse(
+            SearchResult::TooLong => search.corruption_error(
                 segments,
                 "cannot distinguish a torn tail from corruption: search limit reached",
             ),
@@ -53,7 +53,7 @@ pub(super) fn judge(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
             let detail = format!(
                 "the record at offset {proof} of {file} shows that the invalid data had been synced"
             );
-            return Err(search.refuse(segments, &detail));
+            return Err(search.corruption_error(segments, &detail));
         }
     }
     Ok(())
@@ -61,7 +61,7 @@ pub(super) fn judge(segments: &[&Segment], stop: &ReplayEnd) -> Result<()> {
 
 /// Returns a valid record's sync watermark: the position up to which the log was known to be
 /// durable.
-pub(super) fn promise(header: &RecordHeader, body: &[u8]) -> Position {
+pub(super) fn sync_watermark(header: &RecordHeader, body: &[u8]) -> Position {
     let own = match header.synced_upto {
         0 => Position::BEGINNING,
         upto => Position::new(header.segment, upto),
@@ -107,7 +107,7 @@ impl Search<'_> {
             if head[8..12] == segment.number.to_le_bytes()
                 && let Ok((header, body)) = self.candidate(&mut window, segment, offset)?
             {
-                if promise(&header, body) > self.stop.position {
+                if sync_watermark(&header, body) > self.stop.position {
                     return Ok(Some(offset));
                 }
                 step = header.record_bytes();
@@ -131,7 +131,7 @@ impl Search<'_> {
         Ok(window.record(offset)?)
     }
 
-    fn refuse(&self, segments: &[&Segment], detail: &str) -> Error {
+    fn corruption_error(&self, segments: &[&Segment], detail: &str) -> Error {
         let ReplayEnd { position, reason } = self.stop;
         let here = segments.iter().find(|segment| segment.number == position.segment);
         let file = here.map_or(std::path::Path::new(""), |segment| segment.path.as_path());

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use super::shared::name_shortage;
+use super::shared::classify_resource_error;
 use crate::storage::{Error, Result, check_name};
 use crate::util::coding::{Cursor, put_slice};
 use crate::util::fs::{FileSystem, Operation, read_file, read_twice, replace_twice};
@@ -66,41 +66,41 @@ impl Catalogue {
         let read = read_twice(fs, directory, FILE_NAME, BYTES_MAX, |bytes| {
             Self::decode(bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
         });
-        read.map_err(|error| Self::unread(directory, error))
+        read.map_err(|error| Self::read_error(directory, error))
     }
 
     /// Like [`Self::open`], but read-only: corruption is returned as an error and not repaired.
     pub(super) fn inspect(fs: &dyn FileSystem, directory: &Path) -> Result<Option<Self>> {
         match read_file(fs, &directory.join(FILE_NAME), BYTES_MAX) {
-            Ok(bytes) => {
-                Self::decode(&bytes).map(Some).map_err(|why| Self::damaged(directory, &why))
-            }
+            Ok(bytes) => Self::decode(&bytes)
+                .map(Some)
+                .map_err(|why| Self::corruption_error(directory, &why)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Self::unread(directory, error)),
+            Err(error) => Err(Self::read_error(directory, error)),
         }
     }
 
-    fn unread(directory: &Path, error: io::Error) -> Error {
+    fn read_error(directory: &Path, error: io::Error) -> Error {
         match error.kind() {
-            io::ErrorKind::InvalidData => Self::damaged(directory, &error.to_string()),
+            io::ErrorKind::InvalidData => Self::corruption_error(directory, &error.to_string()),
             _ => Error::io(Operation::Read, directory.join(FILE_NAME), error),
         }
     }
 
     /// Returns a corruption error for the catalogue in `directory`.
-    pub(super) fn damaged(directory: &Path, damage: &str) -> Error {
+    pub(super) fn corruption_error(directory: &Path, damage: &str) -> Error {
         Error::corruption(directory.join(FILE_NAME), 0, damage)
     }
 
     /// True if `id` was ever assigned, even if its engine has since been removed.
-    pub(super) const fn knew(&self, id: EngineId) -> bool {
+    pub(super) const fn was_assigned(&self, id: EngineId) -> bool {
         id.0 < self.next
     }
 
     /// Durably replaces the catalogue in `directory`.
     pub(super) fn store(&self, fs: &dyn FileSystem, directory: &Path) -> Result<()> {
         replace_twice(fs, directory, FILE_NAME, &self.encode()).map_err(|error| {
-            name_shortage(Error::io(Operation::Write, directory.join(FILE_NAME), error))
+            classify_resource_error(Error::io(Operation::Write, directory.join(FILE_NAME), error))
         })
     }
 

@@ -27,7 +27,7 @@ use super::inspect::ClosedEngine;
 use super::manifest::{decode_edit, encode_edit};
 use super::open_files::OpenFiles;
 use super::settings::OPEN_FILES_MAX;
-use super::shared::{create_directory, name_shortage, sync_directory};
+use super::shared::{classify_resource_error, create_directory, sync_directory};
 use super::table::{Table, TableUid};
 use super::version::{Version, VersionEdit};
 use crate::storage::{Error, Result};
@@ -70,12 +70,12 @@ pub(super) fn write(
 
 /// Reads the checkpoint in `directory` and verifies all of its tables.
 pub(super) fn read(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<VersionEdit> {
-    read_whole(fs, directory).map(|(tree, _)| tree)
+    read_and_verify(fs, directory).map(|(tree, _)| tree)
 }
 
 /// Opens the checkpoint in `directory` in place, and verifies all of its tables.
 pub(in crate::storage) fn open(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<ClosedEngine> {
-    let (_, version) = read_whole(fs, directory)?;
+    let (_, version) = read_and_verify(fs, directory)?;
     Ok(ClosedEngine::new(directory.display().to_string(), version))
 }
 
@@ -106,7 +106,7 @@ fn read_tree(fs: &dyn FileSystem, directory: &Path) -> Result<VersionEdit> {
     decode(&bytes).map_err(|damage| Error::corruption(&path, 0, damage))
 }
 
-fn read_whole(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<(VersionEdit, Version)> {
+fn read_and_verify(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<(VersionEdit, Version)> {
     let tree = read_tree(&**fs, directory)?;
     let path = directory.join(FILE_NAME);
     let cache = BlockCache::new(0);
@@ -176,7 +176,7 @@ fn copy(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<()> {
 }
 
 fn failed(operation: Operation, path: &Path, error: io::Error) -> Error {
-    name_shortage(Error::io(operation, path, error))
+    classify_resource_error(Error::io(operation, path, error))
 }
 
 pub(super) fn encode(tree: &VersionEdit) -> Vec<u8> {

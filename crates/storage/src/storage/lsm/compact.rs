@@ -39,7 +39,7 @@ struct RunningGuard<'a> {
 impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         self.engine.running.lock().end(self.number);
-        self.engine.note_progress();
+        self.engine.notify_progress();
     }
 }
 
@@ -63,15 +63,15 @@ impl Engine {
                 let _ = self.directory.remove_garbage();
                 return;
             }
-            Err(error) => return self.note_outcome(Err(self.judge(error))),
+            Err(error) => return self.note_outcome(Err(self.poison_if_fatal(error))),
         };
         // Let another thread look for a compaction that can run concurrently. Skip this after a
         // failure, because it would cause an endless retry loop. The next flush or a stalled writer
         // triggers the retry instead.
-        if self.shared.options.threads > 0 && self.trouble.lock().is_none() {
+        if self.shared.options.threads > 0 && self.background_error.lock().is_none() {
             self.shared.queue.compaction_due(self.id());
         }
-        let outcome = self.carry_out(&picked);
+        let outcome = self.run_compaction(&picked);
         drop(picked);
         if outcome.is_ok() {
             self.shared.queue.compaction_due(self.id());
@@ -90,7 +90,7 @@ impl Engine {
             self.check_alive()?;
             match self.pick_manual(&manual)? {
                 ManualAction::Do(picked) => {
-                    let outcome = self.carry_out(&picked);
+                    let outcome = self.run_compaction(&picked);
                     drop(picked);
                     // Compactions that conflicted with this one can run now.
                     self.shared.queue.compaction_due(self.id());
@@ -155,7 +155,7 @@ impl Engine {
         // Load the version under the lock, so that it includes the results of all finished
         // compactions.
         let version = Arc::clone(&self.tree().version);
-        let readers = present(&version);
+        let readers = latest_readers(&version);
         let deletions = range_deletions(&version)?;
         let hints =
             PickerContext { running: &running, readers: &readers, deletions: &deletions, scope };
@@ -167,19 +167,19 @@ impl Engine {
 
     /// Waits for progress if another thread is running a compaction.
     fn wait_for_compaction(&self) {
-        let mut trouble = self.trouble.lock();
+        let mut trouble = self.background_error.lock();
         if !self.running.lock().is_empty() && !self.is_aborted() && self.is_alive() {
             self.progress.wait(&mut trouble);
         }
     }
 
-    fn carry_out(&self, picked: &PickedCompaction<'_>) -> Result<()> {
-        let done = self.try_carry_out(picked);
+    fn run_compaction(&self, picked: &PickedCompaction<'_>) -> Result<()> {
+        let done = self.try_run_compaction(picked);
         let _ = self.directory.remove_garbage();
-        done.map_err(|error| self.judge(error))
+        done.map_err(|error| self.poison_if_fatal(error))
     }
 
-    fn try_carry_out(&self, picked: &PickedCompaction<'_>) -> Result<()> {
+    fn try_run_compaction(&self, picked: &PickedCompaction<'_>) -> Result<()> {
         let PickedCompaction { version, choice, reason, .. } = picked;
         let edit = match choice {
             CompactionPlan::Merge { inputs, to } => {
@@ -189,7 +189,7 @@ impl Engine {
                     version,
                     inputs,
                     to: *to,
-                    readers: &present(version),
+                    readers: &latest_readers(version),
                     layout: options.table_options(*to),
                     table_bytes: options.picker.table_bytes.min(options.table_bytes_max),
                     table_bytes_max: options.table_bytes_max,
@@ -204,7 +204,7 @@ impl Engine {
         let written = written.map(|added| added.metadata.size_bytes).sum();
         let committed = self.commit_edit(&edit);
         if committed.is_err()
-            && self.manifest_is_sound()
+            && self.manifest_is_healthy()
             && matches!(choice, CompactionPlan::Merge { .. })
         {
             for added in &edit.added {
@@ -212,7 +212,7 @@ impl Engine {
             }
         }
         committed?;
-        self.figures.count_compaction(*reason, written);
+        self.counters.count_compaction(*reason, written);
         Ok(())
     }
 }
@@ -224,7 +224,7 @@ enum ManualAction<'a> {
     Done,
 }
 
-fn present(version: &Version) -> Readers {
+fn latest_readers(version: &Version) -> Readers {
     Readers::new(&[], version.flushed().clock)
 }
 
@@ -248,7 +248,7 @@ mod tests {
         }
         let manual = engine.manual(KeyRange::ALL);
         while let ManualAction::Do(picked) = engine.pick_manual(&manual).expect("sound") {
-            engine.carry_out(&picked).expect("merges");
+            engine.run_compaction(&picked).expect("merges");
             // Simulates another thread that has merged the tables and still references them.
             assert!(!matches!(engine.pick_manual(&manual), Ok(ManualAction::Done)));
         }

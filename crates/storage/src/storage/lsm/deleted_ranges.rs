@@ -82,7 +82,7 @@ impl DeletedRanges {
         }
         for operation in batch.operations() {
             if let Operation::Put { key, .. } = operation {
-                state.cut_at(key);
+                state.split_at_key(key);
             }
         }
         self.any.store(!state.deleted_ranges.is_empty(), Ordering::Relaxed);
@@ -137,7 +137,7 @@ impl DeletedRanges {
 
 impl State {
     /// Splits every range that contains `key`, so that `key` is excluded.
-    fn cut_at(&mut self, key: &[u8]) {
+    fn split_at_key(&mut self, key: &[u8]) {
         while let Some(at) =
             self.deleted_ranges.iter().position(|deleted| deleted.range().contains(key))
         {

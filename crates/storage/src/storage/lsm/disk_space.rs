@@ -52,16 +52,22 @@ impl DiskSpaceGuard {
         if credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok() {
             return Ok(());
         }
-        self.ask(fs, directory, cost, reserve_for(batch, self.reserve_bytes))
+        self.query_free_space(fs, directory, cost, reserve_for(batch, self.reserve_bytes))
     }
 
     /// Like [`Self::check`], but for new data other than a batch, such as a new engine.
     pub(super) fn check_any(&self, fs: &dyn FileSystem, directory: &Path) -> Result<()> {
-        self.ask(fs, directory, 0, self.reserve_bytes)
+        self.query_free_space(fs, directory, 0, self.reserve_bytes)
     }
 
     #[cold]
-    fn ask(&self, fs: &dyn FileSystem, directory: &Path, cost: u64, reserve: u64) -> Result<()> {
+    fn query_free_space(
+        &self,
+        fs: &dyn FileSystem,
+        directory: &Path,
+        cost: u64,
+        reserve: u64,
+    ) -> Result<()> {
         let failed = |error| Error::io(Operation::Space, directory, error);
         let available = fs.space(directory).map_err(failed)?.available;
         let room = available.saturating_sub(self.reserve_bytes.saturating_add(cost));

@@ -26,7 +26,7 @@ use super::compaction::picker::{RunningCompactions, debt_bytes};
 use super::files::TableDirectory;
 use super::manifest::Manifest;
 use super::memtable::{Memtable, ReadPoint};
-use super::shared::{Failure, Shared, changed_nothing};
+use super::shared::{Failure, Shared, is_safe_to_retry};
 use super::status::EngineCounters;
 use super::tree::Tree;
 use super::version::VersionEdit;
@@ -49,7 +49,7 @@ pub(super) struct Engine {
     aborted: AtomicBool,
     pub(super) wants_space: AtomicBool,
     pub(super) wants_flush: AtomicBool,
-    pub(super) figures: EngineCounters,
+    pub(super) counters: EngineCounters,
     pub(super) pacer: Pacer,
     // Locks, in the order given in the module documentation.
     pub(super) flushing: Mutex<()>,
@@ -60,10 +60,10 @@ pub(super) struct Engine {
     switch: Mutex<()>,
     /// The last transient error of a background job. `progress` is signalled whenever this changes,
     /// and whenever the flush or compaction backlog shrinks.
-    pub(super) trouble: Mutex<Option<Error>>,
+    pub(super) background_error: Mutex<Option<Error>>,
     pub(super) progress: Condvar,
     /// The first corruption detected.
-    pub(super) damage: Arc<FirstCorruption>,
+    pub(super) corruption: Arc<FirstCorruption>,
 }
 
 /// The first corruption error that a read or a background job encountered.
@@ -116,16 +116,16 @@ impl Engine {
             aborted: AtomicBool::new(false),
             wants_space: AtomicBool::new(false),
             wants_flush: AtomicBool::new(false),
-            figures: EngineCounters::default(),
+            counters: EngineCounters::default(),
             pacer,
             flushing: Mutex::new(()),
             running: Mutex::default(),
             writer: Mutex::new(Writer { last: flushed.seqno, position: None }),
             manifest: Mutex::new(manifest),
             switch: Mutex::new(()),
-            trouble: Mutex::new(None),
+            background_error: Mutex::new(None),
             progress: Condvar::new(),
-            damage: Arc::default(),
+            corruption: Arc::default(),
         });
         engine.report_load();
         engine
@@ -174,7 +174,7 @@ impl Engine {
         let version = manifest.commit(edit)?;
         self.replace_tree(|tree| tree.with_version(version));
         drop(manifest);
-        self.note_progress();
+        self.notify_progress();
         Ok(())
     }
 
@@ -207,7 +207,7 @@ impl Engine {
     }
 
     /// True if no manifest write has failed, so that the manifest's on-disk state is known.
-    pub(super) fn manifest_is_sound(&self) -> bool {
+    pub(super) fn manifest_is_healthy(&self) -> bool {
         self.manifest.lock().poison().is_none()
     }
 
@@ -238,37 +238,37 @@ impl Engine {
     }
 
     /// Returns why this engine is poisoned. Environment-wide failures are not included.
-    pub(super) fn why_dead(&self) -> Option<String> {
+    pub(super) fn poison_cause(&self) -> Option<String> {
         self.failure.cause()
     }
 
     /// Rejects all further writes.
     pub(super) fn poison(&self, cause: &str) {
         self.failure.set(cause);
-        self.note_progress();
+        self.notify_progress();
     }
 
     /// Poisons the engine if a flush or compaction error cannot be retried safely. Returns the
     /// error.
-    pub(super) fn judge(&self, error: Error) -> Error {
-        let error = super::shared::name_shortage(error);
-        if !changed_nothing(&error) {
+    pub(super) fn poison_if_fatal(&self, error: Error) -> Error {
+        let error = super::shared::classify_resource_error(error);
+        if !is_safe_to_retry(&error) {
             self.poison(&error.to_string());
         }
         error
     }
 
     /// Wakes the threads that wait for a flush or compaction to make progress.
-    pub(super) fn note_progress(&self) {
+    pub(super) fn notify_progress(&self) {
         // Notify under the lock, so that a thread about to wait cannot miss the wakeup.
-        let _trouble = self.trouble.lock();
+        let _trouble = self.background_error.lock();
         self.progress.notify_all();
     }
 
     /// Signals background jobs to stop as soon as possible.
     pub(super) fn abort(&self) {
         self.aborted.store(true, Ordering::Release);
-        self.note_progress();
+        self.notify_progress();
     }
 
     pub(super) const fn aborted(&self) -> &AtomicBool {

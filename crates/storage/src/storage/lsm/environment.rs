@@ -34,7 +34,9 @@ use super::recovery::{CorruptEngines, engine_directory, erase, open_catalogue, o
 use super::scan::TreeScan;
 use super::scrub::TableScrub;
 use super::settings::LsmOptions;
-use super::shared::{Shared, changed_nothing, create_directory, name_shortage, sync_directory};
+use super::shared::{
+    Shared, classify_resource_error, create_directory, is_safe_to_retry, sync_directory,
+};
 use super::tree::Tree;
 use super::version::{Version, VersionEdit};
 use super::{read, status, worker};
@@ -87,7 +89,8 @@ impl LsmEnvironment {
         options: LsmOptions,
     ) -> Result<Self> {
         let directory = directory.into();
-        let failed = |operation, error| name_shortage(Error::io(operation, &directory, error));
+        let failed =
+            |operation, error| classify_resource_error(Error::io(operation, &directory, error));
         create_directory(&*fs, &directory)?;
         let lock = fs.lock(&directory).map_err(|error| {
             if error.kind() == std::io::ErrorKind::WouldBlock {
@@ -158,7 +161,7 @@ impl EnvironmentState {
                 .ok_or_else(|| Error::Invalid(format!("engine {name:?} is being removed")));
         }
         self.shared.failure.check()?;
-        self.shared.check_room()?;
+        self.shared.check_disk_space()?;
         let empty = VersionEdit::default();
         self.add_engine(&mut catalogue, name, &empty, |_| Ok(()))
     }
@@ -182,7 +185,7 @@ impl EnvironmentState {
                 // The engine is not in the catalogue, so if this cleanup fails, the next open
                 // deletes the files.
                 let _ = erase(&*self.shared.fs, directory.path());
-                return Err(name_shortage(error));
+                return Err(classify_resource_error(error));
             }
         };
         self.store(catalogue, next)?;
@@ -212,7 +215,7 @@ impl EnvironmentState {
     /// poisoned, because it is unknown which catalogue the next open will find.
     fn store(&self, catalogue: &mut Catalogue, next: Catalogue) -> Result<()> {
         if let Err(error) = next.store(&*self.shared.fs, &self.shared.directory) {
-            if !changed_nothing(&error) {
+            if !is_safe_to_retry(&error) {
                 self.shared.failure.set(&error.to_string());
             }
             return Err(error);
@@ -240,7 +243,7 @@ impl Environment for LsmEnvironment {
     fn open(&self, name: &str) -> Result<Arc<dyn StorageEngine>> {
         let name = self.node.names.claim(name)?;
         let engine = self.node.engine(name.name())?;
-        let damage = Arc::clone(&engine.damage);
+        let damage = Arc::clone(&engine.corruption);
         let open = OpenGuard { damage, _name: name, _node: Arc::clone(&self.node) };
         Ok(Arc::new(LsmEngine { engine, open: Arc::new(open) }))
     }
@@ -283,7 +286,7 @@ impl Environment for LsmEnvironment {
         let tree = checkpoint::read(&shared.fs, copy)?;
         let mut catalogue = self.node.catalogue.lock();
         shared.failure.check()?;
-        shared.check_room()?;
+        shared.check_disk_space()?;
         let old = catalogue.engines().get(name.name()).copied();
         self.node.add_engine(&mut catalogue, name.name(), &tree, |directory| {
             checkpoint::link_tables(&*shared.fs, copy, &tree, directory)
@@ -299,7 +302,7 @@ impl Environment for LsmEnvironment {
     fn failure(&self) -> Option<String> {
         let shared = &self.node.shared;
         let log = || Some(shared.log()?.status().poison?.to_string());
-        let engine = || shared.queue.engines().iter().find_map(|engine| engine.why_dead());
+        let engine = || shared.queue.engines().iter().find_map(|engine| engine.poison_cause());
         shared.failure.cause().or_else(log).or_else(engine)
     }
 }
@@ -348,12 +351,12 @@ struct LsmEngine {
 impl Reader for LsmEngine {
     fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> Result<bool> {
         let (tree, moment) = self.engine.pin();
-        read::get(&tree, moment, key, visit).inspect_err(|error| self.engine.damage.note(error))
+        read::get(&tree, moment, key, visit).inspect_err(|error| self.engine.corruption.note(error))
     }
 
     fn get_many(&self, keys: &[&[u8]], visit: &mut dyn FnMut(usize, EntryRef<'_>)) -> Result<()> {
         let (tree, moment) = self.engine.pin();
-        get_many(&tree, moment, keys, visit).inspect_err(|error| self.engine.damage.note(error))
+        get_many(&tree, moment, keys, visit).inspect_err(|error| self.engine.corruption.note(error))
     }
 
     fn scan<'a>(&'a self, range: KeyRange<'_>, direction: Direction) -> Result<Box<dyn Scan + 'a>> {
@@ -410,7 +413,7 @@ impl StorageEngine for LsmEngine {
     }
 
     fn damage(&self) -> Option<Error> {
-        self.engine.damage.first()
+        self.engine.corruption.first()
     }
 
     fn scrub(&self) -> Option<Box<dyn Scrub>> {

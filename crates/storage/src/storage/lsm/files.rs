@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::cache::BlockCache;
 use super::catalogue::EngineId;
 use super::open_files::OpenFiles;
-use super::shared::name_shortage;
+use super::shared::classify_resource_error;
 use super::table::{Properties, Table, TableMetadata, TableUid};
 use crate::storage::{Error, Result};
 use crate::util::fs::{FileSystem, Operation};
@@ -117,7 +117,8 @@ impl TableDirectory {
     /// Syncs the directory, which makes the entries of new files durable.
     pub(super) fn sync(&self) -> Result<()> {
         let synced = self.fs().sync_dir(&self.path);
-        synced.map_err(|error| name_shortage(Error::io(Operation::Sync, &self.path, error)))
+        synced
+            .map_err(|error| classify_resource_error(Error::io(Operation::Sync, &self.path, error)))
     }
 
     /// Deletes garbage files and returns their count, after waiting for any concurrent call. A file

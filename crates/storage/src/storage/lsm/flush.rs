@@ -35,7 +35,7 @@ impl Engine {
         // The lock keeps other flushes from adding later writes to the version.
         let flushing = self.flushing.lock();
         self.seal_active();
-        let newest = self.tree().sealed.first().map(|sealed| sealed.memtable.moment().seqno);
+        let newest = self.tree().sealed.first().map(|sealed| sealed.memtable.read_point().seqno);
         taken();
         let flushed = self.flush_upto(newest.unwrap_or_default());
         drop(flushing);
@@ -63,7 +63,7 @@ impl Engine {
         let mut writer = self.writer.lock();
         let tree = self.tree_owned();
         let before = match tree.sealed.first() {
-            Some(sealed) => sealed.memtable.moment().seqno,
+            Some(sealed) => sealed.memtable.read_point().seqno,
             None => tree.version.flushed().seqno,
         };
         if tree.seqno() > before {
@@ -83,16 +83,17 @@ impl Engine {
     fn flush_upto(&self, newest: Seqno) -> Result<Arc<Version>> {
         loop {
             let tree = self.tree_owned();
-            let due = |sealed: &&Arc<SealedMemtable>| sealed.memtable.moment().seqno <= newest;
+            let due = |sealed: &&Arc<SealedMemtable>| sealed.memtable.read_point().seqno <= newest;
             let Some(oldest) = tree.sealed.last().filter(due) else {
                 return Ok(Arc::clone(&tree.version));
             };
-            self.flush_one(oldest, &tree.version.flushed()).map_err(|error| self.judge(error))?;
+            self.flush_one(oldest, &tree.version.flushed())
+                .map_err(|error| self.poison_if_fatal(error))?;
         }
     }
 
     fn flush_one(&self, sealed: &Arc<SealedMemtable>, before: &FlushPoint) -> Result<()> {
-        let ReadPoint { seqno, clock } = sealed.memtable.moment();
+        let ReadPoint { seqno, clock } = sealed.memtable.read_point();
         let log = sealed.log_end.max(before.log);
         let mut edit = VersionEdit {
             flushed: Some(FlushPoint { seqno, clock, log }),
@@ -105,14 +106,14 @@ impl Engine {
             let path = self.directory.table_path(number);
             let written = self.write_table(&path, uid, &sealed.memtable);
             let committed = written.and_then(|metadata| {
-                self.figures.count_flush(metadata.size_bytes);
+                self.counters.count_flush(metadata.size_bytes);
                 edit.added.push(AddedTable { level: 0, number, metadata });
                 self.commit_edit(&edit)
             });
             if let Err(error) = committed {
                 // After a failed commit, the manifest may reference the table. In that case keep
                 // the file, and let recovery decide.
-                if self.manifest_is_sound() {
+                if self.manifest_is_healthy() {
                     let _ = self.shared.fs.remove(&path);
                 }
                 return Err(error);
@@ -141,7 +142,7 @@ impl Engine {
         let mut builder = TableBuilder::create(&*self.shared.fs, path, uid, options)?;
         let mut cursor = MemtableCursor::new(memtable, KeyRange::ALL);
         let mut last: Option<Vec<u8>> = None;
-        let newest = memtable.moment().seqno;
+        let newest = memtable.read_point().seqno;
         let mut there = cursor.seek_to_first();
         while there && let Some(entry) = cursor.entry() {
             if last.as_deref() != Some(entry.key) {
@@ -165,11 +166,11 @@ impl Engine {
 
     /// Records the result of a background job, and wakes waiting threads.
     pub(super) fn note_outcome(&self, outcome: Result<()>) {
-        let outcome = outcome.inspect_err(|error| self.damage.note(error));
+        let outcome = outcome.inspect_err(|error| self.corruption.note(error));
         if outcome.is_err() {
-            self.figures.count_failure();
+            self.counters.count_failure();
         }
-        *self.trouble.lock() = outcome.err();
-        self.note_progress();
+        *self.background_error.lock() = outcome.err();
+        self.notify_progress();
     }
 }

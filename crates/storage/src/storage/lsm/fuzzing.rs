@@ -35,14 +35,14 @@ pub fn checkpoint(data: &[u8]) {
 /// first operation precedes the batch.
 pub fn write_batch(data: &[u8]) {
     if let Some((_, batch)) = recovery::decode(data) {
-        judge_batch(&batch);
+        check_round_trip(&batch);
     }
     let Some(batch) = WriteBatch::decode(data) else { return };
     assert_eq!(batch.encoded(), data, "decoding preserves the encoded bytes");
-    judge_batch(&batch);
+    check_round_trip(&batch);
 }
 
-fn judge_batch(batch: &WriteBatch) {
+fn check_round_trip(batch: &WriteBatch) {
     let mut again = WriteBatch::new();
     again.advance_clock(batch.clock());
     for operation in batch.operations() {

@@ -145,7 +145,7 @@ impl Inspection {
     }
 
     fn catalogue(&self) -> Result<Catalogue> {
-        let missing = || Catalogue::damaged(&self.directory, "the catalogue is missing");
+        let missing = || Catalogue::corruption_error(&self.directory, "the catalogue is missing");
         Catalogue::inspect(&*self.fs, &self.directory)?.ok_or_else(missing)
     }
 

@@ -184,7 +184,7 @@ impl KeyPrefix {
     }
 
     /// True if the prefix is the entire key.
-    const fn is_whole(self) -> bool {
+    const fn is_entire_key(self) -> bool {
         self.length <= Self::BYTES
     }
 }
@@ -243,7 +243,7 @@ impl Merge {
     pub(super) fn advance(&mut self) -> Result<()> {
         let Some(first) = self.order.first() else { return Ok(()) };
         self.sources[first.source].advance(self.direction)?;
-        self.settle(0);
+        self.reposition(0);
         Ok(())
     }
 
@@ -254,17 +254,17 @@ impl Merge {
         debug_assert_eq!(self.direction, Direction::Forward);
         let Some((&first, others)) = self.order.split_first() else { return Ok(()) };
         // The sources positioned on this key are at the front.
-        let others = others.iter().take_while(|&&other| self.are_on_one_key(first, other)).count();
+        let others = others.iter().take_while(|&&other| self.have_same_key(first, other)).count();
         for on_key in &self.order[..=others] {
             self.sources[on_key.source].next_key()?;
         }
-        (0..=others).rev().for_each(|place| self.settle(place));
+        (0..=others).rev().for_each(|place| self.reposition(place));
         Ok(())
     }
 
     #[inline]
-    fn are_on_one_key(&self, a: PositionedSource, b: PositionedSource) -> bool {
-        a.head == b.head && (a.head.is_whole() || self.compare_keys(a, b).is_eq())
+    fn have_same_key(&self, a: PositionedSource, b: PositionedSource) -> bool {
+        a.head == b.head && (a.head.is_entire_key() || self.compare_keys(a, b).is_eq())
     }
 
     #[inline]
@@ -282,7 +282,7 @@ impl Merge {
     /// Restores the sort order after the source at index `place` has advanced. Removes the source
     /// if it is exhausted.
     #[inline]
-    fn settle(&mut self, place: usize) {
+    fn reposition(&mut self, place: usize) {
         let source = self.order[place].source;
         let Some(key) = self.sources[source].user_key() else {
             self.order.remove(place);
@@ -314,7 +314,7 @@ impl Merge {
     #[inline]
     fn compare(&self, a: PositionedSource, b: PositionedSource) -> Ordering {
         let mut forward = a.head.cmp(&b.head);
-        if forward.is_eq() && !a.head.is_whole() {
+        if forward.is_eq() && !a.head.is_entire_key() {
             forward = self.compare_keys(a, b);
         }
         debug_assert!(forward.is_ne() || self.is_newer(a, b) == (a.source < b.source));
@@ -345,7 +345,7 @@ mod tests {
         fn prefixes_sort_like_their_keys(one in key(), other in key()) {
             let (a, b) = (KeyPrefix::of(&one), KeyPrefix::of(&other));
             let heads = a.cmp(&b);
-            if heads.is_ne() || a.is_whole() {
+            if heads.is_ne() || a.is_entire_key() {
                 prop_assert_eq!(heads, one.cmp(&other));
             } else {
                 prop_assert!(one.len().min(other.len()) > KeyPrefix::BYTES);

@@ -95,7 +95,7 @@ impl OpenFiles {
     }
 
     /// Returns the number of currently open handles, and the total number of opens.
-    pub(crate) fn figures(&self) -> (usize, u64) {
+    pub(crate) fn stats(&self) -> (usize, u64) {
         let ring = self.ring.lock();
         let open = ring.files.iter().filter(|file| file.strong_count() > 0).count();
         (open, self.opened.load(Ordering::Relaxed))
@@ -104,7 +104,7 @@ impl OpenFiles {
 
 impl Ring {
     /// Evicts handles until one more fits. Dropping the returned files closes them.
-    fn make_room(&mut self, limit: usize) -> Vec<Arc<OpenFile>> {
+    fn evict_to_fit(&mut self, limit: usize) -> Vec<Arc<OpenFile>> {
         let mut closed = Vec::new();
         // Allow only one sweep of second chances, so that concurrent reads cannot prevent eviction.
         let mut chances = self.files.len();
@@ -146,7 +146,7 @@ impl TableHandle {
         if let Some(open) = self.open.load_full() {
             return Ok(open);
         }
-        let closed = ring.make_room(owner.limit);
+        let closed = ring.evict_to_fit(owner.limit);
         ring.files.push(Weak::clone(&self.this));
         self.was_read.store(true, Ordering::Relaxed);
         self.open.store(Some(Arc::clone(&open)));
@@ -220,12 +220,12 @@ mod tests {
             for number in 0..20 {
                 let number = (number * 7 + round) % 20;
                 assert_eq!(read(&*tables[number]), number);
-                assert_eq!(open_files.figures().0, 3);
+                assert_eq!(open_files.stats().0, 3);
             }
         }
         assert_eq!(tables[5].size().expect("it is there"), 8);
         drop(tables);
-        assert_eq!(open_files.figures().0, 0, "dropping a table closes its handle");
+        assert_eq!(open_files.stats().0, 0, "dropping a table closes its handle");
     }
 
     #[test]
@@ -237,7 +237,7 @@ mod tests {
                 assert_eq!(read(&**table), number);
             }
         }
-        assert_eq!(open_files.figures(), (4, 4));
+        assert_eq!(open_files.stats(), (4, 4));
     }
 
     #[test]
@@ -249,12 +249,12 @@ mod tests {
             read(&*hot);
             cold.push(open_files.open(&path(number)).expect("opens"));
         }
-        let (_, opened) = open_files.figures();
+        let (_, opened) = open_files.stats();
         read(&*hot);
         // The first evictions happen while all reference bits are still set, and may close the hot
         // file.
         assert!(opened <= 50 + 2, "{opened} times for 50 files");
-        assert_eq!(open_files.figures().1, opened, "the hot file is still open");
+        assert_eq!(open_files.stats().1, opened, "the hot file is still open");
     }
 
     #[test]
@@ -267,7 +267,7 @@ mod tests {
         first.read_at(&mut [0; 8], 0).expect_err("there are no handles left in the system");
         assert_eq!(read(&*first), 0);
         assert!(open_files.open(&path(9)).is_err(), "there is no such file");
-        assert_eq!(open_files.figures().0, 1);
+        assert_eq!(open_files.stats().0, 1);
     }
 
     #[test]
@@ -277,7 +277,7 @@ mod tests {
         let first = table.open.load_full().expect("it is open");
         let second = table.reopen().expect("as if it had been closed a moment ago");
         assert!(Arc::ptr_eq(&first, &second));
-        assert_eq!(open_files.figures(), (1, 2));
+        assert_eq!(open_files.stats(), (1, 2));
     }
 
     #[test]
@@ -293,7 +293,7 @@ mod tests {
                     for step in 0..500 {
                         let number = (step * (thread + 1) + thread) % tables.len();
                         assert_eq!(read(&*tables[number]), number);
-                        assert!(open_files.figures().0 <= 2);
+                        assert!(open_files.stats().0 <= 2);
                     }
                 });
             }

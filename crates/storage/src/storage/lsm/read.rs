@@ -21,7 +21,7 @@ pub(super) fn get(
 ) -> Result<bool> {
     let mut lookup = Lookup { key, hash: KeyHash::of(key), moment, visit };
     for memtable in tree.memtables() {
-        if let Some(answer) = lookup.ask_memtable(memtable) {
+        if let Some(answer) = lookup.search_memtable(memtable) {
             return Ok(answer);
         }
     }
@@ -30,14 +30,14 @@ pub(super) fn get(
         let span = Span::of(table);
         if span.start <= key
             && !span.is_before(key)
-            && let Some(answer) = lookup.ask_table(table)?
+            && let Some(answer) = lookup.search_table(table)?
         {
             return Ok(answer);
         }
     }
     for level in deeper {
         if let Some(table) = level.find(key)
-            && let Some(answer) = lookup.ask_table(table)?
+            && let Some(answer) = lookup.search_table(table)?
         {
             return Ok(answer);
         }
@@ -68,7 +68,7 @@ struct Lookup<'a> {
 impl Lookup<'_> {
     /// Returns whether the key exists, or `None` if the search must continue in older data.
     #[inline]
-    fn ask_memtable(&mut self, memtable: &Memtable) -> Option<bool> {
+    fn search_memtable(&mut self, memtable: &Memtable) -> Option<bool> {
         let covered = memtable.newest_covering(self.key, self.moment.seqno);
         let mut answer = covered.map(|_| false);
         let (key, hash, at) = (self.key, self.hash, self.moment.seqno);
@@ -77,7 +77,7 @@ impl Lookup<'_> {
     }
 
     #[inline]
-    fn ask_table(&mut self, file: &TableFile) -> Result<Option<bool>> {
+    fn search_table(&mut self, file: &TableFile) -> Result<Option<bool>> {
         let table = file.table()?;
         let covered = table.range_deletions().newest_covering(self.key, self.moment.seqno);
         let mut answer = covered.map(|_| false);

@@ -40,7 +40,7 @@ use crate::wal::{RecordRef, Wal};
 pub(super) const LOG_DIRECTORY: &str = "wal";
 
 /// Replay checks the memtable budget this many times per budget's worth of records.
-const BUDGET_LOOKS: usize = 64;
+const BUDGET_CHECKS: usize = 64;
 
 type Engines = BTreeMap<EngineId, Arc<Engine>>;
 
@@ -61,7 +61,7 @@ pub(super) fn open_catalogue(shared: &Shared) -> Result<Catalogue> {
     let names = fs.list(directory).map_err(|error| Error::io(Operation::List, directory, error))?;
     let ours = |name: &&String| *name == LOG_DIRECTORY || EngineId::parse(name).is_some();
     if let Some(name) = names.iter().find(ours) {
-        return Err(Catalogue::damaged(
+        return Err(Catalogue::corruption_error(
             directory,
             &format!("the file is missing, but {name} exists"),
         ));
@@ -155,16 +155,16 @@ fn replay(
             if let Some(damage) = damaged.get(&id) {
                 return Err(damage.clone());
             }
-            if catalogue.knew(id) {
+            if catalogue.was_assigned(id) {
                 return Ok(());
             }
             let why =
                 format!("the catalogue is stale: the log has writes of unknown engine {}", id.0);
-            return Err(Catalogue::damaged(&shared.directory, &why));
+            return Err(Catalogue::corruption_error(&shared.directory, &why));
         };
         engine.replay(path, &record)?;
         unchecked += record.body.len();
-        if unchecked < budget / BUDGET_LOOKS {
+        if unchecked < budget / BUDGET_CHECKS {
             return Ok(());
         }
         unchecked = 0;

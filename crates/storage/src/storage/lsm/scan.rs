@@ -4,7 +4,7 @@
 //! A forward scan reaches the newest visible version of a key first, and skips the older versions.
 //! A reverse scan reaches it last, so it copies each version until the key changes. This is cheap
 //! because a table rarely has more than one version of a key, and a memtable, which may have
-//! thousands, yields only one ([`MemtableCursor::seen_at`]).
+//! thousands, yields only one ([`MemtableCursor::visible_at`]).
 //!
 //! Ranges known to be empty ([`DeletedRanges`](super::deleted_ranges)) are skipped: a scan reads
 //! only the **pieces** between them.
@@ -51,7 +51,7 @@ pub(super) struct TreeScan<G> {
     moment: ReadPoint,
     direction: Direction,
     /// Forward scans: true if the merge's current entry has already been returned.
-    is_out: bool,
+    current_returned: bool,
     /// Reverse scans: the key whose versions are being examined. Forward scans: a recent key in a
     /// long run of dead keys.
     key: Vec<u8>,
@@ -81,7 +81,7 @@ impl<G> TreeScan<G> {
             left: None,
             moment,
             direction,
-            is_out: false,
+            current_returned: false,
             key: Vec::new(),
             value: Vec::new(),
             expires_at: None,
@@ -148,7 +148,7 @@ impl<G> TreeScan<G> {
 
     fn forward_in_piece(&mut self) -> Result<bool> {
         let Some(merge) = &mut self.merge else { return Ok(false) };
-        if std::mem::take(&mut self.is_out) {
+        if std::mem::take(&mut self.current_returned) {
             merge.skip_key()?;
         }
         while let Some((key, ordinal)) = merge.key() {
@@ -169,7 +169,7 @@ impl<G> TreeScan<G> {
                     merge.set_access(Access::Scan);
                 }
                 self.passed = 0;
-                self.is_out = true;
+                self.current_returned = true;
                 return Ok(true);
             }
             self.passed += 1;
@@ -276,7 +276,7 @@ fn sources(
         if !runs.is_empty() {
             deletions.push(Deletions::Memtable(runs));
         }
-        let cursor = MemtableCursor::new(memtable.clone(), range).seen_at(at);
+        let cursor = MemtableCursor::new(memtable.clone(), range).visible_at(at);
         sources.push(Source::Memtable(cursor));
     }
     let span = Span::from(range);

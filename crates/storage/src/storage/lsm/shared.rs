@@ -38,7 +38,7 @@ pub(super) struct Shared {
     /// Set once, after its records have been replayed. Never set without `options.log`.
     pub(super) log: OnceLock<Wal>,
     // Internally synchronised.
-    pub(super) room: DiskSpaceGuard,
+    pub(super) disk_space: DiskSpaceGuard,
     pub(super) queue: Queue,
     /// Set after a log or catalogue failure, which makes all engines reject writes.
     pub(super) failure: Failure,
@@ -57,7 +57,7 @@ impl Shared {
             directory,
             cache: BlockCache::new(options.cache_bytes),
             log: OnceLock::new(),
-            room: DiskSpaceGuard::new(options.disk_reserve_bytes),
+            disk_space: DiskSpaceGuard::new(options.disk_reserve_bytes),
             queue: Queue::default(),
             failure: Failure::default(),
             seeds: AtomicU64::new(0),
@@ -73,8 +73,8 @@ impl Shared {
     }
 
     /// Returns [`Error::DiskFull`] if free disk space is below the reserve.
-    pub(super) fn check_room(&self) -> Result<()> {
-        self.room.check_any(&*self.fs, &self.directory)
+    pub(super) fn check_disk_space(&self) -> Result<()> {
+        self.disk_space.check_any(&*self.fs, &self.directory)
     }
 
     /// Returns the log, if it is enabled and has been opened.
@@ -110,7 +110,7 @@ pub(super) fn from_log(error: wal::Error) -> Error {
             Error::Corruption { file, offset, detail }
         }
         wal::Error::Io { operation, path, source } => {
-            name_shortage(Error::Io { operation, path, source })
+            classify_resource_error(Error::Io { operation, path, source })
         }
         wal::Error::Poisoned { .. } => Error::Poisoned { cause: error.to_string() },
         wal::Error::DiskFull { path } => Error::DiskFull { path },
@@ -121,7 +121,8 @@ pub(super) fn from_log(error: wal::Error) -> Error {
 
 /// Durably creates a directory and any missing parents.
 pub(super) fn create_directory(fs: &dyn FileSystem, directory: &Path) -> Result<()> {
-    let failed = |operation, path: &Path, error| name_shortage(Error::io(operation, path, error));
+    let failed =
+        |operation, path: &Path, error| classify_resource_error(Error::io(operation, path, error));
     let mut missing = vec![directory];
     while let Some(parent) = missing.last().and_then(|path| path.parent())
         && !parent.as_os_str().is_empty()
@@ -155,7 +156,7 @@ impl From<wal::Error> for Error {
 /// [`Error::DiskFull`].
 ///
 /// A sync that fails on a full disk remains [`Error::Io`], because the resulting state is unknown.
-pub(super) fn name_shortage(error: Error) -> Error {
+pub(super) fn classify_resource_error(error: Error) -> Error {
     use Operation::{Other, Sync, SyncDir};
     match error {
         Error::Io { path, source, .. } if is_out_of_handles(&source) => {
@@ -169,7 +170,7 @@ pub(super) fn name_shortage(error: Error) -> Error {
 
 /// True if the failed operation changed nothing that callers rely on, so that it can be retried.
 /// After any other failure, especially of a write or sync, the caller must stop accepting writes.
-pub(super) fn changed_nothing(error: &Error) -> bool {
+pub(super) fn is_safe_to_retry(error: &Error) -> bool {
     use Operation::{Create, CreateDir, Open, Read, Size};
     match error {
         Error::Io { operation, .. } => {

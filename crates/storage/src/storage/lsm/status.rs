@@ -99,7 +99,7 @@ impl Engine {
     pub(super) fn status(&self) -> EngineStatus {
         let tree = self.tree_owned();
         let mut figures = BTreeMap::new();
-        self.figures.report(&mut figures);
+        self.counters.report(&mut figures);
         for (cause, [delays, millis, stops]) in STALLS {
             let stalls = self.pacer.stalls(cause);
             figures.insert(delays, stalls.delays as f64);
@@ -188,7 +188,7 @@ impl Totals {
                 let bytes = properties.raw_key_bytes + properties.raw_value_bytes;
                 totals.bytes += bytes.saturating_sub(properties.reserved_bytes);
                 totals.disk_bytes += table.size_bytes();
-                if deletions > 0 && lies_over_others(&tree.version, number, table) {
+                if deletions > 0 && overlaps_older_tables(&tree.version, number, table) {
                     deleted += deletions;
                 }
             }
@@ -208,7 +208,7 @@ impl Totals {
 }
 
 /// True if older tables may contain keys of `table`, which is in level `number`.
-fn lies_over_others(version: &Version, number: usize, table: &TableFile) -> bool {
+fn overlaps_older_tables(version: &Version, number: usize, table: &TableFile) -> bool {
     let span = Span::of(table);
     let is_older = |other: &TableFile| other.properties().seqno_max < table.properties().seqno_min;
     let beside = version.level(0).tables().iter().filter(|other| number == 0 && is_older(other));
@@ -221,7 +221,7 @@ fn lies_over_others(version: &Version, number: usize, table: &TableFile) -> bool
 #[expect(clippy::cast_precision_loss, reason = "statistics need not be exact")]
 pub(super) fn of_environment(shared: &Shared) -> EnvironmentStatus {
     let cache = shared.cache.status();
-    let (open_files, opened) = shared.files.figures();
+    let (open_files, opened) = shared.files.stats();
     let mut status = EnvironmentStatus {
         disk_bytes: 0,
         memory_bytes: (cache.block_bytes + cache.pinned_bytes) as u64,

@@ -50,7 +50,7 @@ impl Tree {
     /// Returns the current read point: the last published seqno and the clock.
     #[inline]
     pub(super) fn moment(&self) -> ReadPoint {
-        self.active.moment()
+        self.active.read_point()
     }
 
     /// Returns a tree in which the current memtable is sealed and `active` replaces it.
@@ -66,7 +66,7 @@ impl Tree {
     /// flushed.
     pub(super) fn with_version(&self, version: Arc<Version>) -> Self {
         let flushed = version.flushed().seqno;
-        let waits = |sealed: &&Arc<SealedMemtable>| sealed.memtable.moment().seqno > flushed;
+        let waits = |sealed: &&Arc<SealedMemtable>| sealed.memtable.read_point().seqno > flushed;
         let sealed = self.sealed.iter().filter(waits).cloned().collect();
         let (active, deleted_ranges) = (Arc::clone(&self.active), Arc::clone(&self.deleted_ranges));
         Self { active, sealed, version, deleted_ranges }

@@ -207,7 +207,7 @@ impl Queue {
     }
 
     /// Schedules space-reclaiming compactions for all engines once per `interval`.
-    fn work_by_the_hour(&self, interval: std::time::Duration) {
+    fn run_periodic_jobs(&self, interval: std::time::Duration) {
         let mut state = self.state.lock();
         let mut next = Instant::now() + interval;
         while !state.stopping {
@@ -242,7 +242,7 @@ pub(super) fn spawn(shared: &Arc<Shared>) -> std::io::Result<Vec<JoinHandle<()>>
     if shared.options.compaction {
         start("lsm-level-0".to_owned(), Box::new(|queue| queue.work(WorkerRole::LevelZero)))?;
         let interval = shared.options.compaction_interval;
-        start("lsm-space".to_owned(), Box::new(move |queue| queue.work_by_the_hour(interval)))?;
+        start("lsm-space".to_owned(), Box::new(move |queue| queue.run_periodic_jobs(interval)))?;
     }
     Ok(threads)
 }

@@ -22,7 +22,7 @@ impl Engine {
         if batch.is_empty() {
             return self.barrier(durability);
         }
-        self.shared.room.check(&*self.shared.fs, &self.shared.directory, batch)?;
+        self.shared.disk_space.check(&*self.shared.fs, &self.shared.directory, batch)?;
         self.admit(batch.size_bytes())?;
         let (seqno, position) = self.append(batch)?;
         self.commit(seqno, position, durability)?;
@@ -74,7 +74,7 @@ impl Engine {
         (writer.last, writer.position) = (last, position.or(writer.position));
         // Memtables allocate in large chunks, so this check rarely runs.
         if tree.active.memory_bytes() > memory_bytes {
-            self.keep_budgets();
+            self.enforce_budgets();
         }
         Ok((last, position))
     }
@@ -147,7 +147,7 @@ impl Engine {
             return;
         }
         let end = Instant::now() + delay;
-        let mut trouble = self.trouble.lock();
+        let mut trouble = self.background_error.lock();
         while self.pacer.rate().is_some()
             && !self.progress.wait_until(&mut trouble, end).timed_out()
         {}
@@ -161,7 +161,7 @@ impl Engine {
         if self.shared.options.threads == 0 {
             while self.pacer.rate() == Some(0) && self.shared.queue.drive() {}
         }
-        let mut trouble = self.trouble.lock();
+        let mut trouble = self.background_error.lock();
         if self.shared.options.threads > 0 && self.pacer.rate() == Some(0) {
             self.progress.wait(&mut trouble);
         }
@@ -176,7 +176,7 @@ impl Engine {
     /// * If cold entries exceed their share of that limit, flushes the engine that has the most.
     ///   Cold entries are overwritten entries and entries of reserved keys.
     /// * Above the log limit, flushes the engine that pins the oldest segment.
-    fn keep_budgets(&self) {
+    fn enforce_budgets(&self) {
         let options = &self.shared.options;
         let engines = self.shared.queue.engines();
         let bytes_max = options.memtables_bytes_max;

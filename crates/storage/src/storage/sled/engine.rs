@@ -57,7 +57,7 @@ struct Progress {
 }
 
 impl Progress {
-    fn settle(&mut self, synced: Round) {
+    fn advance_durable(&mut self, synced: Round) {
         while let Some((round, seqno)) = self.pending.front()
             && *round <= synced
         {
@@ -95,7 +95,7 @@ impl Core {
     ) -> Result<bool> {
         let Some(row) = row else { return Ok(false) };
         let Some(entry) = rows::decode_entry(entry_key, row) else {
-            return Err(self.store.damaged("malformed entry row"));
+            return Err(self.store.corruption("malformed entry row"));
         };
         let visible = entry.expires_at.is_none_or(|expires_at| expires_at > clock);
         if visible {
@@ -122,9 +122,9 @@ impl SledEngine {
         let row = store.call("read", || tree.get(rows::STATE_KEY))?;
         let state = row
             .and_then(|row| State::decode(&row))
-            .ok_or_else(|| store.damaged("missing or malformed state row"))?;
+            .ok_or_else(|| store.corruption("missing or malformed state row"))?;
         let cover = store.cover();
-        store.secure(cover, Durability::Sync)?;
+        store.wait_durable(cover, Durability::Sync)?;
         let progress = Progress { durable: state.seqno, pending: VecDeque::new(), cover };
         Ok(Self {
             core: Arc::new(Core {
@@ -141,7 +141,7 @@ impl SledEngine {
     fn freeze(&self) -> Result<SledView> {
         let mut versions = self.core.versions.write();
         let state = versions.now();
-        versions.hold(state.seqno)?;
+        versions.pin(state.seqno)?;
         Ok(SledView { core: self.core.clone(), state })
     }
 
@@ -158,7 +158,7 @@ impl SledEngine {
         core.versions.write().publish(state);
         *writer = state;
         let mut progress = core.progress.lock();
-        progress.settle(core.store.synced());
+        progress.advance_durable(core.store.synced());
         progress.add(cover, state.seqno);
         Ok((state, cover, reclaimed))
     }
@@ -205,12 +205,12 @@ impl StorageEngine for SledEngine {
         if batch.is_empty() {
             let seqno = self.core.versions.read().now().seqno;
             let cover = self.core.progress.lock().cover;
-            store.secure(cover, durability)?;
+            store.wait_durable(cover, durability)?;
             return Ok(seqno);
         }
         store.check_space(batch)?;
         let (state, cover, _) = self.apply(batch)?;
-        store.secure(cover, durability).map_err(|error| store.after_apply(error))?;
+        store.wait_durable(cover, durability).map_err(|error| store.after_apply(error))?;
         Ok(state.seqno)
     }
 
@@ -243,7 +243,7 @@ impl StorageEngine for SledEngine {
         let view = self.freeze()?;
         taken();
         let State { clock, seqno, bytes, .. } = view.state;
-        self.core.store.check_room_for(bytes)?;
+        self.core.store.check_space_for_bytes(bytes)?;
         let mut scan = SledScan::new(view, KeyRange::ALL, Direction::Forward);
         dump::write(directory, dump::Header { kind: Kind::Sled, clock, seqno }, &mut scan)
     }
@@ -252,8 +252,8 @@ impl StorageEngine for SledEngine {
         let versions = self.core.versions.read();
         let State { keys, bytes, .. } = versions.now();
         let figures = BTreeMap::from([
-            ("open_views", figure(versions.view_count())),
-            ("view_images_bytes", figure(versions.bytes())),
+            ("open_views", to_stat(versions.view_count())),
+            ("view_images_bytes", to_stat(versions.bytes())),
         ]);
         EngineStatus {
             keys,
@@ -268,7 +268,7 @@ impl StorageEngine for SledEngine {
 
     fn durable(&self) -> Seqno {
         let mut progress = self.core.progress.lock();
-        progress.settle(self.core.store.synced());
+        progress.advance_durable(self.core.store.synced());
         progress.durable
     }
 
@@ -313,7 +313,7 @@ impl Reader for SledView {
     }
 
     fn scan<'a>(&'a self, range: KeyRange<'_>, direction: Direction) -> Result<Box<dyn Scan + 'a>> {
-        self.core.versions.write().hold(self.state.seqno)?;
+        self.core.versions.write().pin(self.state.seqno)?;
         let view = Self { core: self.core.clone(), state: self.state };
         Ok(Box::new(SledScan::new(view, range, direction)))
     }
@@ -324,6 +324,6 @@ impl Reader for SledView {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "statistics are exact up to 2^53")]
-const fn figure(number: usize) -> f64 {
+const fn to_stat(number: usize) -> f64 {
     number as f64
 }

@@ -142,7 +142,7 @@ impl SledEnvironment {
         let Some(row) = row else { return Ok(None) };
         match row.as_ref().try_into() {
             Ok(bytes) => Ok(Some(u64::from_le_bytes(bytes))),
-            Err(_) => Err(self.store.damaged("malformed row of the catalogue")),
+            Err(_) => Err(self.store.corruption("malformed row of the catalogue")),
         }
     }
 
@@ -164,7 +164,7 @@ impl SledEnvironment {
     }
 
     fn sync(&self) -> Result<()> {
-        self.store.secure(self.store.cover(), Durability::Sync)
+        self.store.wait_durable(self.store.cover(), Durability::Sync)
     }
 
     /// Atomically and durably points `name` at the tree `id`, then drops its previous tree. Because
@@ -190,13 +190,13 @@ impl SledEnvironment {
             batch_bytes += entry.key.len() + entry.value.len();
             batch.insert(key, rows::encode_entry(entry.value, entry.expires_at));
             if batch_bytes >= INSTALL_BATCH_BYTES {
-                self.store.check_room_for(batch_bytes as u64)?;
+                self.store.check_space_for_bytes(batch_bytes as u64)?;
                 self.store.apply(tree, std::mem::take(&mut batch))?;
                 batch_bytes = 0;
             }
         }
         batch.insert(rows::STATE_KEY, state.encode());
-        self.store.check_room_for(batch_bytes as u64)?;
+        self.store.check_space_for_bytes(batch_bytes as u64)?;
         self.store.apply(tree, batch).map(|_| ())
     }
 }
@@ -211,7 +211,7 @@ impl Environment for SledEnvironment {
         let tree = if let Some(id) = self.tree_id(name)? {
             self.tree(id)?
         } else {
-            self.store.check_room_for(0)?;
+            self.store.check_space_for_bytes(0)?;
             let (id, tree) = self.new_tree()?;
             let state = State::default().encode();
             self.store.change("write", || tree.insert(rows::STATE_KEY, state))?;
@@ -237,7 +237,7 @@ impl Environment for SledEnvironment {
         while let Some((key, _)) = self.store.next(&mut rows)? {
             match std::str::from_utf8(&key[ENGINE_PREFIX.len()..]) {
                 Ok(name) => names.push(name.to_owned()),
-                Err(_) => return Err(self.store.damaged("malformed row of the catalogue")),
+                Err(_) => return Err(self.store.corruption("malformed row of the catalogue")),
             }
         }
         Ok(names)

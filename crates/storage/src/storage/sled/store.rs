@@ -168,7 +168,7 @@ impl Store {
     }
 
     /// Returns a corruption error for a malformed row.
-    pub(super) fn damaged(&self, detail: &str) -> Error {
+    pub(super) fn corruption(&self, detail: &str) -> Error {
         Error::corruption(&self.paths.log, 0, detail)
     }
 
@@ -194,15 +194,18 @@ impl Store {
     /// Returns [`Error::DiskFull`] if `batch` could fill the disk, which would poison the
     /// environment.
     pub(super) fn check_space(&self, batch: &WriteBatch) -> Result<()> {
-        self.check_room(batch.size_bytes() as u64, reserve_for(batch, self.disk_reserve_bytes))
+        self.check_free_space(
+            batch.size_bytes() as u64,
+            reserve_for(batch, self.disk_reserve_bytes),
+        )
     }
 
     /// Like [`Self::check_space`], but for storing `bytes` bytes.
-    pub(super) fn check_room_for(&self, bytes: u64) -> Result<()> {
-        self.check_room(bytes, self.disk_reserve_bytes)
+    pub(super) fn check_space_for_bytes(&self, bytes: u64) -> Result<()> {
+        self.check_free_space(bytes, self.disk_reserve_bytes)
     }
 
-    fn check_room(&self, bytes: u64, reserve: u64) -> Result<()> {
+    fn check_free_space(&self, bytes: u64, reserve: u64) -> Result<()> {
         let directory = &self.paths.directory;
         let disk = rustix::fs::statvfs(directory)
             .map_err(|error| Error::io(Operation::Space, directory, error.into()))?;
@@ -241,7 +244,7 @@ impl Store {
     }
 
     /// Waits until the writes covered by `cover` have reached `durability`.
-    pub(super) fn secure(&self, cover: CoveringRounds, durability: Durability) -> Result<()> {
+    pub(super) fn wait_durable(&self, cover: CoveringRounds, durability: Durability) -> Result<()> {
         match durability {
             Durability::None => Ok(()),
             Durability::Buffered => self.written.wait(cover.written, || self.flush()),
@@ -345,7 +348,7 @@ fn guarded<T>(
     // Unwind safety: a panic in a write poisons the environment, and reads do not modify any of
     // this crate's state.
     match catch_unwind(AssertUnwindSafe(call)) {
-        Ok(result) => result.map_err(|error| explain(operation, paths, error)),
+        Ok(result) => result.map_err(|error| convert_error(operation, paths, error)),
         Err(panic) => {
             let message = panic
                 .downcast_ref::<String>()
@@ -358,7 +361,7 @@ fn guarded<T>(
     }
 }
 
-fn explain(operation: &'static str, paths: &Paths, error: sled::Error) -> Error {
+fn convert_error(operation: &'static str, paths: &Paths, error: sled::Error) -> Error {
     match error {
         sled::Error::Io(error) => Error::io(operation, &paths.log, error),
         sled::Error::Unsupported(message) => Error::Invalid(message),

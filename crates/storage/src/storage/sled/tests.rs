@@ -8,7 +8,7 @@ use std::thread;
 
 use super::*;
 use crate::storage::testing::{put, rows, value};
-use crate::storage::tests::full_disk::takes_deletes_only;
+use crate::storage::tests::full_disk::assert_accepts_only_deletes;
 use crate::storage::{Direction, KeyRange, WriteBatch};
 use crate::util::time::Timestamp;
 
@@ -116,7 +116,7 @@ fn full_disk_refuses_puts_and_takes_deletes_from_the_reserve() {
     let reserve = 2 * free_bytes(directory.path());
     let full = SledOptions { disk_reserve_bytes: reserve, ..SledOptions::default() };
     let environment = SledEnvironment::open(directory.path(), full).expect("opens");
-    takes_deletes_only(&environment, directory.path());
+    assert_accepts_only_deletes(&environment, directory.path());
     drop(environment);
 
     let environment = open(directory.path());

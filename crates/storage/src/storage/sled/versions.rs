@@ -78,7 +78,7 @@ impl Versions {
     }
 
     /// Pins the snapshot at `moment`. Each call must be paired with a `release`.
-    pub(super) fn hold(&mut self, moment: Seqno) -> Result<()> {
+    pub(super) fn pin(&mut self, moment: Seqno) -> Result<()> {
         self.check(moment)?;
         *self.views.entry(moment).or_insert(0) += 1;
         Ok(())
@@ -203,9 +203,9 @@ mod tests {
     #[test]
     fn each_view_gets_the_image_for_its_snapshot() {
         let mut versions = Versions::new(state(1), usize::MAX);
-        versions.hold(Seqno(1)).expect("holds");
+        versions.pin(Seqno(1)).expect("holds");
         change(&mut versions, 2, "k", "at 1");
-        versions.hold(Seqno(2)).expect("holds");
+        versions.pin(Seqno(2)).expect("holds");
         change(&mut versions, 3, "k", "at 2");
 
         let image = |versions: &Versions, moment| versions.image(b"k", Seqno(moment)).cloned();
@@ -223,7 +223,7 @@ mod tests {
     fn batch_that_was_not_published_keeps_its_images() {
         let mut versions = Versions::new(state(1), 0);
         versions.record(Seqno(2), std::iter::once((IVec::from("k"), None)));
-        versions.hold(Seqno(1)).expect("holds");
+        versions.pin(Seqno(1)).expect("holds");
         versions.release(Seqno(1));
         assert_eq!(versions.image(b"k", versions.now().seqno), Some(&None));
     }
@@ -231,15 +231,15 @@ mod tests {
     #[test]
     fn oldest_views_are_invalidated_above_the_limit() {
         let mut versions = Versions::new(state(1), 3 * (IMAGE_OVERHEAD_BYTES + 10));
-        versions.hold(Seqno(1)).expect("holds");
+        versions.pin(Seqno(1)).expect("holds");
         change(&mut versions, 2, "a", "1234");
         change(&mut versions, 3, "a", "1234");
-        versions.hold(Seqno(3)).expect("holds");
+        versions.pin(Seqno(3)).expect("holds");
         change(&mut versions, 4, "a", "1234");
         assert!(versions.check(Seqno(1)).is_ok());
         change(&mut versions, 5, "a", "1234");
         assert!(matches!(versions.check(Seqno(1)), Err(Error::Invalid(_))));
-        assert!(versions.hold(Seqno(1)).is_err());
+        assert!(versions.pin(Seqno(1)).is_err());
         assert!(versions.check(Seqno(3)).is_ok());
         assert!(versions.bytes() <= versions.bytes_max);
         versions.release(Seqno(1));

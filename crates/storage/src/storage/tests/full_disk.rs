@@ -9,7 +9,7 @@ use crate::storage::{Durability, Environment, Error};
 
 /// Checks an `environment` in `directory` that has an engine `main` with the single key `k`. The
 /// free space must be half of the reserve.
-pub(crate) fn takes_deletes_only(environment: &dyn Environment, directory: &Path) {
+pub(crate) fn assert_accepts_only_deletes(environment: &dyn Environment, directory: &Path) {
     let engine = environment.open("main").expect("what is there opens");
     let refused = engine.write(&put(b"l", b"1"), Durability::None).expect_err("there is no room");
     assert!(matches!(&refused, Error::DiskFull { path } if path == directory), "{refused}");

@@ -223,7 +223,7 @@ impl Model {
     }
 
     /// Compares the status of an engine.
-    fn check_figures(&self, engine: &dyn StorageEngine, exactly: bool) {
+    fn check_status(&self, engine: &dyn StorageEngine, exactly: bool) {
         let earliest = self.rows(KeyRange::ALL).filter_map(|row| row.2).min();
         let next = engine.next_expiry().map(Timestamp::as_millis);
         if let Some(earliest) = earliest {
@@ -347,7 +347,7 @@ impl Run {
         assert!(self.engine().durable() <= seqno, "nothing is durable before it is written");
         self.newest = seqno;
         self.model.apply(changes, now);
-        self.model.check_figures(self.engine(), self.home.subject.counts_exactly);
+        self.model.check_status(self.engine(), self.home.subject.counts_exactly);
     }
 
     fn copy(&mut self, over: bool) {
@@ -372,7 +372,7 @@ impl Run {
         for (view, model) in &self.views {
             model.check_all(&**view);
         }
-        self.model.check_figures(self.engine(), self.home.subject.counts_exactly);
+        self.model.check_status(self.engine(), self.home.subject.counts_exactly);
     }
 
     fn close(&mut self) {

@@ -156,7 +156,7 @@ pub trait File: fmt::Debug + Send + Sync {
 }
 
 /// Buffer size for [`write_again`].
-const AGAIN_BYTES: usize = 256 << 10;
+const REWRITE_CHUNK_BYTES: usize = 256 << 10;
 
 /// The file that [`FileSystem::lock`] leaves in a directory. It is empty and stays there.
 pub const LOCK_FILE: &str = "LOCK";
@@ -228,10 +228,11 @@ pub fn read_file(fs: &dyn FileSystem, path: &Path, size_max: u64) -> io::Result<
 ///
 /// Returns the operation that failed, and its error.
 pub fn write_again(file: &dyn File, from: u64, to: u64) -> Result<(), (Operation, io::Error)> {
-    let mut chunk = vec![0; AGAIN_BYTES];
+    let mut chunk = vec![0; REWRITE_CHUNK_BYTES];
     let mut offset = from;
     while offset < to {
-        let count = usize::try_from(to - offset).map_or(AGAIN_BYTES, |left| left.min(AGAIN_BYTES));
+        let count = usize::try_from(to - offset)
+            .map_or(REWRITE_CHUNK_BYTES, |left| left.min(REWRITE_CHUNK_BYTES));
         let read =
             file.read_at(&mut chunk[..count], offset).map_err(|error| (Operation::Read, error))?;
         if read == 0 {

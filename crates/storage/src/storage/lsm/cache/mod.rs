@@ -117,7 +117,7 @@ impl BlockCache {
     }
 
     /// True if a block of this size is small enough to be cached.
-    const fn takes(&self, bytes: usize) -> bool {
+    const fn is_cacheable(&self, bytes: usize) -> bool {
         bytes <= self.budget_bytes / BLOCK_PARTS_MIN
     }
 

@@ -76,7 +76,7 @@ impl Queues {
 
     /// True if eviction number `then` was recent, meaning no more evictions ago than there are
     /// blocks in the main queue. This replaces S3-FIFO's ghost queue.
-    pub(super) fn left_recently(&self, then: u32) -> bool {
+    pub(super) fn evicted_recently(&self, then: u32) -> bool {
         self.is_within(then, self.main.len())
     }
 

@@ -187,7 +187,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
     fn insert(&self, index: u32, block: T, bytes: usize) -> Arc<CachedBlock<T>> {
         let bytes = bytes + BLOCK_OVERHEAD_BYTES;
         let block = Arc::new(CachedBlock::new(block));
-        if !self.cache.takes(bytes) {
+        if !self.cache.is_cacheable(bytes) {
             return block;
         }
         let slot = &self.inner.slots[index as usize];
@@ -203,7 +203,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
                     slot.evicted.store(now, Ordering::Relaxed);
                     return block;
                 }
-                if queues.left_recently(then) { Queue::Main } else { Queue::Small }
+                if queues.evicted_recently(then) { Queue::Main } else { Queue::Small }
             }
         };
         // Evict before inserting, because the new block has no accesses yet and could be evicted

@@ -160,12 +160,12 @@ impl Pacer {
     pub(crate) fn admit(&self, bytes: u64, now: impl FnOnce() -> Duration) -> Admission {
         match self.rate.load(Ordering::Relaxed) {
             UNLIMITED => Admission::Now,
-            _ => self.hold_up(bytes, now()),
+            _ => self.throttle(bytes, now()),
         }
     }
 
     #[cold]
-    fn hold_up(&self, bytes: u64, now: Duration) -> Admission {
+    fn throttle(&self, bytes: u64, now: Duration) -> Admission {
         let mut state = self.state.lock();
         // The rate may have changed meanwhile.
         let rate = self.rate.load(Ordering::Relaxed);

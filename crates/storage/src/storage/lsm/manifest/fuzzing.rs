@@ -30,21 +30,21 @@ pub fn manifest_edit(data: &[u8]) {
 
 /// Fuzzes recovery from an entire manifest, in an engine directory with some tables.
 pub fn manifest(data: &[u8]) {
-    judge(data);
+    check_recovery(data);
     let mut sealed = data.to_vec();
     // Repair the checksums, but keep the input's snapshot end offset.
     let Some(header) = sealed.first_chunk_mut::<HEADER_BYTES>() else { return };
     let snapshot_end = header[24..].first_chunk().map_or(0, |end| u64::from_le_bytes(*end));
     let made_steps = u16::from(header[14] & 1);
-    *header = encode_header(NUMBER, Header { engine: 0, made_steps, snapshot_end });
+    *header = encode_header(NUMBER, Header { engine: 0, initial_steps: made_steps, snapshot_end });
     let mut offset = HEADER_BYTES;
     while let Some(end) = seal(&mut sealed, NUMBER, offset) {
         offset = end;
     }
-    judge(&sealed);
+    check_recovery(&sealed);
 }
 
-fn judge(bytes: &[u8]) {
+fn check_recovery(bytes: &[u8]) {
     let fs = SimFileSystem::new(0);
     let root = PathBuf::from(DIRECTORY);
     fs.create_dir_all(&root).and_then(|()| fs.sync_dir(Path::new("/"))).expect("a directory");

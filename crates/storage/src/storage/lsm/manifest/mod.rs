@@ -53,7 +53,7 @@ pub(super) use self::edit::{decode as decode_edit, encode as encode_edit};
 use self::record::{HEADER_BYTES, Header, MARK_BYTES, RESERVE_BYTES, encode_header, put};
 pub(super) use self::recovery::find;
 use super::files::{FileNumber, TableDirectory};
-use super::shared::{changed_nothing, name_shortage};
+use super::shared::{classify_resource_error, is_safe_to_retry};
 use super::version::{Version, VersionEdit};
 use crate::storage::{Error, Result};
 use crate::util::fs::{File, Operation, is_disk_full, replace_file};
@@ -140,7 +140,7 @@ impl Manifest {
             Error::Invalid(format!("invalid version edit for the tree in {path}: {why}"))
         })?;
         if let Err(error) = self.write(&version, edit) {
-            if !changed_nothing(&error) {
+            if !is_safe_to_retry(&error) {
                 self.poison = Some(error.to_string());
             }
             return Err(error);
@@ -159,7 +159,7 @@ impl Manifest {
             let next = CurrentFile::create(&self.directory, version);
             match next.and_then(|next| self.switch(next)) {
                 // The edit may still fit into the old manifest.
-                Err(error) if changed_nothing(&error) => {}
+                Err(error) if is_safe_to_retry(&error) => {}
                 switched => return switched,
             }
         }
@@ -183,7 +183,7 @@ impl Manifest {
     /// Switches to the manifest `next`, and deletes the old one.
     fn switch(&mut self, next: CurrentFile) -> Result<()> {
         next.switch(&self.directory).inspect_err(|error| {
-            if changed_nothing(error) {
+            if is_safe_to_retry(error) {
                 let _ = self.directory.remove(&next.number.manifest_name());
             }
         })?;
@@ -287,7 +287,7 @@ fn encode_snapshot(number: FileNumber, version: &Version, engine: u16) -> Vec<u8
     }
     let snapshot_end = bytes.len() as u64;
     let made_steps = u16::try_from(snapshot_end.div_ceil(RESERVE_BYTES)).unwrap_or(u16::MAX);
-    let header = encode_header(number, Header { engine, made_steps, snapshot_end });
+    let header = encode_header(number, Header { engine, initial_steps: made_steps, snapshot_end });
     bytes[..HEADER_BYTES].copy_from_slice(&header);
     bytes
 }
@@ -302,5 +302,5 @@ fn write_error(operation: Operation, path: &Path, error: io::Error) -> Error {
     if is_disk_full(&error) {
         return Error::DiskFull { path: path.to_owned() };
     }
-    name_shortage(Error::io(operation, path, error))
+    classify_resource_error(Error::io(operation, path, error))
 }

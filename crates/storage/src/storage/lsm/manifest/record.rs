@@ -71,7 +71,7 @@ pub(super) struct Header {
     /// The low bits of the engine's number.
     pub(super) engine: u16,
     /// Initial file size, in units of [`RESERVE_BYTES`].
-    pub(super) made_steps: u16,
+    pub(super) initial_steps: u16,
     /// Where the snapshot ends.
     pub(super) snapshot_end: u64,
 }
@@ -82,7 +82,7 @@ pub(super) fn encode_header(number: FileNumber, header: Header) -> [u8; HEADER_B
     bytes[..8].copy_from_slice(&MAGIC);
     bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     bytes[12..14].copy_from_slice(&header.engine.to_le_bytes());
-    bytes[14..16].copy_from_slice(&header.made_steps.to_le_bytes());
+    bytes[14..16].copy_from_slice(&header.initial_steps.to_le_bytes());
     bytes[16..24].copy_from_slice(&number.0.to_le_bytes());
     bytes[24..32].copy_from_slice(&header.snapshot_end.to_le_bytes());
     let checksum = xxh3_64(&bytes[..32]);
@@ -109,7 +109,7 @@ fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, RecordCorru
     cursor.u64().ok_or_else(cut)?;
     let header = Header {
         engine: u16::from_le_bytes([made[0], made[1]]),
-        made_steps: u16::from_le_bytes([made[2], made[3]]),
+        initial_steps: u16::from_le_bytes([made[2], made[3]]),
         snapshot_end: cursor.u64().ok_or_else(cut)?,
     };
     if encode_header(number, header) == *bytes {
@@ -193,9 +193,9 @@ pub(super) fn parse(
     if end < snapshot_end || vouched {
         return Err((end, "a record that was already synced is corrupt".to_owned()));
     }
-    let made = u64::from(header.made_steps) * RESERVE_BYTES;
+    let made = u64::from(header.initial_steps) * RESERVE_BYTES;
     let least = (end as u64).next_multiple_of(RESERVE_BYTES).max(made);
-    if header.made_steps > 0 && (bytes.len() as u64) < least {
+    if header.initial_steps > 0 && (bytes.len() as u64) < least {
         return Err((
             bytes.len(),
             format!("the file is truncated: expected at least {least} bytes"),
@@ -216,7 +216,7 @@ mod tests {
     const ENGINE: u16 = 7;
 
     fn header(snapshot_end: usize) -> Header {
-        Header { engine: ENGINE, made_steps: 0, snapshot_end: snapshot_end as u64 }
+        Header { engine: ENGINE, initial_steps: 0, snapshot_end: snapshot_end as u64 }
     }
 
     /// A file whose snapshot is the first body, each other body followed by a mark.
@@ -278,7 +278,7 @@ mod tests {
         assert!(parse(&bytes, NUMBER, 0).is_ok(), "an unknown engine id skips the check");
         let mut made = bytes;
         let snapshot_end = u64::from_le_bytes(*made[24..].first_chunk().expect("a header"));
-        let header = Header { engine: ENGINE, made_steps: 1, snapshot_end };
+        let header = Header { engine: ENGINE, initial_steps: 1, snapshot_end };
         made[..HEADER_BYTES].copy_from_slice(&encode_header(NUMBER, header));
         made.resize(64 << 10, 0);
         assert!(parse(&made, NUMBER, ENGINE).is_ok());

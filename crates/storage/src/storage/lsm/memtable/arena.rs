@@ -41,7 +41,7 @@ impl ArenaOffset {
     }
 
     /// Estimates the highest raw offset in an arena that has allocated `bytes` bytes.
-    pub(super) const fn number_after(bytes: usize) -> u64 {
+    pub(super) const fn estimate_for_bytes(bytes: usize) -> u64 {
         (bytes / WORD_BYTES) as u64
     }
 
@@ -78,11 +78,11 @@ impl Arena {
     pub(super) fn allocate(&self, bytes: usize) -> ArenaOffset {
         let words = bytes.div_ceil(WORD_BYTES);
         self.used_bytes.fetch_add(words * WORD_BYTES, Ordering::Relaxed);
-        let end = |next| with_room(next, words as u64) + words as u64;
+        let end = |next| first_fit(next, words as u64) + words as u64;
         // The thread that advances `next` owns the memory between the old and the new value.
         let (Ok(next) | Err(next)) =
             self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(end(next)));
-        let start = with_room(next, words as u64);
+        let start = first_fit(next, words as u64);
         let number = u32::try_from(start).ok().and_then(ArenaOffset::new);
         let place = number.expect("a memtable is sealed far below 32 GiB");
         let (chunk, _) = locate(start);
@@ -130,7 +130,7 @@ const fn locate(word: u64) -> (usize, usize) {
 
 /// Returns the first word at or after `next` where `words` words fit without crossing a chunk
 /// boundary.
-const fn with_room(next: u64, words: u64) -> u64 {
+const fn first_fit(next: u64, words: u64) -> u64 {
     let mut start = next;
     loop {
         let (chunk, offset) = locate(start);

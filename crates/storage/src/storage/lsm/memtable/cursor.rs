@@ -47,7 +47,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
 
     /// Restricts the cursor to the newest version of each key visible at `at`. `None` yields all
     /// entries.
-    pub(in crate::storage::lsm) fn seen_at(self, at: Option<Seqno>) -> Self {
+    pub(in crate::storage::lsm) fn visible_at(self, at: Option<Seqno>) -> Self {
         Self { at, ..self }
     }
 
@@ -74,7 +74,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     pub(in crate::storage::lsm) fn seek_to_first(&mut self) -> bool {
         let Self { memtable, run, lower, .. } = self;
         self.position = memtable.list.seek(run, lower, Ordinal::FIRST);
-        self.stand_forward(None)
+        self.find_visible_forward(None)
     }
 
     /// Moves to the last entry within bounds.
@@ -86,7 +86,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
             memtable.list.seek_last_run(run);
             run.len()
         };
-        self.stand_back(None)
+        self.find_visible_backward(None)
     }
 
     /// Moves to the next entry.
@@ -94,27 +94,27 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     pub(in crate::storage::lsm) fn next(&mut self) -> bool {
         let Some(place) = self.place else { return false };
         self.position += 1;
-        self.stand_forward(Some(place))
+        self.find_visible_forward(Some(place))
     }
 
     /// Moves to the previous entry.
     pub(in crate::storage::lsm) fn prev(&mut self) -> bool {
         let Some(place) = self.place else { return false };
-        self.stand_back(Some(place))
+        self.find_visible_backward(Some(place))
     }
 
     /// Moves to the first visible entry at or after the current position, skipping versions of the
     /// key of the entry `passed`.
     #[inline]
-    fn stand_forward(&mut self, passed: Option<ArenaOffset>) -> bool {
+    fn find_visible_forward(&mut self, passed: Option<ArenaOffset>) -> bool {
         self.place = self.after();
         // The entry `passed`, if any, immediately precedes the current position.
         let is_passed =
-            |place| !self.run.begins_key(self.position) && self.is_passed(place, passed);
+            |place| !self.run.starts_new_key(self.position) && self.is_passed(place, passed);
         if let (Some(place), Some(at)) = (self.place, self.at)
             && (is_passed(place) || self.node(place).ordinal().seqno() > at)
         {
-            self.step_over(passed, at);
+            self.skip_versions(passed, at);
         }
         if let (Some(place), Some(upper)) = (self.place, &self.upper)
             && self.node(place).key() >= &upper[..]
@@ -127,7 +127,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     /// Slow path of forward positioning: skips entries that are too new or are older versions
     /// of the previous key.
     #[cold]
-    fn step_over(&mut self, passed: Option<ArenaOffset>, at: Seqno) {
+    fn skip_versions(&mut self, passed: Option<ArenaOffset>, at: Seqno) {
         for steps in 1.. {
             let Some(place) = self.place else { return };
             let is_passed = self.is_passed(place, passed);
@@ -145,14 +145,14 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
 
     /// Moves to the last visible entry before the current position, skipping versions of the key of
     /// the entry `passed`.
-    fn stand_back(&mut self, mut passed: Option<ArenaOffset>) -> bool {
+    fn find_visible_backward(&mut self, mut passed: Option<ArenaOffset>) -> bool {
         self.place = self.before();
         let mut steps = 0;
         while let (Some(place), Some(at)) = (self.place, self.at) {
             // Reverse iteration reaches the oldest version of a key first.
             let is_passed = self.is_passed(place, passed);
             if !is_passed && self.node(place).ordinal().seqno() <= at {
-                self.stand_on_newest_seen(place, at);
+                self.move_to_newest_visible(place, at);
                 break;
             }
             if !is_passed {
@@ -171,7 +171,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     }
 
     /// Moves from `oldest`, the oldest version of a key, to the newest version visible at `at`.
-    fn stand_on_newest_seen(&mut self, oldest: ArenaOffset, at: Seqno) {
+    fn move_to_newest_visible(&mut self, oldest: ArenaOffset, at: Seqno) {
         let before = self.position.checked_sub(1).map(|before| self.run.place(before));
         if before.is_none_or(|before| self.is_passed(before, Some(oldest))) {
             self.seek(oldest, Ordinal::seek(at));

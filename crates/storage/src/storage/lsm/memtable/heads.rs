@@ -22,8 +22,8 @@ pub(super) struct Heads {
 impl Heads {
     /// Chooses, for each kind of key, the prefix shared by the middle half of the sampled keys.
     /// `sample` must be sorted.
-    pub(super) fn suited_to(sample: &[&[u8]]) -> Self {
-        let (reserved, others) = sample.split_at(sample.partition_point(|key| !is_other(key)));
+    pub(super) fn from_sample(sample: &[&[u8]]) -> Self {
+        let (reserved, others) = sample.split_at(sample.partition_point(|key| !is_ordinary(key)));
         let shared = [reserved, others].map(|keys| {
             if keys.len() < KEYS_MIN {
                 return Box::default();
@@ -36,7 +36,7 @@ impl Heads {
 
     #[inline]
     pub(super) fn of(&self, key: &[u8]) -> u64 {
-        let kind = is_other(key);
+        let kind = is_ordinary(key);
         let shared = &*self.shared[usize::from(kind)];
         let within = match key.strip_prefix(shared) {
             Some(rest) => prefix_of(rest),
@@ -49,7 +49,7 @@ impl Heads {
 
 /// True if the key sorts after all reserved keys.
 #[inline]
-fn is_other(key: &[u8]) -> bool {
+fn is_ordinary(key: &[u8]) -> bool {
     key.first().is_some_and(|first| *first > RESERVED_PREFIX)
 }
 
@@ -73,7 +73,7 @@ mod tests {
         let family = |name: &'static str| (10..90).map(move |n| format!("{name}/00000000/{n}"));
         let keys: Vec<_> = family("\0history").chain(family("document")).collect();
         let mut keys: Vec<_> = keys.iter().map(String::as_bytes).collect();
-        let heads = Heads::suited_to(&keys);
+        let heads = Heads::from_sample(&keys);
         assert!(keys.is_sorted_by(|a, b| heads.of(a) < heads.of(b)));
         keys.extend([&b""[..], b"\0", b"\0z", b"\x01", b"document", b"\xff\xff"]);
         keys.sort_unstable();

@@ -57,7 +57,7 @@ const PROBES_MAX: usize = if cfg!(test) { 8 } else { 1024 };
 
 /// Minimum number of offset bits in a slot, enough to address 128 MiB. Small in tests, so that
 /// offsets outgrow them.
-const PLACE_BITS_MIN: u32 = if cfg!(test) { 8 } else { 24 };
+const OFFSET_BITS_MIN: u32 = if cfg!(test) { 8 } else { 24 };
 
 /// The table does not grow if fewer than 1/SPARSE of its slots are occupied.
 const SPARSE: usize = 16;
@@ -65,7 +65,7 @@ const SPARSE: usize = 16;
 /// Number of old slots that each write migrates. Two would be enough, because filling a new
 /// generation takes at least as many writes as the old generation has keys. Small in tests, to
 /// prolong migration.
-const MOVED_MAX: usize = if cfg!(test) { 4 } else { 64 };
+const MIGRATION_BATCH_SLOTS: usize = if cfg!(test) { 4 } else { 64 };
 
 /// An arena offset and a hash tag, or zero if the slot is free.
 type Slot = AtomicU32;
@@ -103,7 +103,7 @@ pub(super) struct Index {
 struct Generation {
     slots: Box<[Slot]>,
     /// Selects the low bits of a slot, which hold the arena offset.
-    place_mask: u32,
+    offset_mask: u32,
 }
 
 impl Index {
@@ -129,14 +129,14 @@ impl Index {
             return IndexLookup::Nothing;
         };
         match generation.find(hash, &is_key) {
-            IndexLookup::Nothing if state % 2 == 1 => self.find_unmoved(state, hash, is_key),
-            IndexLookup::Nothing => self.nothing(),
+            IndexLookup::Nothing if state % 2 == 1 => self.find_unmigrated(state, hash, is_key),
+            IndexLookup::Nothing => self.miss_result(),
             found => found,
         }
     }
 
     #[cold]
-    fn find_unmoved(
+    fn find_unmigrated(
         &self,
         state: usize,
         hash: KeyHash,
@@ -145,14 +145,14 @@ impl Index {
         interleave::at("memtable");
         let old = self.generations[state / 2 - 1].get();
         match old.map_or(IndexLookup::Nothing, |old| old.find(hash, is_key)) {
-            IndexLookup::Nothing => self.nothing(),
+            IndexLookup::Nothing => self.miss_result(),
             found => found,
         }
     }
 
     /// Returns the result for a key that is not in the index.
     #[inline]
-    fn nothing(&self) -> IndexLookup {
+    fn miss_result(&self) -> IndexLookup {
         // Relaxed is enough: if an omitted entry is visible to a reader, the reader has loaded a
         // read point that was published after this flag was set.
         if self.partial.load(Ordering::Relaxed) {
@@ -172,10 +172,10 @@ impl Index {
         is_key: impl Fn(ArenaOffset) -> bool,
         hash_of: impl Fn(ArenaOffset) -> KeyHash,
     ) -> Option<ArenaOffset> {
-        let generation = self.with_room(place, &hash_of);
+        let generation = self.ensure_capacity(place, &hash_of);
         let unmoved = loop {
-            match self.move_some(&hash_of) {
-                Some(old) if place.number() > old.place_mask => {}
+            match self.migrate_batch(&hash_of) {
+                Some(old) if place.number() > old.offset_mask => {}
                 unmoved => break unmoved,
             }
         };
@@ -208,7 +208,7 @@ impl Index {
 
     /// Returns the current generation, growing first if it is full or has too few bits for the
     /// given offset.
-    fn with_room(
+    fn ensure_capacity(
         &self,
         place: ArenaOffset,
         hash_of: impl Fn(ArenaOffset) -> KeyHash,
@@ -216,7 +216,7 @@ impl Index {
         match self.generations[self.state.load(Ordering::Relaxed) / 2].get() {
             Some(generation)
                 if self.keys.load(Ordering::Relaxed) * 4 < generation.slots.len() * 3
-                    && place.number() <= generation.place_mask =>
+                    && place.number() <= generation.offset_mask =>
             {
                 generation
             }
@@ -227,7 +227,7 @@ impl Index {
     /// Switches to the next generation and starts migrating keys into it. The given offset is that
     /// of the newest entry.
     fn grow(&self, place: ArenaOffset, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> &Generation {
-        while self.move_some(&hash_of).is_some() {}
+        while self.migrate_batch(&hash_of).is_some() {}
         let current = self.state.load(Ordering::Relaxed) / 2;
         let Some(old) = self.generations[current].get() else {
             return self.make(current, SLOTS_MIN, place);
@@ -242,7 +242,7 @@ impl Index {
     /// Migrates a few keys into the current generation. Returns the old generation if migration is
     /// still incomplete.
     #[inline]
-    fn move_some(&self, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> Option<&Generation> {
+    fn migrate_batch(&self, hash_of: impl Fn(ArenaOffset) -> KeyHash) -> Option<&Generation> {
         let state = self.state.load(Ordering::Relaxed);
         if state.is_multiple_of(2) {
             return None;
@@ -250,7 +250,7 @@ impl Index {
         let (old, new) =
             (self.generations[state / 2 - 1].get()?, self.generations[state / 2].get()?);
         let (moved, rest) = old.slots.split_at(self.moved.load(Ordering::Relaxed));
-        let next = &rest[..rest.len().min(MOVED_MAX)];
+        let next = &rest[..rest.len().min(MIGRATION_BATCH_SLOTS)];
         let places = next.iter().filter_map(|slot| old.place(slot.load(Ordering::Relaxed)));
         // Compute all hashes first, so that the cache misses for the nodes overlap.
         let hashed: Vec<_> = places.map(|place| (place, hash_of(place))).collect();
@@ -288,10 +288,10 @@ impl Index {
             // Allow for twice the expected offset, so that a slight overshoot does not force a new
             // generation.
             let places = self.last_place.max(u64::from(place.number())) * 2;
-            let place_bits = places.next_power_of_two().ilog2().clamp(PLACE_BITS_MIN, u32::BITS);
+            let place_bits = places.next_power_of_two().ilog2().clamp(OFFSET_BITS_MIN, u32::BITS);
             Generation {
                 slots: (0..slots).map(|_| Slot::new(0)).collect(),
-                place_mask: u32::MAX >> (u32::BITS - place_bits),
+                offset_mask: u32::MAX >> (u32::BITS - place_bits),
             }
         })
     }
@@ -354,17 +354,17 @@ impl Generation {
 
     #[inline]
     fn place(&self, slot: u32) -> Option<ArenaOffset> {
-        ArenaOffset::new(slot & self.place_mask)
+        ArenaOffset::new(slot & self.offset_mask)
     }
 
     #[inline]
     fn is_tagged(&self, slot: u32, hash: KeyHash) -> bool {
-        slot & !self.place_mask == self.tag(hash)
+        slot & !self.offset_mask == self.tag(hash)
     }
 
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "the lower half")]
     fn tag(&self, hash: KeyHash) -> u32 {
-        hash.0 as u32 & !self.place_mask
+        hash.0 as u32 & !self.offset_mask
     }
 }

@@ -189,7 +189,7 @@ impl Run {
     /// True if the heads alone prove that the entry at `position` has a different key than the
     /// previous entry.
     #[inline]
-    pub(super) fn begins_key(&self, position: usize) -> bool {
+    pub(super) fn starts_new_key(&self, position: usize) -> bool {
         position > 0 && self.entries[position - 1].head != self.entries[position].head
     }
 
@@ -216,7 +216,7 @@ impl List {
             first: AtomicPtr::new(ptr::null_mut()),
             start: [const { Link::end() }; HEIGHT_MAX],
             readers: AtomicUsize::new(0),
-            index: Index::new(ArenaOffset::number_after(full_bytes)),
+            index: Index::new(ArenaOffset::estimate_for_bytes(full_bytes)),
             arena: Arena::new(),
             writer: Mutex::new(writer),
         }
@@ -372,7 +372,7 @@ impl List {
     }
 
     /// Samples this list's keys to choose the head prefixes for the next memtable.
-    pub(super) fn suited_heads(&self) -> Heads {
+    pub(super) fn sample_heads(&self) -> Heads {
         let mut sample = Vec::new();
         for level in (0..HEIGHT_MAX).rev() {
             let leaves = std::iter::successors(self.start[level].next(), |leaf| {
@@ -383,7 +383,7 @@ impl List {
                 break;
             }
         }
-        Heads::suited_to(&sample)
+        Heads::from_sample(&sample)
     }
 
     /// Returns the node at an offset in this list's arena.
@@ -402,7 +402,7 @@ impl List {
     fn seek_run(&self, run: &mut Run, target: &Target<'_>) {
         let mut leaf = None;
         for level in (0..HEIGHT_MAX).rev() {
-            leaf = self.before_on(level, leaf, target);
+            leaf = self.last_before_on_level(level, leaf, target);
         }
         // Concurrently linked leaves may also precede the target.
         self.read(run, leaf, |fence| fence.is_before(target, &self.arena));
@@ -496,7 +496,7 @@ impl List {
 
     /// Starting at `before`, returns the last leaf on `level` whose fence precedes the target.
     #[inline]
-    fn before_on(
+    fn last_before_on_level(
         &self,
         level: usize,
         mut before: Option<Leaf>,
@@ -522,7 +522,7 @@ impl List {
             None => (HEIGHT_MAX, None),
         };
         for level in (0..below).rev() {
-            before = self.before_on(level, before, target);
+            before = self.last_before_on_level(level, before, target);
             splice[level] = before;
         }
     }

@@ -69,7 +69,7 @@ pub(super) struct Memtable {
     earliest_expiry: AtomicU64,
     latest_expiry: AtomicU64,
     /// Seqlock counter, odd while `seqno` and `clock` are being updated.
-    turn: AtomicU64,
+    seqlock: AtomicU64,
     seqno: AtomicU64,
     clock: AtomicU64,
 }
@@ -83,7 +83,7 @@ impl Memtable {
 
     /// Creates this memtable's empty successor, tuned for similar keys.
     pub(super) fn next(&self) -> Self {
-        Self::with_heads(self.moment(), self.list.suited_heads(), self.full_bytes)
+        Self::with_heads(self.read_point(), self.list.sample_heads(), self.full_bytes)
     }
 
     fn with_heads(moment: ReadPoint, heads: Heads, full_bytes: usize) -> Self {
@@ -97,7 +97,7 @@ impl Memtable {
             counts: Default::default(),
             earliest_expiry: AtomicU64::new(u64::MAX),
             latest_expiry: AtomicU64::new(0),
-            turn: AtomicU64::new(0),
+            seqlock: AtomicU64::new(0),
             seqno: AtomicU64::new(moment.seqno.0),
             clock: AtomicU64::new(moment.clock.as_millis()),
         }
@@ -119,7 +119,7 @@ impl Memtable {
             seqno.0 += 1;
             interleave::at("memtable");
         }
-        let clock = self.moment().clock.max(batch.clock());
+        let clock = self.read_point().clock.max(batch.clock());
         let moment = ReadPoint { seqno: batch.last_seqno(first), clock };
         self.publish(moment);
         moment
@@ -127,16 +127,16 @@ impl Memtable {
 
     /// Returns the newest published read point.
     #[inline]
-    pub(super) fn moment(&self) -> ReadPoint {
+    pub(super) fn read_point(&self) -> ReadPoint {
         for spins in 0u32.. {
-            let before = self.turn.load(Ordering::Acquire);
+            let before = self.seqlock.load(Ordering::Acquire);
             interleave::at("memtable");
             let seqno = self.seqno.load(Ordering::Relaxed);
             interleave::at("memtable");
             let clock = self.clock.load(Ordering::Relaxed);
             // Keep the loads above from being reordered after the check below.
             fence(Ordering::Acquire);
-            if before.is_multiple_of(2) && self.turn.load(Ordering::Relaxed) == before {
+            if before.is_multiple_of(2) && self.seqlock.load(Ordering::Relaxed) == before {
                 return ReadPoint { seqno: Seqno(seqno), clock: Timestamp::from_millis(clock) };
             }
             // The writer is in the middle of an update, which takes long only if it was preempted.
@@ -218,7 +218,7 @@ impl Memtable {
     fn insert(&self, entry: &InternalEntry<'_>) {
         let hash = KeyHash::of(entry.key);
         let InsertResult { allocated_bytes, used_bytes, replaced } = self.list.insert(entry, hash);
-        self.note_bytes(allocated_bytes, used_bytes);
+        self.update_memory_usage(allocated_bytes, used_bytes);
         let is_reserved = entry.key.first() == Some(&RESERVED_PREFIX);
         let [entries, _, keys, ..] = &self.counts;
         // Reserved keys count as cold only if there are ordinary keys too, because some callers use
@@ -264,7 +264,7 @@ impl Memtable {
         self.bytes.fetch_add(2 * (start.len() + end.len() + 64), Ordering::Relaxed);
     }
 
-    fn note_bytes(&self, allocated: usize, used: usize) {
+    fn update_memory_usage(&self, allocated: usize, used: usize) {
         let [_, range_deletions, ..] = &self.counts;
         let any = range_deletions.load(Ordering::Relaxed) > 0;
         let deletions = if any { self.deletions.bytes() } else { 0 };
@@ -273,15 +273,15 @@ impl Memtable {
     }
 
     fn publish(&self, moment: ReadPoint) {
-        let turn = self.turn.load(Ordering::Relaxed);
-        self.turn.store(turn + 1, Ordering::Relaxed);
+        let turn = self.seqlock.load(Ordering::Relaxed);
+        self.seqlock.store(turn + 1, Ordering::Relaxed);
         // Keep the stores below from being reordered before the store above.
         fence(Ordering::Release);
         interleave::at("memtable");
         self.seqno.store(moment.seqno.0, Ordering::Relaxed);
         interleave::at("memtable");
         self.clock.store(moment.clock.as_millis(), Ordering::Relaxed);
-        self.turn.store(turn + 2, Ordering::Release);
+        self.seqlock.store(turn + 2, Ordering::Release);
     }
 }
 

@@ -53,7 +53,7 @@ fn read_point_advances_per_batch_and_the_clock_is_monotonic() {
     let at = Timestamp::from_millis;
     let start = ReadPoint { seqno: Seqno(7), clock: at(50) };
     let memtable = Memtable::new(start, FULL_BYTES);
-    assert_eq!(memtable.moment(), start);
+    assert_eq!(memtable.read_point(), start);
     let mut batch = put(b"a", b"");
     batch.delete(&[b"b"]);
     batch.delete_range(b"c", b"d");
@@ -63,7 +63,7 @@ fn read_point_advances_per_batch_and_the_clock_is_monotonic() {
     clock.advance_clock(at(60));
     let moment = memtable.apply(Seqno(11), &clock);
     assert_eq!(moment, ReadPoint { seqno: Seqno(11), clock: at(60) });
-    assert_eq!(memtable.moment(), moment);
+    assert_eq!(memtable.read_point(), moment);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn walked_at(
     at: Option<u64>,
     forward: bool,
 ) -> Vec<Found> {
-    let mut cursor = MemtableCursor::new(memtable, range).seen_at(at.map(Seqno));
+    let mut cursor = MemtableCursor::new(memtable, range).visible_at(at.map(Seqno));
     let mut found = Vec::new();
     let mut there = if forward { cursor.seek_to_first() } else { cursor.seek_to_last() };
     while there {
@@ -263,7 +263,7 @@ fn concurrent_readers_see_batches_atomically() {
                 let mut newest = 0;
                 loop {
                     let last = finished.load(Ordering::SeqCst);
-                    let moment = memtable.moment();
+                    let moment = memtable.read_point();
                     let number = moment.clock.as_millis();
                     assert!(number >= newest, "the clock does not go back");
                     newest = number;
@@ -381,7 +381,7 @@ impl Scattered {
     }
 
     fn check_walk(&self, forward: bool) {
-        let last = self.memtable.moment().seqno.0;
+        let last = self.memtable.read_point().seqno.0;
         let mut found = walked_at(&self.memtable, KeyRange::ALL, Some(last), forward);
         if !forward {
             found.reverse();

@@ -58,7 +58,7 @@ pub(crate) enum BlockLookup {
     Nothing,
     /// The block ends with versions of the key that are too new for the read. Older versions may
     /// follow in the next block.
-    Beyond,
+    MaybeInNextBlock,
 }
 
 /// A validated data block.
@@ -148,9 +148,9 @@ impl DataBlock {
     /// names the items in error messages.
     fn check_ends(&self, part: &str, ends: &[u8], end: usize) -> Result<(), TableCorruption> {
         let last = if self.wide {
-            last_of_rising(ends.as_chunks().0.iter().map(|end| u32::from_le_bytes(*end)))
+            last_if_sorted(ends.as_chunks().0.iter().map(|end| u32::from_le_bytes(*end)))
         } else {
-            last_of_rising(ends.as_chunks().0.iter().map(|end| u16::from_le_bytes(*end).into()))
+            last_if_sorted(ends.as_chunks().0.iter().map(|end| u16::from_le_bytes(*end).into()))
         };
         match last {
             Ok(last) if last as usize == end => Ok(()),
@@ -248,7 +248,7 @@ impl DataBlock {
     #[inline]
     pub(crate) fn find(&self, key: &[u8], hash: KeyHash, target: Ordinal) -> BlockLookup {
         let index = if self.fingerprinted {
-            match self.first_with(key, fingerprint(hash)) {
+            match self.find_by_fingerprint(key, fingerprint(hash)) {
                 None => return BlockLookup::Nothing,
                 Some(newest) if self.ordinal(newest) >= target => return BlockLookup::At(newest),
                 Some(_) => self.lower_bound(key, target),
@@ -263,7 +263,11 @@ impl DataBlock {
                 BlockLookup::Nothing
             };
         }
-        if self.key_is(self.len() - 1, key) { BlockLookup::Beyond } else { BlockLookup::Nothing }
+        if self.key_is(self.len() - 1, key) {
+            BlockLookup::MaybeInNextBlock
+        } else {
+            BlockLookup::Nothing
+        }
     }
 
     /// Returns the first entry at or after (`key`, `target`), or `len` if there is none.
@@ -306,7 +310,7 @@ impl DataBlock {
 
     /// Finds the first entry of `key` by its fingerprint.
     #[inline]
-    fn first_with(&self, key: &[u8], fingerprint: u8) -> Option<usize> {
+    fn find_by_fingerprint(&self, key: &[u8], fingerprint: u8) -> Option<usize> {
         let start = self.fingerprints as usize;
         let fingerprints = &self.bytes[start..start + self.len()];
         let (words, rest) = fingerprints.as_chunks::<8>();
@@ -373,7 +377,7 @@ impl DataBlock {
 /// Returns the last number of a non-decreasing sequence, or 0 if it is empty. Fails with the index
 /// of the first number that is less than its predecessor.
 #[inline]
-fn last_of_rising(numbers: impl Iterator<Item = u32>) -> Result<u32, usize> {
+fn last_if_sorted(numbers: impl Iterator<Item = u32>) -> Result<u32, usize> {
     let mut last = 0;
     for (index, number) in numbers.enumerate() {
         if number < last {
@@ -520,7 +524,7 @@ mod tests {
                 prop_assert_eq!(block.lower_bound(&key, target), expected);
                 let found = match entries.get(expected) {
                     Some(entry) if entry.key == key => BlockLookup::At(expected),
-                    None if entries.last().is_some_and(|e| e.key == key) => BlockLookup::Beyond,
+                    None if entries.last().is_some_and(|e| e.key == key) => BlockLookup::MaybeInNextBlock,
                     _ => BlockLookup::Nothing,
                 };
                 prop_assert_eq!(block.find(&key, KeyHash::of(&key), target), found);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::block_builder::BlockBuilder;
 use super::filter::{FilterBuilder, PIECE_BYTES};
 use super::format::{FOOTER_BYTES, Footer, SEAL_BYTES, Sealer, TableUid, seal_raw};
-use super::index::{IndexBuilder, separate};
+use super::index::{IndexBuilder, shortest_separator};
 use super::properties::Properties;
 use super::range_deletions::RangeDeletions;
 use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind, Ordinal, SEQNO_MAX};
@@ -136,7 +136,7 @@ impl TableBuilder {
         check_bytes("range deletion start", start.len(), KEY_BYTES_MAX + 1)?;
         check_bytes("range deletion end", end.len(), KEY_BYTES_MAX + 1)?;
         if seqno > SEQNO_MAX {
-            return Err(self.refuse(&format!("the seqno {} has more than 56 bits", seqno.0)));
+            return Err(self.invalid_input(&format!("the seqno {} has more than 56 bits", seqno.0)));
         }
         if start < end {
             self.range_deletions.push((start.to_vec(), end.to_vec(), seqno));
@@ -159,7 +159,7 @@ impl TableBuilder {
     /// retried. The caller must remove the file and write a new table.
     pub(crate) fn finish(mut self) -> Result<TableMetadata> {
         if self.is_empty() {
-            return Err(self.refuse("a table needs at least one entry or range deletion"));
+            return Err(self.invalid_input("a table needs at least one entry or range deletion"));
         }
         if !self.block.is_empty() {
             self.finish_block()?;
@@ -187,7 +187,7 @@ impl TableBuilder {
         self.write_buffer()?;
         // File systems with delayed allocation, such as ext4 and XFS, report a full disk here. No
         // reader uses the file yet, so the caller can discard it and try again.
-        self.file.sync_data().map_err(|error| self.failed(Operation::Sync, error))?;
+        self.file.sync_data().map_err(|error| self.io_error(Operation::Sync, error))?;
         Ok(TableMetadata { uid: self.uid, size_bytes: size, properties: self.properties })
     }
 
@@ -195,7 +195,9 @@ impl TableBuilder {
         check_bytes("key", entry.key.len(), KEY_BYTES_MAX)?;
         check_bytes("value", entry.value.len(), VALUE_BYTES_MAX)?;
         if entry.seqno > SEQNO_MAX {
-            return Err(self.refuse(&format!("the seqno {} has more than 56 bits", entry.seqno.0)));
+            return Err(
+                self.invalid_input(&format!("the seqno {} has more than 56 bits", entry.seqno.0))
+            );
         }
         let consistent = match entry.kind {
             Kind::Put => entry.expires_at.is_none(),
@@ -204,11 +206,11 @@ impl TableBuilder {
             Kind::RangeDelete => false,
         };
         if !consistent {
-            return Err(self.refuse(&format!("malformed entry of kind {:?}", entry.kind)));
+            return Err(self.invalid_input(&format!("malformed entry of kind {:?}", entry.kind)));
         }
         let last = self.last_key().map(|key| (key, self.last_ordinal));
         if last.is_some_and(|last| last >= (entry.key, entry.ordinal())) {
-            return Err(self.refuse("entries must be added in internal key order"));
+            return Err(self.invalid_input("entries must be added in internal key order"));
         }
         Ok(())
     }
@@ -228,7 +230,7 @@ impl TableBuilder {
             // key would eliminate the separators' common prefix.
             None => (entry.key, Ordinal::FIRST),
             Some(last) if last == entry.key => (entry.key, entry.ordinal()),
-            Some(last) => (separate(last, entry.key), Ordinal::FIRST),
+            Some(last) => (shortest_separator(last, entry.key), Ordinal::FIRST),
         };
         self.index.add(separator, ordinal, offset);
         Ok(())
@@ -272,7 +274,7 @@ impl TableBuilder {
         let mut end = data_end;
         if index.size_bytes() > self.options.index_bytes_max {
             let mut top = IndexBuilder::default();
-            for run in index.cut(INDEX_PIECE_BYTES.min(self.options.index_bytes_max)) {
+            for run in index.partition(INDEX_PIECE_BYTES.min(self.options.index_bytes_max)) {
                 let (key, ordinal) = index.separator(run.start);
                 top.add(key, ordinal, self.offset()?);
                 self.payload.clear();
@@ -306,7 +308,7 @@ impl TableBuilder {
     fn write_buffer(&mut self) -> Result<()> {
         self.file
             .write_at(&self.buffer, self.written)
-            .map_err(|error| self.failed(Operation::Write, error))?;
+            .map_err(|error| self.io_error(Operation::Write, error))?;
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         // Shrink the buffer, so that one huge value does not hold memory until the table is
@@ -327,7 +329,7 @@ impl TableBuilder {
         u32::try_from(self.position()).map_err(|_| self.too_large())
     }
 
-    fn failed(&self, operation: Operation, error: std::io::Error) -> Error {
+    fn io_error(&self, operation: Operation, error: std::io::Error) -> Error {
         if is_disk_full(&error) {
             return Error::DiskFull { path: self.path.clone() };
         }
@@ -335,10 +337,10 @@ impl TableBuilder {
     }
 
     fn too_large(&self) -> Error {
-        self.refuse("a table must be smaller than 4 GiB, its data smaller than 3 GiB")
+        self.invalid_input("a table must be smaller than 4 GiB, its data smaller than 3 GiB")
     }
 
-    fn refuse(&self, why: &str) -> Error {
+    fn invalid_input(&self, why: &str) -> Error {
         Error::Invalid(format!("table {}: {why}", self.path.display()))
     }
 }

@@ -102,7 +102,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         let place = Self::locate(&self.table, &mut self.piece, &self.lower, Ordinal::FIRST)?;
         let Some(place) = place else { return Ok(false) };
         self.enter(place)?;
-        self.stand_from(self.within.start)
+        self.move_to_or_after(self.within.start)
     }
 
     /// Moves to the newest version of `key` visible at `at`, or else to the first entry of a later
@@ -120,11 +120,15 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.block = None;
         let place = match &self.upper {
             Some(upper) => Self::locate(&self.table, &mut self.piece, upper, Ordinal::FIRST)?,
-            None => self.last_place()?,
+            None => self.last_block_handle()?,
         };
         let Some(place) = place else { return Ok(false) };
         self.enter(place)?;
-        if self.within.is_empty() { self.step_back() } else { Ok(self.stand(self.within.end - 1)) }
+        if self.within.is_empty() {
+            self.step_back()
+        } else {
+            Ok(self.move_to(self.within.end - 1))
+        }
     }
 
     /// Moves to the next entry. At the end of the range, returns false and becomes unpositioned.
@@ -140,7 +144,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     #[inline]
     pub(crate) fn next_key(&mut self) -> Result<bool> {
         while self.step_forward()? {
-            if self.assemble_other() {
+            if self.assemble_if_changed() {
                 return Ok(true);
             }
         }
@@ -167,21 +171,21 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         let place = Self::locate(&self.table, &mut self.piece, key, target)?;
         let Some(place) = place else { return Ok(false) };
         let index = self.enter(place)?.lower_bound(key, target).max(self.within.start);
-        self.stand_from(index)
+        self.move_to_or_after(index)
     }
 
     /// Moves to entry `index` of the current block or, if `index` is past the block's in-bounds
     /// entries, to the first entry of a later block.
-    fn stand_from(&mut self, index: usize) -> Result<bool> {
+    fn move_to_or_after(&mut self, index: usize) -> Result<bool> {
         if index < self.within.end {
-            return Ok(self.stand(index));
+            return Ok(self.move_to(index));
         }
         let there = self.enter_next()?;
         self.assemble();
         Ok(there)
     }
 
-    fn stand(&mut self, index: usize) -> bool {
+    fn move_to(&mut self, index: usize) -> bool {
         self.index = index;
         self.assemble();
         true
@@ -203,7 +207,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
             if self.within.end < block.block().len() {
                 break;
             }
-            let Some(place) = self.place(self.number.checked_add(1))? else { break };
+            let Some(place) = self.block_handle(self.number.checked_add(1))? else { break };
             self.enter(place)?;
             if !self.within.is_empty() {
                 self.index = self.within.start;
@@ -219,10 +223,10 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
             if self.within.start > 0 {
                 break;
             }
-            let Some(place) = self.place(self.number.checked_sub(1))? else { break };
+            let Some(place) = self.block_handle(self.number.checked_sub(1))? else { break };
             self.enter(place)?;
             if !self.within.is_empty() {
-                return Ok(self.stand(self.within.end - 1));
+                return Ok(self.move_to(self.within.end - 1));
             }
         }
         Ok(false)
@@ -235,7 +239,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         self.readahead.visited(place);
         self.number = place.number;
         self.bundle = NO_BUNDLE;
-        self.within = self.part_within(block.block());
+        self.within = self.in_bounds_entries(block.block());
         Ok(self.block.insert(block).block())
     }
 
@@ -258,7 +262,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     }
 
     /// Returns the entries of a block that lie within the bounds.
-    fn part_within(&self, block: &DataBlock) -> Range<usize> {
+    fn in_bounds_entries(&self, block: &DataBlock) -> Range<usize> {
         let before = |bound: &[u8]| block.lower_bound(bound, Ordinal::FIRST);
         let start = if block.compare_key(0, &self.lower).is_ge() { 0 } else { before(&self.lower) };
         let end = match &self.upper {
@@ -270,7 +274,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
 
     /// Reassembles the current key. Returns true if it differs from the previously assembled key.
     #[inline]
-    fn assemble_other(&mut self) -> bool {
+    fn assemble_if_changed(&mut self) -> bool {
         let Some(block) = &self.block else { return false };
         let block = block.block();
         if block.bundle(self.index) != self.bundle {
@@ -317,24 +321,24 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     ) -> Result<Option<BlockHandle>> {
         match table.index() {
             Index::Empty => Ok(None),
-            Index::Whole(index) => Ok(Some(index.place(index.find(key, target)))),
-            Index::Cut(top) => {
+            Index::Unpartitioned(index) => Ok(Some(index.handle(index.find(key, target)))),
+            Index::Partitioned(top) => {
                 let piece = Self::load_piece(table, piece, top, top.find(key, target))?;
-                Ok(Some(piece.place(piece.find(key, target))))
+                Ok(Some(piece.handle(piece.find(key, target))))
             }
         }
     }
 
     /// Returns the handle of data block `number`, or `None` if it does not exist. The block must be
     /// adjacent to the current block, or be the table's last block.
-    fn place(&mut self, number: Option<u32>) -> Result<Option<BlockHandle>> {
+    fn block_handle(&mut self, number: Option<u32>) -> Result<Option<BlockHandle>> {
         let table: &Table = &self.table;
         let blocks = table.properties().data_blocks;
         let Some(number) = number.filter(|&number| number < blocks) else { return Ok(None) };
         let top = match table.index() {
             Index::Empty => return Ok(None),
-            Index::Whole(index) => return Ok(Some(index.place(number as usize))),
-            Index::Cut(top) => top,
+            Index::Unpartitioned(index) => return Ok(Some(index.handle(number as usize))),
+            Index::Partitioned(top) => top,
         };
         let at = match &self.piece {
             Some((at, piece)) if number < piece.block().first() => at.saturating_sub(1),
@@ -345,16 +349,16 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         let at = at.min(top.len() - 1);
         let piece = Self::load_piece(table, &mut self.piece, top, at)?;
         if (piece.first()..piece.after()).contains(&number) {
-            return Ok(Some(piece.place((number - piece.first()) as usize)));
+            return Ok(Some(piece.handle((number - piece.first()) as usize)));
         }
-        let offset = top.place(at).offset;
+        let offset = top.handle(at).offset;
         Err(table.source().corruption(offset, format!("data block {number} is not in the index")))
     }
 
-    fn last_place(&mut self) -> Result<Option<BlockHandle>> {
+    fn last_block_handle(&mut self) -> Result<Option<BlockHandle>> {
         let last = self.table.properties().data_blocks.checked_sub(1);
         self.piece = None;
-        self.place(last)
+        self.block_handle(last)
     }
 
     /// Loads index piece `at` and makes it current.
@@ -366,7 +370,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     ) -> Result<&'a IndexBlock> {
         let piece = match current.take() {
             Some((number, piece)) if number == at => piece,
-            _ => table.index_piece(top.place(at))?,
+            _ => table.index_piece(top.handle(at))?,
         };
         Ok(current.insert((at, piece)).1.block())
     }

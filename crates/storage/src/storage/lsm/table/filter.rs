@@ -75,7 +75,7 @@ impl FilterShape {
 
     /// Returns the piece that a hash maps to, and the line within that piece.
     #[inline]
-    pub(crate) fn place(self, hash: KeyHash) -> (u32, usize) {
+    pub(crate) fn locate_line(self, hash: KeyHash) -> (u32, usize) {
         // The high half of the product spreads the hash evenly over any number of lines, without a
         // division.
         let product = u128::from(hash.0) * u128::from(self.lines);
@@ -164,7 +164,7 @@ impl FilterBuilder {
         let mut lines = vec![0u8; shape.lines as usize * LINE_BYTES];
         if shape.lines > 0 {
             for hash in self.runs.into_iter().flatten() {
-                let (piece, line) = shape.place(hash);
+                let (piece, line) = shape.locate_line(hash);
                 let start = ((piece * PIECE_LINES) as usize + line) * LINE_BYTES;
                 for bit in bits(hash, shape.probes) {
                     lines[start + bit / 8] |= 1 << (bit % 8);
@@ -206,7 +206,7 @@ mod tests {
 
         fn may_contain(&self, key: u64) -> bool {
             let hash = KeyHash::of(&key.to_be_bytes());
-            let (piece, line) = self.shape.place(hash);
+            let (piece, line) = self.shape.locate_line(hash);
             self.pieces[piece as usize].may_contain(line, hash, self.shape.probes)
         }
     }

@@ -234,7 +234,7 @@ pub(crate) fn unseal(
         sealed.truncate(payload_bytes);
         return Ok(sealed);
     }
-    unpack(kind, &sealed[..payload_bytes])
+    decompress(kind, &sealed[..payload_bytes])
 }
 
 /// Like [`unseal`], but takes borrowed bytes.
@@ -245,7 +245,7 @@ pub(crate) fn unseal_slice(
 ) -> Result<Vec<u8>, TableCorruption> {
     let (kind, payload_bytes) = check_seal(sealed, uid, offset)?;
     let payload = &sealed[..payload_bytes];
-    if kind == KIND_RAW { Ok(payload.to_vec()) } else { unpack(kind, payload) }
+    if kind == KIND_RAW { Ok(payload.to_vec()) } else { decompress(kind, payload) }
 }
 
 fn check_seal(sealed: &[u8], uid: TableUid, offset: u32) -> Result<(u8, usize), TableCorruption> {
@@ -267,7 +267,7 @@ thread_local! {
     static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
 }
 
-fn unpack(kind: u8, packed: &[u8]) -> Result<Vec<u8>, TableCorruption> {
+fn decompress(kind: u8, packed: &[u8]) -> Result<Vec<u8>, TableCorruption> {
     let mut cursor = Cursor::new(packed);
     let size = cursor.u32().ok_or("compressed block has no size header")? as usize;
     if size > PAYLOAD_BYTES_MAX {
@@ -330,8 +330,8 @@ mod tests {
         let block = sealed(&payload, Compression::Zstd(1), 0);
         let packed = &block[..block.len() - SEAL_BYTES];
         for cut in 0..packed.len() {
-            assert!(unpack(KIND_ZSTD, &packed[..cut]).is_err(), "{cut} bytes");
-            assert_eq!(unpack(KIND_ZSTD, packed).as_ref(), Ok(&payload), "after {cut} bytes");
+            assert!(decompress(KIND_ZSTD, &packed[..cut]).is_err(), "{cut} bytes");
+            assert_eq!(decompress(KIND_ZSTD, packed).as_ref(), Ok(&payload), "after {cut} bytes");
         }
     }
 

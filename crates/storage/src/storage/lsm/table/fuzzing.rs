@@ -31,7 +31,7 @@ const ENTRIES_MAX: usize = 20_000;
 pub fn sealed_block(data: &[u8]) {
     let mut sealed = data.to_vec();
     let _ = unseal(sealed.clone(), UID, 8);
-    put_seal_right(&mut sealed, UID, 8);
+    repair_block_checksum(&mut sealed, UID, 8);
     let Ok(payload) = unseal(sealed, UID, 8) else { return };
     for compression in [Compression::None, Compression::Lz4, Compression::Zstd(1)] {
         let mut again = Vec::new();
@@ -80,7 +80,7 @@ pub fn index_block(data: &[u8]) {
     for number in 0..index.len() {
         let (key, ordinal) = index.separator(number);
         assert_eq!(index.find(&key, ordinal), number, "a separator finds its block");
-        builder.add(&key, ordinal, index.place(number).offset);
+        builder.add(&key, ordinal, index.handle(number).offset);
     }
     index.find(&[], Ordinal::FIRST);
     index.find(&[0xff; 20], Ordinal::FIRST);
@@ -89,8 +89,8 @@ pub fn index_block(data: &[u8]) {
     let again = IndexBlock::parse(payload).expect("a freshly built block is valid");
     for number in 0..index.len() {
         assert_eq!(again.separator(number), index.separator(number));
-        let BlockHandle { offset, bytes, .. } = index.place(number);
-        let found = again.place(number);
+        let BlockHandle { offset, bytes, .. } = index.handle(number);
+        let found = again.handle(number);
         assert_eq!((found.offset, found.bytes), (offset, bytes));
     }
 }
@@ -106,7 +106,7 @@ pub fn filter(data: &[u8]) {
         && let Ok(piece) = FilterPiece::parse(shape, shape.pieces() - 1, piece.to_vec())
     {
         for hash in [0, 1, u64::MAX, xxh3_64(data)].map(KeyHash) {
-            let (number, line) = shape.place(hash);
+            let (number, line) = shape.locate_line(hash);
             if number == shape.pieces() - 1 {
                 piece.may_contain(line, hash, shape.probes);
             }
@@ -123,7 +123,7 @@ pub fn filter(data: &[u8]) {
     let pieces: Vec<_> =
         pieces.map(|piece| piece.expect("the pieces have the right size")).collect();
     for hash in hashes.into_iter().map(KeyHash).filter(|_| shape.lines > 0) {
-        let (piece, line) = shape.place(hash);
+        let (piece, line) = shape.locate_line(hash);
         assert!(pieces[piece as usize].may_contain(line, hash, shape.probes));
     }
 }
@@ -154,7 +154,7 @@ pub fn table_footer(data: &[u8]) {
     let Some(bytes) = data.first_chunk::<FOOTER_BYTES>() else { return };
     let _ = Footer::decode(bytes, 1 << 16);
     let mut bytes = *bytes;
-    put_footer_right(&mut bytes, 1 << 16);
+    repair_footer(&mut bytes, 1 << 16);
     if let Ok(footer) = Footer::decode(&bytes, 1 << 16) {
         assert_eq!(Footer::decode(&footer.encode(), 1 << 16), Ok(footer));
     }
@@ -162,14 +162,14 @@ pub fn table_footer(data: &[u8]) {
 
 /// Fuzzes opening and reading a table, with the given checksums and with corrected checksums.
 pub fn table(data: &[u8]) {
-    judge(data);
+    check_table(data);
     let mut sealed = data.to_vec();
-    if put_right(&mut sealed).is_some() {
-        judge(&sealed);
+    if repair_checksums(&mut sealed).is_some() {
+        check_table(&sealed);
     }
 }
 
-fn judge(bytes: &[u8]) {
+fn check_table(bytes: &[u8]) {
     let fs = SimFileSystem::new(0);
     let path = Path::new("/000001.sst");
     fs.create(path).and_then(|file| file.write_at(bytes, 0)).expect("written");
@@ -229,7 +229,7 @@ fn walk(table: &Table, forward: bool) -> Result<Vec<(Vec<u8>, Ordinal)>, Error> 
 }
 
 /// Repairs a footer's size, version, checksum and magic.
-fn put_footer_right(bytes: &mut [u8; FOOTER_BYTES], size: u32) {
+fn repair_footer(bytes: &mut [u8; FOOTER_BYTES], size: u32) {
     bytes[16..20].copy_from_slice(&size.to_le_bytes());
     bytes[20..24].copy_from_slice(&VERSION.to_le_bytes());
     let checksum = xxh3_64(&bytes[..FOOTER_BYTES - 16]);
@@ -237,7 +237,7 @@ fn put_footer_right(bytes: &mut [u8; FOOTER_BYTES], size: u32) {
     bytes[FOOTER_BYTES - 8..].copy_from_slice(&MAGIC);
 }
 
-fn put_seal_right(sealed: &mut [u8], uid: TableUid, offset: u32) {
+fn repair_block_checksum(sealed: &mut [u8], uid: TableUid, offset: u32) {
     if let Some((body, checksum)) = sealed.split_last_chunk_mut() {
         *checksum = xxh3_64_with_seed(body, seed(uid, offset)).to_le_bytes();
     }
@@ -245,13 +245,13 @@ fn put_seal_right(sealed: &mut [u8], uid: TableUid, offset: u32) {
 
 /// Repairs the checksum of every block that can be located. Returns `None` if even the footer
 /// cannot be repaired.
-fn put_right(file: &mut [u8]) -> Option<()> {
+fn repair_checksums(file: &mut [u8]) -> Option<()> {
     let size = u32::try_from(file.len()).ok()?;
-    put_footer_right(file.last_chunk_mut()?, size);
+    repair_footer(file.last_chunk_mut()?, size);
     let footer = Footer::decode(file.last_chunk()?, u64::from(size)).ok()?;
     let mut seal = |start: u32, end: u32| {
         let block = file.get_mut(start as usize..end as usize)?;
-        put_seal_right(block, footer.uid, start);
+        repair_block_checksum(block, footer.uid, start);
         unseal(block.to_vec(), footer.uid, start).ok()
     };
     let properties = seal(footer.properties, size - 64);
@@ -272,14 +272,14 @@ fn put_right(file: &mut [u8]) -> Option<()> {
     if properties.index_pieces > 0 {
         let top = places.remove(0);
         for number in 0..top.len() {
-            let BlockHandle { offset, bytes, .. } = top.place(number);
+            let BlockHandle { offset, bytes, .. } = top.handle(number);
             let piece = seal(offset, offset.saturating_add(bytes));
             places.extend(piece.and_then(|payload| IndexBlock::parse(payload).ok()));
         }
     }
     for index in &places {
         for number in 0..index.len() {
-            let BlockHandle { offset, bytes, .. } = index.place(number);
+            let BlockHandle { offset, bytes, .. } = index.handle(number);
             seal(offset, offset.saturating_add(bytes));
         }
     }
@@ -299,7 +299,7 @@ pub(crate) fn parts(file: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let properties = payload(footer.properties, footer.size - 64);
     let top = payload(Properties::decode(&properties).expect("valid").index_top, footer.properties);
     let index = IndexBlock::parse(top.clone()).expect("valid");
-    let BlockHandle { offset, bytes, .. } = index.place(0);
+    let BlockHandle { offset, bytes, .. } = index.handle(0);
     let first = &file[offset as usize..(offset + bytes) as usize];
     let mut parts = vec![
         ("table", file.to_vec()),

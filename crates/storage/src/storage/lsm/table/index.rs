@@ -115,7 +115,7 @@ impl IndexBlock {
             if head_bytes > HEAD_BYTES || (short && (end > start || !padded())) {
                 return Err(format!("index separator {index} has a bad {head_bytes}-byte head"));
             }
-            let place = self.checked_place(index).filter(|place| {
+            let place = self.checked_handle(index).filter(|place| {
                 let bytes = place.bytes as usize;
                 bytes > SEAL_BYTES && bytes <= PAYLOAD_BYTES_MAX + SEAL_BYTES
             });
@@ -159,8 +159,8 @@ impl IndexBlock {
 
     /// Returns the handle of block `index`, counted from the start of this index block.
     #[inline]
-    pub(crate) fn place(&self, index: usize) -> BlockHandle {
-        self.checked_place(index).expect("handles were checked when the index was read")
+    pub(crate) fn handle(&self, index: usize) -> BlockHandle {
+        self.checked_handle(index).expect("handles were checked when the index was read")
     }
 
     /// The separator of block `index`.
@@ -208,7 +208,7 @@ impl IndexBlock {
         parts(a).cmp(&parts(b))
     }
 
-    fn checked_place(&self, index: usize) -> Option<BlockHandle> {
+    fn checked_handle(&self, index: usize) -> Option<BlockHandle> {
         let offset = self.offset(index);
         let end = if index + 1 < self.len { self.offset(index + 1) } else { self.end };
         let number = self.first.wrapping_add(u32::try_from(index).ok()?);
@@ -307,7 +307,7 @@ impl IndexBuilder {
     }
 
     /// Partitions the blocks into ranges whose index pieces are about `bytes` each.
-    pub(crate) fn cut(&self, bytes: usize) -> Vec<Range<usize>> {
+    pub(crate) fn partition(&self, bytes: usize) -> Vec<Range<usize>> {
         let mut runs = Vec::new();
         let (mut start, mut size) = (0, 0);
         for index in 0..self.len() {
@@ -375,7 +375,7 @@ impl IndexBuilder {
 
 /// Returns the shortest prefix of `first` that is greater than `before`. `before` must be less than
 /// `first`.
-pub(crate) fn separate<'a>(before: &[u8], first: &'a [u8]) -> &'a [u8] {
+pub(crate) fn shortest_separator<'a>(before: &[u8], first: &'a [u8]) -> &'a [u8] {
     &first[..min(common_prefix(before, first) + 1, first.len())]
 }
 
@@ -432,7 +432,7 @@ mod tests {
                     offset: number as u32 * BLOCK_BYTES,
                     bytes: BLOCK_BYTES,
                 };
-                prop_assert_eq!(index.place(number), expected);
+                prop_assert_eq!(index.handle(number), expected);
             }
             for (mut key, ordinal, prefixed) in probes {
                 if prefixed {
@@ -455,7 +455,7 @@ mod tests {
             }
             let end = BLOCK_BYTES * separators.len() as u32;
             let mut number = 0;
-            for run in builder.cut(bytes) {
+            for run in builder.partition(bytes) {
                 prop_assert_eq!(run.start, number);
                 let mut payload = Vec::new();
                 builder.encode(run, end, &mut payload);
@@ -463,9 +463,9 @@ mod tests {
                 for index in 0..piece.len() {
                     let (key, ordinal) = builder.separator(number);
                     prop_assert_eq!(piece.separator(index), (key.to_vec(), ordinal));
-                    prop_assert_eq!(piece.place(index).number as usize, number);
-                    prop_assert_eq!(piece.place(index).offset, number as u32 * BLOCK_BYTES);
-                    prop_assert_eq!(piece.place(index).bytes, BLOCK_BYTES);
+                    prop_assert_eq!(piece.handle(index).number as usize, number);
+                    prop_assert_eq!(piece.handle(index).offset, number as u32 * BLOCK_BYTES);
+                    prop_assert_eq!(piece.handle(index).bytes, BLOCK_BYTES);
                     number += 1;
                 }
             }
@@ -476,7 +476,7 @@ mod tests {
         fn separator_lies_between_adjacent_keys(before in arbitrary_key(), first in arbitrary_key()) {
             let (before, first) = if before < first { (before, first) } else { (first, before) };
             prop_assume!(before != first);
-            let separator = separate(&before, &first);
+            let separator = shortest_separator(&before, &first);
             prop_assert!(&before[..] < separator && separator <= &first[..]);
         }
 
@@ -504,7 +504,7 @@ mod tests {
         let Ok(index) = IndexBlock::parse(payload) else { return };
         for number in 0..index.len() {
             let (key, ordinal) = index.separator(number);
-            index.place(number);
+            index.handle(number);
             assert_eq!(index.find(&key, ordinal), number);
         }
     }

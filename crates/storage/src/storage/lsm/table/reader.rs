@@ -54,9 +54,9 @@ pub(crate) enum Index {
     /// There are no data blocks.
     Empty,
     /// An unpartitioned index, which points to the data blocks.
-    Whole(IndexBlock),
+    Unpartitioned(IndexBlock),
     /// The top level of a partitioned index, which points to the index pieces.
-    Cut(IndexBlock),
+    Partitioned(IndexBlock),
 }
 
 impl Table {
@@ -88,7 +88,7 @@ impl Table {
         let index = open_index(&source, &tail, &properties)?;
         let index_bytes = match &index {
             Index::Empty => 0,
-            Index::Whole(index) | Index::Cut(index) => index.memory_bytes(),
+            Index::Unpartitioned(index) | Index::Partitioned(index) => index.memory_bytes(),
         };
         let data = Slots::new(cache, properties.data_blocks, Priority::Data);
         let filter = Slots::new(cache, properties.filter.pieces(), Priority::Meta);
@@ -162,13 +162,13 @@ impl Table {
                 Ok(true)
             }
             BlockLookup::Nothing => Ok(false),
-            BlockLookup::Beyond => self.get_beyond(key, at, visit),
+            BlockLookup::MaybeInNextBlock => self.get_from_next_block(key, at, visit),
         }
     }
 
     /// Continues a lookup in the next block. This is rare, so it simply uses a cursor.
     #[cold]
-    fn get_beyond(
+    fn get_from_next_block(
         &self,
         key: &[u8],
         at: Seqno,
@@ -193,7 +193,7 @@ impl Table {
         if shape.lines == 0 {
             return Ok(self.properties.data_blocks > 0);
         }
-        let (piece, line) = shape.place(hash);
+        let (piece, line) = shape.locate_line(hash);
         if let Some(piece) = self.filter.get(piece) {
             return Ok(piece.may_contain(line, hash, shape.probes));
         }
@@ -217,15 +217,15 @@ impl Table {
     fn locate(&self, key: &[u8], target: Ordinal) -> Result<Option<BlockHandle>> {
         match &self.index {
             Index::Empty => Ok(None),
-            Index::Whole(index) => Ok(Some(index.place(index.find(key, target)))),
-            Index::Cut(top) => {
-                let place = top.place(top.find(key, target));
+            Index::Unpartitioned(index) => Ok(Some(index.handle(index.find(key, target)))),
+            Index::Partitioned(top) => {
+                let place = top.handle(top.find(key, target));
                 let held = self.index_pieces.get(place.number);
                 let place = if let Some(piece) = held {
-                    piece.place(piece.find(key, target))
+                    piece.handle(piece.find(key, target))
                 } else {
                     let piece = self.index_piece(place)?;
-                    piece.block().place(piece.block().find(key, target))
+                    piece.block().handle(piece.block().find(key, target))
                 };
                 Ok(Some(place))
             }
@@ -260,7 +260,7 @@ impl Table {
             let corruption = |reason| self.source.corruption(place.offset, reason);
             let piece = IndexBlock::parse(payload).map_err(corruption)?;
             let footer = self.source.footer();
-            check_data_places(&piece, footer.filter, self.properties.data_blocks)
+            check_data_handles(&piece, footer.filter, self.properties.data_blocks)
                 .map_err(corruption)?;
             let bytes = piece.memory_bytes();
             Ok((piece, bytes))
@@ -354,16 +354,16 @@ fn open_index(source: &Source, tail: &Tail, properties: &Properties) -> Result<I
     };
     let complete = index.first() == 0
         && index.len() == blocks as usize
-        && index.place(0).offset == from
+        && index.handle(0).offset == from
         && index.end() == to;
     if !complete {
         return Err(corruption("the index does not cover all blocks".to_owned()));
     }
-    Ok(if cut { Index::Cut(index) } else { Index::Whole(index) })
+    Ok(if cut { Index::Partitioned(index) } else { Index::Unpartitioned(index) })
 }
 
 /// Checks that an index piece points only to existing data blocks.
-fn check_data_places(
+fn check_data_handles(
     piece: &IndexBlock,
     data_end: u32,
     blocks: u32,

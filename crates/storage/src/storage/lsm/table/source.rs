@@ -17,10 +17,10 @@ use crate::util::fs::{File, Operation};
 const TAIL_BYTES: u64 = 64 << 10;
 
 /// Initial readahead size once a cursor moves to an adjacent block. Doubles with each further read.
-const AHEAD_BYTES_MIN: u32 = 16 << 10;
+const READAHEAD_BYTES_MIN: u32 = 16 << 10;
 
 /// Maximum readahead size for a scan.
-const AHEAD_BYTES_MAX: u32 = 256 << 10;
+const READAHEAD_BYTES_MAX: u32 = 256 << 10;
 
 /// Read size for a single pass over a whole table.
 const SEQUENTIAL_BYTES: u32 = 1 << 20;
@@ -201,7 +201,7 @@ impl Readahead {
         let in_a_row = self.last.is_some_and(|last| last.abs_diff(number) == 1);
         match self.access {
             Access::Scan | Access::Hidden if in_a_row => {
-                (self.window * 2).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX)
+                (self.window * 2).clamp(READAHEAD_BYTES_MIN, READAHEAD_BYTES_MAX)
             }
             Access::Point | Access::Scan | Access::Hidden => 0,
             Access::Sequential => SEQUENTIAL_BYTES,

@@ -50,14 +50,14 @@ impl Table {
             if index.end() > start {
                 return Err(source.corruption(start, "the index points past its own offset"));
             }
-            Ok((0..index.len()).map(|number| index.place(number)).collect())
+            Ok((0..index.len()).map(|number| index.handle(number)).collect())
         };
         let top = || children(self.properties().index_top, footer.properties);
         let mut blocks = Vec::new();
         match self.index() {
             Index::Empty => {}
-            Index::Whole(_) => blocks = top()?,
-            Index::Cut(_) => {
+            Index::Unpartitioned(_) => blocks = top()?,
+            Index::Partitioned(_) => {
                 for piece in top()? {
                     blocks.extend(children(piece.offset, piece.offset + piece.bytes)?);
                 }
@@ -109,11 +109,11 @@ impl Table {
         let top_end = source.footer().properties;
         match self.index() {
             Index::Empty => Ok(()),
-            Index::Whole(_) => walk.add_blocks(&read(top_start, top_end)?, top_start),
-            Index::Cut(_) => {
+            Index::Unpartitioned(_) => walk.add_blocks(&read(top_start, top_end)?, top_start),
+            Index::Partitioned(_) => {
                 let top = read(top_start, top_end)?;
                 for number in 0..top.len() {
-                    let BlockHandle { offset, bytes, .. } = top.place(number);
+                    let BlockHandle { offset, bytes, .. } = top.handle(number);
                     let piece = read(offset, offset + bytes)?;
                     if piece.separator(0) != top.separator(number) {
                         return Err(source.corruption(offset, "top-level index key mismatch"));
@@ -180,7 +180,7 @@ impl<'a> Walk<'a> {
     fn add_blocks(&mut self, index: &IndexBlock, index_offset: u32) -> Result<()> {
         let source = self.table.source();
         for number in 0..index.len() {
-            let place = index.place(number);
+            let place = index.handle(number);
             if place.offset != self.position || place.number != self.seen.data_blocks {
                 let reason = format!("data block {} has a wrong offset or number", place.number);
                 return Err(source.corruption(index_offset, reason));
@@ -233,7 +233,7 @@ impl<'a> Walk<'a> {
         }
         let shape = self.seen.filter;
         if shape.lines > 0 {
-            let (piece, line) = shape.place(hash);
+            let (piece, line) = shape.locate_line(hash);
             if !self.filter[piece as usize].may_contain(line, hash, shape.probes) {
                 return Err(format!("entry {index} is not in the filter"));
             }

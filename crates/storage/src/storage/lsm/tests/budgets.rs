@@ -3,7 +3,7 @@
 use super::*;
 use crate::storage::lsm::testing::allocations;
 use crate::storage::testing::put;
-use crate::storage::tests::full_disk::takes_deletes_only;
+use crate::storage::tests::full_disk::assert_accepts_only_deletes;
 
 fn open_with(fs: &SimFileSystem, options: LsmOptions) -> LsmEnvironment {
     LsmEnvironment::open(Arc::new(fs.clone()), DIRECTORY, options).expect("opens")
@@ -146,7 +146,7 @@ fn a_disk_that_is_nearly_full_takes_deletes_only() {
     // This leaves half of the reserve.
     fs.set_capacity(fs.used() + reserve / 2);
     let environment = open_with(&fs, options());
-    takes_deletes_only(&environment, Path::new(DIRECTORY));
+    assert_accepts_only_deletes(&environment, Path::new(DIRECTORY));
 
     let engine = environment.open("main").expect("opens");
     fs.set_capacity(u64::MAX);

@@ -123,7 +123,7 @@ impl Sample {
 
     /// Opens and reads everything. The content must be the newest, or an older state that `extent`
     /// allows. Returns all errors encountered.
-    fn judge(&self, fs: &SimFileSystem, extent: Extent, what: &str) -> Vec<Error> {
+    fn check_reads(&self, fs: &SimFileSystem, extent: Extent, what: &str) -> Vec<Error> {
         let (errors, used) = allocations(|| self.read_all(fs, extent, what));
         assert!(
             used.largest_bytes <= ALLOCATION_BYTES_MAX,
@@ -260,7 +260,7 @@ fn overwrite(fs: &SimFileSystem, path: &Path, bytes: &[u8]) {
 }
 
 /// Returns a sample of offsets to corrupt, which is sparser within long runs of zeros.
-fn places(bytes: &[u8]) -> Vec<usize> {
+fn corruption_offsets(bytes: &[u8]) -> Vec<usize> {
     if std::env::var_os("KVSTORE_TEST_EVERY_BYTE").is_some() {
         return (0..bytes.len()).collect();
     }
@@ -282,11 +282,13 @@ fn every_flipped_byte_is_reported_with_its_file_or_harmless() {
     let (mut refused, mut flipped) = (0, 0);
     for (path, bytes) in sample.files() {
         let extent = Extent::of(&path);
-        for (at, mask) in places(&bytes).into_iter().zip([0x01, 0x80, 0x10, 0xff].iter().cycle()) {
+        for (at, mask) in
+            corruption_offsets(&bytes).into_iter().zip([0x01, 0x80, 0x10, 0xff].iter().cycle())
+        {
             let fs = sample.fs.restart_killed();
             fs.corrupt(&path, at as u64, *mask).expect("a byte of the file");
             let what = format!("{} at {at} of {}, mask {mask:#x}", path.display(), bytes.len());
-            let errors = sample.judge(&fs, extent, &what);
+            let errors = sample.check_reads(&fs, extent, &what);
             assert_names(&errors, &[&path], &what);
             // Most zeros are reserved space.
             if bytes[at] != 0 {
@@ -305,11 +307,11 @@ fn truncated_file_is_reported_or_loses_nothing() {
     let sample = Sample::new();
     for (path, bytes) in sample.files() {
         let extent = Extent::of(&path);
-        for size in places(&bytes) {
+        for size in corruption_offsets(&bytes) {
             let fs = sample.fs.restart_killed();
             overwrite(&fs, &path, &bytes[..size]);
             let what = format!("{} cut to {size} of {}", path.display(), bytes.len());
-            assert_names(&sample.judge(&fs, extent, &what), &[&path], &what);
+            assert_names(&sample.check_reads(&fs, extent, &what), &[&path], &what);
         }
     }
 }
@@ -328,14 +330,14 @@ fn swapped_files_are_detected_and_named() {
             overwrite(&fs, one, others);
             overwrite(&fs, other, its);
             let what = format!("{} and {} swapped", one.display(), other.display());
-            let errors = sample.judge(&fs, Extent::Exact, &what);
+            let errors = sample.check_reads(&fs, Extent::Exact, &what);
             assert_names(&errors, &[one, other], &what);
             assert!(!errors.is_empty() || one.ends_with("CURRENT"), "{what}");
             // Also copy one file over the other, so that the same content exists under both names.
             let fs = sample.fs.restart_killed();
             overwrite(&fs, other, its);
             let what = format!("{} also under the name of {}", one.display(), other.display());
-            let errors = sample.judge(&fs, Extent::Exact, &what);
+            let errors = sample.check_reads(&fs, Extent::Exact, &what);
             assert_names(&errors, &[one, other], &what);
             refused += usize::from(!errors.is_empty());
         }
@@ -351,7 +353,7 @@ fn removed_file_is_reported_by_name_or_not_needed() {
         let fs = sample.fs.restart_killed();
         fs.remove(path).expect("removes");
         let what = format!("{} removed", path.display());
-        assert_names(&sample.judge(&fs, Extent::Exact, &what), &[path], &what);
+        assert_names(&sample.check_reads(&fs, Extent::Exact, &what), &[path], &what);
     }
 }
 
@@ -365,7 +367,7 @@ fn an_older_copy_of_a_file_is_refused_or_changes_nothing() {
         let fs = sample.fs.restart_killed();
         overwrite(&fs, &path, old);
         let what = format!("an older {}", path.display());
-        let errors = sample.judge(&fs, Extent::Exact, &what);
+        let errors = sample.check_reads(&fs, Extent::Exact, &what);
         println!("{what}: {errors:?}");
         different += 1;
     }

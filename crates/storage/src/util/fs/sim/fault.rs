@@ -95,7 +95,7 @@ impl Fault {
     }
 
     /// Counts the call, and returns true if the fault fires on it.
-    pub(super) fn strikes(&mut self, operation: Operation, path: &Path, step: u64) -> bool {
+    pub(super) fn fires(&mut self, operation: Operation, path: &Path, step: u64) -> bool {
         match &mut self.trigger {
             Trigger::Step(at) => operation.is_step() && *at == step,
             Trigger::Calls { operation: wanted, path: part, skip, times } => {

@@ -287,7 +287,7 @@ impl State {
         self.check_alive()?;
         let mut effect = None;
         for fault in &mut self.faults {
-            if fault.strikes(operation, path, self.step) && effect.is_none() {
+            if fault.fires(operation, path, self.step) && effect.is_none() {
                 effect = Some(fault.effect.at(operation));
             }
         }
@@ -310,7 +310,7 @@ impl State {
         if self.crashed { Err(io::Error::other("simulated power loss")) } else { Ok(()) }
     }
 
-    fn check_room(&self, sectors: u64) -> io::Result<()> {
+    fn check_capacity(&self, sectors: u64) -> io::Result<()> {
         let free =
             || (self.capacity / SECTOR_BYTES as u64).saturating_sub(self.tree.sectors_used());
         if sectors == 0 || self.capacity == u64::MAX || sectors <= free() {
@@ -517,7 +517,7 @@ impl File for SimFile {
             }
             return Err(effect.error());
         }
-        state.check_room(state.tree.file(self.node)?.sectors_needed(offset, length))?;
+        state.check_capacity(state.tree.file(self.node)?.sectors_needed(offset, length))?;
         state.tree.file_mut(self.node)?.write(bytes, offset);
         Ok(())
     }
@@ -555,7 +555,7 @@ impl File for SimFile {
         self.check_writable()?;
         let mut state = self.fs.shared.state.lock();
         state.call(Operation::Allocate, &self.path, 0, len)?;
-        state.check_room(state.tree.file(self.node)?.sectors_needed(0, len))?;
+        state.check_capacity(state.tree.file(self.node)?.sectors_needed(0, len))?;
         state.tree.file_mut(self.node)?.allocate(len);
         Ok(())
     }

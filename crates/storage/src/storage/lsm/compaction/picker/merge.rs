@@ -22,7 +22,7 @@ impl Picker<'_> {
     /// rewriting, if there are any, and otherwise merges all of level 0.
     pub(super) fn level_zero(self) -> Option<CompactionPlan> {
         let tables = self.version.level(0).tables();
-        if tables.is_empty() || self.any_taken(tables) {
+        if tables.is_empty() || self.any_compacting(tables) {
             return None;
         }
         let to = Shape::of(self.version, self.options).base();
@@ -59,7 +59,7 @@ impl Picker<'_> {
         });
         self.version.level(to).range(span).is_empty()
             && grandparents <= GRANDPARENT_TABLES_MAX * self.options.table_bytes
-            && !self.hints.running.puts(to, span)
+            && !self.hints.running.has_output_overlapping(to, span)
     }
 
     /// Plans a compaction from `level` to the next level. Moves about `excess` bytes of tables that
@@ -67,7 +67,7 @@ impl Picker<'_> {
     /// like RocksDB's `kMinOverlappingRatio`.
     pub(super) fn shrink(self, level: usize, excess: u64) -> Option<CompactionPlan> {
         let tables = self.version.level(level).tables();
-        let idle = |table: &&Arc<TableFile>| !self.hints.running.takes(table);
+        let idle = |table: &&Arc<TableFile>| !self.hints.running.has_input(table);
         let mut moved = 0;
         let movable: Vec<_> = tables
             .iter()
@@ -107,7 +107,7 @@ impl Picker<'_> {
         let from = self.version.level(level);
         let to = self.version.level(level + 1);
         let table = &from.tables()[index];
-        if self.hints.running.takes(table) {
+        if self.hints.running.has_input(table) {
             return None;
         }
         if self.fits_below(Span::of(table), level + 1) {
@@ -115,14 +115,14 @@ impl Picker<'_> {
             return Some(CompactionPlan::Move { input: Input { level, tables }, to: level + 1 });
         }
         let into = to.range(Span::of(table));
-        let taken = self.grown(level, index..index + 1, &into);
+        let taken = self.expand_inputs(level, index..index + 1, &into);
         let (tables, into) = (&from.tables()[taken], &to.tables()[into]);
         self.allowed(merge(level, tables, level + 1, into))
     }
 
     /// Expands the inputs with tables of `level` that lie within the merge's key range, and thus
     /// add no inputs from the next level.
-    fn grown(self, level: usize, taken: Range<usize>, into: &Range<usize>) -> Range<usize> {
+    fn expand_inputs(self, level: usize, taken: Range<usize>, into: &Range<usize>) -> Range<usize> {
         let (from, to) = (self.version.level(level), self.version.level(level + 1));
         let both = from.tables()[taken.clone()].iter().chain(&to.tables()[into.clone()]);
         let Some(hull) = Span::hull(both) else { return taken };
@@ -134,7 +134,7 @@ impl Picker<'_> {
         let tables = &from.tables()[start..end];
         let bytes: u64 = tables.iter().map(|table| table.size_bytes()).sum();
         let too_much = bytes > GROWN_TABLES_MAX * self.options.table_bytes;
-        if too_much || self.any_taken(tables) { taken } else { start..end }
+        if too_much || self.any_compacting(tables) { taken } else { start..end }
     }
 
     /// Plans the removal of a table's dead entries. Rewrites the table in place if no deeper level
@@ -144,7 +144,7 @@ impl Picker<'_> {
             return self.level_zero();
         }
         let table = &self.version.level(level).tables()[index];
-        if !self.is_last(level, Span::of(table)) {
+        if !self.is_bottommost(level, Span::of(table)) {
             return self.push_down(level, index);
         }
         let tables = std::slice::from_ref(table);
@@ -152,7 +152,7 @@ impl Picker<'_> {
     }
 
     /// True if no level below `level` overlaps `span`.
-    pub(super) fn is_last(self, level: usize, span: Span<'_>) -> bool {
+    pub(super) fn is_bottommost(self, level: usize, span: Span<'_>) -> bool {
         (level + 1..=LAST_LEVEL).all(|below| self.version.level(below).range(span).is_empty())
     }
 }

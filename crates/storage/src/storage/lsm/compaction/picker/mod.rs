@@ -274,8 +274,8 @@ impl Picker<'_> {
         if crowded { self.level_zero() } else { None }
     }
 
-    fn any_taken<'t>(self, tables: impl IntoIterator<Item = &'t Arc<TableFile>>) -> bool {
-        tables.into_iter().any(|table| self.hints.running.takes(table))
+    fn any_compacting<'t>(self, tables: impl IntoIterator<Item = &'t Arc<TableFile>>) -> bool {
+        tables.into_iter().any(|table| self.hints.running.has_input(table))
     }
 
     /// Returns the plan, unless it conflicts with a running compaction.
@@ -298,7 +298,7 @@ impl Picker<'_> {
 
     /// Returns the size of a level, excluding tables that are being compacted.
     fn idle_bytes(self, level: usize) -> u64 {
-        let idle = |table: &&Arc<TableFile>| !self.hints.running.takes(table);
+        let idle = |table: &&Arc<TableFile>| !self.hints.running.has_input(table);
         self.version.level(level).tables().iter().filter(idle).map(|table| table.size_bytes()).sum()
     }
 }

@@ -58,12 +58,12 @@ impl RunningCompactions {
     }
 
     /// True if `table` is an input of a running compaction.
-    pub(crate) fn takes(&self, table: &TableFile) -> bool {
+    pub(crate) fn has_input(&self, table: &TableFile) -> bool {
         self.jobs.iter().any(|job| job.tables.contains(&table.number()))
     }
 
     /// True if a running compaction may write keys within `span` to `level`.
-    pub(crate) fn puts(&self, level: usize, span: Span<'_>) -> bool {
+    pub(crate) fn has_output_overlapping(&self, level: usize, span: Span<'_>) -> bool {
         let into = |job: &&Job| job.choice.to() == Some(level);
         let overlaps = |job: &Job| job.choice.put_spans().iter().any(|put| put.overlaps(span));
         self.jobs.iter().filter(into).any(overlaps)
@@ -71,7 +71,8 @@ impl RunningCompactions {
 
     /// True if `choice` does not conflict with any running compaction.
     pub(crate) fn allows(&self, choice: &CompactionPlan) -> bool {
-        let puts = |to| choice.put_spans().into_iter().any(|span| self.puts(to, span));
-        !choice.tables().any(|table| self.takes(table)) && !choice.to().is_some_and(puts)
+        let puts =
+            |to| choice.put_spans().into_iter().any(|span| self.has_output_overlapping(to, span));
+        !choice.tables().any(|table| self.has_input(table)) && !choice.to().is_some_and(puts)
     }
 }

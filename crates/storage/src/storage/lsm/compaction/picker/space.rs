@@ -30,7 +30,7 @@ impl Picker<'_> {
     }
 
     fn is_dead(self, level: usize, table: &Arc<TableFile>) -> bool {
-        if self.hints.running.takes(table) {
+        if self.hints.running.has_input(table) {
             return false;
         }
         self.hints.deletions.iter().any(|run| self.is_deleted(table, run))
@@ -44,7 +44,7 @@ impl Picker<'_> {
                 && Span::of(other).overlaps(Span::of(table))
         };
         let among_level_zero = level == 0 && self.version.level(0).tables().iter().any(older);
-        !among_level_zero && self.is_last(level, Span::of(table))
+        !among_level_zero && self.is_bottommost(level, Span::of(table))
     }
 
     /// True if newer range deletions shadow the entire table for every reader that can see any of

@@ -130,7 +130,7 @@ fn truncating_an_open_table_is_reported_as_corruption() {
 
 /// Returns the byte range of each sealed block in a table, cross-checked against the section
 /// offsets.
-fn block_places(bytes: &[u8]) -> Vec<(usize, usize)> {
+fn block_ranges(bytes: &[u8]) -> Vec<(usize, usize)> {
     let fs = file_system_with(bytes);
     let (table, footer) = {
         let table = open(&fs, &BlockCache::new(0)).expect("valid");
@@ -171,7 +171,7 @@ fn block_or_footer_from_another_table_is_rejected() {
     let (ours, theirs) = (table_bytes(5, &options), table_bytes(6, &options));
     assert_eq!(ours.len(), theirs.len());
     let footer = (ours.len() - FOOTER_BYTES, ours.len());
-    let places = block_places(&ours);
+    let places = block_ranges(&ours);
     assert!(places.len() > 8, "{places:?}");
     for &(start, end) in places.iter().chain([&footer]) {
         let mut bytes = ours.clone();
@@ -183,7 +183,7 @@ fn block_or_footer_from_another_table_is_rejected() {
 #[test]
 fn misplaced_block_is_rejected() {
     let intact = table_bytes(5, &options(Compression::None, true));
-    let places = block_places(&intact);
+    let places = block_ranges(&intact);
     for &(start, end) in &places {
         for &(other_start, other_end) in &places {
             if start == other_start {
@@ -217,7 +217,7 @@ proptest! {
         kind in prop_oneof![9 => Just(0u8), 1 => 0..4u8],
     ) {
         let mut bytes = table_bytes(5, &options(Compression::None, cut));
-        let places = block_places(&bytes);
+        let places = block_ranges(&bytes);
         for (place, at, byte, near_end) in corruptions {
             let (start, end) = places[place.index(places.len())];
             let mut payload = bytes[start..end - SEAL_BYTES].to_vec();
