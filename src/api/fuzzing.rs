@@ -43,7 +43,7 @@ pub fn access_document(data: &[u8]) {
     let is_admin = allow(&nobody, Permission::Admin).is_ok();
     assert!(
         !is_admin || document.users.contains_key("anonymous"),
-        "anonymous is an admin without a grant"
+        "the anonymous user has admin permission although no role grants it"
     );
 }
 

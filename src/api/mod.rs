@@ -179,7 +179,7 @@ impl Api {
         }
         Err(Error::new(
             Reason::NotServing,
-            "the node is stopping, or has left its cluster; it was not applied; try another node",
+            "the request was rejected because the node is stopping, or has left its cluster; it was not applied; try another node",
         ))
     }
 }

@@ -370,7 +370,7 @@ async fn other_methods_return_405_with_an_allow_header() {
         assert_eq!((got.status, got.header("allow")), (405, "GET,HEAD"), "{path}");
         let expected = json!({
             "timestamp": "2026-11-24T02:50:03.123+00:00", "status": 405, "error": "Method Not Allowed",
-            "message": "POST is not supported here; this is read only", "path": path,
+            "message": "POST is not supported here; this endpoint is read-only", "path": path,
         });
         assert_eq!(got.json(), expected);
     }

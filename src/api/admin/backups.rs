@@ -122,20 +122,20 @@ pub(in crate::api) async fn load(agent: &Agent, request: LoadRowsRequest) -> Res
 fn row(row: LoadedRow) -> Result<LoadRow> {
     let LoadedRow { key, value, version, lives_ms } = row;
     let key =
-        Key::new(key).map_err(|_| Error::new(Reason::InvalidKey, "a row has an invalid key"))?;
+        Key::new(key).map_err(|_| Error::new(Reason::InvalidKey, "a backup record has an invalid key"))?;
     let value = match value {
         Some(LoadedValue::Json(text)) => {
             let text = std::str::from_utf8(&text).ok();
             let text = text
-                .ok_or_else(|| Error::new(Reason::InvalidJson, "a document is not valid UTF-8"))?;
+                .ok_or_else(|| Error::new(Reason::InvalidJson, "the JSON value of a backup record is not valid UTF-8"))?;
             validate::json_text(text)?;
             Value::Json(bytes::Bytes::copy_from_slice(text.as_bytes()))
         }
         Some(LoadedValue::Raw(bytes)) => Value::Raw(bytes),
-        None => return Err(Error::new(Reason::InvalidValue, "a row has no value")),
+        None => return Err(Error::new(Reason::InvalidValue, "a backup record has no value")),
     };
     if version == 0 || lives_ms == Some(0) {
-        let message = "a row's version and lifetime must be at least 1";
+        let message = "a backup record's version and lifetime must be at least 1";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     Ok(LoadRow { key, value, version: Version(version), lives_ms })

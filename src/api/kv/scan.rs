@@ -70,7 +70,7 @@ impl Api {
             request;
         let query = self.query(start_key, end_key, prefix.as_deref(), *reverse, *keys_only)?;
         if *limit == Some(0) {
-            let message = "limit is 0; it must be at least 1, and absent for no limit";
+            let message = "limit is 0; it must be at least 1, or omitted for no limit";
             return Err(Error::new(Reason::InvalidLimit, message));
         }
         allow(&call.caller, Permission::ReadRange(query.range())).map(drop)?;

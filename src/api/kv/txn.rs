@@ -127,7 +127,7 @@ fn checked_operations(
     let mut written = HashSet::new();
     for (position, operation) in (0..).zip(&operations) {
         if !matches!(operation, Operation::Get { .. }) && !written.insert(operation.key()) {
-            let message = "the list writes this key twice";
+            let message = "the transaction's operation list writes this key twice";
             return Err(within(list, position, &Error::new(Reason::InvalidRequest, message)));
         }
     }

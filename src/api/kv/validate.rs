@@ -137,7 +137,7 @@ pub(in crate::api) fn ttl(seconds: Option<u32>) -> Result<Option<TtlSeconds>> {
     seconds
         .map(|seconds| {
             NonZeroU32::new(seconds).ok_or_else(|| {
-                let message = "ttl is 0; it must be at least 1 second, and absent for a key that does not expire";
+                let message = "ttl is 0; it must be at least 1 second, or omitted for a key that does not expire";
                 Error::new(Reason::InvalidTtl, message)
             })
         })
@@ -276,7 +276,7 @@ pub(in crate::api) fn address(address: String) -> Result<String> {
 pub(in crate::api) fn replacement(request: ReplaceNodeRequest) -> Result<(NodeName, NodeName)> {
     let (leaving, by) = (node("id", request.id)?, node("by", request.by)?);
     if leaving == by {
-        let message = format!("{by} cannot replace itself; set `by` to a different node");
+        let message = format!("node {by} cannot replace itself; set `by` to a different node");
         return Err(Error::new(Reason::InvalidRequest, message).with("field", "by"));
     }
     Ok((leaving, by))

@@ -97,7 +97,7 @@ impl Api {
             ("", true) => Start::State,
             (token, false) => Start::Token(token),
             (_, true) => {
-                let message = "state and token are mutually exclusive: a token resumes after the initial state";
+                let message = "the watch fields state and token are mutually exclusive: set state to start with the current values, or token to resume a watch";
                 return Err(Error::new(Reason::InvalidRequest, message));
             }
         };

@@ -99,7 +99,7 @@ impl InFlight {
 }
 
 fn overloaded(limit: &str, what: String, max: usize, unit: &str) -> Error {
-    Error::overloaded(format!("{what}; it was not applied ({limit})"), RETRY_AFTER)
+    Error::overloaded(format!("{what}; the request was not applied ({limit})"), RETRY_AFTER)
         .with("limit", limit)
         .with("max", max)
         .with("unit", unit)

@@ -82,7 +82,7 @@ impl OriginPolicy {
         }
         let origin = origin.unwrap_or("another site");
         let message = format!(
-            "a cross-origin write from {origin} is not allowed; it was not applied; add the origin to kvstore.cors.origins"
+            "a cross-origin write from {origin} is not allowed; the write was not applied; add the origin to kvstore.cors.origins"
         );
         Err(Error::new(Reason::CrossOrigin, message).with("origin", origin))
     }

@@ -78,11 +78,11 @@ impl Conditions {
             Tags::Listed(tags) => tags.iter().any(|tag| tag.is_weak && tag.names(version)),
         };
         let message = if self.matches(version) {
-            format!("{state}, which If-None-Match rules out")
+            format!("{state}, which does not satisfy If-None-Match")
         } else if self.matching.as_ref().is_some_and(is_weak) {
-            format!("{state}, which If-Match names by a weak tag; leave out the W/")
+            format!("{state}, but If-Match gives that version as a weak ETag, which never matches; leave out the W/")
         } else {
-            format!("{state}, which If-Match does not list")
+            format!("{state}, which does not satisfy If-Match")
         };
         let error = Error::new(Reason::VersionMismatch, message);
         if version == NO_VERSION { error } else { error.with("actual", version) }

@@ -175,7 +175,7 @@ fn in_body(path: &str, content: &[u8]) -> Option<Error> {
         }
     }
     if seen.contains("value") && seen.contains("raw") {
-        let message = "value and raw are both given; a key holds one of them";
+        let message = "value and raw are both given; set only one of these fields";
         return Some(Error::new(Reason::InvalidValue, message));
     }
     None

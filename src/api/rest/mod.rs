@@ -100,7 +100,7 @@ impl Rest {
         let path = head.uri.path();
         let target = match Target::parse(path) {
             Ok(Target::Unknown) => {
-                let message = format!("there is no path {path:?}; /openapi.json lists all");
+                let message = format!("there is no path {path:?}; /openapi.json lists all paths");
                 Err(Error::new(Reason::UnknownPath, message))
             }
             parsed => parsed,
@@ -159,7 +159,7 @@ impl Rest {
             _ if !paths::takes_post(asked.path) => self.run(asked, &asked.query).await,
             _ => {
                 let message =
-                    "If-Match and If-None-Match are conditions on one key; this path has none";
+                    "If-Match and If-None-Match are conditions on one key, but this path does not name a key";
                 Err(Error::new(Reason::InvalidRequest, message))
             }
         }

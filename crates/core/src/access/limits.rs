@@ -50,7 +50,7 @@ impl Limits {
         let running = CallPermit(Arc::clone(self));
         if self.in_flight > 0 && before >= self.in_flight {
             let message = format!(
-                "the user has {before} calls in flight, and the limit is {}; it was not applied",
+                "the user has {before} calls in flight, and the limit is {}; the request was not applied",
                 self.in_flight
             );
             return Err(Error::quota(message, RETRY_AFTER).with("max", self.in_flight));
@@ -72,7 +72,7 @@ impl Limits {
             let wait = Duration::from_nanos((due + step).saturating_sub(now + SECOND));
             let rate = self.rate;
             let message =
-                format!("the user is limited to {rate} calls per second; it was not applied");
+                format!("the user is limited to {rate} calls per second; the request was not applied");
             Error::quota(message, wait.max(Duration::from_millis(1))).with("max", rate)
         })
     }

@@ -241,7 +241,7 @@ impl Table {
         } else if !claims.is_key_trusted() {
             "the key that signed the JWT was removed"
         } else if people.users.get(&*claims.subject).is_some_and(|user| user.disabled) {
-            "the user in sub of the JWT is disabled"
+            "the user in the JWT's sub claim is disabled"
         } else {
             let roles = claims.roles.iter().cloned().collect();
             let rights = people.rights(&User { roles, ..User::default() });
@@ -390,7 +390,7 @@ impl Access {
 
     fn signed(&self, table: &Table, token: &str, now: Timestamp) -> Result<Caller> {
         let Some(issuer) = &*self.issuer.load() else {
-            let why = "not a cluster token, and kvstore.security.jwt.issuer is not set";
+            let why = "the credential is not a cluster token, and JWTs are disabled because kvstore.security.jwt.issuer is not set";
             return Err(table.unknown().because(why));
         };
         let is_current = |caller: &Caller| table.is_current(caller, now);

@@ -246,7 +246,7 @@ fn denied_key<'a>(rights: &Rights, need: Permission<'a>) -> Option<&'a [u8]> {
 #[cold]
 fn denial(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
     if !known.is_user() {
-        let message = "this needs a credential: a token (authorization: Bearer) or a user certificate; create a token with kvstore token create";
+        let message = "this request needs a credential: a token (authorization: Bearer) or a user certificate; create a token with kvstore token create";
         return Error::new(Reason::LoginRequired, message);
     }
     let below = |keys: &Keys| match keys.prefixes() {
@@ -268,7 +268,7 @@ fn denial(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
         Permission::Write(_) | Permission::WriteAll(_) => {
             let keys = below(&known.rights.write);
             format!(
-                "user {name} may write {keys}, which does not cover this write; it was not applied"
+                "user {name} may write {keys}, which does not cover this write; the write was not applied"
             )
         }
         Permission::WriteRange(_) => {
@@ -280,14 +280,14 @@ fn denial(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
         Permission::Each { .. } => {
             let (read, write) = (below(&known.rights.read), below(&known.rights.write));
             format!(
-                "user {name} may read {read} and write {write}, which does not cover this transaction; it was not applied"
+                "user {name} may read {read} and write {write}, which does not cover this transaction; the transaction was not applied"
             )
         }
         Permission::Observe => {
             format!("user {name} may not view nodes and metrics; this requires role {OBSERVER}")
         }
         Permission::Known | Permission::Admin => {
-            format!("user {name} may not do this; it requires role {ADMIN}")
+            format!("user {name} may not do this operation, which requires role {ADMIN}")
         }
     };
     let error = Error::new(Reason::NotAllowed, message).with("user", name);

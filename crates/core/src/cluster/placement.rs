@@ -229,7 +229,7 @@ impl Plan {
                     let placed = self.fill_from_ring(slot)
                         || self.fill_by_chain(slot, Self::is_new)
                         || self.fill_by_chain(slot, |_, _, _| true);
-                    debug_assert!(placed, "shard {shard} finds no node within its bound");
+                    debug_assert!(placed, "cannot place a replica of shard {shard}: no eligible node is below its replica limit");
                 }
             }
         }

@@ -163,12 +163,12 @@ impl ClusterState {
     pub fn set(&mut self, settings: Settings) -> Result<(), TransitionError> {
         if !(1..=9).contains(&settings.replication_factor) {
             return refuse(format!(
-                "replication factor {}: it must be 1 to 9",
+                "the replication factor is {}; it must be 1 to 9",
                 settings.replication_factor
             ));
         }
         if !(1..=1_000).contains(&settings.moves_max) {
-            return refuse(format!("moves {}: it must be 1 to 1,000", settings.moves_max));
+            return refuse(format!("the limit on concurrent replica moves is {}; it must be 1 to 1,000", settings.moves_max));
         }
         self.settings = settings;
         self.update_placement();

@@ -92,7 +92,7 @@ impl ClusterState {
         let node = self.node(name)?;
         let (absence, former) = (node.absence, node.meta);
         if absence != Some(Absence::Open) {
-            let other = format!("this cluster knows node {name} with another data directory");
+            let other = format!("node {name} is registered in this cluster with another data directory");
             return refuse(if absence.is_none() {
                 format!(
                     "{other}, which was recently reachable; if {name} runs elsewhere, start this node under another kvstore.node.id; if its directory was wiped or replaced, wait 30 s and run: kvstore node renew {name}"
@@ -151,7 +151,7 @@ impl ClusterState {
             )
         } else {
             format!(
-                "node {name} cannot be renewed: without it {shards} would need {} as well, which is unreachable or still catching up; wait until it is back, or, if its data is lost, see kvstore cluster recover",
+                "node {name} cannot be renewed: without it, a quorum for {shards} requires node {}, which is unreachable or still catching up; wait until that node is back, or, if its data is lost, see kvstore cluster recover",
                 list(missing)
             )
         })
@@ -266,13 +266,13 @@ mod tests {
         let mut state = founded(&["n1", "n2", "n3"]);
         silence(&mut state, &["n2", "n3"]);
         let TransitionError(why) = state.renew(&"n3".into()).expect_err("one of three is left");
-        assert!(why.contains("without it 8 shards would need n2 as well"), "{why}");
+        assert!(why.contains("a quorum for 8 shards requires node n2,"), "{why}");
         silence(&mut state, &["n3"]);
         state.renew(&"n3".into()).expect("n2 is back");
         state.admit(wiped("n3")).expect("its name is released");
         silence(&mut state, &["n2"]);
         let TransitionError(why) = state.renew(&"n2".into()).expect_err("n3 has no data yet");
-        assert!(why.contains("would need n3 as well"), "{why}");
+        assert!(why.contains("requires node n3,"), "{why}");
 
         let mut two = founded(&["n1", "n2"]);
         silence(&mut two, &["n2"]);
