@@ -80,14 +80,14 @@ pub(super) fn newcomer(
     let JoinRequest { address, weight, zone, program, lost_meta_replica, returns } = request;
     if address.len() > ADDRESS_BYTES_MAX {
         return refuse(format!(
-            "its address has {} bytes, at most {ADDRESS_BYTES_MAX} are allowed; correct kvstore.node.host",
+            "the node's address has {} bytes, at most {ADDRESS_BYTES_MAX} are allowed; correct kvstore.node.host",
             address.len()
         ));
     }
     let address = match address.parse::<Endpoint>() {
         Ok(endpoint) => endpoint.to_string(),
         Err(why) => {
-            return refuse(format!("its address is {address:?}, {why}; correct kvstore.node.host"));
+            return refuse(format!("the node's address {address:?} is invalid: {why}; correct kvstore.node.host"));
         }
     };
     let most = Weight::MAX.0;
@@ -108,7 +108,7 @@ pub(super) fn newcomer(
         newest: program.newest,
     });
     if program.release.len() > NAME_BYTES_MAX || program.oldest > program.newest {
-        return refuse("its release name or range of cluster versions is invalid".to_owned());
+        return refuse("the node's release name or range of cluster versions is invalid".to_owned());
     }
     let program = Some(program);
     let Session { node: name, incarnation, .. } = session;

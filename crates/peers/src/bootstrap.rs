@@ -69,7 +69,7 @@ async fn handshake_round(local: &LocalPeer, members: &BTreeSet<NodeName>) -> Rou
     join_all(others.map(async |node| {
         let answer = match local.endpoints_of(node).into_iter().next() {
             Some(endpoint) => dial(local, Some(node), &endpoint).await.map(|dialled| dialled.peer),
-            None => Err(DialError::Unreachable("its address is not known".to_owned())),
+            None => Err(DialError::Unreachable("the peer's address is not known".to_owned())),
         };
         (node.clone(), answer)
     }))
@@ -127,7 +127,7 @@ fn waits_for(round: &Round) -> String {
         .filter_map(|(node, answer)| Some(format!("node {node}: {}", answer.as_ref().err()?)))
         .collect();
     if missing.is_empty() {
-        return "all members are reachable; waiting for the first member by name to form the cluster".to_owned();
+        return "all members are reachable; waiting for the member whose name sorts first to form the cluster".to_owned();
     }
     missing.join("; ")
 }

@@ -128,7 +128,7 @@ pub(super) async fn dial_direct(
         let (mut reader, writer) = halves;
         reader.mark_authenticated();
         let opened = reader.messages::<ExchangeResponse>().next().await;
-        opened.ok_or_else(|| PeerRejection::malformed("the first reply"))??;
+        opened.ok_or_else(|| PeerRejection::malformed("the peer's first response"))??;
         Ok(Some(DirectStream { reader, writer, peer }))
     })
     .await

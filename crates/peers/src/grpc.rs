@@ -115,7 +115,7 @@ impl PeerTransport {
         if !links.contains_key(&key) {
             let addresses = self.local.addresses();
             if !addresses.contains_key(node) {
-                let why = format!("node {node}: its address is not known");
+                let why = format!("node {node}: the peer's address is not known");
                 return Box::pin(std::future::ready(Err(Failure::Unreachable(why))));
             }
             // Drop the links to nodes that are no longer members.

@@ -403,7 +403,7 @@ impl ServerHandshake {
         Err(PeerRejection::new(
             Reason::MembersDiffer,
             format!(
-                "node {} wants to form a cluster of {} with {} shards, node {} one of {} with {} shards; set the same kvstore.cluster.members and kvstore.hash-ring.shards on all nodes",
+                "node {} wants to form a cluster of {} with {} shards, but node {} wants a cluster of {} with {} shards; set the same kvstore.cluster.members and kvstore.hash-ring.shards on all nodes",
                 self.node,
                 list(theirs),
                 self.hello.shards,

@@ -211,7 +211,7 @@ impl Link {
             match timeout_at(deadline, reply).await {
                 Ok(Ok(result)) => result,
                 Ok(Err(_)) => {
-                    Err(Failure::Lost(waiter.shared.error_message("the lane was closed")))
+                    Err(Failure::Lost(waiter.shared.error_message("the peer channel was closed")))
                 }
                 Err(_) => Err(waiter.timeout_failure(timeout)),
             }
@@ -274,12 +274,12 @@ impl Shared {
         match &state.phase {
             Phase::Down(why) => return Err(Failure::Unreachable(why.clone())),
             Phase::Closed => {
-                return Err(Failure::Unreachable(self.error_message("the lane is closed")));
+                return Err(Failure::Unreachable(self.error_message("the peer channel is closed")));
             }
             Phase::Idle | Phase::Connecting | Phase::Open | Phase::Draining => {}
         }
         if state.waiting_bytes >= WAITING_BYTES_MAX {
-            let why = format!("{} bytes are already queued", state.waiting_bytes);
+            let why = format!("the send queue is full: {} bytes are already queued", state.waiting_bytes);
             return Err(Failure::Unreachable(self.error_message(&why)));
         }
         let id = state.next_id;
@@ -481,7 +481,7 @@ async fn run(shared: Arc<Shared>) {
         }
         let places = shared.local.endpoints_of(&shared.node);
         let Some(endpoint) = places.get(misses % places.len().max(1)).cloned() else {
-            let why = shared.error_message("its address is not known");
+            let why = shared.error_message("the peer's address is not known");
             shared.end(Phase::Down(why.clone()), &why);
             sleep(BACKOFF_MAX).await;
             continue;
@@ -572,7 +572,7 @@ async fn serve(shared: &Arc<Shared>, endpoint: &Endpoint, mut replies: Replies) 
                     break format!("no data received for {STALL:?}");
                 }
             }
-            () = &mut moved => break "its address has changed".to_owned(),
+            () = &mut moved => break "the peer's address has changed".to_owned(),
         }
     };
     StreamEnd::Broken(why, replied)

@@ -233,7 +233,7 @@ impl Inner {
         request: JoinRequest,
     ) -> Result<JoinResponse, PeerRejection> {
         let Ok(_permit) = self.admissions.try_acquire() else {
-            let message = format!("{ADMISSIONS_MAX} nodes are joining at the moment");
+            let message = format!("{ADMISSIONS_MAX} nodes are already joining, which is the maximum; retry later");
             return Err(PeerRejection::new(Reason::Busy, message));
         };
         let admits = self.admits.get().ok_or_else(|| self.starting_rejection())?;
@@ -241,7 +241,7 @@ impl Inner {
         let late = PeerRejection::new(
             Reason::NotReady,
             format!(
-                "within {ADMIT_TIMEOUT:?} the cluster did not decide about node {}",
+                "timed out after {ADMIT_TIMEOUT:?} waiting for the cluster to admit or reject node {}",
                 newcomer.name
             ),
         );
@@ -270,9 +270,9 @@ impl Inner {
             return;
         }
         if matches!(refusal.reason, Reason::NotReady | Reason::Busy) {
-            tracing::debug!("refused a node: {refusal}");
+            tracing::debug!("rejected a peer node: {refusal}");
         } else {
-            tracing::warn!("refused a node: {refusal}");
+            tracing::warn!("rejected a peer node: {refusal}");
         }
     }
 }
@@ -425,11 +425,11 @@ mod tests {
         service.admit_with(Arc::clone(&slow) as Arc<dyn AdmissionHandler>);
         let waiting: Vec<_> = (0..ADMISSIONS_MAX).map(|_| admit()).collect();
         slow.came(ADMISSIONS_MAX).await;
-        let busy = (Reason::Busy, "8 nodes are joining at the moment".to_owned());
+        let busy = (Reason::Busy, "8 nodes are already joining, which is the maximum; retry later".to_owned());
         assert_eq!(refusal(admit()).await, busy);
         let began = Instant::now();
         for task in waiting {
-            let late = "within 5s the cluster did not decide about node n9".to_owned();
+            let late = "timed out after 5s waiting for the cluster to admit or reject node n9".to_owned();
             assert_eq!(refusal(task).await, (Reason::NotReady, late));
         }
         assert_eq!(began.elapsed(), ADMIT_TIMEOUT);
@@ -456,11 +456,11 @@ mod tests {
         for (change, why) in [
             (
                 JoinRequest { address: "10.0.0.9".to_owned(), ..request() },
-                "its address is \"10.0.0.9\", the port is missing: expected http://HOST:PORT or HOST:PORT; correct kvstore.node.host".to_owned(),
+                "the node's address \"10.0.0.9\" is invalid: the port is missing: expected http://HOST:PORT or HOST:PORT; correct kvstore.node.host".to_owned(),
             ),
             (
                 JoinRequest { address: long, ..request() },
-                "its address has 260 bytes, at most 259 are allowed; correct kvstore.node.host".to_owned(),
+                "the node's address has 260 bytes, at most 259 are allowed; correct kvstore.node.host".to_owned(),
             ),
             (
                 JoinRequest { weight: 0, ..request() },

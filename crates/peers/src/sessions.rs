@@ -37,7 +37,7 @@ impl Session {
             MembershipState::Formed(ours) => check(ours, &self.node, self.incarnation, self.claim),
             // Sessions are only created after bootstrap, and a formed cluster stays formed.
             MembershipState::Forming(_) | MembershipState::Joining => {
-                Err(PeerRejection::new(Reason::NotReady, "no cluster is formed"))
+                Err(PeerRejection::new(Reason::NotReady, "this node has not formed or joined a cluster yet"))
             }
         }
     }

@@ -79,7 +79,7 @@ impl OutgoingTransfers {
         let files = files.map_err(|why| unreachable(&why))?;
         progress.begin(files.infos.iter().map(|info| info.size).sum());
         let Some(endpoint) = local.endpoints_of(&node).into_iter().next() else {
-            return Err(unreachable("its address is not known"));
+            return Err(unreachable("the peer's address is not known"));
         };
         let dialled = dial(&local, Some(&node), &endpoint).await;
         let dialled = dialled.map_err(|error| unreachable(&error.to_string()))?;

@@ -114,7 +114,7 @@ async fn member_list_mismatch_reports_both_lists() {
     let refusal = outcome(refused).await.expect_err("the lists differ");
     assert_eq!(
         refusal.message,
-        "node n2 wants to form a cluster of n1 and n2 with 4 shards, node n1 one of n1, n2 and n3 with 4 shards; set the same kvstore.cluster.members and kvstore.hash-ring.shards on all nodes"
+        "node n2 wants to form a cluster of n1 and n2 with 4 shards, but node n1 wants a cluster of n1, n2 and n3 with 4 shards; set the same kvstore.cluster.members and kvstore.hash-ring.shards on all nodes"
     );
 }
 

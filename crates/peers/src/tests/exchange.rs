@@ -147,7 +147,7 @@ async fn node_that_moved_is_reached_at_its_new_address() {
     receiver.wait_for_messages(2).await;
     sender.knows(&[&new]);
     let failure = held.await.expect_err("the stream was ended");
-    assert_eq!(failure, Failure::Lost("node n2: its address has changed".into()));
+    assert_eq!(failure, Failure::Lost("node n2: the peer's address has changed".into()));
     assert_eq!(sender.call_until_replied("n2", Lane::Control, "here?").await, "re: here?");
     assert_eq!(new_receiver.received(), ["here?"]);
     drop(old);
@@ -193,7 +193,7 @@ async fn bytes_in_flight_are_limited() {
         }
     };
     let waiting = (MESSAGES - fit + more.len()) * (MESSAGE_BYTES + 64);
-    let expected = format!("node n2: {waiting} bytes are already queued");
+    let expected = format!("node n2: the send queue is full: {waiting} bytes are already queued");
     assert_eq!(refused, Failure::Unreachable(expected));
     assert!(waiting < 2 * IN_FLIGHT_BYTES_MAX + 2 * MESSAGE_BYTES, "{waiting}");
     drop(more);
@@ -223,7 +223,7 @@ async fn call_dropped_before_it_was_written_is_not_delivered() {
 async fn undeliverable_message_is_refused_at_once() {
     let (sender, _receiving) = pair(&Double::new());
     let failure = sender.call("n9", Lane::Control, "hello", TEST_TIMEOUT).await;
-    let expected = Failure::Unreachable("node n9: its address is not known".into());
+    let expected = Failure::Unreachable("node n9: the peer's address is not known".into());
     assert_eq!(failure.expect_err("nobody knows it"), expected);
     let large = vec![0; IN_FLIGHT_BYTES_MAX + 1];
     let failure = sender.call("n2", Lane::Entries, large, TEST_TIMEOUT).await;

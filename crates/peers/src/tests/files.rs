@@ -341,7 +341,7 @@ async fn transfer_to_a_missing_node_fails() {
         world.source.path().to_owned(),
         Arc::default(),
     );
-    let expected = Failure::Unreachable("node n9: its address is not known".into());
+    let expected = Failure::Unreachable("node n9: the peer's address is not known".into());
     assert_eq!(failure.await, Err(expected));
     let nowhere = world.source.path().join("nowhere");
     let transport = &world.sender.transport;

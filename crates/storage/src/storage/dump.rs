@@ -286,7 +286,7 @@ impl DumpReader {
         self.check_seal(&bytes)?;
         if version != VERSION {
             return Err(Error::Invalid(format!(
-                "{} has version {version}; this program reads version {VERSION}",
+                "{} has version {version}; this release reads version {VERSION}",
                 self.path.display()
             )));
         }
@@ -314,7 +314,7 @@ impl DumpReader {
             return Ok(false);
         }
         if length as usize > BLOCK_BYTES_MAX {
-            return Err(self.corruption("block length over the limit"));
+            return Err(self.corruption("dump block length exceeds the limit"));
         }
         let checksum = u32::from_le_bytes(self.read_array()?);
         self.block.resize(length as usize, 0);
@@ -336,7 +336,7 @@ impl DumpReader {
         self.check_seal(&bytes)?;
         let entries = Cursor::new(&rest).u64().expect("the end was read in full");
         if entries != self.entries {
-            return Err(self.corruption("number of entries does not match"));
+            return Err(self.corruption("the number of entries read does not match the count stored in the dump"));
         }
         let mut beyond = [0];
         match self.input.read(&mut beyond) {

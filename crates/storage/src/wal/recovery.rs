@@ -241,7 +241,7 @@ fn replay<E: From<Error>>(
         match stated {
             Some(stated) if stated == end => {}
             Some(stated) if stated < end => {
-                let detail = "the next segment says that this one ends here, but a record follows";
+                let detail = "found a record beyond this segment's end offset, as recorded in the next segment";
                 return Err(Error::corruption(&segment.path, stated, detail).into());
             }
             Some(stated) => {

@@ -215,7 +215,7 @@ fn check_header(bytes: &[u8], path: &Path, number: u32) -> Result<(u32, u32, u32
     if version != VERSION {
         let file = path.display();
         return Err(Error::Invalid(format!(
-            "{file} has version {version} of the log format; this program reads version {VERSION}"
+            "{file} has version {version} of the log format; this release reads version {VERSION}"
         )));
     }
     if stated != number {

@@ -141,7 +141,7 @@ impl<'a> Body<'a> {
         let bytes = u32::try_from(length).ok().filter(|_| length <= BODY_BYTES_MAX);
         let Some(bytes) = bytes else {
             return Err(Error::Invalid(format!(
-                "a record of {length} bytes; at most {BODY_BYTES_MAX} are allowed"
+                "the log record has {length} bytes; at most {BODY_BYTES_MAX} are allowed"
             )));
         };
         let crc = parts.iter().fold(0, |crc, part| crc32c::crc32c_append(crc, part));
@@ -374,7 +374,7 @@ impl State {
         let position = self.end;
         assert!(
             position.segment == segment.number && position.offset + bytes <= segment.bytes,
-            "{bytes} bytes at {position} of segment {}, which has {}",
+            "a write of {bytes} bytes at position {position} must fit in segment {} of {} bytes",
             segment.number,
             segment.bytes
         );

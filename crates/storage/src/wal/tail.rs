@@ -51,7 +51,7 @@ pub(super) fn check_torn_tail(segments: &[&Segment], stop: &ReplayEnd) -> Result
         if let Some(proof) = proof {
             let file = segment.path.display();
             let detail = format!(
-                "the record at offset {proof} of {file} shows that the invalid data had been synced"
+                "the record at offset {proof} of {file} shows that the invalid data had been synced, so this is corruption and not a torn write"
             );
             return Err(search.corruption_error(segments, &detail));
         }

@@ -98,7 +98,7 @@ impl Inspection {
                 ids.insert(id);
             } else if !named.contains(&id) {
                 let path = self.directory.join(id.directory_name());
-                found.remark(&path, "not in the catalogue; the next opening removes it");
+                found.remark(&path, "engine directory is not in the catalogue and will be removed at the next startup");
             }
         }
         let mut flushed = BTreeMap::new();
@@ -236,7 +236,7 @@ impl Inspection {
             found.count(&*self.fs, &path.join(manifest::CURRENT));
             found.count(&*self.fs, &file);
             if manifest.torn > 0 {
-                let remark = format!("torn at offset {}; the next opening clears it", manifest.end);
+                let remark = format!("torn write at offset {}; the torn data will be cleared at the next startup", manifest.end);
                 found.remark(&file, &remark);
             }
         }
@@ -264,7 +264,7 @@ impl Inspection {
                 || FileNumber::parse(name, "manifest").is_some() && current.as_ref() != Some(name)
                 || name.ends_with(TEMPORARY_SUFFIX)
             {
-                found.remark(&file, "not in use; the next opening removes it");
+                found.remark(&file, "the file is not in use and will be removed at the next startup");
             }
         }
         version.map(|version| version.flushed().seqno)
@@ -319,7 +319,7 @@ impl Verification {
     pub fn count_log(&mut self, fs: &dyn FileSystem, directory: &Path, torn: Option<&TornTail>) {
         if let Some(TornTail { file, offset, reason }) = torn {
             let remark = format!(
-                "torn at offset {offset}, as a crash leaves it: {reason}; the next opening cuts it"
+                "torn write at offset {offset}, normal after a crash: {reason}; the log will be truncated there at the next startup"
             );
             self.remark(file, &remark);
         }

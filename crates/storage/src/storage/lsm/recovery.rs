@@ -63,7 +63,7 @@ pub(super) fn open_catalogue(shared: &Shared) -> Result<Catalogue> {
     if let Some(name) = names.iter().find(ours) {
         return Err(Catalogue::corruption_error(
             directory,
-            &format!("the file is missing, but {name} exists"),
+            &format!("the catalogue file is missing, but the directory contains {name}"),
         ));
     }
     let catalogue = Catalogue::default();
@@ -245,7 +245,7 @@ impl LoggedBatch {
         if logged.first.0 != newest.0 + 1 {
             let (first, engine, after) = (logged.first.0, record.owner.0, newest.0);
             let detail = format!(
-                "write {first} of engine {engine} follows write {after}: those between are missing"
+                "gap in the log: sequence number {first} of engine {engine} follows sequence number {after}"
             );
             return Err(damaged(path, record, detail));
         }
@@ -260,7 +260,7 @@ impl LoggedBatch {
             return Err(damaged(format!("unknown log record kind {}", record.kind.0)));
         }
         let (first, batch) = decode(record.body)
-            .ok_or_else(|| damaged("the record of a batch is malformed".to_owned()))?;
+            .ok_or_else(|| damaged("a write batch record in the log is malformed".to_owned()))?;
         let last = batch.last_seqno(first);
         Ok(Self { first, last, batch })
     }

@@ -137,7 +137,7 @@ impl<'a> Changes<'a> {
         let mut expiries = self.tree.range(hidden).take(RECLAIM_PER_BATCH_MAX);
         while let Some((row_key, _)) = self.store.next(&mut expiries)? {
             let Some((_, key)) = rows::decode_expiry_key(&row_key) else {
-                return Err(self.store.corruption("malformed expiry row"));
+                return Err(self.store.corruption("malformed record in the expiry index"));
             };
             self.reclaimed += 1;
             if !self.entries.contains_key(&key) {
@@ -163,12 +163,12 @@ impl<'a> Changes<'a> {
 fn entry_value<'r>(store: &Store, key: &'r IVec, row: &'r IVec) -> Result<&'r [u8]> {
     rows::decode_entry(key, row)
         .map(|entry| entry.value)
-        .ok_or_else(|| store.corruption("malformed entry row"))
+        .ok_or_else(|| store.corruption("malformed key-value record"))
 }
 
 fn expiry(store: &Store, key: &IVec, row: Option<&IVec>) -> Result<Option<Timestamp>> {
     let Some(row) = row else { return Ok(None) };
     rows::decode_entry(key, row)
         .map(|entry| entry.expires_at)
-        .ok_or_else(|| store.corruption("malformed entry row"))
+        .ok_or_else(|| store.corruption("malformed key-value record"))
 }

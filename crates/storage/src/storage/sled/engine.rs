@@ -95,7 +95,7 @@ impl Core {
     ) -> Result<bool> {
         let Some(row) = row else { return Ok(false) };
         let Some(entry) = rows::decode_entry(entry_key, row) else {
-            return Err(self.store.corruption("malformed entry row"));
+            return Err(self.store.corruption("malformed key-value record"));
         };
         let visible = entry.expires_at.is_none_or(|expires_at| expires_at > clock);
         if visible {
@@ -122,7 +122,7 @@ impl SledEngine {
         let row = store.call("read", || tree.get(rows::STATE_KEY))?;
         let state = row
             .and_then(|row| State::decode(&row))
-            .ok_or_else(|| store.corruption("missing or malformed state row"))?;
+            .ok_or_else(|| store.corruption("missing or malformed engine state record"))?;
         let cover = store.cover();
         store.wait_durable(cover, Durability::Sync)?;
         let progress = Progress { durable: state.seqno, pending: VecDeque::new(), cover };

@@ -115,7 +115,7 @@ impl SledEnvironment {
             None => self.set_row(VERSION_KEY, &VERSION.to_le_bytes()),
             Some(row) if row == VERSION.to_le_bytes() => Ok(()),
             Some(row) => Err(Error::Invalid(format!(
-                "the sled directory has version {row:?}; this program reads version {VERSION}"
+                "the sled directory has version {row:?}; this release reads version {VERSION}"
             ))),
         }
     }
@@ -142,7 +142,7 @@ impl SledEnvironment {
         let Some(row) = row else { return Ok(None) };
         match row.as_ref().try_into() {
             Ok(bytes) => Ok(Some(u64::from_le_bytes(bytes))),
-            Err(_) => Err(self.store.corruption("malformed row of the catalogue")),
+            Err(_) => Err(self.store.corruption("malformed record in the engine catalogue")),
         }
     }
 
@@ -237,7 +237,7 @@ impl Environment for SledEnvironment {
         while let Some((key, _)) = self.store.next(&mut rows)? {
             match std::str::from_utf8(&key[ENGINE_PREFIX.len()..]) {
                 Ok(name) => names.push(name.to_owned()),
-                Err(_) => return Err(self.store.corruption("malformed row of the catalogue")),
+                Err(_) => return Err(self.store.corruption("malformed record in the engine catalogue")),
             }
         }
         Ok(names)

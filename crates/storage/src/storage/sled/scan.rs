@@ -77,7 +77,7 @@ impl SledScan {
         loop {
             while let Some((key, row)) = self.chunk.pop_front() {
                 let Some(entry) = rows::decode_entry(&key, &row) else {
-                    return Err(self.view.core.store.corruption("malformed entry row"));
+                    return Err(self.view.core.store.corruption("malformed key-value record"));
                 };
                 if entry.expires_at.is_none_or(|expires_at| expires_at > self.view.state.clock) {
                     self.current = Some((key, row));

@@ -101,7 +101,7 @@ impl Versions {
             return Ok(());
         }
         Err(Error::Invalid(format!(
-            "the view was invalidated: rows overwritten since it was created exceed the {} bytes that the sled engine keeps for views",
+            "the read view was invalidated: records overwritten since the view was created exceed the {} bytes that the sled engine keeps for views",
             self.bytes_max
         )))
     }

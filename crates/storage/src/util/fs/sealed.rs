@@ -45,9 +45,9 @@ pub fn inspect_sealed(
 fn unseal(content: &[u8]) -> io::Result<Vec<u8>> {
     let damaged = |what| Err(io::Error::new(io::ErrorKind::InvalidData, what));
     let text = content.strip_suffix(b"\n").and_then(|text| text.split_last_chunk::<9>());
-    let Some((text, checksum)) = text else { return damaged("it is truncated") };
+    let Some((text, checksum)) = text else { return damaged("the file is truncated") };
     if checksum[..] != *seal(text).as_bytes() {
-        return damaged("its checksum does not match");
+        return damaged("the file's checksum does not match");
     }
     Ok(text.to_vec())
 }

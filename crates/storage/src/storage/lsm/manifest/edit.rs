@@ -51,7 +51,7 @@ pub(in crate::storage::lsm) fn decode(body: &[u8]) -> Result<VersionEdit, String
     let mut edit = VersionEdit::default();
     let mut cursor = Cursor::new(body);
     while let Some(kind) = cursor.u8() {
-        let cut = || format!("edit item of kind {kind} is truncated");
+        let cut = || format!("manifest edit item of kind {kind} is truncated");
         match kind {
             FLUSHED => edit.flushed = Some(decode_flushed(&mut cursor).ok_or_else(cut)?),
             REMOVED => edit.removed.push(decode_table(&mut cursor).ok_or_else(cut)?),
@@ -63,7 +63,7 @@ pub(in crate::storage::lsm) fn decode(body: &[u8]) -> Result<VersionEdit, String
                 let metadata = TableMetadata { uid, size_bytes, properties };
                 edit.added.push(AddedTable { level, number, metadata });
             }
-            _ => return Err(format!("unknown edit item kind {kind}")),
+            _ => return Err(format!("unknown manifest edit item kind {kind}")),
         }
     }
     Ok(edit)
@@ -132,6 +132,6 @@ mod tests {
         let whole = (0..bytes.len()).filter(|&end| decode(&bytes[..end]).is_ok());
         // The offsets at which the items start.
         assert_eq!(whole.collect::<Vec<_>>(), [0, 5, 8]);
-        assert_eq!(decode(&[4]), Err("unknown edit item kind 4".to_owned()));
+        assert_eq!(decode(&[4]), Err("unknown manifest edit item kind 4".to_owned()));
     }
 }

@@ -114,7 +114,7 @@ impl FilterPiece {
             return Ok(Self { lines });
         }
         let expected = shape.piece_bytes(number);
-        Err(format!("filter piece has {} bytes, expected {expected}", lines.len()))
+        Err(format!("filter partition has {} bytes, expected {expected}", lines.len()))
     }
 
     /// Returns false if the key is definitely absent, and true if it may be present.

@@ -126,7 +126,7 @@ impl Footer {
         let footer = Self { uid: TableUid(cursor.u64().ok_or_else(cut)?), ..footer };
         // Check the version first, because a later version may compute the checksum differently.
         if version != VERSION {
-            return Err(format!("table format version {version}, this program reads {VERSION}"));
+            return Err(format!("unsupported table format version {version}, expected {VERSION}"));
         }
         if checksum != xxh3_64(body) {
             return Err("the checksum of the footer does not match".to_owned());
@@ -256,7 +256,7 @@ fn check_seal(sealed: &[u8], uid: TableUid, offset: u32) -> Result<(u8, usize), 
         return Err("the checksum of the block does not match".to_owned());
     }
     let Some((&kind, payload)) = body.split_last() else {
-        return Err("the block has no kind".to_owned());
+        return Err("the block is missing its type byte".to_owned());
     };
     Ok((kind, payload.len()))
 }

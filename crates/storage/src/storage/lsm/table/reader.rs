@@ -309,7 +309,7 @@ fn check_properties(source: &Source, properties: &Properties) -> Result<(), Tabl
     let pieces = u64::from(shape.pieces()) * SEAL_BYTES as u64;
     let filter_bytes = u64::from(shape.lines) * 64 + pieces;
     if u64::from(footer.range_deletions - footer.filter) != filter_bytes {
-        return Err(format!("a filter of {} lines does not fit its section", shape.lines));
+        return Err(format!("the filter's size of {} cache lines does not match the size of the table's filter section", shape.lines));
     }
     let index_bytes = footer.properties - footer.index;
     if properties.index_top < footer.index
@@ -362,7 +362,7 @@ fn open_index(source: &Source, tail: &Tail, properties: &Properties) -> Result<I
     Ok(if cut { Index::Partitioned(index) } else { Index::Unpartitioned(index) })
 }
 
-/// Checks that an index piece points only to existing data blocks.
+/// Checks that an index partition points only to existing data blocks.
 fn check_data_handles(
     piece: &IndexBlock,
     data_end: u32,
@@ -370,7 +370,7 @@ fn check_data_handles(
 ) -> Result<(), TableCorruption> {
     let after = u64::from(piece.first()) + piece.len() as u64;
     if piece.end() > data_end || after > u64::from(blocks) {
-        return Err("an index piece points past the data blocks".to_owned());
+        return Err("an index partition points past the data blocks".to_owned());
     }
     Ok(())
 }

@@ -48,7 +48,7 @@ impl Table {
             let index = IndexBlock::parse(source.read(start, end)?)
                 .map_err(|reason| source.corruption(start, reason))?;
             if index.end() > start {
-                return Err(source.corruption(start, "the index points past its own offset"));
+                return Err(source.corruption(start, "the index block refers to data beyond the index block's start offset"));
             }
             Ok((0..index.len()).map(|number| index.handle(number)).collect())
         };
@@ -229,7 +229,7 @@ impl<'a> Walk<'a> {
         // Check that a point lookup finds the entry.
         let found = block.find(&key, hash, entry.ordinal());
         if found != BlockLookup::At(index) {
-            return Err(format!("entry {index} is not found by its key"));
+            return Err(format!("entry {index} is not found by a lookup of its key"));
         }
         let shape = self.seen.filter;
         if shape.lines > 0 {

@@ -205,7 +205,7 @@ fn newer_format_is_rejected_with_both_version_numbers() {
     let at = bytes.len() - FOOTER_BYTES + 20;
     bytes[at] = 2;
     let error = open(&file_system_with(&bytes), &BlockCache::new(0)).expect_err("refused");
-    assert!(error.to_string().contains("version 2, this program reads 1"), "{error}");
+    assert!(error.to_string().contains("version 2, expected 1"), "{error}");
 }
 
 proptest! {
