@@ -86,7 +86,7 @@ impl Key {
     }
 
     fn segment(&self, salt: &[u8], path: &str) -> Segments {
-        let known = "HKDF gives a key of this length";
+        let known = "HKDF supports the requested key length";
         let secret = Salt::new(HKDF_SHA256, salt).extract(&self.secret);
         let info: [&[u8]; 2] = [b"kvstore backup ", path.as_bytes()];
         let key = UnboundKey::from(secret.expand(&info, &AES_256_GCM).expect(known));

@@ -273,7 +273,7 @@ pub fn verify(path: &Path) -> Result<Manifest> {
     }
     match found.first() {
         None => Ok(manifest),
-        Some(stray) => Err(damaged(&path.join(stray), "the backup was made without this file")),
+        Some(stray) => Err(damaged(&path.join(stray), "the file is not listed in the backup's manifest")),
     }
 }
 
@@ -284,7 +284,7 @@ fn check_paths(manifest: &Manifest) -> Result<(), String> {
     for BackupFile { path, .. } in &manifest.files {
         let plain = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
         let Some((directory, _)) = path.split_once('/').filter(|_| plain) else {
-            return Err(format!("the path {path:?} leads out of the backup's shards"));
+            return Err(format!("the path {path:?} is outside the backup's shard directories"));
         };
         if !listed.insert(path) {
             return Err(format!("the path {path:?} is listed twice"));
@@ -298,7 +298,7 @@ fn check_paths(manifest: &Manifest) -> Result<(), String> {
         return Ok(());
     }
     let found: Vec<_> = shards.into_iter().collect();
-    Err(format!("it lists files of {} and has {} shards", found.join(", "), manifest.shards))
+    Err(format!("the manifest lists files in directories {}, which do not match its {} shards", found.join(", "), manifest.shards))
 }
 
 /// Finds the files below `directory/prefix`. Refuses links and other special files, which may lead
@@ -315,7 +315,7 @@ fn list_plain_files(directory: &Path, prefix: &str, found: &mut BTreeSet<String>
         } else if kind.is_file() {
             found.insert(relative);
         } else {
-            return Err(damaged(&path, "it is neither a file nor a directory"));
+            return Err(damaged(&path, "the path is neither a file nor a directory"));
         }
     }
     Ok(())
@@ -358,7 +358,7 @@ fn read_manifest(path: &Path) -> Result<Manifest> {
     })?;
     if manifest.magic != MAGIC || manifest.version != VERSION {
         let message = format!(
-            "{} has version {}; this release reads version {VERSION}",
+            "backup manifest {} has version {}; this release reads version {VERSION}",
             file.display(),
             manifest.version
         );

@@ -208,7 +208,7 @@ async fn transfer_file(
     }
     if bytes != file.bytes {
         let message =
-            format!("{} was received with {bytes} bytes, expected {}", file.name, file.bytes);
+            format!("backup file {} was received with {bytes} bytes, expected {}", file.name, file.bytes);
         return Err(Error::new(Reason::Corruption, message).into());
     }
     // Verify now, so that corruption is not first found during a restore. This runs on blocking
@@ -220,7 +220,7 @@ async fn transfer_file(
     synced.map_err(broken)?;
     checked.map_err(|error| {
         let message = format!(
-            "{} of {} is corrupt on its node: {error}",
+            "file {} of {} is corrupt on its node: {error}",
             file.name,
             crate::types::ShardId(shard)
         );

@@ -136,7 +136,7 @@ impl Agent {
         }
         let row = |LoadedRequestId { id, result, lives_ms }| {
             request_rows::restored(&id, result, lives_ms).filter(|_| lives_ms > 0).ok_or_else(|| {
-                let message = "a restored request id needs an id of 1 to 64 bytes, a result as the backup stores it, and a lifetime of at least 1 ms";
+                let message = "invalid request id record in the restore request: the id must be 1 to 64 bytes long, the result must be in the backup's encoding, and the lifetime must be at least 1 ms";
                 Error::new(Reason::InvalidRequest, message)
             })
         };
@@ -153,7 +153,7 @@ impl Agent {
     ) -> Result<()> {
         let shards = self.serving()?;
         let shard = shards.get(slice as usize).ok_or_else(|| {
-            let message = format!("this cluster has {} slices of keys, from 0", shards.len());
+            let message = format!("the shard number in the restore request is out of range: this cluster has {} shards, numbered from 0", shards.len());
             Error::new(Reason::FailedPrecondition, message)
         })?;
         self.route(*shard)?
@@ -184,7 +184,7 @@ impl Agent {
         self.step_all(&shards, &Split::Serve { attempt, last_version }).await?;
         if !give_up && self.request_ids_run().load(Ordering::Relaxed) != run {
             tracing::warn!(
-                "the restore ended without sending request ids to this node; if an earlier release of the command ran it, a retried write from before the backup may be applied twice"
+                "the restore ended without sending request ids to this node; if the restore was run with an older kvstore CLI, a retried write from before the backup may be applied twice"
             );
         }
         Ok(())

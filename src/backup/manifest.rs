@@ -129,14 +129,14 @@ impl BackupManifest {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let json = unseal(bytes)?;
         let read = serde_json::from_slice::<Self>(json);
-        let listed = read.map_err(|error| format!("it has an unsupported format: {error}"))?;
+        let listed = read.map_err(|error| format!("the manifest has an unsupported format: {error}"))?;
         if listed.magic != MAGIC || listed.version != VERSION {
             let version = listed.version;
-            return Err(format!("it has version {version}; this release reads version {VERSION}"));
+            return Err(format!("the manifest has version {version}; this release reads version {VERSION}"));
         }
         let names = listed.shards.iter().flat_map(|shard| &shard.files).map(|file| &file.name);
         match names.into_iter().find(|name| !is_name(name)) {
-            Some(name) => Err(format!("it lists {name:?}, which is not a valid file name")),
+            Some(name) => Err(format!("the manifest lists {name:?}, which is not a valid file name")),
             None => Ok(listed),
         }
     }
@@ -152,9 +152,9 @@ pub(super) fn seal(mut json: Vec<u8>) -> Vec<u8> {
 /// Verifies a manifest's checksum and returns its JSON text.
 pub(super) fn unseal(content: &[u8]) -> Result<&[u8], String> {
     let text = content.strip_suffix(b"\n").and_then(|text| text.split_last_chunk::<9>());
-    let Some((json, checksum)) = text else { return Err("it is truncated".to_owned()) };
+    let Some((json, checksum)) = text else { return Err("the file is truncated".to_owned()) };
     if checksum[..] != *format!("\n{:08x}", crc32c::crc32c(json)).as_bytes() {
-        return Err("its checksum does not match".to_owned());
+        return Err("the file's checksum does not match".to_owned());
     }
     Ok(json)
 }

@@ -113,7 +113,7 @@ pub async fn newest(place: &BackupTarget) -> Result<String> {
         found.iter().filter_map(|it| Some(it.contents.as_ref().ok()?.cluster)).collect();
     if clusters.len() > 1 {
         let message = format!(
-            "{} has backups of {} clusters; name one, `kvstore backup list` shows them",
+            "{} has backups of {} clusters; specify a backup by name (see `kvstore backup list`)",
             place.show(""),
             clusters.len()
         );
@@ -165,9 +165,9 @@ pub async fn check(
     let mut broken = BTreeSet::new();
     for (path, (bytes, uid, backups)) in files {
         let damage = match (there.get(&path).map(|found| found.bytes), uid) {
-            (None, _) => Some("it is missing".to_owned()),
+            (None, _) => Some("the file is missing".to_owned()),
             (Some(found), _) if found != bytes => {
-                Some(format!("it has {found} bytes, not {bytes}"))
+                Some(format!("the file has {found} bytes, not {bytes}"))
             }
             (_, Some(uid)) if deep => check_file(place, &path, uid).await.err(),
             _ => None,

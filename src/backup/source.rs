@@ -38,7 +38,7 @@ impl<'a> Source<'a> {
             Self::Client(client) => {
                 let begun = client.begin_backup(BeginBackupRequest {}).await?;
                 let run =
-                    Uuid::try_parse(&begun.run).map_err(|_| invalid_response("without a run"))?;
+                    Uuid::try_parse(&begun.run).map_err(|_| invalid_response("without a valid run id"))?;
                 Ok(StartedBackup { run, contents: listed(&begun, made_ms)? })
             }
             Self::Node(agent, engine) => {
@@ -115,7 +115,7 @@ impl Parts<'_> {
                     |agent: Agent| async move { agent.read(&from, run, shard, name, at).await };
                 let FilePart { crc32c, data } = at_node(agent, read).await?;
                 if crc32c::crc32c(&data) != crc32c {
-                    let message = format!("a part of {file} from {node} failed its checksum");
+                    let message = format!("a chunk of file {file} from node {node} failed its checksum");
                     return Err(Error::new(Reason::Corruption, message).into());
                 }
                 // The first part that is not full is the last.
@@ -139,13 +139,13 @@ where
 }
 
 fn invalid_response(what: &str) -> Error {
-    Error::new(Reason::Internal, format!("the node answered {what}"))
+    Error::new(Reason::Internal, format!("the node answered the backup request {what}"))
 }
 
 /// Builds the backup's manifest from the cluster's response.
 fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
     let cluster =
-        Uuid::try_parse(&begun.cluster).map_err(|_| invalid_response("without its cluster"))?;
+        Uuid::try_parse(&begun.cluster).map_err(|_| invalid_response("without a valid cluster id"))?;
     let users = Some(&begun.access).filter(|access| !access.is_empty());
     let users = users.map(|access| Document::from_json(access.as_bytes())).transpose();
     let users = users

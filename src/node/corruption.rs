@@ -46,7 +46,7 @@ pub const RESTORE: &str = "put the file back from a copy and restart the node, o
 
 /// The next step for a corrupt replica that a consistency check has not marked for replacement.
 const AWAITS_MAJORITY: &str =
-    "a consistency check replaces it once a majority of the replicas is intact and equal";
+    "a consistency check will replace the replica once a majority of the replicas are intact and identical";
 
 /// How long a node keeps running after it has given up its replica of the meta group, so that a
 /// client can still fetch the check's result.
@@ -180,7 +180,8 @@ impl Node {
     }
 
     /// Marks a replica for replacement because a consistency check has found it faulty. The next
-    /// round of [`Self::replace_corrupt_replicas`] starts the replacement. Fails if the replica is not on this node.
+    /// round of [`Self::replace_corrupt_replicas`] starts the replacement. Fails if the replica is
+    /// not on this node.
     pub(super) fn condemn(
         &self,
         id: GroupId,
@@ -218,7 +219,7 @@ impl Node {
         let damages = self.corrupt_replicas.lock();
         let damage = damages.get(&GroupId::META)?;
         (damage.restart_at? <= Instant::now()).then(|| {
-            format!("a restart must replace this node's replica of the meta group: {}", damage.what)
+            format!("this node must restart to replace its replica of the meta group: {}", damage.what)
         })
     }
 
@@ -238,7 +239,7 @@ impl Node {
     /// Describes this node's corrupt replicas and quarantined files. Blocks.
     pub fn damage(&self) -> Vec<String> {
         let is_alone = self.is_alone.load(Ordering::Acquire);
-        let next = if is_alone { RESTORE } else { "the other nodes replace it" };
+        let next = if is_alone { RESTORE } else { "the other nodes will replace the replica" };
         let describe = |(id, damage): (&GroupId, &CorruptReplica)| {
             let next = damage.refused.as_deref().unwrap_or(next);
             format!("{id}: {}; {next}", damage.what)
@@ -250,7 +251,7 @@ impl Node {
         all.extend(scrubbed.map(|(id, what)| format!("{id}: {what}; {next}")));
         let aside = set_aside(&*self.settings.fs, &self.directory);
         all.extend(aside.into_iter().map(|path| {
-            format!("{} was set aside; remove it when it is no longer needed", path.display())
+            format!("corrupt data at {} was set aside; remove it when it is no longer needed", path.display())
         }));
         all
     }

@@ -30,26 +30,26 @@ impl Node {
         let refuse = |why: String| Err(Rejection::NotHere(why));
         if envelope.cluster != self.settings.cluster {
             return refuse(format!(
-                "a message for cluster {} came to {}, which belongs to cluster {}",
+                "a message for cluster {} was sent to node {}, which belongs to cluster {}",
                 envelope.cluster, self.settings.node, self.settings.cluster
             ));
         }
         let Some(replica) = self.replica(envelope.group) else {
-            return refuse(format!("{} is not on {}", envelope.group, self.settings.node));
+            return refuse(format!("no replica of {} exists on node {}", envelope.group, self.settings.node));
         };
         if request.is_of_caller() && envelope.from == 0 && envelope.to == 0 {
             return Ok(replica);
         }
         if replica.id() != envelope.to {
             return refuse(format!(
-                "replica {} of {} is not on {}",
+                "replica {} of {} is not on node {}",
                 envelope.to, envelope.group, self.settings.node
             ));
         }
         let known = self.known_node(&replica, envelope.from);
         if known.is_some_and(|node| node != *from) {
             return refuse(format!(
-                "replica {} of {} is not on {from}, which sent the message",
+                "replica {} of {} is not on node {from}, which sent the message",
                 envelope.from, envelope.group
             ));
         }
@@ -148,7 +148,7 @@ impl Receiver for Inbound {
                 }
                 _ => {
                     let why = format!(
-                        "{} is not ready for this request, or belongs to another cluster",
+                        "node {} is not ready for this request, or belongs to another cluster",
                         self.0.settings.node
                     );
                     reply(Reply::Refused(Rejection::NotHere(why)))

@@ -399,7 +399,7 @@ fn decode<D: MetaDocument>(row: &[u8], known: u64) -> Result<Option<VersionedDoc
         Error::new(Reason::Corruption, format!("document {} of the meta group: {what}", D::KEY))
     };
     let stored = record::StoredDocument::decode(row)
-        .ok_or_else(|| corrupt("invalid row encoding".to_owned()))?;
+        .ok_or_else(|| corrupt("invalid record encoding".to_owned()))?;
     if stored.version.0 <= known {
         return Ok(None);
     }

@@ -68,7 +68,7 @@ impl Record {
             return Ok(record);
         }
         let version = record.version;
-        Err(format!("version {version}, this release reads {VERSION} to {VERSION_LOST}"))
+        Err(format!("unsupported format version {version}; this release reads versions {VERSION} to {VERSION_LOST}"))
     }
 }
 
@@ -154,7 +154,7 @@ impl ReplicaTable {
         assert!(!self.was_erased(group, replica), "{group}: replica {replica} was erased");
         assert!(
             self.replica(group).is_none_or(|held| held == replica),
-            "{group} has another replica here"
+            "this node already has a different replica of {group}"
         );
         let mut record = self.record.clone();
         if group == GroupId::META && !record.erased.contains_key(&group.0) {

@@ -85,7 +85,7 @@ impl Node {
             .collect();
         if !earlier.is_empty() {
             let message = format!(
-                "{} would ignore the change and admit every client; upgrade all nodes first",
+                "nodes on an older release ({}) would ignore the change to users and admit every client; upgrade all nodes first",
                 list(earlier)
             );
             return Err(Error::new(Reason::FailedPrecondition, message));

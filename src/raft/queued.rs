@@ -33,7 +33,7 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(50);
 const CLOSED: &str = "the shard is being split or restored";
 
 /// Explains [`Outcome::RetryTooLarge`].
-const RETRY_TOO_LARGE: &str = "an earlier attempt with this request id applied the transaction, but its result cannot be returned because the documents of its gets have grown too large; do not send it with another id";
+const RETRY_TOO_LARGE: &str = "an earlier attempt with this request id applied the transaction, but its result cannot be returned because the documents that the transaction reads have grown too large; do not resend the transaction with another id";
 
 /// Limits the total size of in-flight commands across all groups of a node.
 #[derive(Debug, Clone)]

@@ -249,7 +249,7 @@ fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Res
 /// Builds the error for a batch that was, or may have been, only partially stored.
 fn partial_write_error(stored: u32, unknown: &Keys, not_applied: &Keys, error: &Error) -> Error {
     let message = format!(
-        "some shards stored their part of the batch, not all: {stored} keys are stored, {} may be, {} are not: {}",
+        "the batch was partially applied, because not all shards stored their keys: {stored} keys are stored, {} may be, {} are not: {}",
         unknown.count,
         not_applied.count,
         error.message()

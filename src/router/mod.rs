@@ -244,7 +244,7 @@ impl Router {
         let position = id.0 as usize;
         shards.get(position..=position).ok_or_else(|| {
             let message =
-                format!("there is no {id}; this cluster has {} shards, from 0", shards.len());
+                format!("there is no {id}; this cluster has {} shards, numbered from 0", shards.len());
             Error::new(Reason::FailedPrecondition, message)
         })
     }

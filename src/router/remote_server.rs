@@ -1,8 +1,9 @@
 //! Serves reads forwarded by other nodes from this node's replicas. It never forwards a read again,
 //! so a read takes at most one hop.
 //!
-//! Responses in progress share a memory budget of [`MEMORY_BUDGET_BYTES`]. Each request reserves its
-//! estimated response size (`size_bytes`), and waits until its deadline if the budget is exhausted.
+//! Responses in progress share a memory budget of [`MEMORY_BUDGET_BYTES`]. Each request reserves
+//! its estimated response size (`size_bytes`), and waits until its deadline if the budget is
+//! exhausted.
 //!
 //! Called by `node` for each incoming read request.
 
@@ -65,7 +66,7 @@ impl RequestHandler for RemoteReadServer {
             if answer.len() <= RESPONSE_BYTES_MAX {
                 return answer;
             }
-            let what = "an answer from another node";
+            let what = "a read response from another node";
             let limit = "what nodes send each other";
             encode_response(&Err(Error::limit(
                 limit,

@@ -70,13 +70,13 @@ pub(super) fn validate_response(
         (ReadResult::Figures(figures), ReadRequest::Figures) => {
             let seen: BTreeSet<_> = figures.iter().map(|figures| figures.shard).collect();
             if seen != served || seen.len() != figures.len() {
-                return Err("statistics of other shards");
+                return Err("statistics for the wrong set of shards");
             }
         }
         (ReadResult::Changes(told), ReadRequest::Changes { from, .. }) => {
             let seen: BTreeSet<_> = told.iter().map(|told| told.shard).collect();
             if seen != served || seen.len() != told.len() {
-                return Err("changes of other shards");
+                return Err("changes for the wrong set of shards");
             }
             let fits = |changes: &Changes| Some(changes.from) == *from;
             if !told.iter().filter_map(|told| told.changes.as_ref()).all(fits) {
@@ -89,20 +89,20 @@ pub(super) fn validate_response(
         ) => {
             let seen: BTreeSet<_> = told.iter().map(|told| told.shard).collect();
             if seen != served || seen.len() != told.len() {
-                return Err("decisions of other shards");
+                return Err("transaction decisions for the wrong set of shards");
             }
         }
         (ReadResult::Taken(taken), ReadRequest::Snapshot { step: Step::Take { .. }, .. }) => {
             let seen: BTreeSet<_> = taken.iter().map(|(shard, _)| *shard).collect();
             if seen != served || seen.len() != taken.len() {
-                return Err("views of other shards");
+                return Err("snapshots for the wrong set of shards");
             }
         }
         (
             ReadResult::Taken(taken),
             ReadRequest::Snapshot { step: Step::Hold | Step::Decide(_) | Step::End { .. }, .. },
         ) if taken.is_empty() => {}
-        _ => return Err("a result of another kind"),
+        _ => return Err("the wrong kind of result"),
     }
     Ok(answer)
 }

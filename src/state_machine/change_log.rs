@@ -65,7 +65,7 @@ impl ChangeLogBounds {
     pub(crate) fn read(engine: &dyn Reader) -> Result<Option<Self>> {
         let Some(row) = engine.get(&HISTORY)? else { return Ok(None) };
         let malformed =
-            || Error::new(Reason::Corruption, "the change log's bounds row is malformed");
+            || Error::new(Reason::Corruption, "the record that stores the change log's bounds is malformed");
         let mut marks = Self::decode(&row.value).ok_or_else(malformed)?;
         let mut expiries =
             engine.scan(KeyRange::new(&EXPIRY, Some(&EXPIRIES_END)), Direction::Forward)?;
@@ -398,5 +398,5 @@ const fn after(time: Timestamp) -> Timestamp {
 }
 
 fn malformed() -> Error {
-    Error::new(Reason::Corruption, "a change log row is malformed")
+    Error::new(Reason::Corruption, "a change log record is malformed")
 }

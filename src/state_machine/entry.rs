@@ -96,7 +96,7 @@ pub(crate) fn apply_entry<'c>(
 /// The error for [`Outcome::TooLarge`].
 pub(crate) fn write_too_large() -> Error {
     let message = format!(
-        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} to one row; a cross-shard transaction also rewrites the values of its keys that have a ttl; nothing was changed; use fewer keys or smaller values"
+        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record; a cross-shard transaction also rewrites the values of its keys that have a ttl; nothing was changed; use fewer keys or smaller values"
     );
     Error::new(Reason::LimitExceeded, message)
         .with("limit", "bytes written to one shard")

@@ -433,7 +433,7 @@ fn read_key(cursor: &mut Cursor<'_>) -> Option<Key> {
 }
 
 pub(super) fn malformed() -> Error {
-    Error::new(Reason::Corruption, "a cross-shard transaction row is malformed")
+    Error::new(Reason::Corruption, "a stored cross-shard transaction record is malformed")
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub(crate) fn last_version(engine: &dyn Reader) -> Result<Version> {
     let Some(row) = engine.get(&record::LAST_VERSION)? else { return Ok(Version::ABSENT) };
     let bytes =
         row.value.as_ref().try_into().map_err(|_| {
-            Error::new(Reason::Corruption, "the row of the last version is malformed")
+            Error::new(Reason::Corruption, "the record that stores the shard's latest version number is malformed")
         })?;
     Ok(Version(u64::from_le_bytes(bytes)))
 }
@@ -405,7 +405,7 @@ impl<'a> CommandBatch<'a> {
             if self.is_live(entry.expires_at) {
                 answered = RecordedOutcome::decode(entry.value)
                     .map(Some)
-                    .ok_or_else(|| Error::new(Reason::Corruption, "a request row is malformed"));
+                    .ok_or_else(|| Error::new(Reason::Corruption, "the stored result for a request id is malformed"));
             }
         })?;
         answered
@@ -423,5 +423,5 @@ impl<'a> CommandBatch<'a> {
 }
 
 fn malformed(key: &Key) -> Error {
-    Error::new(Reason::Corruption, format!("the stored row of key {key:?} is malformed"))
+    Error::new(Reason::Corruption, format!("the stored record of key {key:?} is malformed"))
 }

@@ -70,7 +70,7 @@ impl Node {
             Some(Action::ReportOffset(offset)) => {
                 self.run_report(id, offset).map(|it| Outcome::Report(it.encode_to_vec().into()))
             }
-            None => Err("malformed or unknown request".to_owned()),
+            None => Err("malformed or unknown consistency check request".to_owned()),
         };
         outcome.unwrap_or_else(Outcome::Error)
     }

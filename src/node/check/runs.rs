@@ -137,7 +137,7 @@ impl Node {
     pub(super) fn run_report(&self, id: u64, offset: u32) -> Result<GetCheckResponse, String> {
         let runs = self.checks.runs.lock();
         let run = runs.iter().find(|run| run.id == id).ok_or_else(|| {
-            format!("node {} has no check {id}; it may have restarted, so start again", self.name())
+            format!("node {} has no check {id}; the node may have restarted, so start the consistency check again", self.name())
         })?;
         let rest = run.reports.get(offset as usize..).unwrap_or_default();
         Ok(GetCheckResponse {

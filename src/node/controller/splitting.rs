@@ -86,7 +86,7 @@ pub(crate) async fn split(node: Arc<Node>) {
                 && !replica.state().is_receiving()
             {
                 let shards = &node.routes()[..state.shards.len()];
-                tracing::info!("splitting the only shard into {}", shards.len());
+                tracing::info!("splitting the only shard into {} shards", shards.len());
                 if let Err(error) = Attempt::run(&node, &replica, source, shards).await {
                     tracing::info!(%error, "shard split failed; retrying");
                     // Retry quickly if the source is closed, because clients wait until the next
@@ -145,7 +145,7 @@ impl<'a> Attempt<'a> {
             attempt.step_all(|| Split::AlignClock { attempt: number, elapsed_ms: 0 }).await?;
         } else {
             tracing::warn!(
-                "splitting below cluster version 3: a key that expires during the split may reappear for as long as its copy was delayed"
+                "splitting a shard below cluster version 3: a key that expires during the split may reappear, because the time taken to copy the key extends its TTL"
             );
         }
         attempt.copy_all(&notes).await?;
@@ -172,7 +172,7 @@ impl<'a> Attempt<'a> {
             node.meta().change(|state| state.end_split(number)).await
         };
         timeout(patience, last).await.unwrap_or_else(|_| {
-            Err(Error::new(Reason::NoQuorum, "the last rows were not copied in time"))
+            Err(Error::new(Reason::NoQuorum, "the shard split did not copy the remaining records to the new shards in time"))
         })
     }
 

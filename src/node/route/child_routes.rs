@@ -58,10 +58,10 @@ impl ChildRoutes {
 }
 
 fn apart() -> Error {
-    let message = "the shard was split, and the keys of the write are in several shards now; it was not applied; try again";
+    let message = "the shard was split, and the keys of the write are in several shards now; the write was not applied; try again";
     Error::new(Reason::NoLeader, message)
 }
 
 fn ended() -> Error {
-    Error::new(Reason::NoLeader, "the shard was split into others; it was not applied")
+    Error::new(Reason::NoLeader, "the shard was split into new shards; the write was not applied")
 }

@@ -291,7 +291,7 @@ impl ShardRoute {
     pub(super) async fn handle(&self, envelope: &Envelope, request: Request) -> Reply {
         let Some(replica) = self.local_replica() else {
             return Reply::Refused(Rejection::NotHere(format!(
-                "{} is no longer on this node",
+                "the replica of {} is no longer on this node",
                 self.id
             )));
         };
@@ -373,6 +373,6 @@ impl ShardRoute {
 }
 
 fn not_joined() -> Error {
-    let message = "this node has not joined its cluster yet; it was not applied";
+    let message = "this node has not joined its cluster yet; the request was not applied";
     Error::new(Reason::NotServing, message)
 }

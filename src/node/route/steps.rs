@@ -30,7 +30,7 @@ impl ShardRoute {
             match answer {
                 Ok(Outcome::Split { done: true }) => return Ok(()),
                 Ok(_) => {
-                    let message = "a later attempt to copy rows into the shard has begun";
+                    let message = "this attempt to copy records into the shard was superseded by a newer attempt";
                     return Err(Error::new(Reason::FailedPrecondition, message));
                 }
                 Err(error) if Instant::now() >= deadline => return Err(error),

@@ -56,7 +56,7 @@ impl ShardRoute {
                 }
                 Ok(reply) => reply,
                 Err(_) => {
-                    Reply::Refused(Rejection::Unknown("the shard stopped on that node".to_owned()))
+                    Reply::Refused(Rejection::Unknown("the shard's replica stopped on the node that received the forwarded write".to_owned()))
                 }
             },
             Err(error) => Reply::Refused(rejection_for(&error)),

@@ -152,7 +152,7 @@ impl GroupLog {
         let refuse =
             |detail: &str| corruption_error(self.shared.wal.dir(), position, self.group.id, detail);
         if record.owner != self.group.owner() || record.kind != ENTRIES {
-            return Err(refuse("expected an entries record of this group"));
+            return Err(refuse("expected a log record with entries of this Raft group"));
         }
         let entries = decode_entries(&Bytes::from(record.body));
         let entries = entries.map_err(|what| refuse(&format!("malformed {what} record")))?;

@@ -63,7 +63,7 @@ impl Replay {
         let fits = indexes.end == index.end() || (indexes.is_empty() && indexes.end > index.end());
         if !fits || (begun && indexes.start < index.first()) {
             return Err(format!(
-                "state record has entries {}..{}, but the log has {}..{}",
+                "the Raft state record lists entries {}..{}, but the log has {}..{}",
                 indexes.start,
                 indexes.end,
                 index.first(),

@@ -58,13 +58,13 @@ impl Replica {
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.quarantined.load(Ordering::Acquire) =>
             {
-                let why = format!("{}: was just restarted and does not vote yet", self.group);
+                let why = format!("{}: this replica was just restarted and does not vote yet", self.group);
                 Reply::Refused(Rejection::NotHere(why))
             }
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.is_quiesced_with_leader() =>
             {
-                Reply::Refused(Rejection::NotHere(format!("{}: has a leader", self.group)))
+                Reply::Refused(Rejection::NotHere(format!("{}: vote request rejected because the group already has a leader", self.group)))
             }
             Request::Vote(request) => {
                 let reply = raft.vote(request).await;
@@ -88,7 +88,7 @@ impl Replica {
             }
             Request::ReadIndex(_) if !self.has_member(envelope.from) => {
                 let why =
-                    format!("replica {} does not belong to {} now", envelope.from, self.group);
+                    format!("replica {} is not currently a member of {}", envelope.from, self.group);
                 Reply::Refused(Rejection::NotHere(why))
             }
             Request::ReadIndex(vote) => {

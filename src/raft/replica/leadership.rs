@@ -250,7 +250,7 @@ impl Replica {
             Leadership::Missing(nodes) => {
                 let missing = nodes.iter().map(|node| node.0.as_str()).collect::<Vec<_>>();
                 let message = format!(
-                    "{} has no majority: {} cannot be reached from {}; it was not applied",
+                    "{} has no majority: {} cannot be reached from {}; the request was not applied",
                     self.group,
                     missing.join(", "),
                     self.settings.node

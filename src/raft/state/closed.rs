@@ -119,7 +119,7 @@ pub(super) fn missing_entries(
     if first > next {
         let name = engine.name();
         let detail =
-            format!("engine {name} needs entry {next} next, but the log starts at {first}");
+            format!("storage engine {name} needs entry {next} next, but the Raft log starts at entry {first}");
         return Err(damaged(id, &detail));
     }
     let end = group.certain_end(replica, next, applied.last_membership.membership());

@@ -62,7 +62,7 @@ fn read_row<T>(
         let value = read(&mut cursor).filter(|_| cursor.is_empty());
         found = value
             .map(Some)
-            .ok_or_else(|| Error::new(Reason::Corruption, format!("the {what} row is malformed")));
+            .ok_or_else(|| Error::new(Reason::Corruption, format!("the replica's stored {what} record is malformed")));
     })?;
     found
 }

@@ -148,7 +148,7 @@ impl Coordinator {
         loop {
             let mut parts = split_by_shard(&self.request.txn, self.router.slices());
             let Some((home, part)) = parts.pop_first() else {
-                return Err(Error::new(Reason::Internal, "a transaction without keys"));
+                return Err(Error::new(Reason::Internal, "the transaction has no keys"));
             };
             let id = random();
             if age.is_none() {
