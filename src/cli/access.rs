@@ -141,7 +141,7 @@ async fn set_user(
 fn warn_pending_nodes(pending: &[String]) {
     if !pending.is_empty() {
         print_message(&format!(
-            "the change is committed, but not yet applied on {}",
+            "the change is committed, but not yet applied on these nodes: {}",
             pending.join(", ")
         ));
     }
@@ -227,7 +227,7 @@ impl RoleCommand {
                 for prefix in read.iter().chain(&write) {
                     if prefix.ends_with(|last: char| last.is_alphanumeric()) {
                         print_message(&format!(
-                            "{prefix:?} also covers {:?}; you may want to end the prefix with a separator",
+                            "prefix {prefix:?} also matches keys such as {:?}; you may want to end the prefix with a separator",
                             format!("{prefix}2")
                         ));
                     }

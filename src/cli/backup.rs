@@ -237,7 +237,7 @@ impl Command {
             }
             Self::Verify { place, form, .. } if backup::is_copy(Path::new(&place)) => {
                 let manifest = backup::verify(Path::new(&place))?;
-                let said = format!("{place} is whole: {}", summary(&manifest));
+                let said = format!("the backup in {place} is whole: {}", summary(&manifest));
                 form.done(output, &said, &object(&manifest))
             }
             Self::Verify { place, name, deep, key, form } => super::block_on(async {
@@ -431,14 +431,14 @@ async fn verify(
         for damage in damage {
             let backups: Vec<_> = damage.backups.iter().map(String::as_str).collect();
             print_message(&format!(
-                "CORRUPTION: {}; it belongs to {}",
+                "CORRUPTION: {}; affected backups: {}",
                 damage.what,
                 backups.join(", ")
             ));
         }
         if !damage.is_empty() {
             print_message(
-                "remove the damaged files and create a new backup; otherwise new backups will reuse them",
+                "remove the corrupt files and create a new backup; otherwise new backups will reuse them",
             );
         }
     }

@@ -212,7 +212,7 @@ impl Create {
         let mut wanted: Vec<Subject> = Vec::new();
         for NodeHosts { node, hosts } in &self.nodes {
             if self.nodes.iter().any(|other| other.node == *node && other.hosts != *hosts) {
-                let advice = format!("list all its hosts at once, as {node}=HOST,HOST");
+                let advice = format!("list all hosts of the node in one argument, as {node}=HOST,HOST");
                 return Err(Error::Usage(format!("node {node} is listed twice; {advice}")));
             }
             let hosts = hosts.iter().chain(&self.names).cloned().collect();
@@ -223,7 +223,7 @@ impl Create {
             wanted = existing.to_vec();
         }
         if wanted.is_empty() && existing.is_empty() {
-            let message = "name the nodes: kvstore cert create n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3";
+            let message = "specify the nodes, for example: kvstore cert create n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3";
             return Err(Error::Usage(message.to_owned()));
         }
         let admin = Subject::User(ADMIN.to_owned());
@@ -236,7 +236,7 @@ impl Create {
             let mut others = others.filter(|other| kind_and_name(other).1 == name);
             if let Some(other) = others.find(|other| kind_and_name(other).0 != kind) {
                 let (other, _) = kind_and_name(other);
-                let message = format!("{name} is the name of a {other}; {kind}s need other names");
+                let message = format!("{name} is already the name of a {other}; choose a different name for the {kind}");
                 return Err(Error::Usage(message));
             }
             self.check_hosts(subject, existing)?;
@@ -254,7 +254,7 @@ impl Create {
                 && let Some(host) = hosts.iter().find(|host| !known.contains(host))
             {
                 let path = self.out.join(name).join(CERTIFICATE);
-                let why = format!("is not for {host}; use --renew to issue a new certificate");
+                let why = format!("is not valid for host {host}; use --renew to issue a new certificate");
                 return Err(file_error(&path, &why));
             }
         }
@@ -285,7 +285,7 @@ impl Create {
 
 /// Rejects a directory for a new node or user if it holds the certificates of something else.
 fn check_unclaimed(directory: &Path, authorities: &str) -> Result<()> {
-    let why = "belongs to another program or cluster; choose another name or another --out";
+    let why = "belongs to another application or cluster; choose another name or another --out";
     let (certificate, ca) = (directory.join(CERTIFICATE), directory.join(CA));
     if certificate.exists() {
         return Err(file_error(&certificate, why));

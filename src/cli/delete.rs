@@ -74,7 +74,7 @@ impl Delete {
             0 => self.range(&client).await?,
             1 => return self.one(&client, output).await,
             _ if self.if_version.is_some() || self.request_id.is_some() => {
-                let message = "--if-version and --request-id are for one key";
+                let message = "--if-version and --request-id can only be used for one key";
                 return Err(Error::Usage(message.to_owned()));
             }
             _ => delete_each(&client, &self.keys).await?,
@@ -129,7 +129,7 @@ async fn delete_each(client: &Client, keys: &[String]) -> Result<DeleteCounts> {
     }
     let Some(mut failure) = failure else { return Ok(deleted) };
     let before = count(deleted.there, "key was", "keys were");
-    failure.message = format!("{}; at least {before} deleted before it", failure.message);
+    failure.message = format!("{}; at least {before} deleted before the error", failure.message);
     Err(failure.into())
 }
 
@@ -157,7 +157,7 @@ async fn confirm(client: &Client, range: &DeleteRangeRequest) -> Result<()> {
     let _ = write!(io::stderr(), "delete {}{which}? [y/N] ", count(keys, "key", "keys"));
     let mut answer = String::new();
     let read = io::stdin().read_line(&mut answer);
-    read.map_err(|error| Error::Failed(format!("cannot read the answer: {error}")))?;
+    read.map_err(|error| Error::Failed(format!("cannot read the confirmation from standard input: {error}")))?;
     if matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
         return Ok(());
     }

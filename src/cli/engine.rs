@@ -133,7 +133,7 @@ impl Files {
         let mut is_damaged = false;
         let mut tell = |what: &str, damage: &dyn fmt::Display| {
             is_damaged = true;
-            print_message(&format!("CORRUPTION: left out {what}: {damage}"));
+            print_message(&format!("CORRUPTION: skipped {what}: {damage}"));
         };
         let log = match self.log() {
             Err(damage @ storage::Error::Corruption { .. }) => {
@@ -265,7 +265,7 @@ fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Re
     let (engines, found, mut is_damaged) = files.intact_engines()?;
     if let Some(name) = only.filter(|name| !engines.iter().any(|engine| engine.name() == *name)) {
         let names: Vec<_> = engines.iter().map(ClosedEngine::name).collect();
-        let message = format!("there is no engine {name}; there are {}", names.join(", "));
+        let message = format!("there is no engine {name}; available engines: {}", names.join(", "));
         return Err(Error::Failed(message));
     }
     let is_wanted =
@@ -283,7 +283,7 @@ fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Re
             Err(End::Unread(damage @ storage::Error::Corruption { .. })) => {
                 is_damaged = true;
                 output.finish()?;
-                print_message(&format!("CORRUPTION: left out the rest of {name}: {damage}"));
+                print_message(&format!("CORRUPTION: skipped the rest of engine {name}: {damage}"));
             }
             Err(End::Unread(error)) => return Err(error.into()),
             Err(End::Unwritten(error)) => return Err(error),
@@ -317,7 +317,7 @@ fn report_uncommitted(found: &CatchUpReport, is_wanted: impl Fn(&str) -> bool) {
     for (name, &entries) in found.uncertain.iter().filter(|(name, _)| is_wanted(name)) {
         let entries = count(entries, "entry", "entries");
         print_message(&format!(
-            "{name}: left out {entries} at the end of the log, not known to be committed"
+            "{name}: skipped {entries} at the end of the Raft log, not known to be committed"
         ));
     }
 }
@@ -333,7 +333,7 @@ fn document(name: &str, clock: Timestamp, entry: EntryRef<'_>, output: &mut Outp
         Some(StoredRow::Bookkeeping) => return Ok(()),
         None => {
             let key = readable(entry.key);
-            let message = format!("{name} holds {key}, which is not a document; --raw prints it");
+            let message = format!("engine {name} contains key {key}, which is not a document; use --raw to print the record");
             return Err(Error::Failed(message));
         }
     };

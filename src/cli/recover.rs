@@ -53,14 +53,14 @@ impl Recover {
         }
         if !self.accept_loss {
             return Err(Error::Failed(format!(
-                "FAILED_PRECONDITION: nothing was changed; if the other nodes are lost for good, run this again with --accept-loss to fill {data}"
+                "FAILED_PRECONDITION: nothing was changed; if the other nodes are lost for good, run this again with --accept-loss to recover into directory {data}"
             )));
         }
         if self.form.is_json() {
             return Ok(());
         }
         output.line(&format!(
-            "recovered into {data}: start {} with it, without kvstore.cluster.members; others join it with empty directories",
+            "recovered into {data}: start node {} with this directory and without kvstore.cluster.members, then join the other nodes with empty data directories",
             left.nodes[0]
         ))
     }
@@ -73,7 +73,7 @@ fn describe_recovery(left: &SurvivingCluster) -> Vec<String> {
     let of = |shards: usize| count(shards as u64, "shard", "shards");
     let mut lines = vec![if gone.is_empty() {
         format!(
-            "all members are left ({}): start them with their directories instead",
+            "all members have survived ({}): start them with their directories instead",
             list(&left.nodes)
         )
     } else {
@@ -84,17 +84,17 @@ fn describe_recovery(left: &SurvivingCluster) -> Vec<String> {
     } else {
         let lost: Vec<_> = left.lost.iter().map(ToString::to_string).collect();
         format!(
-            "{} of {} can be recovered; lost with all their keys: {}",
+            "{} of {} can be recovered; shards lost with all their keys: {}",
             left.shards - left.lost.len(),
             of(left.shards),
             lost.join(", ")
         )
     });
     lines.extend(left.damaged.iter().map(|damage| format!("skipped a corrupt replica: {damage}")));
-    lines.push("writes that only lost nodes had acknowledged are gone".to_owned());
+    lines.push("writes that were stored only on the lost nodes cannot be recovered".to_owned());
     if left.uncertain > 0 {
         lines.push(format!(
-            "{} at the end of the logs may hold writes that were never acknowledged: these are stored now",
+            "{} at the end of the logs may hold writes that were never acknowledged; recovery keeps these writes",
             count(left.uncertain, "entry", "entries")
         ));
     }
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(lines[1], "1 of 1 shard can be recovered");
         assert!(lines[3].starts_with("2 entries at the end of the logs"), "{lines:?}");
         let left = SurvivingCluster { shards: 16, lost: vec![3, 7], uncertain: 0, ..left };
-        let expected = "14 of 16 shards can be recovered; lost with all their keys: 3, 7";
+        let expected = "14 of 16 shards can be recovered; shards lost with all their keys: 3, 7";
         assert_eq!(
             (describe_recovery(&left)[1].as_str(), describe_recovery(&left).len()),
             (expected, 3)

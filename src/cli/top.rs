@@ -88,7 +88,7 @@ fn time(seconds: Option<f64>) -> String {
 fn notes(answer: ObserveResponse) -> Vec<String> {
     let silent = answer.silent.iter();
     let mut lines: Vec<_> =
-        silent.map(|node| format!("{} does not answer: {}", node.id, node.reason)).collect();
+        silent.map(|node| format!("node {} does not respond: {}", node.id, node.reason)).collect();
     if answer.left_out > 0 {
         let left_out = count(answer.left_out.into(), "alarm or node", "alarms and nodes");
         lines.push(format!("not shown: {left_out}"));
@@ -136,7 +136,7 @@ mod tests {
         }];
         answer.left_out = 2;
         let expected = [
-            "n3 does not answer: it is off",
+            "node n3 does not respond: it is off",
             "not shown: 2 alarms and nodes",
             "",
             "page  n1: no room",

@@ -92,7 +92,7 @@ impl Txn {
             None => self.changes.into_request(),
         };
         if request.operations.is_empty() && request.otherwise.is_empty() {
-            let message = "the transaction does nothing; name --put, --delete, --add or --get";
+            let message = "the transaction does nothing; specify --put, --delete, --add or --get";
             return Err(Error::Usage(message.to_owned()));
         }
         request.request_id = self.request_id.or(request.request_id);

@@ -52,7 +52,7 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
         ["doctor"] => doctor(&line)?,
         ["bench"] => bench(&line)?,
         ["cert", "create"] if !line.has("nodes") => {
-            line.reject(&["name"], "it applies to the nodes that are listed as NODE=HOST")?;
+            line.reject(&["name"], "the option applies to the nodes that are listed as NODE=HOST")?;
         }
         ["backup", "verify"] if line.is_node_copy() => {
             let why = "a single-node copy is a single unencrypted backup";
@@ -76,7 +76,7 @@ fn txn(line: &Invocation<'_>) -> Result<()> {
         line.reject(&["ttl"], why)?;
     }
     if !["if-absent", "if-exists", "if-version", "if-value"].iter().any(|name| line.has(name)) {
-        let why = "it runs only when a condition fails, and there is no --if-... option";
+        let why = "the operation runs only when a condition fails, and there is no --if-... option";
         line.reject(&["else-put", "else-delete", "else-add", "else-get"], why)?;
     }
     Ok(())
@@ -94,7 +94,7 @@ fn doctor(line: &Invocation<'_>) -> Result<()> {
     if line.has("endpoint") {
         return Ok(());
     }
-    let why = "it does not select the node to examine; add --endpoint with the node's address";
+    let why = "the option does not select the node to examine; add --endpoint with the node's address";
     line.reject(&["port", "grpc-port", "address"], why)
 }
 
@@ -117,7 +117,7 @@ fn restore(line: &Invocation<'_>) -> Result<()> {
 
 fn schedule(line: &Invocation<'_>) -> Result<()> {
     let why = match line.values::<u32>("every").next() {
-        None => "a schedule is set as a whole; add --every",
+        None => "a schedule can only be replaced in full; add --every",
         Some(0) => "--every 0 removes the schedule; `kvstore backup prune` removes old backups",
         Some(_) => return Ok(()),
     };
@@ -128,7 +128,7 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
     if line.has("self") {
         line.reject(&["endpoint", "http-endpoint", "security"], "--self starts its own server")?;
     } else {
-        line.reject(&["set", "secure"], "it configures the server that --self starts")?;
+        line.reject(&["set", "secure"], "the option configures the server that --self starts")?;
     }
     let mut keys = line.values::<String>("set").filter_map(|set| Some(set.split_once('=')?.0));
     if let Some(key) = keys.find(|key| BENCH_SETTINGS.contains(key)) {
@@ -145,7 +145,7 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
         ("http-endpoint", "in-flight")
     } else {
         if !line.has("endpoint") {
-            line.reject(&["http-endpoint"], "it is used only with --transport rest")?;
+            line.reject(&["http-endpoint"], "the option is used only with --transport rest")?;
         }
         ("endpoint", "connections")
     };

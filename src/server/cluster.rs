@@ -378,7 +378,7 @@ impl Cluster {
         let checked = checked.map_err(|error| Error::Storage(error.to_string()))?;
         if let Some(damage) = checked.map_err(|error| Error::Storage(error.to_string()))? {
             tracing::error!(
-                "the local copy of the cluster metadata is damaged and will be fetched from the other nodes: {damage}"
+                "the local copy of the cluster metadata is corrupt and will be fetched from the other nodes: {damage}"
             );
         }
         Ok(())
@@ -399,7 +399,7 @@ impl Cluster {
             let log = Arc::clone(&self.log);
             let synced = tokio::task::spawn_blocking(move || log.sync());
             if let Ok(Err(error)) = synced.await {
-                tracing::error!(%error, "a sync failed");
+                tracing::error!(%error, "periodic sync of the write-ahead log failed");
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Connection lifecycle: timeouts, maximum age and graceful shutdown. hyper does the I/O.
 //!
-//! * The first bytes, and the rest of each request's headers, must arrive within [`FIRST_BYTES_TIMEOUT`]
-//!   and [`HEAD_MAX`].
+//! * The first bytes, and the rest of each request's headers, must arrive within
+//!   [`FIRST_BYTES_TIMEOUT`] and [`HEAD_MAX`].
 //! * An HTTP/1.1 connection may be idle for `kvstore.http1.idle-timeout`, which every response
 //!   advertises. HTTP/2 connections are probed with pings.
 //! * At `kvstore.http2.connection-age` the client is asked to reconnect. Running calls continue,
@@ -429,7 +429,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for CountingStream<T> {
         let came = &buffer.filled()[before..];
         self.state.bytes.fetch_add(came.len() as u64, Ordering::Relaxed);
         if !self.resets.allow(came) {
-            return Poll::Ready(Err(io::Error::other("the client cancels too many calls")));
+            return Poll::Ready(Err(io::Error::other("the client cancels too many requests")));
         }
         read
     }

@@ -206,7 +206,7 @@ impl DataDirectory {
         }
         let lock = fs.lock(path).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => Error::InUse(format!(
-                "{} is in use by another process; stop that one, or set another kvstore.storage.data-dir",
+                "{} is in use by another process; stop that process, or set another kvstore.storage.data-dir",
                 path.display()
             )),
             _ => Error::file("lock", path, source),
@@ -335,7 +335,7 @@ impl Identity {
     fn standalone_data_error(&self, directory: &Path, config: &Config) -> Error {
         let key = if config.cluster.join.is_empty() { "members" } else { "join" };
         Error::Foreign(format!(
-            "{} holds data that node {} stored while standalone; with kvstore.cluster.{key} it would be left behind. To keep it, start this node without kvstore.cluster.{key}, and the others with kvstore.cluster.join: {}. To begin without it, set another kvstore.storage.data-dir",
+            "{} holds data that node {} stored while standalone; with kvstore.cluster.{key} that data would be abandoned. To keep the data, start this node without kvstore.cluster.{key}, and the others with kvstore.cluster.join: {}. To start without the data, set another kvstore.storage.data-dir",
             directory.display(),
             self.node,
             config.node.address(config.grpc.port),
@@ -356,7 +356,7 @@ impl Identity {
         ] {
             if found != asked {
                 return Err(Error::Foreign(format!(
-                    "{directory} was written with {key}: {found}, the configuration says {asked}; set {key}: {found} or another kvstore.storage.data-dir"
+                    "{directory} was written with {key}: {found}, but the configuration says {asked}; set {key}: {found} or another kvstore.storage.data-dir"
                 )));
             }
         }
@@ -391,7 +391,7 @@ impl Identity {
             {
                 refuse(
                     &format!(
-                        "began to form a cluster of {}, kvstore.cluster.members says {}",
+                        "began to form a cluster of {}, but kvstore.cluster.members says {}",
                         list(names),
                         said(&member_names(config))
                     ),
@@ -427,7 +427,7 @@ impl Identity {
         if record.magic != MAGIC || !(VERSION_MIN..=VERSION_UPGRADED).contains(&record.version) {
             let (path, version) = (path.display(), record.version);
             return Err(Error::Foreign(format!(
-                "{path} has version {version}; this program reads versions {VERSION_MIN} to {VERSION_UPGRADED}"
+                "{path} has version {version}; this release reads versions {VERSION_MIN} to {VERSION_UPGRADED}"
             )));
         }
         let identity = record.into_identity();
@@ -460,7 +460,7 @@ fn check_empty(fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
     match names.iter().find(|name| !is_expected(name)) {
         None => Ok(()),
         Some(name) => Err(Error::Foreign(format!(
-            "{} holds {name:?} but no {FILE}: it is not a data directory, or a restore or recovery into it was interrupted; run that again, empty it, or set another kvstore.storage.data-dir",
+            "{} holds {name:?} but no {FILE}: it is not a data directory, or a restore or recovery into it was interrupted; rerun the restore or recovery, empty the directory, or set another kvstore.storage.data-dir",
             directory.display()
         ))),
     }

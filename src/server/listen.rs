@@ -113,7 +113,7 @@ impl Listener {
             if unfinished > 0 {
                 let after = connection::DRAIN_TIMEOUT;
                 tracing::info!(
-                    "{unfinished} requests or connections did not end within {after:?} of the stop and were closed"
+                    "{unfinished} requests or connections did not end within {after:?} of the stop request and were closed"
                 );
             }
         })

@@ -243,7 +243,7 @@ impl Membership {
             let is_far = is_loopback(address) && !is_loopback(&about.address);
             if !is_far && leads_here(address).await == Some(true) {
                 tracing::warn!(
-                    "kvstore.cluster.members has this node at {}, which does not reach it; advertising that it is at {address}",
+                    "kvstore.cluster.members lists this node at address {}, which does not reach this node; advertising address {address} instead",
                     about.address
                 );
                 about.address.clone_from(address);
@@ -289,7 +289,7 @@ impl Membership {
                         continue;
                     }
                     Err(refusal) => {
-                        return tracing::error!("the cluster does not know this node: {refusal}");
+                        return tracing::error!("the cluster rejected this node's announcement: {refusal}");
                     }
                 },
                 () = is_led_here(meta) => {}

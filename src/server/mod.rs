@@ -121,7 +121,7 @@ pub enum Error {
     #[error("cannot open the log: {0}")]
     Log(io::Error),
     /// A thread or signal handler cannot be created.
-    #[error("the operating system refused a thread or signal handler: {0}")]
+    #[error("cannot create a thread or signal handler: {0}")]
     Thread(io::Error),
 }
 
@@ -320,7 +320,7 @@ impl Server {
             }
         });
         if drained.await.is_err() {
-            tracing::warn!("calls still ran after kvstore.shutdown.timeout and were cut off");
+            tracing::warn!("requests were still running after kvstore.shutdown.timeout and were aborted");
         }
         self.api.close();
         let workers = self.workers;

@@ -97,7 +97,7 @@ fn allow_open_files(tables: u64) {
     let allowed = raise_open_files();
     if allowed < tables.saturating_add(FILES_BESIDE_TABLES) {
         tracing::warn!(
-            "this process may open {allowed} files (ulimit -n), of which tables may take {tables} (kvstore.storage.open-files-max): connections may be refused"
+            "this process may open {allowed} files (ulimit -n), of which SSTables may use {tables} (kvstore.storage.open-files-max): connections may be refused"
         );
     }
 }

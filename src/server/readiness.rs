@@ -13,7 +13,7 @@ use crate::types::ShardId;
 
 /// The not-ready reason of a node whose shards are all corrupt.
 pub(super) const DAMAGED: &str =
-    "all shards of this node are damaged; kvstore status names the files";
+    "all shards of this node are damaged; run `kvstore status` to list the corrupt files";
 
 /// The name of the meta group in the node's health.
 pub(super) const META: &str = "meta group";
@@ -64,7 +64,7 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
     let damaged = state.numbered().filter(|(id, _)| node.does_without(GroupId(id.0)));
     let damaged = damaged.map(|(id, _)| {
         let health = ComponentHealth::new(Status::Down);
-        (id.to_string(), health.detail("reason", "damaged; kvstore status names the file"))
+        (id.to_string(), health.detail("reason", "the replica is corrupt; run `kvstore status` to find the file"))
     });
     ComponentHealth::composite(shards.chain(meta).chain(damaged).collect::<BTreeMap<_, _>>())
 }

@@ -326,7 +326,7 @@ impl Tls {
                         );
                     } else if watched.is_reported {
                         tracing::info!(
-                            "the files in {} match the files in use again",
+                            "the files in {} are valid again and match the security files in use",
                             self.directory.display()
                         );
                     }
@@ -410,7 +410,7 @@ impl Tls {
         if files.is_guessable() && !watched.warned.contains_key(SECRET) {
             watched.warned.insert(SECRET, 0);
             let path = self.directory.join(SECRET);
-            tracing::warn!("{} is short and could be guessed", path.display());
+            tracing::warn!("the cluster secret in {} is short and could be guessed", path.display());
         }
     }
 

@@ -143,7 +143,7 @@ impl Collector {
                         continue;
                     }
                     Ok(Err(why)) => self.lose(count, &why),
-                    Err(_) => self.lose(count, &format!("no answer within {SEND_MAX:?}")),
+                    Err(_) => self.lose(count, &format!("no response within {SEND_MAX:?}")),
                 }
                 if is_last {
                     return;

@@ -253,7 +253,7 @@ impl Args {
         let keys_max = Messages::keys_max(self.key_size);
         if self.keys > keys_max {
             return Err(Error::Usage(format!(
-                "--key-size {} has room for {keys_max} keys, --keys asks for {}",
+                "--key-size {} allows at most {keys_max} distinct keys, but --keys is {}",
                 self.key_size, self.keys
             )));
         }
@@ -321,7 +321,7 @@ fn within<T: Copy + PartialOrd + std::fmt::Debug>(
     if value >= least && value <= most {
         return Ok(());
     }
-    Err(Error::Usage(format!("{name} is {value:?}; allowed is {least:?} to {most:?}")))
+    Err(Error::Usage(format!("{name} is {value:?}; the allowed range is {least:?} to {most:?}")))
 }
 
 /// Returns a unique temporary path for the `--self` server.
@@ -385,9 +385,9 @@ mod tests {
     fn invalid_arguments_report_the_allowed_range() {
         for (words, why) in [
             (&["--value-size", "0"][..], "--value-size is 0"),
-            (&["--value-size", "2MB"], "allowed is 1 to 1048576"),
+            (&["--value-size", "2MB"], "allowed range is 1 to 1048576"),
             (&["--value-size", "x"], "expected bytes"),
-            (&["--key-size", "5"], "allowed is 6"),
+            (&["--key-size", "5"], "allowed range is 6"),
             (&["--key-size", "7", "--keys", "101"], "room for 100 keys"),
             (&["--keys", "0"], "--keys"),
             (&["--connections", "65"], "--in-flight 64"),

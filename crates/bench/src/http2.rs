@@ -87,7 +87,7 @@ impl Connection {
             return Ok(());
         }
         Err(Error::Usage(format!(
-            "{streams} calls in flight on one connection; {} allows {max} (kvstore.http2.max-concurrent-streams): use more --connections",
+            "{streams} calls in flight on one connection; server {} allows {max} (kvstore.http2.max-concurrent-streams): use more --connections",
             self.endpoint.url()
         )))
     }

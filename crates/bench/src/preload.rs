@@ -91,6 +91,6 @@ async fn put(
     })?;
     match count? {
         count if count == expected => Ok(count),
-        _ => Err(Failure::Wrong(InvalidResponse("a batch stored the wrong number of entries"))),
+        _ => Err(Failure::Wrong(InvalidResponse("the server reported the wrong number of stored entries for a preload batch"))),
     }
 }

@@ -65,7 +65,7 @@ impl Caller for Unary<'_> {
         };
         let answer = method.call(frame).await?;
         let mut frames = Frames::default();
-        let mut version = Err(InvalidResponse("the response has no message"));
+        let mut version = Err(InvalidResponse("the gRPC response contains no message"));
         frames.feed(&answer, |message| {
             version = Ok(self.messages.check(self.target, &ask, message)?);
             Ok(())

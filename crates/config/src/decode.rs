@@ -26,7 +26,7 @@ pub(super) fn decode(bytes: &[u8], latin: bool) -> Result<DecodedText, YamlError
         }
         Err((_, DecodeError::Byte(_))) if latin => {
             let text = bytes.iter().copied().map(char::from).collect();
-            Ok(DecodedText { text, note: Some("it is not UTF-8 and is read as ISO-8859-1") })
+            Ok(DecodedText { text, note: Some("the file is not UTF-8 and is read as ISO-8859-1") })
         }
         Err((at, wrong)) => {
             let line = bytes[..at].split(|byte| *byte == b'\n').count() as u64;
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn invalid_encoding_reports_its_line() {
-        let error = decode(b"a: 1\nb: K\xf6ln\n", false).err().expect("it is not UTF-8");
+        let error = decode(b"a: 1\nb: K\xf6ln\n", false).err().expect("the file is not UTF-8");
         assert_eq!(error.line, 2);
         assert!(error.why.contains("0xF6"), "{}", error.why);
         assert!(decode(b"\xff\xfea", false).is_err());

@@ -80,7 +80,7 @@ impl Layers {
         {
             self.environment_problem(
                 second,
-                &format!("contradicts {first}, which is the same key"),
+                &format!("contradicts {first}, which sets the same configuration key"),
             );
             return;
         }
@@ -102,7 +102,7 @@ impl Layers {
             !name.starts_with("OTEL_") || key.apply(&mut Config::blank(), unquoted(text)).is_ok();
         if !is_legal {
             let allowed = key.allowed();
-            self.warnings.push(format!("environment {name} has no effect: it takes {allowed}"));
+            self.warnings.push(format!("environment {name} has no effect: its value must be {allowed}"));
         }
         is_legal
     }

@@ -37,7 +37,7 @@ fn expand(
             continue;
         }
         done.push_str(before);
-        let Some(end) = closing(from) else { return Err("a ${ has no closing }".to_owned()) };
+        let Some(end) = closing(from) else { return Err("a placeholder starts with ${ but has no closing }".to_owned()) };
         let (name, default) = split_name_and_default(&from[2..end]);
         rest = &from[end + 1..];
         *lookups += 1;
@@ -52,7 +52,7 @@ fn expand(
             (None, Some(default)) => default.to_owned(),
             (None, None) => {
                 return Err(format!(
-                    "${{{name}}} is neither a variable nor a key, and has no default"
+                    "${{{name}}} is neither an environment variable nor a configuration key, and has no default"
                 ));
             }
         };

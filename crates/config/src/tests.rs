@@ -151,7 +151,7 @@ fn profile_comes_from_flag_then_environment_then_file() {
     let world = world.profile("nowhere");
     let loaded = world.load();
     assert_eq!(loaded.config.node.id, "node1");
-    assert!(loaded.warnings.iter().any(|note| note.starts_with("profile nowhere has no file")));
+    assert!(loaded.warnings.iter().any(|note| note.starts_with("profile nowhere has no configuration file")));
     let refusal = world.profile("../etc").refusal();
     assert!(
         refusal.starts_with("--profile: spring.profiles.active: \"../etc\" is not"),
@@ -289,7 +289,7 @@ application.yml:16: server.ssl.enabled: is not supported: TLS is configured with
 application.yml:4: kvstore.storage.sync: \"alwyas\" is not allowed: always, interval or never; did you mean always?
 application.yml:7: kvstore.storage.block-cache.max-size: \"5 elephants\" is not allowed: a size from 0B to 1TB
 application.yml:9: kvstore.node.id: \"a b\" is not allowed: 1 to 64 characters of A-Z a-z 0-9 . _ -
-application.yml:15: server.port: ${PORT_OF_NOBODY} is neither a variable nor a key, and has no default
+application.yml:15: server.port: ${PORT_OF_NOBODY} is neither an environment variable nor a configuration key, and has no default
 environment KVSTORE_GRPC_ENABLED: \"perhaps\" is not allowed: true or false
 environment KVSTORE_CLUSTER_SECRET: the value is not allowed: text of at most 1024 bytes
 --set: kvstore.raft.leases: \"maybe\" is not allowed: true or false";
@@ -457,7 +457,7 @@ fn budgets_are_derived_from_memory_unless_set() {
     let set = with(found(256, true), &["kvstore.storage.memtable.max-size=100MB"]);
     assert_eq!(shown(&set, memtable), owned("100MB", "--set"));
     assert_eq!(shown(&set, cache), owned("20MB", "kvstore.memory"));
-    assert!(set.warnings[0].contains("may take 420MB, but there are 256MB"), "{:?}", set.warnings);
+    assert!(set.warnings[0].contains("may use up to 420MB, but only 256MB"), "{:?}", set.warnings);
 
     let more = with(found(24_105, false), &["kvstore.memory=8GB"]);
     assert_eq!(shown(&more, memtable), owned("100MB", "default"));

@@ -61,7 +61,7 @@ pub(super) fn no_key(object: &str, in_array: bool) -> String {
 }
 
 /// The error message for an object whose fields are all objects.
-pub(super) const KEYS_WITH_DOCUMENTS: &str = r#"there is no "key"; if the members are keys with their documents: jq -c 'to_entries[]' FILE | kvstore batch"#;
+pub(super) const KEYS_WITH_DOCUMENTS: &str = r#"there is no "key"; if the object maps keys to documents, use: jq -c 'to_entries[]' FILE | kvstore batch"#;
 
 #[cfg(test)]
 mod tests {

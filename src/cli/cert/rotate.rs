@@ -92,7 +92,7 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
             return Ok(step_report(3, summary, "ca.crt to all nodes and users", "--new-ca"));
         }
         let own = known.iter().find(|it| is_own(it));
-        let own = own.ok_or_else(|| file_error(&key, "belongs to no certificate in ca.crt"))?;
+        let own = own.ok_or_else(|| file_error(&key, "does not match any certificate in ca.crt"))?;
         let new = Authority::new(now).map_err(failed)?;
         write(&last, own, OPEN_MODE)?;
         write(&next_ca, new.certificate(), OPEN_MODE)?;
@@ -160,7 +160,7 @@ fn step_report(step: u32, summary: &str, copies: &str, option: &str) -> Vec<Stri
     let then = if step == 3 {
         "that was the last step".to_owned()
     } else {
-        format!("when all of them use it, run `kvstore cert create {option}` again")
+        format!("when all recipients use the new files, run `kvstore cert create {option}` again")
     };
     vec![format!("step {step} of 3: {summary}"), format!("copy {copies}; {then}")]
 }

@@ -223,7 +223,7 @@ fn invalid_commands_change_nothing_and_report_why() {
         let error = create(&place, arguments).expect_err(arguments);
         assert!(error.contains(why), "{arguments}: {error}");
     };
-    fails("", "name the nodes: kvstore cert create n1=10.0.0.1");
+    fails("", "specify the nodes, for example: kvstore cert create n1=10.0.0.1");
     fails("n1", "expected NODE=HOST");
     fails("n1=", "is not a host name or address");
     fails("n1=10.0.0.1:9090", "omit the scheme and port");
@@ -231,8 +231,8 @@ fn invalid_commands_change_nothing_and_report_why() {
     fails("../n1=a", "a name has 1 to 64 characters");
     fails("..=a", "must not begin with a dot");
     fails("ca.key=a", "ca.key is reserved as a file name");
-    fails("admin=a", "admin is the name of a node; users need other names");
-    fails("n1=a --user n1", "n1 is the name of a node; users need other names");
+    fails("admin=a", "admin is already the name of a node; choose a different name for the user");
+    fails("n1=a --user n1", "n1 is already the name of a node; choose a different name for the user");
     fails("--new-secret", "cluster-secret: is missing");
     fails("--new-ca", "ca.crt: is missing");
     fails("--new-ca --new-secret", "cannot be used with");
@@ -241,15 +241,15 @@ fn invalid_commands_change_nothing_and_report_why() {
 
     create(&place, "n1=10.0.0.1").expect("made");
     let before = files(&place);
-    fails("n2=a --user n1", "n1 is the name of a node; users need other names");
-    fails("n2=a n1=10.0.0.2", "is not for 10.0.0.2; use --renew to issue a new certificate");
+    fails("n2=a --user n1", "n1 is already the name of a node; choose a different name for the user");
+    fails("n2=a n1=10.0.0.2", "is not valid for host 10.0.0.2; use --renew to issue a new certificate");
     assert_eq!(files(&place), before);
     let security = place.path().join("security");
     let other = tempfile::tempdir().expect("a directory");
     create(&other, "n1=10.0.0.1").expect("made");
     let foreign = other.path().join("security/ca.key");
     fs::copy(&foreign, security.join(CA_KEY)).expect("copied");
-    fails("n2=a", "ca.key: belongs to no certificate in ca.crt");
+    fails("n2=a", "ca.key: does not match any certificate in ca.crt");
     fs::remove_file(security.join(CA_KEY)).expect("it was there");
     fails("n2=a", "ca.key: is missing; restore it");
     fs::copy(&foreign, security.join("n1").join(KEY)).expect("copied");
@@ -275,7 +275,7 @@ fn files_of_other_programs_are_never_replaced() {
         create(&place, "--new-ca").expect("a step");
     }
     let rejected = create(&place, "--renew --user postgres").expect_err("the name is taken");
-    assert!(rejected.contains("belongs to another program"), "{rejected}");
+    assert!(rejected.contains("belongs to another application"), "{rejected}");
     for name in foreign {
         assert_eq!(files(&place)[name].1, foreign_ca, "{name}");
     }

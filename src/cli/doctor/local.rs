@@ -25,7 +25,7 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
         Ok(loaded) => loaded.config,
         Err(error) => {
             let text = format!("kvstore serve would not start: {error}").replace('\n', "; ");
-            return vec![Finding::warn("configuration", &[], text, "correct it: kvstore config")];
+            return vec![Finding::warn("configuration", &[], text, "fix the configuration and check it with `kvstore config`")];
         }
     };
     let data = &config.storage.data_dir;
@@ -43,22 +43,22 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
 /// Returns a finding if a file system of type `kind` is unsuitable for data.
 fn check_file_system(data: &Path, kind: &str) -> Option<Finding> {
     let (why, remedy) = if IN_MEMORY.contains(&kind) {
-        ("it is lost when the machine restarts", "move it to a disk")
+        ("the data is lost when the machine restarts", "move the data directory to a disk")
     } else if REMOTE.contains(&kind) {
-        ("fsync and file locks may be unreliable there", "move it to a local disk")
+        ("fsync and file locks may be unreliable on this file system", "move the data directory to a local disk")
     } else if kind == "overlay" {
-        ("it is lost when the container is removed", "keep it in a volume")
+        ("the data is lost when the container is removed", "keep the data directory in a volume")
     } else {
         return None;
     };
-    let text = format!("data is in {} on {kind}: {why}", data.display());
+    let text = format!("data directory {} is on file system {kind}: {why}", data.display());
     Some(Finding::warn("data_place", &[], text, remedy))
 }
 
 /// Returns a finding if the open file limit is too low for a node.
 fn few_files(config: &Config, limit: u64) -> Option<Finding> {
     let needed = config.storage.open_files_max as u64 + FILES_BESIDE_TABLES;
-    let text = || format!("a node that is started here may open {limit} files, and needs {needed}");
+    let text = || format!("the open file limit on this machine is {limit}, but a node needs {needed}");
     let remedy = "raise the limit: ulimit -Hn, or LimitNOFILE of systemd";
     (limit < needed).then(|| Finding::warn("file_limit", &[], text(), remedy))
 }
@@ -105,7 +105,7 @@ mod tests {
         let finding_for =
             |kind: &str| check_file_system(Path::new("/data"), kind).map(|finding| finding.text);
         assert_eq!((finding_for("ext4"), finding_for("xfs")), (None, None));
-        let text = "data is in /data on tmpfs: it is lost when the machine restarts";
+        let text = "data directory /data is on file system tmpfs: the data is lost when the machine restarts";
         assert_eq!(finding_for("tmpfs").as_deref(), Some(text));
         assert!(finding_for("nfs4").is_some() && finding_for("overlay").is_some());
     }

@@ -76,19 +76,19 @@ fn directory_keeps_its_identity_and_refuses_other_settings() {
     assert_eq!(
         world.refusal(|config| config.node.id = "n2".to_owned()),
         format!(
-            " was written with kvstore.node.id: n1, the configuration says n2; set kvstore.node.id: n1 {end}"
+            " was written with kvstore.node.id: n1, but the configuration says n2; set kvstore.node.id: n1 {end}"
         )
     );
     assert_eq!(
         world.refusal(|config| config.hash_ring.shards = 8),
         format!(
-            " was written with kvstore.hash-ring.shards: 16, the configuration says 8; set kvstore.hash-ring.shards: 16 {end}"
+            " was written with kvstore.hash-ring.shards: 16, but the configuration says 8; set kvstore.hash-ring.shards: 16 {end}"
         )
     );
     assert_eq!(
         world.refusal(|config| config.storage.engine = Engine::Lsm),
         format!(
-            " was written with kvstore.storage.engine: sled, the configuration says lsm; set kvstore.storage.engine: sled {end}"
+            " was written with kvstore.storage.engine: sled, but the configuration says lsm; set kvstore.storage.engine: sled {end}"
         )
     );
 }
@@ -126,13 +126,13 @@ fn standalone_node_with_data_cannot_join_a_cluster() {
     let refusal = alone.refusal(join);
     assert_eq!(
         refusal,
-        " holds data that node n1 stored while standalone; with kvstore.cluster.join it would be left behind. To keep it, start this node without kvstore.cluster.join, and the others with kvstore.cluster.join: 127.0.0.1:9090. To begin without it, set another kvstore.storage.data-dir"
+        " holds data that node n1 stored while standalone; with kvstore.cluster.join that data would be abandoned. To keep the data, start this node without kvstore.cluster.join, and the others with kvstore.cluster.join: 127.0.0.1:9090. To start without the data, set another kvstore.storage.data-dir"
     );
     assert_eq!(alone.open().expect("it is as it was"), first);
     let alone = alone.members(&["n1"]);
     assert_eq!(alone.open().expect("it names nobody else"), first);
     let refusal = alone.members(&["n1", "n2"]).refusal(|_| {});
-    assert!(refusal.contains("with kvstore.cluster.members it would be left"), "{refusal}");
+    assert!(refusal.contains("with kvstore.cluster.members that data would be abandoned"), "{refusal}");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn member_needs_no_setting_once_its_cluster_is_formed() {
     member.open().expect("a fresh directory");
     assert_eq!(
         member.refusal(|config| config.cluster.members.clear()),
-        " began to form a cluster of n1, n2 and n3, kvstore.cluster.members says nothing; restore the original member list, or empty the directory: nothing is stored in it yet"
+        " began to form a cluster of n1, n2 and n3, but kvstore.cluster.members says nothing; restore the original member list, or empty the directory: nothing is stored in it yet"
     );
     let mut data = DataDirectory::open(&RealFileSystem, &member.config).expect("the same");
     let cluster = formed(&["n1", "n2", "n3"]);
@@ -160,7 +160,7 @@ fn a_member_keeps_its_incarnation_and_its_cluster_and_may_move() {
     assert_eq!(world.open().expect("the same again"), fresh);
     assert_eq!(
         world.refusal(|config| config.cluster.members.truncate(2)),
-        " began to form a cluster of n1, n2 and n3, kvstore.cluster.members says n1 and n3; restore the original member list, or empty the directory: nothing is stored in it yet"
+        " began to form a cluster of n1, n2 and n3, but kvstore.cluster.members says n1 and n3; restore the original member list, or empty the directory: nothing is stored in it yet"
     );
 
     let mut data = DataDirectory::open(&RealFileSystem, &world.config).expect("the same");
@@ -227,7 +227,7 @@ fn second_process_on_a_directory_is_refused_and_changes_nothing() {
     let first = DataDirectory::open(&RealFileSystem, &world.config).expect("a fresh directory");
     assert_eq!(
         world.refusal(|_| {}),
-        " is in use by another process; stop that one, or set another kvstore.storage.data-dir"
+        " is in use by another process; stop that process, or set another kvstore.storage.data-dir"
     );
     let identity = first.identity.clone();
     drop(first);
@@ -279,7 +279,7 @@ fn older_identity_formats_are_read() {
     assert_eq!(found.place, ClusterRole::Member(MembershipState::Formed(formed)));
 
     write(&world, 6, r#""forming":["n1","n2"]"#);
-    let expected = "/identity.json has version 6; this program reads versions 1 to 5";
+    let expected = "/identity.json has version 6; this release reads versions 1 to 5";
     assert_eq!(world.refusal(|_| {}), expected);
 }
 

@@ -383,7 +383,7 @@ pub(super) fn check_count(count: u32, limit: u32, least: u32) -> Read<u64> {
         return Err(InvalidResponse("a range response is missing keys"));
     }
     if count > limit {
-        return Err(InvalidResponse("a range has more items than asked for"));
+        return Err(InvalidResponse("a range response has more items than were requested"));
     }
     Ok(0)
 }

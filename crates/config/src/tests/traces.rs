@@ -30,7 +30,7 @@ fn variables_of_opentelemetry_set_the_traces() {
     ] {
         let loaded = World::new().env(name, value).load();
         assert_eq!(loaded.config.traces, World::new().load().config.traces, "{name}={value}");
-        let warning = format!("environment {name} has no effect: it takes ");
+        let warning = format!("environment {name} has no effect: its value must be ");
         assert!(loaded.warnings[0].starts_with(&warning), "{:?}", loaded.warnings);
     }
     let refusal = World::new().env("KVSTORE_TRACES_ENDPOINT", "http://all").refusal();
