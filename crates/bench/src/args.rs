@@ -388,7 +388,7 @@ mod tests {
             (&["--value-size", "2MB"], "allowed range is 1 to 1048576"),
             (&["--value-size", "x"], "expected bytes"),
             (&["--key-size", "5"], "allowed range is 6"),
-            (&["--key-size", "7", "--keys", "101"], "room for 100 keys"),
+            (&["--key-size", "7", "--keys", "101"], "at most 100 distinct keys"),
             (&["--keys", "0"], "--keys"),
             (&["--connections", "65"], "--in-flight 64"),
             (&["--threads", "2"], "1 connections"),
