@@ -591,6 +591,15 @@ async fn operator_gets_in_when_everybody_is_locked_out() {
     assert_eq!(changed.changed.as_ref().expect("recorded").by, "operator");
 }
 
+/// Makes `subscriber` this thread's default until the result is dropped.
+///
+/// While only one subscriber exists, `tracing` lets the first thread that reaches a log statement
+/// decide whether it is enabled. Another test's thread could disable it, so a second one is kept.
+fn capture_with(subscriber: impl tracing::Subscriber + Send + Sync + 'static) -> impl Sized {
+    let second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default());
+    (second, tracing::subscriber::set_default(subscriber))
+}
+
 /// Collects the log of a test.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
@@ -614,7 +623,7 @@ async fn responses_and_logs_contain_no_secrets() {
     let subscriber =
         tracing_subscriber::fmt().with_ansi(false).with_max_level(tracing::Level::TRACE);
     let subscriber = subscriber.with_writer(move || lines.clone()).finish();
-    let _guard = tracing::subscriber::set_default(subscriber);
+    let _guard = capture_with(subscriber);
     let mut responses = String::new();
     for letter in CALLERS.chars() {
         for (method, _, target, body, _) in PATHS {
@@ -647,7 +656,7 @@ async fn refusals_are_audited_with_id_and_hash_of_the_key() {
     let lines = log.clone();
     let subscriber = tracing_subscriber::fmt().with_ansi(false);
     let subscriber = subscriber.with_writer(move || lines.clone()).finish();
-    let _guard = tracing::subscriber::set_default(subscriber);
+    let _guard = capture_with(subscriber);
     let batch = BatchGetRequest { keys: vec!["b/1".into(), "a/1".into()], ..Default::default() };
     for (letter, target, body) in [
         ('P', "/api/v1/kv/a%2F1", String::new()),
