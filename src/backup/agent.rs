@@ -177,7 +177,10 @@ impl Agent {
     ) -> Result<FilePart> {
         let answer = self.ask(node, BackupRequest::Read { run, shard, file, offset }).await?;
         let (crc32c, _) = answer.split_first_chunk::<4>().ok_or_else(|| {
-            Error::new(Reason::Internal, format!("node {node} sent a backup file chunk without a checksum"))
+            Error::new(
+                Reason::Internal,
+                format!("node {node} sent a backup file chunk without a checksum"),
+            )
         })?;
         Ok(FilePart { crc32c: u32::from_le_bytes(*crc32c), data: answer.slice(4..) })
     }

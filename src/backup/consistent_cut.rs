@@ -124,7 +124,10 @@ impl Agent {
 
     pub(super) fn route(&self, shard: u32) -> Result<&std::sync::Arc<ShardRoute>> {
         self.node()?.route(GroupId(shard)).ok_or_else(|| {
-            Error::new(Reason::NotServing, format!("cannot back up {}: the shard does not exist", GroupId(shard)))
+            Error::new(
+                Reason::NotServing,
+                format!("cannot back up {}: the shard does not exist", GroupId(shard)),
+            )
         })
     }
 
@@ -135,7 +138,10 @@ impl Agent {
             return Ok(node.name().clone());
         }
         route.holders()?.into_iter().next().ok_or_else(|| {
-            Error::new(Reason::NoLeader, format!("no node is known to host a replica of {}", GroupId(shard)))
+            Error::new(
+                Reason::NoLeader,
+                format!("no node is known to host a replica of {}", GroupId(shard)),
+            )
         })
     }
 

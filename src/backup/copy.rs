@@ -273,7 +273,9 @@ pub fn verify(path: &Path) -> Result<Manifest> {
     }
     match found.first() {
         None => Ok(manifest),
-        Some(stray) => Err(damaged(&path.join(stray), "the file is not listed in the backup's manifest")),
+        Some(stray) => {
+            Err(damaged(&path.join(stray), "the file is not listed in the backup's manifest"))
+        }
     }
 }
 
@@ -298,7 +300,11 @@ fn check_paths(manifest: &Manifest) -> Result<(), String> {
         return Ok(());
     }
     let found: Vec<_> = shards.into_iter().collect();
-    Err(format!("the manifest lists files in directories {}, which do not match its {} shards", found.join(", "), manifest.shards))
+    Err(format!(
+        "the manifest lists files in directories {}, which do not match its {} shards",
+        found.join(", "),
+        manifest.shards
+    ))
 }
 
 /// Finds the files below `directory/prefix`. Refuses links and other special files, which may lead

@@ -207,8 +207,10 @@ async fn transfer_file(
         }
     }
     if bytes != file.bytes {
-        let message =
-            format!("backup file {} was received with {bytes} bytes, expected {}", file.name, file.bytes);
+        let message = format!(
+            "backup file {} was received with {bytes} bytes, expected {}",
+            file.name, file.bytes
+        );
         return Err(Error::new(Reason::Corruption, message).into());
     }
     // Verify now, so that corruption is not first found during a restore. This runs on blocking

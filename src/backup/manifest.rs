@@ -129,14 +129,19 @@ impl BackupManifest {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let json = unseal(bytes)?;
         let read = serde_json::from_slice::<Self>(json);
-        let listed = read.map_err(|error| format!("the manifest has an unsupported format: {error}"))?;
+        let listed =
+            read.map_err(|error| format!("the manifest has an unsupported format: {error}"))?;
         if listed.magic != MAGIC || listed.version != VERSION {
             let version = listed.version;
-            return Err(format!("the manifest has version {version}; this release reads version {VERSION}"));
+            return Err(format!(
+                "the manifest has version {version}; this release reads version {VERSION}"
+            ));
         }
         let names = listed.shards.iter().flat_map(|shard| &shard.files).map(|file| &file.name);
         match names.into_iter().find(|name| !is_name(name)) {
-            Some(name) => Err(format!("the manifest lists {name:?}, which is not a valid file name")),
+            Some(name) => {
+                Err(format!("the manifest lists {name:?}, which is not a valid file name"))
+            }
             None => Ok(listed),
         }
     }

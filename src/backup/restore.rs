@@ -128,7 +128,8 @@ pub(super) fn read(
                 },
                 Some(StoredRow::Bookkeeping) => Ok(()),
                 None => {
-                    let message = format!("shard {} of the backup has a malformed record", shard.shard);
+                    let message =
+                        format!("shard {} of the backup has a malformed record", shard.shard);
                     Err(Error::new(Reason::Corruption, message))
                 }
             }
@@ -246,16 +247,23 @@ fn queue_parts(
         if done || part.number < next {
             return Ok(());
         }
-        senders[part.slice as usize]
-            .blocking_send(part)
-            .map_err(|_| Error::new(Reason::Internal, "the task that sends the restore's data to the cluster has stopped"))
+        senders[part.slice as usize].blocking_send(part).map_err(|_| {
+            Error::new(
+                Reason::Internal,
+                "the task that sends the restore's data to the cluster has stopped",
+            )
+        })
     })?;
     // Slices open only after all parts were sent. So if the interrupted run sent request ids to any
     // slice, the open slices have theirs too.
     if ids_skipped && !ids_were_loaded {
         let cause = match target {
-            TargetRelease::Earlier => "the node runs an earlier release that cannot restore request ids",
-            TargetRelease::Current => "an interrupted restore had already opened some shards to clients",
+            TargetRelease::Earlier => {
+                "the node runs an earlier release that cannot restore request ids"
+            }
+            TargetRelease::Current => {
+                "an interrupted restore had already opened some shards to clients"
+            }
         };
         progress.warn(&format!(
             "request ids of the backup may be missing, because {cause}; a retried write from before the backup may be applied twice"
@@ -280,7 +288,8 @@ pub async fn give_up(client: &Client, prepared: &VerifiedBackup) -> Result<(), B
 /// into a cluster without any writes can change. Returns the reason if it cannot.
 async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Result<(), String> {
     let stats = client.stats(StatsRequest {}).await;
-    let stats = stats.map_err(|failure| format!("this cluster's key versions cannot be read: {failure}"))?;
+    let stats = stats
+        .map_err(|failure| format!("this cluster's key versions cannot be read: {failure}"))?;
     let newest = stats.shards.iter().map(|shard| shard.version).fold(0.0, f64::max);
     #[expect(clippy::cast_precision_loss, reason = "versions stay below 2^53")]
     let of_backup = prepared.contents.last_version() as f64;
@@ -288,7 +297,8 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
         return Ok(());
     }
     if newest > 0.0 {
-        return Err("this cluster has had other writes and its key versions are behind the backup".to_owned());
+        return Err("this cluster has had other writes and its key versions are behind the backup"
+            .to_owned());
     }
     let raise = async {
         // This read fails during a full restore, whose progress must not be discarded.
@@ -296,7 +306,9 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
         client.range(probe).await?;
         give_up(client, prepared).await
     };
-    raise.await.map_err(|trouble| format!("this cluster's key versions cannot be raised: {trouble}"))
+    raise
+        .await
+        .map_err(|trouble| format!("this cluster's key versions cannot be raised: {trouble}"))
 }
 
 /// Restores the keys under a prefix into a running cluster.
@@ -342,9 +354,9 @@ pub async fn restore_part(
         read(&prepared, KeyRange::new(&start, end.as_deref()), |row| {
             let rest = row.key.strip_prefix(&prefix).unwrap_or(row.key);
             let put = put(format!("{to}{rest}"), row.value, row.lives_ms, existing)?;
-            sender
-                .blocking_send(put)
-                .map_err(|_| Error::new(Reason::Internal, "the task that writes the restore's keys has stopped"))
+            sender.blocking_send(put).map_err(|_| {
+                Error::new(Reason::Internal, "the task that writes the restore's keys has stopped")
+            })
         })
     });
     let reading = async {

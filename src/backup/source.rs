@@ -37,8 +37,8 @@ impl<'a> Source<'a> {
         match self {
             Self::Client(client) => {
                 let begun = client.begin_backup(BeginBackupRequest {}).await?;
-                let run =
-                    Uuid::try_parse(&begun.run).map_err(|_| invalid_response("without a valid run id"))?;
+                let run = Uuid::try_parse(&begun.run)
+                    .map_err(|_| invalid_response("without a valid run id"))?;
                 Ok(StartedBackup { run, contents: listed(&begun, made_ms)? })
             }
             Self::Node(agent, engine) => {
@@ -115,7 +115,8 @@ impl Parts<'_> {
                     |agent: Agent| async move { agent.read(&from, run, shard, name, at).await };
                 let FilePart { crc32c, data } = at_node(agent, read).await?;
                 if crc32c::crc32c(&data) != crc32c {
-                    let message = format!("a chunk of file {file} from node {node} failed its checksum");
+                    let message =
+                        format!("a chunk of file {file} from node {node} failed its checksum");
                     return Err(Error::new(Reason::Corruption, message).into());
                 }
                 // The first part that is not full is the last.
@@ -144,8 +145,8 @@ fn invalid_response(what: &str) -> Error {
 
 /// Builds the backup's manifest from the cluster's response.
 fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
-    let cluster =
-        Uuid::try_parse(&begun.cluster).map_err(|_| invalid_response("without a valid cluster id"))?;
+    let cluster = Uuid::try_parse(&begun.cluster)
+        .map_err(|_| invalid_response("without a valid cluster id"))?;
     let users = Some(&begun.access).filter(|access| !access.is_empty());
     let users = users.map(|access| Document::from_json(access.as_bytes())).transpose();
     let users = users

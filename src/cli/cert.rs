@@ -212,7 +212,8 @@ impl Create {
         let mut wanted: Vec<Subject> = Vec::new();
         for NodeHosts { node, hosts } in &self.nodes {
             if self.nodes.iter().any(|other| other.node == *node && other.hosts != *hosts) {
-                let advice = format!("list all hosts of the node in one argument, as {node}=HOST,HOST");
+                let advice =
+                    format!("list all hosts of the node in one argument, as {node}=HOST,HOST");
                 return Err(Error::Usage(format!("node {node} is listed twice; {advice}")));
             }
             let hosts = hosts.iter().chain(&self.names).cloned().collect();
@@ -236,7 +237,9 @@ impl Create {
             let mut others = others.filter(|other| kind_and_name(other).1 == name);
             if let Some(other) = others.find(|other| kind_and_name(other).0 != kind) {
                 let (other, _) = kind_and_name(other);
-                let message = format!("{name} is already the name of a {other}; choose a different name for the {kind}");
+                let message = format!(
+                    "{name} is already the name of a {other}; choose a different name for the {kind}"
+                );
                 return Err(Error::Usage(message));
             }
             self.check_hosts(subject, existing)?;
@@ -254,7 +257,8 @@ impl Create {
                 && let Some(host) = hosts.iter().find(|host| !known.contains(host))
             {
                 let path = self.out.join(name).join(CERTIFICATE);
-                let why = format!("is not valid for host {host}; use --renew to issue a new certificate");
+                let why =
+                    format!("is not valid for host {host}; use --renew to issue a new certificate");
                 return Err(file_error(&path, &why));
             }
         }

@@ -157,7 +157,9 @@ async fn confirm(client: &Client, range: &DeleteRangeRequest) -> Result<()> {
     let _ = write!(io::stderr(), "delete {}{which}? [y/N] ", count(keys, "key", "keys"));
     let mut answer = String::new();
     let read = io::stdin().read_line(&mut answer);
-    read.map_err(|error| Error::Failed(format!("cannot read the confirmation from standard input: {error}")))?;
+    read.map_err(|error| {
+        Error::Failed(format!("cannot read the confirmation from standard input: {error}"))
+    })?;
     if matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
         return Ok(());
     }

@@ -106,7 +106,12 @@ async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)>
 fn of_nodes(observed: ObserveResponse) -> Vec<Finding> {
     let silent = |SilentNode { id, reason }: SilentNode| {
         let text = format!("does not respond to the other nodes: {reason}");
-        Finding::warn("silent", &[&id], text, "start the node, or upgrade it if it runs an older release")
+        Finding::warn(
+            "silent",
+            &[&id],
+            text,
+            "start the node, or upgrade it if it runs an older release",
+        )
     };
     let alarms = observed.alarms.into_iter().map(Finding::from);
     alarms.chain(observed.silent.into_iter().map(silent)).collect()
@@ -130,7 +135,10 @@ async fn probe_node(connection: &Connection, node: &Node) -> Result<Option<Offse
     let status =
         status.map_err(|why| trouble(format!("is unreachable from this machine: {why}")))?;
     if status.node != *id {
-        let text = format!("from this machine, address {address} reaches a different node, {}", status.node);
+        let text = format!(
+            "from this machine, address {address} reaches a different node, {}",
+            status.node
+        );
         let remedy = "make the name resolve to the same machine here and on the nodes";
         return Err(Finding::warn("other_node", &[id], text, remedy));
     }

@@ -333,7 +333,9 @@ fn document(name: &str, clock: Timestamp, entry: EntryRef<'_>, output: &mut Outp
         Some(StoredRow::Bookkeeping) => return Ok(()),
         None => {
             let key = readable(entry.key);
-            let message = format!("engine {name} contains key {key}, which is not a document; use --raw to print the record");
+            let message = format!(
+                "engine {name} contains key {key}, which is not a document; use --raw to print the record"
+            );
             return Err(Error::Failed(message));
         }
     };

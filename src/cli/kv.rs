@@ -81,7 +81,7 @@ impl Put {
 /// Replaces the API-oriented advice in an `INVALID_JSON` error with advice for the command line.
 fn with_hint(mut failure: crate::net::Failure) -> Error {
     if failure.reason == "INVALID_JSON" {
-        let why = failure.message.split("; a value is").next().unwrap_or_default();
+        let why = failure.message.split("; a value ").next().unwrap_or_default();
         failure.message = format!(r#"{why}; write text as '"hello"', or store bytes with --raw"#);
     }
     failure.into()

@@ -94,7 +94,8 @@ fn doctor(line: &Invocation<'_>) -> Result<()> {
     if line.has("endpoint") {
         return Ok(());
     }
-    let why = "the option does not select the node to examine; add --endpoint with the node's address";
+    let why =
+        "the option does not select the node to examine; add --endpoint with the node's address";
     line.reject(&["port", "grpc-port", "address"], why)
 }
 

@@ -45,8 +45,7 @@ use crate::util::fs::{DAMAGED, FileSystem};
 pub const RESTORE: &str = "put the file back from a copy and restart the node, or export the readable data with kvstore engine dump (docs/operations.md, Corrupt files)";
 
 /// The next step for a corrupt replica that a consistency check has not marked for replacement.
-const AWAITS_MAJORITY: &str =
-    "a consistency check will replace the replica once a majority of the replicas are intact and identical";
+const AWAITS_MAJORITY: &str = "a consistency check will replace the replica once a majority of the replicas are intact and identical";
 
 /// How long a node keeps running after it has given up its replica of the meta group, so that a
 /// client can still fetch the check's result.
@@ -219,7 +218,10 @@ impl Node {
         let damages = self.corrupt_replicas.lock();
         let damage = damages.get(&GroupId::META)?;
         (damage.restart_at? <= Instant::now()).then(|| {
-            format!("this node must restart to replace its replica of the meta group: {}", damage.what)
+            format!(
+                "this node must restart to replace its replica of the meta group: {}",
+                damage.what
+            )
         })
     }
 
@@ -251,7 +253,10 @@ impl Node {
         all.extend(scrubbed.map(|(id, what)| format!("{id}: {what}; {next}")));
         let aside = set_aside(&*self.settings.fs, &self.directory);
         all.extend(aside.into_iter().map(|path| {
-            format!("corrupt data at {} was set aside; remove it when it is no longer needed", path.display())
+            format!(
+                "corrupt data at {} was set aside; remove it when it is no longer needed",
+                path.display()
+            )
         }));
         all
     }

@@ -35,7 +35,10 @@ impl Node {
             ));
         }
         let Some(replica) = self.replica(envelope.group) else {
-            return refuse(format!("no replica of {} exists on node {}", envelope.group, self.settings.node));
+            return refuse(format!(
+                "no replica of {} exists on node {}",
+                envelope.group, self.settings.node
+            ));
         };
         if request.is_of_caller() && envelope.from == 0 && envelope.to == 0 {
             return Ok(replica);

@@ -68,7 +68,9 @@ impl Record {
             return Ok(record);
         }
         let version = record.version;
-        Err(format!("unsupported format version {version}; this release reads versions {VERSION} to {VERSION_LOST}"))
+        Err(format!(
+            "unsupported format version {version}; this release reads versions {VERSION} to {VERSION_LOST}"
+        ))
     }
 }
 

@@ -243,8 +243,10 @@ impl Router {
         let Some(id) = only else { return Ok(shards) };
         let position = id.0 as usize;
         shards.get(position..=position).ok_or_else(|| {
-            let message =
-                format!("there is no {id}; this cluster has {} shards, numbered from 0", shards.len());
+            let message = format!(
+                "there is no {id}; this cluster has {} shards, numbered from 0",
+                shards.len()
+            );
             Error::new(Reason::FailedPrecondition, message)
         })
     }

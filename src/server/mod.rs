@@ -320,7 +320,9 @@ impl Server {
             }
         });
         if drained.await.is_err() {
-            tracing::warn!("requests were still running after kvstore.shutdown.timeout and were aborted");
+            tracing::warn!(
+                "requests were still running after kvstore.shutdown.timeout and were aborted"
+            );
         }
         self.api.close();
         let workers = self.workers;

@@ -37,7 +37,9 @@ fn bind(address: SocketAddr) -> io::Result<()> {
 fn explained(error: io::Error, key: &str) -> io::Error {
     let message = match error.kind() {
         io::ErrorKind::AddrInUse => {
-            format!("the port is in use by another process, perhaps a kvstore node; choose another with {key}")
+            format!(
+                "the port is in use by another process, perhaps a kvstore node; choose another with {key}"
+            )
         }
         io::ErrorKind::PermissionDenied => {
             format!("this user may not open the port; choose one above 1023 with {key}")

@@ -64,7 +64,11 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
     let damaged = state.numbered().filter(|(id, _)| node.does_without(GroupId(id.0)));
     let damaged = damaged.map(|(id, _)| {
         let health = ComponentHealth::new(Status::Down);
-        (id.to_string(), health.detail("reason", "the replica is corrupt; run `kvstore status` to find the file"))
+        (
+            id.to_string(),
+            health
+                .detail("reason", "the replica is corrupt; run `kvstore status` to find the file"),
+        )
     });
     ComponentHealth::composite(shards.chain(meta).chain(damaged).collect::<BTreeMap<_, _>>())
 }

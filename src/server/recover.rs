@@ -67,7 +67,9 @@ pub fn recover(
         nodes.push(node::SurvivingNode::open(&fs, directory, parts, name).map_err(failed)?);
     }
     let Some((_, _, identity)) = first else {
-        return Err(Error::Unsupported("no data directory to recover from was specified".to_owned()));
+        return Err(Error::Unsupported(
+            "no data directory to recover from was specified".to_owned(),
+        ));
     };
     let recovery = Recovery::plan(nodes).map_err(failed)?;
     let left = SurvivingCluster {
@@ -103,7 +105,9 @@ fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
         return Err(Error::Foreign(message));
     };
     let ClusterRole::Member(MembershipState::Formed(formed)) = &identity.place else {
-        return Err(Error::Foreign(format!("{shown} belongs to a node that is not a member of a cluster")));
+        return Err(Error::Foreign(format!(
+            "{shown} belongs to a node that is not a member of a cluster"
+        )));
     };
     if formed.members.len() == 1 {
         return Err(Error::Foreign(format!(

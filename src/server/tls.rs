@@ -410,7 +410,10 @@ impl Tls {
         if files.is_guessable() && !watched.warned.contains_key(SECRET) {
             watched.warned.insert(SECRET, 0);
             let path = self.directory.join(SECRET);
-            tracing::warn!("the cluster secret in {} is short and could be guessed", path.display());
+            tracing::warn!(
+                "the cluster secret in {} is short and could be guessed",
+                path.display()
+            );
         }
     }
 

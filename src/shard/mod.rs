@@ -449,8 +449,9 @@ impl DocumentScan<'_> {
 }
 
 fn decode(entry: EntryRef<'_>) -> Result<StoredDocument<'_>> {
-    StoredDocument::decode(entry.value)
-        .ok_or_else(|| Error::new(Reason::Corruption, "a stored record cannot be decoded as a document"))
+    StoredDocument::decode(entry.value).ok_or_else(|| {
+        Error::new(Reason::Corruption, "a stored record cannot be decoded as a document")
+    })
 }
 
 fn seconds_left(expires_at: Timestamp, now: Timestamp) -> u32 {

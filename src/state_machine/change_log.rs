@@ -64,8 +64,12 @@ impl ChangeLogBounds {
     /// Reads the bounds from `engine`. Returns `None` if the shard has no change log.
     pub(crate) fn read(engine: &dyn Reader) -> Result<Option<Self>> {
         let Some(row) = engine.get(&HISTORY)? else { return Ok(None) };
-        let malformed =
-            || Error::new(Reason::Corruption, "the record that stores the change log's bounds is malformed");
+        let malformed = || {
+            Error::new(
+                Reason::Corruption,
+                "the record that stores the change log's bounds is malformed",
+            )
+        };
         let mut marks = Self::decode(&row.value).ok_or_else(malformed)?;
         let mut expiries =
             engine.scan(KeyRange::new(&EXPIRY, Some(&EXPIRIES_END)), Direction::Forward)?;

@@ -50,10 +50,12 @@ use crate::util::time::Timestamp;
 /// Engine read errors; CORRUPTION if the row is malformed.
 pub(crate) fn last_version(engine: &dyn Reader) -> Result<Version> {
     let Some(row) = engine.get(&record::LAST_VERSION)? else { return Ok(Version::ABSENT) };
-    let bytes =
-        row.value.as_ref().try_into().map_err(|_| {
-            Error::new(Reason::Corruption, "the record that stores the shard's latest version number is malformed")
-        })?;
+    let bytes = row.value.as_ref().try_into().map_err(|_| {
+        Error::new(
+            Reason::Corruption,
+            "the record that stores the shard's latest version number is malformed",
+        )
+    })?;
     Ok(Version(u64::from_le_bytes(bytes)))
 }
 
@@ -403,9 +405,12 @@ impl<'a> CommandBatch<'a> {
         let mut answered = Ok(None);
         self.engine.get_with(&row_key, &mut |entry| {
             if self.is_live(entry.expires_at) {
-                answered = RecordedOutcome::decode(entry.value)
-                    .map(Some)
-                    .ok_or_else(|| Error::new(Reason::Corruption, "the stored result for a request id is malformed"));
+                answered = RecordedOutcome::decode(entry.value).map(Some).ok_or_else(|| {
+                    Error::new(
+                        Reason::Corruption,
+                        "the stored result for a request id is malformed",
+                    )
+                });
             }
         })?;
         answered

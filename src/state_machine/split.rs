@@ -67,8 +67,12 @@ impl ShardHeader {
         let Some(row) = engine.get(&SPLIT)? else {
             return Ok(Self { last_version, mark: None, history, unfinished });
         };
-        let mark = SplitState::decode(&row.value)
-            .ok_or_else(|| Error::new(Reason::Corruption, "the record that stores the shard's split state is malformed"))?;
+        let mark = SplitState::decode(&row.value).ok_or_else(|| {
+            Error::new(
+                Reason::Corruption,
+                "the record that stores the shard's split state is malformed",
+            )
+        })?;
         Ok(Self { last_version, mark: Some(mark), history, unfinished })
     }
 
@@ -157,7 +161,8 @@ pub(crate) enum RowDestination {
 ///
 /// CORRUPTION if the row is malformed.
 pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(RowDestination, Bytes)> {
-    let malformed = || Error::new(Reason::Corruption, "a record to be copied in a shard split is malformed");
+    let malformed =
+        || Error::new(Reason::Corruption, "a record to be copied in a shard split is malformed");
     let mut value = Bytes::copy_from_slice(value);
     let needed = match needed_by_key(key) {
         RowDestination::At(hash) => {

@@ -380,7 +380,7 @@ async fn admin_commands_list_and_manage_nodes_and_shards() {
     for (wrong, named) in [
         (&["node", "add", "n 2", "127.0.0.1:1"][..], "A-Z a-z 0-9 . _ -"),
         (&["node", "add", "n2", "127.0.0.1"], "host:port"),
-        (&["node", "replace", "n1", "n1"], "another node"),
+        (&["node", "replace", "n1", "n1"], "a different node"),
         (&["cluster", "settings", "--replication-factor", "0"], "1 to 9"),
         (&["cluster", "settings", "--moves", "0"], "1 to 1000"),
     ] {

@@ -91,6 +91,8 @@ async fn put(
     })?;
     match count? {
         count if count == expected => Ok(count),
-        _ => Err(Failure::Wrong(InvalidResponse("the server reported the wrong number of stored entries for a preload batch"))),
+        _ => Err(Failure::Wrong(InvalidResponse(
+            "the server reported the wrong number of stored entries for a preload batch",
+        ))),
     }
 }

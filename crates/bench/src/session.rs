@@ -36,8 +36,9 @@ impl<'a> Session<'a> {
             Target::Product => "/kvstore.v1.KvService/Session",
             Target::Echo => "/kvstore.admin.v1.AdminService/EchoStream",
         };
-        let failed =
-            |failure: Failure| Error::Server(format!("cannot open the session stream: {failure:?}"));
+        let failed = |failure: Failure| {
+            Error::Server(format!("cannot open the session stream: {failure:?}"))
+        };
         let (response, requests) = connection.method(path).open().map_err(failed)?;
         let response = response.await.map_err(|error| failed(error.into()))?;
         let answers = http2::accept(response).map_err(failed)?;

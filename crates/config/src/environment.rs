@@ -102,7 +102,8 @@ impl Layers {
             !name.starts_with("OTEL_") || key.apply(&mut Config::blank(), unquoted(text)).is_ok();
         if !is_legal {
             let allowed = key.allowed();
-            self.warnings.push(format!("environment {name} has no effect: its value must be {allowed}"));
+            self.warnings
+                .push(format!("environment {name} has no effect: its value must be {allowed}"));
         }
         is_legal
     }

@@ -103,7 +103,8 @@ impl Layers {
         for profile in choice.profiles.iter().filter(|profile| *profile != "default") {
             if !known.iter().any(|known| known.contains(profile)) {
                 let directory = said.sources.working_dir.display();
-                self.warnings.push(format!("profile {profile} has no configuration file in {directory}"));
+                self.warnings
+                    .push(format!("profile {profile} has no configuration file in {directory}"));
             }
         }
     }
@@ -114,7 +115,9 @@ impl Layers {
         let location = said.get("spring.config.location");
         let mut groups = if let Some(file) = &said.sources.file {
             if let Some((origin, _)) = &location {
-                self.warnings.push(format!("{origin} has no effect: --config already selects the configuration file"));
+                self.warnings.push(format!(
+                    "{origin} has no effect: --config already selects the configuration file"
+                ));
             }
             let home = said.sources.variable("HOME");
             let text = file.to_string_lossy();
@@ -306,7 +309,11 @@ impl Layers {
             self.entries(&origin, &name, document.entries);
             let Some((line, imports)) = import else { continue };
             if depth >= IMPORTS_MAX {
-                self.problem(Some(origin(line)), "spring.config.import", "configuration files import each other");
+                self.problem(
+                    Some(origin(line)),
+                    "spring.config.import",
+                    "configuration files import each other",
+                );
                 continue;
             }
             for import in imports {

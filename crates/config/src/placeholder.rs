@@ -37,7 +37,9 @@ fn expand(
             continue;
         }
         done.push_str(before);
-        let Some(end) = closing(from) else { return Err("a placeholder starts with ${ but has no closing }".to_owned()) };
+        let Some(end) = closing(from) else {
+            return Err("a placeholder starts with ${ but has no closing }".to_owned());
+        };
         let (name, default) = split_name_and_default(&from[2..end]);
         rest = &from[end + 1..];
         *lookups += 1;

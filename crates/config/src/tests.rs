@@ -151,7 +151,12 @@ fn profile_comes_from_flag_then_environment_then_file() {
     let world = world.profile("nowhere");
     let loaded = world.load();
     assert_eq!(loaded.config.node.id, "node1");
-    assert!(loaded.warnings.iter().any(|note| note.starts_with("profile nowhere has no configuration file")));
+    assert!(
+        loaded
+            .warnings
+            .iter()
+            .any(|note| note.starts_with("profile nowhere has no configuration file"))
+    );
     let refusal = world.profile("../etc").refusal();
     assert!(
         refusal.starts_with("--profile: spring.profiles.active: \"../etc\" is not"),

@@ -87,7 +87,9 @@ pub(super) fn newcomer(
     let address = match address.parse::<Endpoint>() {
         Ok(endpoint) => endpoint.to_string(),
         Err(why) => {
-            return refuse(format!("the node's address {address:?} is invalid: {why}; correct kvstore.node.host"));
+            return refuse(format!(
+                "the node's address {address:?} is invalid: {why}; correct kvstore.node.host"
+            ));
         }
     };
     let most = Weight::MAX.0;
@@ -108,7 +110,9 @@ pub(super) fn newcomer(
         newest: program.newest,
     });
     if program.release.len() > NAME_BYTES_MAX || program.oldest > program.newest {
-        return refuse("the node's release name or range of cluster versions is invalid".to_owned());
+        return refuse(
+            "the node's release name or range of cluster versions is invalid".to_owned(),
+        );
     }
     let program = Some(program);
     let Session { node: name, incarnation, .. } = session;

@@ -279,7 +279,8 @@ impl Shared {
             Phase::Idle | Phase::Connecting | Phase::Open | Phase::Draining => {}
         }
         if state.waiting_bytes >= WAITING_BYTES_MAX {
-            let why = format!("the send queue is full: {} bytes are already queued", state.waiting_bytes);
+            let why =
+                format!("the send queue is full: {} bytes are already queued", state.waiting_bytes);
             return Err(Failure::Unreachable(self.error_message(&why)));
         }
         let id = state.next_id;

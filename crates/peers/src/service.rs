@@ -233,7 +233,9 @@ impl Inner {
         request: JoinRequest,
     ) -> Result<JoinResponse, PeerRejection> {
         let Ok(_permit) = self.admissions.try_acquire() else {
-            let message = format!("{ADMISSIONS_MAX} nodes are already joining, which is the maximum; retry later");
+            let message = format!(
+                "{ADMISSIONS_MAX} nodes are already joining, which is the maximum; retry later"
+            );
             return Err(PeerRejection::new(Reason::Busy, message));
         };
         let admits = self.admits.get().ok_or_else(|| self.starting_rejection())?;
@@ -425,11 +427,15 @@ mod tests {
         service.admit_with(Arc::clone(&slow) as Arc<dyn AdmissionHandler>);
         let waiting: Vec<_> = (0..ADMISSIONS_MAX).map(|_| admit()).collect();
         slow.came(ADMISSIONS_MAX).await;
-        let busy = (Reason::Busy, "8 nodes are already joining, which is the maximum; retry later".to_owned());
+        let busy = (
+            Reason::Busy,
+            "8 nodes are already joining, which is the maximum; retry later".to_owned(),
+        );
         assert_eq!(refusal(admit()).await, busy);
         let began = Instant::now();
         for task in waiting {
-            let late = "timed out after 5s waiting for the cluster to admit or reject node n9".to_owned();
+            let late =
+                "timed out after 5s waiting for the cluster to admit or reject node n9".to_owned();
             assert_eq!(refusal(task).await, (Reason::NotReady, late));
         }
         assert_eq!(began.elapsed(), ADMIT_TIMEOUT);

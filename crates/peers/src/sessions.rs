@@ -36,9 +36,10 @@ impl Session {
         match standing {
             MembershipState::Formed(ours) => check(ours, &self.node, self.incarnation, self.claim),
             // Sessions are only created after bootstrap, and a formed cluster stays formed.
-            MembershipState::Forming(_) | MembershipState::Joining => {
-                Err(PeerRejection::new(Reason::NotReady, "this node has not formed or joined a cluster yet"))
-            }
+            MembershipState::Forming(_) | MembershipState::Joining => Err(PeerRejection::new(
+                Reason::NotReady,
+                "this node has not formed or joined a cluster yet",
+            )),
         }
     }
 }

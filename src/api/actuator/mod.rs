@@ -266,7 +266,8 @@ impl Actuator {
     fn refuse_method(&self, request: &Request) -> Response {
         let path = request.uri().path();
         let refused = if Endpoint::parse(path).is_some() {
-            let message = format!("{} is not supported here; this endpoint is read-only", request.method());
+            let message =
+                format!("{} is not supported here; this endpoint is read-only", request.method());
             Answer::Refused(StatusCode::METHOD_NOT_ALLOWED, message)
         } else {
             Answer::not_found(UNKNOWN_PATH)

@@ -121,13 +121,17 @@ pub(in crate::api) async fn load(agent: &Agent, request: LoadRowsRequest) -> Res
 /// lowered since the backup.
 fn row(row: LoadedRow) -> Result<LoadRow> {
     let LoadedRow { key, value, version, lives_ms } = row;
-    let key =
-        Key::new(key).map_err(|_| Error::new(Reason::InvalidKey, "a backup record has an invalid key"))?;
+    let key = Key::new(key)
+        .map_err(|_| Error::new(Reason::InvalidKey, "a backup record has an invalid key"))?;
     let value = match value {
         Some(LoadedValue::Json(text)) => {
             let text = std::str::from_utf8(&text).ok();
-            let text = text
-                .ok_or_else(|| Error::new(Reason::InvalidJson, "the JSON value of a backup record is not valid UTF-8"))?;
+            let text = text.ok_or_else(|| {
+                Error::new(
+                    Reason::InvalidJson,
+                    "the JSON value of a backup record is not valid UTF-8",
+                )
+            })?;
             validate::json_text(text)?;
             Value::Json(bytes::Bytes::copy_from_slice(text.as_bytes()))
         }

@@ -198,8 +198,12 @@ impl Member {
                 }
             }
             NodeLifecycle::Member => ("down", self.describe_outage(name, state)),
-            NodeLifecycle::Draining => ("draining", format!("{moving} replicas have yet to move to other nodes")),
-            NodeLifecycle::Leaving => ("leaving", format!("{moving} replicas have yet to move to other nodes")),
+            NodeLifecycle::Draining => {
+                ("draining", format!("{moving} replicas have yet to move to other nodes"))
+            }
+            NodeLifecycle::Leaving => {
+                ("leaving", format!("{moving} replicas have yet to move to other nodes"))
+            }
             NodeLifecycle::Lost => {
                 ("lost", format!("{moving} replicas are being rebuilt on other nodes"))
             }

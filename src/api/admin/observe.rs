@@ -197,7 +197,8 @@ fn decode(answer: &Bytes) -> Result<ObserveResponse, String> {
     let Some((&KIND, message)) = answer.split_first() else {
         return Err("it runs an older release that does not support this request".to_owned());
     };
-    ObserveResponse::decode(message).map_err(|error| format!("the node's response is malformed: {error}"))
+    ObserveResponse::decode(message)
+        .map_err(|error| format!("the node's response is malformed: {error}"))
 }
 
 /// Merges the responses of all nodes. Identical alarms are combined into one.

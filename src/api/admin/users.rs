@@ -191,7 +191,8 @@ fn set_user(request: SetUserRequest, changed: ChangeRecord) -> UserMutation {
 fn token_hash(request: &AddTokenRequest) -> Result<TokenHash> {
     TokenHash::from_bytes(&request.hash).ok_or_else(|| {
         let bytes = request.hash.len();
-        let message = format!("the token hash has {bytes} bytes; it must be a SHA-256 hash of 32 bytes");
+        let message =
+            format!("the token hash has {bytes} bytes; it must be a SHA-256 hash of 32 bytes");
         Error::new(Reason::InvalidRequest, message).with("field", "hash")
     })
 }

@@ -142,7 +142,9 @@ fn coding(headers: &HeaderMap) -> Result<String> {
         names.split(',').map(str::trim).filter(|&name| !matches!(name, "" | "identity"));
     let coding = codings.next().unwrap_or_default().to_owned();
     if codings.next().is_some() {
-        let message = format!("the body is encoded more than once ({names}); only one content encoding is allowed");
+        let message = format!(
+            "the body is encoded more than once ({names}); only one content encoding is allowed"
+        );
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     Ok(coding)

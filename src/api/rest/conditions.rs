@@ -80,7 +80,9 @@ impl Conditions {
         let message = if self.matches(version) {
             format!("{state}, which does not satisfy If-None-Match")
         } else if self.matching.as_ref().is_some_and(is_weak) {
-            format!("{state}, but If-Match gives that version as a weak ETag, which never matches; leave out the W/")
+            format!(
+                "{state}, but If-Match gives that version as a weak ETag, which never matches; leave out the W/"
+            )
         } else {
             format!("{state}, which does not satisfy If-Match")
         };

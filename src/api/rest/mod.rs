@@ -158,8 +158,7 @@ impl Rest {
             Method::PUT | Method::DELETE => self.write(asked, &conditions).await,
             _ if !paths::takes_post(asked.path) => self.run(asked, &asked.query).await,
             _ => {
-                let message =
-                    "If-Match and If-None-Match are conditions on one key, but this path does not name a key";
+                let message = "If-Match and If-None-Match are conditions on one key, but this path does not name a key";
                 Err(Error::new(Reason::InvalidRequest, message))
             }
         }

@@ -92,7 +92,8 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
             return Ok(step_report(3, summary, "ca.crt to all nodes and users", "--new-ca"));
         }
         let own = known.iter().find(|it| is_own(it));
-        let own = own.ok_or_else(|| file_error(&key, "does not match any certificate in ca.crt"))?;
+        let own =
+            own.ok_or_else(|| file_error(&key, "does not match any certificate in ca.crt"))?;
         let new = Authority::new(now).map_err(failed)?;
         write(&last, own, OPEN_MODE)?;
         write(&next_ca, new.certificate(), OPEN_MODE)?;

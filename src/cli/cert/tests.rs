@@ -232,7 +232,10 @@ fn invalid_commands_change_nothing_and_report_why() {
     fails("..=a", "must not begin with a dot");
     fails("ca.key=a", "ca.key is reserved as a file name");
     fails("admin=a", "admin is already the name of a node; choose a different name for the user");
-    fails("n1=a --user n1", "n1 is already the name of a node; choose a different name for the user");
+    fails(
+        "n1=a --user n1",
+        "n1 is already the name of a node; choose a different name for the user",
+    );
     fails("--new-secret", "cluster-secret: is missing");
     fails("--new-ca", "ca.crt: is missing");
     fails("--new-ca --new-secret", "cannot be used with");
@@ -241,8 +244,14 @@ fn invalid_commands_change_nothing_and_report_why() {
 
     create(&place, "n1=10.0.0.1").expect("made");
     let before = files(&place);
-    fails("n2=a --user n1", "n1 is already the name of a node; choose a different name for the user");
-    fails("n2=a n1=10.0.0.2", "is not valid for host 10.0.0.2; use --renew to issue a new certificate");
+    fails(
+        "n2=a --user n1",
+        "n1 is already the name of a node; choose a different name for the user",
+    );
+    fails(
+        "n2=a n1=10.0.0.2",
+        "is not valid for host 10.0.0.2; use --renew to issue a new certificate",
+    );
     assert_eq!(files(&place), before);
     let security = place.path().join("security");
     let other = tempfile::tempdir().expect("a directory");

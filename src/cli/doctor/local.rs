@@ -25,7 +25,12 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
         Ok(loaded) => loaded.config,
         Err(error) => {
             let text = format!("kvstore serve would not start: {error}").replace('\n', "; ");
-            return vec![Finding::warn("configuration", &[], text, "fix the configuration and check it with `kvstore config`")];
+            return vec![Finding::warn(
+                "configuration",
+                &[],
+                text,
+                "fix the configuration and check it with `kvstore config`",
+            )];
         }
     };
     let data = &config.storage.data_dir;
@@ -45,7 +50,10 @@ fn check_file_system(data: &Path, kind: &str) -> Option<Finding> {
     let (why, remedy) = if IN_MEMORY.contains(&kind) {
         ("the data is lost when the machine restarts", "move the data directory to a disk")
     } else if REMOTE.contains(&kind) {
-        ("fsync and file locks may be unreliable on this file system", "move the data directory to a local disk")
+        (
+            "fsync and file locks may be unreliable on this file system",
+            "move the data directory to a local disk",
+        )
     } else if kind == "overlay" {
         ("the data is lost when the container is removed", "keep the data directory in a volume")
     } else {
@@ -58,7 +66,8 @@ fn check_file_system(data: &Path, kind: &str) -> Option<Finding> {
 /// Returns a finding if the open file limit is too low for a node.
 fn few_files(config: &Config, limit: u64) -> Option<Finding> {
     let needed = config.storage.open_files_max as u64 + FILES_BESIDE_TABLES;
-    let text = || format!("the open file limit on this machine is {limit}, but a node needs {needed}");
+    let text =
+        || format!("the open file limit on this machine is {limit}, but a node needs {needed}");
     let remedy = "raise the limit: ulimit -Hn, or LimitNOFILE of systemd";
     (limit < needed).then(|| Finding::warn("file_limit", &[], text(), remedy))
 }

@@ -138,9 +138,9 @@ impl Node {
     }
 
     async fn propose_check(&self, check: CheckId) -> Result<()> {
-        let route = self
-            .route(check.group)
-            .ok_or_else(|| Error::new(Reason::Internal, format!("this node has no route to {}", check.group)))?;
+        let route = self.route(check.group).ok_or_else(|| {
+            Error::new(Reason::Internal, format!("this node has no route to {}", check.group))
+        })?;
         let command = Command { change: Change::Check { id: check.id }, request_id: None };
         let mut ticket = route.propose(command)?;
         match timeout(self.settings.election_timeout * REQUEST_TIMEOUTS, &mut ticket).await {
@@ -184,7 +184,9 @@ impl Node {
                             "the replica did not apply the check's log entry within {wait_max:?}; the replica lags or has installed a snapshot"
                         ));
                     } else if progressed.elapsed() > STALL_MAX {
-                        return Err(format!("the replica's consistency check made no progress for {STALL_MAX:?}"));
+                        return Err(format!(
+                            "the replica's consistency check made no progress for {STALL_MAX:?}"
+                        ));
                     }
                 }
                 Ok(outcome) => return into_result(outcome),
@@ -202,7 +204,8 @@ impl Node {
             match self.send(check, replica, Action::Replace(replica.detail.clone())).await {
                 Ok(Outcome::Accepted(_)) => replica.is_replacing = true,
                 Ok(Outcome::Error(reason)) | Err(reason) => {
-                    replica.detail = format!("{}; the replica was not replaced: {reason}", replica.detail);
+                    replica.detail =
+                        format!("{}; the replica was not replaced: {reason}", replica.detail);
                 }
                 Ok(_) => {}
             }

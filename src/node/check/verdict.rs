@@ -138,7 +138,8 @@ impl GroupReport {
         self.verdict = if majority.is_some() { Verdict::Diverged } else { Verdict::NoMajority };
         for replica in self.replicas.iter_mut().filter(|replica| replica.digest.is_some()) {
             if majority.is_some() && hash(replica) != majority {
-                let detail = format!("the replica differs from the majority at log index {}", self.index);
+                let detail =
+                    format!("the replica differs from the majority at log index {}", self.index);
                 replica.fail(ReplicaStatus::Diverged, detail);
             } else if majority.is_none() && replica.status == ReplicaStatus::Ok {
                 replica.status = ReplicaStatus::Disputed;
@@ -154,7 +155,10 @@ impl GroupReport {
         for replica in &mut self.replicas {
             let other = replica.digest.take_if(|digest| digest.index != self.index);
             if let Some(other) = other.filter(|_| replica.status == ReplicaStatus::Ok) {
-                let detail = format!("the replica computed its hash at log index {}, expected index {}", other.index, self.index);
+                let detail = format!(
+                    "the replica computed its hash at log index {}, expected index {}",
+                    other.index, self.index
+                );
                 replica.fail(ReplicaStatus::Unavailable, detail);
             }
         }

@@ -264,6 +264,8 @@ impl Node {
         if jobs.get(&job.id).is_some_and(|status| status.lease_end > Instant::now()) {
             return Ok(());
         }
-        Err(JobError::Aborted("the consistency check's coordinator stopped polling for the result".to_owned()))
+        Err(JobError::Aborted(
+            "the consistency check's coordinator stopped polling for the result".to_owned(),
+        ))
     }
 }

@@ -172,7 +172,10 @@ impl<'a> Attempt<'a> {
             node.meta().change(|state| state.end_split(number)).await
         };
         timeout(patience, last).await.unwrap_or_else(|_| {
-            Err(Error::new(Reason::NoQuorum, "the shard split did not copy the remaining records to the new shards in time"))
+            Err(Error::new(
+                Reason::NoQuorum,
+                "the shard split did not copy the remaining records to the new shards in time",
+            ))
         })
     }
 

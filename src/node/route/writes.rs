@@ -55,9 +55,10 @@ impl ShardRoute {
                     Reply::Applied(outcomes, None)
                 }
                 Ok(reply) => reply,
-                Err(_) => {
-                    Reply::Refused(Rejection::Unknown("the shard's replica stopped on the node that received the forwarded write".to_owned()))
-                }
+                Err(_) => Reply::Refused(Rejection::Unknown(
+                    "the shard's replica stopped on the node that received the forwarded write"
+                        .to_owned(),
+                )),
             },
             Err(error) => Reply::Refused(rejection_for(&error)),
         }

@@ -91,7 +91,10 @@ impl Shared {
         body: &[u8],
     ) -> io::Result<Position> {
         if state.forgotten {
-            return Err(io::Error::other(format!("the replica of {} was removed from this node", group.id)));
+            return Err(io::Error::other(format!(
+                "the replica of {} was removed from this node",
+                group.id
+            )));
         }
         let position = self.wal.append(group.owner(), kind, &[body]).map_err(io_error)?;
         state.last = Some(position);

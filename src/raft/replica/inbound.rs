@@ -58,13 +58,19 @@ impl Replica {
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.quarantined.load(Ordering::Acquire) =>
             {
-                let why = format!("{}: this replica was just restarted and does not vote yet", self.group);
+                let why = format!(
+                    "{}: this replica was just restarted and does not vote yet",
+                    self.group
+                );
                 Reply::Refused(Rejection::NotHere(why))
             }
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.is_quiesced_with_leader() =>
             {
-                Reply::Refused(Rejection::NotHere(format!("{}: vote request rejected because the group already has a leader", self.group)))
+                Reply::Refused(Rejection::NotHere(format!(
+                    "{}: vote request rejected because the group already has a leader",
+                    self.group
+                )))
             }
             Request::Vote(request) => {
                 let reply = raft.vote(request).await;
@@ -87,8 +93,10 @@ impl Replica {
                 self.refuse_not_leader()
             }
             Request::ReadIndex(_) if !self.has_member(envelope.from) => {
-                let why =
-                    format!("replica {} is not currently a member of {}", envelope.from, self.group);
+                let why = format!(
+                    "replica {} is not currently a member of {}",
+                    envelope.from, self.group
+                );
                 Reply::Refused(Rejection::NotHere(why))
             }
             Request::ReadIndex(vote) => {

@@ -42,7 +42,9 @@ impl Replica {
                 return Err(AppendFailure::NotAppended);
             }
             let Ok(EntryResult { result, committed, ended }) = outcome.await else {
-                return Err(AppendFailure::Lost("the shard's replica stopped on this node".to_owned()));
+                return Err(AppendFailure::Lost(
+                    "the shard's replica stopped on this node".to_owned(),
+                ));
             };
             match result {
                 Ok(response) => {

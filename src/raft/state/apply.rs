@@ -246,7 +246,7 @@ impl ReplicaState {
     }
 
     fn malformed(&self, entry: &Entry, error: impl std::fmt::Display) -> Error {
-        let message = format!("{}: entry {} is {error}", self.group, entry.log_id);
+        let message = format!("{}: log entry {}: {error}", self.group, entry.log_id);
         Error::new(Reason::Corruption, message)
     }
 }

@@ -87,7 +87,10 @@ impl TrackingGuard {
     pub(crate) fn take(&self) -> Result<BTreeSet<Vec<u8>>> {
         let noted = std::mem::take(&mut *self.0.changes.noted.lock());
         if noted.is_incomplete {
-            let message = format!("{}: too many records changed while the shard was being copied", self.0.group);
+            let message = format!(
+                "{}: too many records changed while the shard was being copied",
+                self.0.group
+            );
             return Err(Error::new(Reason::Overloaded, message));
         }
         Ok(noted.keys)

@@ -118,8 +118,9 @@ pub(super) fn missing_entries(
     let first = group.entries().start;
     if first > next {
         let name = engine.name();
-        let detail =
-            format!("storage engine {name} needs entry {next} next, but the Raft log starts at entry {first}");
+        let detail = format!(
+            "storage engine {name} needs entry {next} next, but the Raft log starts at entry {first}"
+        );
         return Err(damaged(id, &detail));
     }
     let end = group.certain_end(replica, next, applied.last_membership.membership());
@@ -141,7 +142,7 @@ pub(super) fn batch_of(id: GroupId, engine: &dyn Reader, entry: &Entry) -> Resul
     match &entry.payload {
         EntryPayload::Blank => {}
         EntryPayload::Normal(proposal) => {
-            let malformed = |error| damaged(id, &format!("entry {} is {error}", entry.log_id));
+            let malformed = |error| damaged(id, &format!("log entry {}: {error}", entry.log_id));
             let (stamp, commands) = proposal.decode().map_err(malformed)?;
             batch = apply_entry(engine, ShardHeader::read(engine)?, stamp, commands.iter())?.batch;
         }

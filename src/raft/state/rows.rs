@@ -60,9 +60,12 @@ fn read_row<T>(
     engine.get_with(key, &mut |entry| {
         let mut cursor = Cursor::new(entry.value);
         let value = read(&mut cursor).filter(|_| cursor.is_empty());
-        found = value
-            .map(Some)
-            .ok_or_else(|| Error::new(Reason::Corruption, format!("the replica's stored {what} record is malformed")));
+        found = value.map(Some).ok_or_else(|| {
+            Error::new(
+                Reason::Corruption,
+                format!("the replica's stored {what} record is malformed"),
+            )
+        });
     })?;
     found
 }

@@ -132,7 +132,10 @@ fn standalone_node_with_data_cannot_join_a_cluster() {
     let alone = alone.members(&["n1"]);
     assert_eq!(alone.open().expect("it names nobody else"), first);
     let refusal = alone.members(&["n1", "n2"]).refusal(|_| {});
-    assert!(refusal.contains("with kvstore.cluster.members that data would be abandoned"), "{refusal}");
+    assert!(
+        refusal.contains("with kvstore.cluster.members that data would be abandoned"),
+        "{refusal}"
+    );
 }
 
 #[test]

@@ -165,7 +165,8 @@ impl Document {
         struct Format {
             format: u32,
         }
-        let unreadable = |error: serde_json::Error| format!("cannot parse the stored users and roles: {error}");
+        let unreadable =
+            |error: serde_json::Error| format!("cannot parse the stored users and roles: {error}");
         let Format { format } = serde_json::from_slice(text).map_err(unreadable)?;
         if format != FORMAT {
             return Err(format!(
@@ -293,7 +294,9 @@ impl Document {
         let (first, second) = (named.next().cloned(), named.next());
         match (id.is_empty(), first, second) {
             (true, ..) => refuse("the token's id is missing".to_owned()),
-            (_, Some(_), Some(_)) => refuse(format!("more than one token id begins with {id}; give a longer prefix")),
+            (_, Some(_), Some(_)) => {
+                refuse(format!("more than one token id begins with {id}; give a longer prefix"))
+            }
             (_, Some(hash), None) => Ok(self.tokens.remove(&hash).is_some()),
             (_, None, _) => Ok(false),
         }
@@ -367,12 +370,16 @@ impl Document {
                 ));
             }
             if name.starts_with(super::USER_URI_PREFIX) {
-                return refuse(format!("certificate name {name} is reserved for the user named in that URI and cannot be mapped explicitly"));
+                return refuse(format!(
+                    "certificate name {name} is reserved for the user named in that URI and cannot be mapped explicitly"
+                ));
             }
             let others = self.users.iter().filter(|(other, _)| *other != user);
             if let Some((other, _)) = others.into_iter().find(|it| it.1.certificates.contains(name))
             {
-                return refuse(format!("certificate name {name} is already mapped to user {other}"));
+                return refuse(format!(
+                    "certificate name {name} is already mapped to user {other}"
+                ));
             }
         }
         Ok(())

@@ -219,8 +219,9 @@ impl IssuerKeys {
         if token.len() > TOKEN_BYTES_MAX {
             return Err("the JWT is too long");
         }
-        let header = decode_header(token)
-            .map_err(|_| "the credential is neither a cluster token nor a JWT with a supported algorithm")?;
+        let header = decode_header(token).map_err(
+            |_| "the credential is neither a cluster token nor a JWT with a supported algorithm",
+        )?;
         let key = self.keys.iter().find(|key| key.fits(&header));
         let key = key.ok_or("no key in jwks.json matches the JWT's kid and algorithm")?;
         let claims = decode::<Map<String, Value>>(token, &key.decoding, &key.rules);
@@ -235,7 +236,8 @@ impl IssuerKeys {
         if begins.ok_or("the JWT's nbf claim is not a valid time")? > now.saturating_add(LEEWAY) {
             return Err("the JWT is not valid yet");
         }
-        let ends = claims.get("exp").and_then(time).ok_or("the JWT's exp claim is not a valid time")?;
+        let ends =
+            claims.get("exp").and_then(time).ok_or("the JWT's exp claim is not a valid time")?;
         Ok(Claims {
             subject: subject.into(),
             roles: roles(&claims, &self.issuer.roles_claim),
@@ -270,8 +272,12 @@ fn roles(claims: &Map<String, Value>, path: &str) -> Vec<String> {
 /// Describes a validation error without revealing any of the token's content.
 fn why(kind: &ErrorKind) -> &'static str {
     match kind {
-        ErrorKind::InvalidIssuer => "the JWT's iss claim does not match kvstore.security.jwt.issuer",
-        ErrorKind::InvalidAudience => "the JWT's aud claim does not match kvstore.security.jwt.audience",
+        ErrorKind::InvalidIssuer => {
+            "the JWT's iss claim does not match kvstore.security.jwt.issuer"
+        }
+        ErrorKind::InvalidAudience => {
+            "the JWT's aud claim does not match kvstore.security.jwt.audience"
+        }
         ErrorKind::InvalidSignature => "the signature of the JWT is invalid",
         ErrorKind::MissingRequiredClaim(_) => "the JWT lacks one of exp, iss, aud and sub",
         _ => "the JWT is malformed",

@@ -71,8 +71,9 @@ impl Limits {
         taken.map(drop).map_err(|due| {
             let wait = Duration::from_nanos((due + step).saturating_sub(now + SECOND));
             let rate = self.rate;
-            let message =
-                format!("the user is limited to {rate} calls per second; the request was not applied");
+            let message = format!(
+                "the user is limited to {rate} calls per second; the request was not applied"
+            );
             Error::quota(message, wait.max(Duration::from_millis(1))).with("max", rate)
         })
     }

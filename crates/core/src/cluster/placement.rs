@@ -229,7 +229,10 @@ impl Plan {
                     let placed = self.fill_from_ring(slot)
                         || self.fill_by_chain(slot, Self::is_new)
                         || self.fill_by_chain(slot, |_, _, _| true);
-                    debug_assert!(placed, "cannot place a replica of shard {shard}: no eligible node is below its replica limit");
+                    debug_assert!(
+                        placed,
+                        "cannot place a replica of shard {shard}: no eligible node is below its replica limit"
+                    );
                 }
             }
         }

@@ -85,7 +85,8 @@ impl IncomingTransfers {
                 ended.await;
             }
         };
-        let late = |_| busy("an earlier transfer of the same files is still in progress".to_owned());
+        let late =
+            |_| busy("an earlier transfer of the same files is still in progress".to_owned());
         timeout(TURN_TIMEOUT, turn).await.map_err(late)?;
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             self.running.lock().remove(&key);
@@ -264,7 +265,10 @@ fn failed<'a>(what: &'static str, path: &'a Path) -> impl Fn(io::Error) -> PeerR
 fn check_list(files: &[FileInfo]) -> Result<(), PeerRejection> {
     let bad = |message: String| Err(PeerRejection::new(Reason::BadFile, message));
     if files.len() > FILES_MAX {
-        return bad(format!("the transfer has {} files; at most {FILES_MAX} are allowed", files.len()));
+        return bad(format!(
+            "the transfer has {} files; at most {FILES_MAX} are allowed",
+            files.len()
+        ));
     }
     let mut names = HashSet::new();
     for file in files {

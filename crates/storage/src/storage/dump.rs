@@ -336,7 +336,9 @@ impl DumpReader {
         self.check_seal(&bytes)?;
         let entries = Cursor::new(&rest).u64().expect("the end was read in full");
         if entries != self.entries {
-            return Err(self.corruption("the number of entries read does not match the count stored in the dump"));
+            return Err(self.corruption(
+                "the number of entries read does not match the count stored in the dump",
+            ));
         }
         let mut beyond = [0];
         match self.input.read(&mut beyond) {

@@ -116,7 +116,10 @@ async fn malformed_entry_stops_the_group() {
     let nonsense = EntryPayload::Normal(Proposal::from_bytes("nonsense".into()));
     let entries = [entry(0, proposal(NOON, put("k", "1", 0))), entry(1, nonsense)];
     let error = apply(&state, &entries).await.expect_err("cannot be applied");
-    assert!(error.to_string().contains("shard-3: entry T1-N1.1 is 8 bytes"), "{error}");
+    assert!(
+        error.to_string().contains("shard-3: log entry T1-N1.1: cannot decode 8 bytes"),
+        "{error}"
+    );
     assert_eq!(next(&state), 1, "the entry is not skipped");
 }
 

@@ -168,7 +168,10 @@ impl ClusterState {
             ));
         }
         if !(1..=1_000).contains(&settings.moves_max) {
-            return refuse(format!("the limit on concurrent replica moves is {}; it must be 1 to 1,000", settings.moves_max));
+            return refuse(format!(
+                "the limit on concurrent replica moves is {}; it must be 1 to 1,000",
+                settings.moves_max
+            ));
         }
         self.settings = settings;
         self.update_placement();

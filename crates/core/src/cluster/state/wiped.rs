@@ -92,7 +92,8 @@ impl ClusterState {
         let node = self.node(name)?;
         let (absence, former) = (node.absence, node.meta);
         if absence != Some(Absence::Open) {
-            let other = format!("node {name} is registered in this cluster with another data directory");
+            let other =
+                format!("node {name} is registered in this cluster with another data directory");
             return refuse(if absence.is_none() {
                 format!(
                     "{other}, which was recently reachable; if {name} runs elsewhere, start this node under another kvstore.node.id; if its directory was wiped or replaced, wait 30 s and run: kvstore node renew {name}"

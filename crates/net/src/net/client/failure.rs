@@ -144,7 +144,8 @@ impl Failure {
         if self.maybe_applied && self.reason != "OUTCOME_UNKNOWN" {
             self.code = Code::DeadlineExceeded;
             "OUTCOME_UNKNOWN".clone_into(&mut self.reason);
-            self.message = format!("the request may or may not have been applied: {}", self.message);
+            self.message =
+                format!("the request may or may not have been applied: {}", self.message);
         }
         self
     }

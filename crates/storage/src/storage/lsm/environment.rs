@@ -111,7 +111,8 @@ impl LsmEnvironment {
         node.damaged = open_engines(&node.shared, node.catalogue.get_mut())?;
         let threads = worker::spawn(&node.shared);
         let directory = &node.shared.directory;
-        node.threads = threads.map_err(|error| Error::io("background thread startup", directory, error))?;
+        node.threads =
+            threads.map_err(|error| Error::io("background thread startup", directory, error))?;
         for engine in node.shared.queue.engines() {
             // Replay may have sealed memtables.
             if engine.has_sealed() {

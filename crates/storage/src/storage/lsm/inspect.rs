@@ -236,7 +236,10 @@ impl Inspection {
             found.count(&*self.fs, &path.join(manifest::CURRENT));
             found.count(&*self.fs, &file);
             if manifest.torn > 0 {
-                let remark = format!("torn write at offset {}; the torn data will be cleared at the next startup", manifest.end);
+                let remark = format!(
+                    "torn write at offset {}; the torn data will be cleared at the next startup",
+                    manifest.end
+                );
                 found.remark(&file, &remark);
             }
         }
@@ -264,7 +267,10 @@ impl Inspection {
                 || FileNumber::parse(name, "manifest").is_some() && current.as_ref() != Some(name)
                 || name.ends_with(TEMPORARY_SUFFIX)
             {
-                found.remark(&file, "the file is not in use and will be removed at the next startup");
+                found.remark(
+                    &file,
+                    "the file is not in use and will be removed at the next startup",
+                );
             }
         }
         version.map(|version| version.flushed().seqno)

@@ -237,7 +237,9 @@ impl Environment for SledEnvironment {
         while let Some((key, _)) = self.store.next(&mut rows)? {
             match std::str::from_utf8(&key[ENGINE_PREFIX.len()..]) {
                 Ok(name) => names.push(name.to_owned()),
-                Err(_) => return Err(self.store.corruption("malformed record in the engine catalogue")),
+                Err(_) => {
+                    return Err(self.store.corruption("malformed record in the engine catalogue"));
+                }
             }
         }
         Ok(names)

@@ -177,7 +177,10 @@ pub(super) fn parse(
 ) -> Result<Records<'_>, RecordCorruption> {
     let header = decode_header(bytes, number)?;
     if header.engine != 0 && engine != 0 && header.engine != engine {
-        return Err((12, format!("the manifest belongs to a different engine, with id {}", header.engine)));
+        return Err((
+            12,
+            format!("the manifest belongs to a different engine, with id {}", header.engine),
+        ));
     }
     let snapshot_end = usize::try_from(header.snapshot_end).unwrap_or(usize::MAX);
     let mut edits = Vec::new();

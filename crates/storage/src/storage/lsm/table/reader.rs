@@ -309,7 +309,10 @@ fn check_properties(source: &Source, properties: &Properties) -> Result<(), Tabl
     let pieces = u64::from(shape.pieces()) * SEAL_BYTES as u64;
     let filter_bytes = u64::from(shape.lines) * 64 + pieces;
     if u64::from(footer.range_deletions - footer.filter) != filter_bytes {
-        return Err(format!("the filter's size of {} cache lines does not match the size of the table's filter section", shape.lines));
+        return Err(format!(
+            "the filter's size of {} cache lines does not match the size of the table's filter section",
+            shape.lines
+        ));
     }
     let index_bytes = footer.properties - footer.index;
     if properties.index_top < footer.index

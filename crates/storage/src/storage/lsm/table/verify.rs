@@ -48,7 +48,10 @@ impl Table {
             let index = IndexBlock::parse(source.read(start, end)?)
                 .map_err(|reason| source.corruption(start, reason))?;
             if index.end() > start {
-                return Err(source.corruption(start, "the index block refers to data beyond the index block's start offset"));
+                return Err(source.corruption(
+                    start,
+                    "the index block refers to data beyond the index block's start offset",
+                ));
             }
             Ok((0..index.len()).map(|number| index.handle(number)).collect())
         };
