@@ -44,7 +44,8 @@ use crate::util::fs::{DAMAGED, FileSystem};
 /// Advice in error messages on how to recover data that has no other replica.
 pub const RESTORE: &str = "put the file back from a copy and restart the node, or export the readable data with kvstore engine dump (docs/operations.md, Corrupt files)";
 
-/// The next step for a corrupt replica that a consistency check has not marked for replacement.
+/// Status text that says what happens next to a corrupt replica that no consistency check has
+/// marked for replacement yet.
 const AWAITS_MAJORITY: &str = "a consistency check will replace the replica once a majority of the replicas are intact and identical";
 
 /// How long a node keeps running after it has given up its replica of the meta group, so that a
@@ -187,8 +188,8 @@ impl Node {
         replica: ReplicaId,
         reason: String,
     ) -> Result<(), String> {
-        // Checked under the lock, because a mark that outlived its replica would hide later
-        // corruption.
+        // Verify under the lock that the replica still exists, because a corruption record for an
+        // erased replica would hide later corruption in the same group.
         let mut damages = self.corrupt_replicas.lock();
         if damages.get(&id).is_none_or(|damage| damage.replica != replica) {
             self.replica_with_id(id, replica)?;
@@ -199,8 +200,9 @@ impl Node {
         Ok(())
     }
 
-    /// Durably gives up a condemned replica of the meta group. The node cannot run without that
-    /// group, so it exits, and its next start asks the other nodes for a new replica.
+    /// Durably marks this node's replica of the meta group as lost, if a consistency check has
+    /// found it faulty. The node cannot run without that group, so it exits, and on its next start
+    /// asks the other nodes for a new replica.
     fn give_up_condemned_meta(&self) -> Result<()> {
         let id = GroupId::META;
         if self.corrupt_replicas.lock().get(&id).is_none_or(|damage| damage.restart_at.is_some()) {

@@ -14,8 +14,8 @@ use crate::types::ShardId;
 /// Pause between two rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a non-preferred node leads before it transfers leadership. The delay lets a restarted
-/// node catch up first.
+/// How long a node leads a group before it transfers leadership to the group's preferred node. The
+/// delay lets a preferred node that has just restarted catch up first.
 const MOVE_AFTER: Duration = Duration::from_secs(5);
 
 /// Maximum number of snapshots per round, so that not all groups flush at once.

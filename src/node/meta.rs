@@ -276,7 +276,8 @@ impl Meta {
     }
 
     /// Reloads the users from the local replica and passes them to [`Access`]. If there is no
-    /// document and the replica `is_current`, the defaults of a new cluster apply.
+    /// document and the replica is known to be up to date (`is_current`), the defaults of a new
+    /// cluster apply.
     ///
     /// # Errors
     ///

@@ -30,7 +30,8 @@
 //! * A group's log is compacted only up to a snapshot. A snapshot covers only what the engine has
 //!   on disk.
 //! * Each group should be led by its **preferred** node: the first voting node of its placement.
-//!   All nodes compute the same preferred node, so leaders are balanced without counting them.
+//!   All nodes compute the same preferred node, so leadership is balanced without counting each
+//!   node's leaders.
 
 pub(crate) mod check;
 mod coalesced_heartbeats;
@@ -165,8 +166,8 @@ pub struct Node {
     stopping: CancellationToken,
     /// Runs long tasks, so that they do not block a connection.
     runtime: Handle,
-    /// All replicas of this node, that of the meta group included. Only the task in `replicas`
-    /// changes the map.
+    /// All replicas of this node, including the meta group's. Only the reconciliation task
+    /// (`replicas.rs`) changes the map.
     replicas: ArcSwap<ReplicaMap>,
     table: Mutex<ReplicaTable>,
     corrupt_replicas: Mutex<CorruptReplicas>,
@@ -336,10 +337,10 @@ impl Node {
             Some(damage) if replica.group() == GroupId::META && !replica.is_alone() => {
                 Some(damage.to_string())
             }
-            // A restart would hit the same corruption again.
+            // Do not ask for a restart, because it would hit the same corruption again.
             Some(_) => None,
         };
-        // A quiesced replica does no work that could fail.
+        // Skip quiesced replicas, because they do no work that could fail.
         let failed = || replicas.values().filter(|it| !it.is_asleep()).find_map(why);
         self.log.failure().or_else(failed).or_else(|| self.meta_restart_reason())
     }

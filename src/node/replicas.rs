@@ -58,8 +58,8 @@ impl Node {
     pub(super) async fn open_held(&self, meta: Option<ReplicaId>) -> Result<()> {
         let is_empty = self.table.lock().held().is_empty();
         if is_empty && !(self.log.groups().is_empty() && self.environment.list()?.is_empty()) {
-            // The table is written before any replica, so this release did not create the data and
-            // must not remove it.
+            // This release writes the replica table before it creates any replica. Data without a
+            // table therefore has another origin, and must not be removed.
             let message = "the data directory holds replicas, but no replicas.json that lists them: it was written by an earlier version, or the file is lost; restore it from a backup, or empty the directory and join under a new name";
             return Err(Error::new(Reason::Corruption, message));
         }
@@ -196,7 +196,8 @@ impl Node {
 
     async fn make(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
         if self.table.lock().was_erased(id, replica) {
-            // The cluster state is stale: a newer state no longer lists the replica.
+            // This node's copy of the cluster state is stale: it lists a replica that was already
+            // erased under a newer state.
             return Ok(());
         }
         blocking(|| self.table.lock().hold(id, replica)).map_err(disk)?;
@@ -213,7 +214,8 @@ impl Node {
         let mut replicas = (**self.replicas.load()).clone();
         let replica = replicas.remove(&id);
         self.replicas.store(Arc::new(replicas));
-        // After the replica has left the map, so that no check can condemn it again.
+        // Clear the corruption record only after the replica has left the map, so that a
+        // consistency check cannot mark the replica as faulty again.
         let was_damaged = self.clear_corruption(id);
         work.leftovers.insert(id, was_damaged);
         work.new_since.remove(&id);

@@ -261,7 +261,8 @@ impl File for GatedFile {
     }
 
     fn sync_data(&self) -> std::io::Result<()> {
-        // Only gate committer threads. Other threads sync when the log creates its files.
+        // Block or fail only the syncs of committer threads. Other threads sync when the log
+        // creates its files.
         if !std::thread::current().name().is_some_and(|name| name.starts_with("commit-")) {
             return Ok(());
         }

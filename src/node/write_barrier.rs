@@ -46,7 +46,7 @@ impl Drop for WriteBarrier {
 
 impl WriteBarrier {
     /// Returns true if, according to the local log, no other node has led the shard since the
-    /// barrier was raised. In that case the local replica has applied nothing since.
+    /// barrier was raised. In that case no write has been applied since then.
     ///
     /// Switching between standalone and replicated mode restarts the replica under the same id. The
     /// barrier does not cover the restarted replica, so this returns false.

@@ -37,7 +37,8 @@ pub(crate) struct Batch {
 pub(crate) enum Atomicity {
     /// Atomically, by two-phase commit.
     Required,
-    /// Atomically, unless the function finds that the cluster version has no transactions.
+    /// Atomically if the function returns true, which means that the cluster version supports
+    /// transactions. Otherwise per shard.
     IfSupported(Box<dyn Fn() -> BoxFuture<'static, Result<bool>> + Send + Sync>),
     /// Each shard stores its part independently.
     PerShard,
@@ -215,7 +216,7 @@ impl Keys {
 /// part.
 ///
 /// Fails with a shard's own error if it is certain that no part was applied. Otherwise fails with a
-/// partial-write error that lists the keys (`torn`).
+/// partial-write error that lists the keys (`partial_write_error`).
 fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Result<u32> {
     let mut stored = 0;
     let (mut unknown, mut not_applied) = (Keys::default(), Keys::default());
@@ -234,7 +235,8 @@ fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Res
         } else {
             not_applied.add(keys);
         }
-        // INVALID_REQUEST_ID is final: no other shard's error replaces it.
+        // Keep INVALID_REQUEST_ID over any other shard's error, because no retry can succeed after
+        // it.
         if failure.as_ref().is_none_or(|earlier| earlier.reason() != Reason::InvalidRequestId) {
             failure = Some(error);
         }

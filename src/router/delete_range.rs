@@ -79,7 +79,8 @@ impl Router {
         loop {
             let work = parts.iter_mut().map(|part| self.delete_part(slices, part, deadline));
             let errors: Vec<_> = join_all(work).await.into_iter().filter_map(Result::err).collect();
-            // The call is "not applied" only if that holds for every shard, also before a split.
+            // The call may report "not applied" only if no shard had an unknown outcome, including
+            // the parent shard before a split.
             is_uncertain |= errors.iter().any(|error| error.kind() == Kind::Unknown);
             let deleted = before + parts.iter().map(|part| part.deleted).sum::<u64>();
             let Some(error) = errors.into_iter().next() else { return Ok(deleted) };

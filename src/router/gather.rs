@@ -252,7 +252,8 @@ impl ScatterGather<'_> {
                 self.found.result.push(result);
                 for UnservedShard { shard, leader } in missing {
                     if self.targets_views() {
-                        // A view exists only on the node that created it.
+                        // Do not retry this node, because a snapshot view exists only on the node
+                        // that created it.
                         self.tried.insert((shard, whom.clone()), true);
                         self.found.why.entry(shard).or_insert_with(snapshot_gone_error);
                     } else {
@@ -260,7 +261,8 @@ impl ScatterGather<'_> {
                     }
                 }
             }
-            // Another node may know the leader, be the leader, or have a readable disk.
+            // Try another node, because it may know the leader, be the leader, or have a readable
+            // disk.
             Err(error)
                 if is_unreadable(&error) || whom.is_some() && error.kind() == Kind::Unavailable =>
             {

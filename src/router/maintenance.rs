@@ -28,7 +28,8 @@ pub(crate) async fn maintain_change_logs(
     limits: ChangeLogLimits,
     stopping: CancellationToken,
 ) {
-    // Poll at the shorter interval, because a new node's first clients may want to watch.
+    // Poll at `TICK`, which is shorter than `HISTORY_TICK`, because a new node's first clients may
+    // want to start a watch immediately.
     while !allows(Feature::Watch) {
         if stopping.run_until_cancelled(sleep(TICK)).await.is_none() {
             return;

@@ -115,7 +115,7 @@ pub(super) fn join(mut pages: Vec<Page>, direction: Direction, limits: PageLimit
 enum Rows<'a> {
     /// The rows of a shard.
     Scanned(DocumentScan<'a>),
-    /// Documents written by committed transactions that are not in the shard's rows yet.
+    /// Documents that committed transactions have written, but that the shard has not applied yet.
     Written(std::vec::IntoIter<(Key, Document)>),
 }
 

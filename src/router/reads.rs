@@ -144,8 +144,8 @@ impl Router {
         }
     }
 
-    /// As [`Self::batch_get`], from the shards of `slices`. After a failed read the keys are still
-    /// in `unread`, for another attempt.
+    /// As [`Self::batch_get`], using the shard map `slices`. If the read fails, the keys remain in
+    /// `unread`, so that the caller can retry.
     pub(super) async fn batch_get_by(
         &self,
         slices: ShardMap,
@@ -332,7 +332,8 @@ impl Router {
         Ok(ReadResponse { result, missing, locks })
     }
 
-    /// False if the request takes a view under a write barrier that this node does not hold.
+    /// False if the request is to take a snapshot view under a write barrier, but this node holds
+    /// no such barrier on `shard`.
     fn may_serve(&self, request: &ReadRequest, shard: ShardId) -> bool {
         match request {
             ReadRequest::Snapshot { id, step: Step::Take { held: true } } => {

@@ -453,7 +453,8 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
                 };
                 Some(Item { key, value, version, ttl_seconds: ttl(seconds) })
             })?;
-            // Without an item there is no key after which the next page could begin.
+            // Reject an empty page that claims more items, because the next page resumes after this
+            // page's last key.
             if more && items.is_empty() {
                 return None;
             }

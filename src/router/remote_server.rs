@@ -110,7 +110,8 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         | ReadRequest::Snapshot { step: Step::Page { limits, .. }, .. } => limits.bytes,
         ReadRequest::Figures => shards.saturating_mul(STATISTICS_BYTES),
         ReadRequest::Decisions(ids) => ids.len().saturating_mul(DECISION_BYTES),
-        // Long polls for changes must not tie up the budget of other requests.
+        // Reserve nothing, because a long poll for changes would hold its share of the budget while
+        // it waits, and block other requests.
         ReadRequest::Changes { .. } => 0,
         ReadRequest::Snapshot { .. } => shards.saturating_mul(VIEW_BYTES),
     }

@@ -17,7 +17,7 @@ pub(super) struct ShardMap {
 }
 
 impl ShardMap {
-    /// Returns the position of the slice that has `key`.
+    /// Returns the index of the hash slice that contains `key`.
     pub(super) fn position(self, key: &[u8]) -> usize {
         self.slice_of(key) as usize
     }

@@ -46,7 +46,8 @@ use crate::types::{Key, ShardId};
 /// Maximum duration of a write barrier, even if the node that requested it fails.
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
-/// After a write barrier, the next one waits for this multiple of its duration.
+/// After a write barrier is lifted, the next barrier waits for this multiple of the time that
+/// writes were paused.
 const COOLDOWN_FACTOR: u32 = 9;
 
 /// Initial retry backoff. It doubles with each attempt.
@@ -75,7 +76,8 @@ pub struct Snapshot {
     next_changes: Vec<u64>,
 }
 
-/// Releases a snapshot that was not yet returned, if the attempt fails or is cancelled.
+/// Releases a snapshot's views if taking the snapshot fails or is cancelled before the caller
+/// receives it.
 struct SnapshotGuard<'a> {
     router: &'a Router,
     id: Option<Uuid>,
@@ -83,7 +85,7 @@ struct SnapshotGuard<'a> {
 
 impl Drop for SnapshotGuard<'_> {
     fn drop(&mut self) {
-        // Without a runtime the node has stopped.
+        // If there is no runtime, the node has stopped and cannot send the release.
         if let Some(id) = self.id.filter(|_| Handle::try_current().is_ok()) {
             self.router.end_snapshot(id, Duration::ZERO);
         }
@@ -169,7 +171,8 @@ impl Router {
         deadline: Instant,
     ) -> Result<Vec<Item>> {
         let (mut keys, fresh) = (keys, Freshness::Linearizable);
-        // A split can spread the keys over several shards while they are read from one.
+        // Keys in a single shard need no snapshot. Loop, because a concurrent split can spread the
+        // keys over several shards.
         let mut slices = self.slices();
         while slices.is_one_shard(&keys) {
             let found = self.batch_get_by(slices, &mut keys, bytes_max, fresh, deadline).await;
@@ -238,8 +241,8 @@ impl Router {
         Ok(views.into_iter().flatten().collect())
     }
 
-    /// Sends `read` to the existing views of one shard, or with `None` of all shards. It needs no
-    /// quorum, because a view stays on the node that took it.
+    /// Sends `read` to the existing snapshot views of one shard, or of all shards if none is given.
+    /// The read needs no quorum, because a view stays on the node that took it.
     async fn read_views<T>(
         &self,
         read: &Read<T>,
@@ -304,7 +307,7 @@ impl Router {
             let picked = |(txn, home, vote): &(TxnId, ShardId, u64)| {
                 let told = told.iter().find(|told| told.shard == *home)?;
                 let (_, picked, votes) = told.committed.iter().find(|(other, ..)| other == txn)?;
-                // A decision applies only to locks whose prepare number it lists.
+                // The decision applies to this lock only if it lists the lock's prepare number.
                 votes.contains(&(shard, *vote)).then_some((*txn, *picked))
             };
             let committed = taken.held.iter().filter_map(picked).collect();
@@ -314,7 +317,7 @@ impl Router {
         try_join_all(decided).await.map(drop)
     }
 
-    /// Runs a snapshot step on the local replicas. `read_here` handles `Step::Take` instead,
+    /// Runs a snapshot step on the local replicas. `read_local` handles `Step::Take` instead,
     /// because taking a view needs a read barrier.
     pub(super) async fn snapshot_step(
         &self,
@@ -398,7 +401,8 @@ impl Router {
                 answer.missing.push(self.missing(*shard));
             }
         }
-        // Insert the entry first, because the snapshot may end while in-flight writes drain.
+        // Register the snapshot before waiting for in-flight writes. If the snapshot ends during
+        // the wait, its map entry is gone and the new barriers are dropped.
         self.snapshots.held.lock().entry(id).or_default();
         let snapshots = Arc::downgrade(&self.snapshots);
         spawn(async move {

@@ -41,8 +41,8 @@ impl<T> Read<T> {
         Arc::clone(&self.request)
     }
 
-    /// Converts one node's result. Responses from peers are validated before, so a result of
-    /// another kind is a bug on this node.
+    /// Converts one node's result to `T`. Responses from peers have already been validated, so a
+    /// result of another kind is a bug on this node.
     pub(super) fn response(&self, result: ReadResult) -> Result<T> {
         let wrong_kind =
             || Error::new(Reason::Internal, "a read returned the wrong kind of result");
@@ -82,7 +82,8 @@ impl Read<Vec<ShardStatistics>> {
 }
 
 impl Read<Vec<ShardChanges>> {
-    /// Reads change logs starting at `from`. With `None`, returns only where they end.
+    /// Reads change logs starting at sequence number `from`. With `None`, returns only each log's
+    /// next sequence number.
     pub(super) fn changes(from: Option<u64>, bytes_max: usize) -> Self {
         read!(ReadRequest::Changes { from, bytes_max } => Changes)
     }

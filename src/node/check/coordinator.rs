@@ -20,8 +20,8 @@ use crate::types::ShardId;
 /// Time for one proposal or one read of the cluster's state, in election timeouts.
 const REQUEST_TIMEOUTS: u32 = 5;
 
-/// Time for which a replica may be unreachable, or lag behind the check's committed entry, in
-/// election timeouts.
+/// How long the coordinator waits for a replica that is unreachable, or has not applied the check's
+/// committed entry yet, in election timeouts.
 const WAIT_TIMEOUTS: u32 = 10;
 
 /// How long the coordinator waits for a replica that has started hashing but makes no progress.
@@ -107,7 +107,8 @@ impl Node {
             return;
         }
         let proposed = match self.propose_check(check).await {
-            // A leader change can lose the entry. A duplicate does no harm.
+            // A leader change can lose the entry, so propose it again. A duplicate entry is
+            // harmless.
             Err(error) if error.reason() == Reason::OutcomeUnknown => {
                 self.propose_check(check).await
             }
@@ -149,7 +150,8 @@ impl Node {
         }
     }
 
-    /// Waits for a prepared replica's result, unless the proposal failed. Then releases its job.
+    /// Waits for a prepared replica's result, unless proposing the check's entry failed. Then asks
+    /// the replica to release its hashing job.
     async fn collect_result(
         &self,
         check: CheckId,
@@ -161,7 +163,7 @@ impl Node {
             Some(error) => Err(format!("the check was not committed: {}", error.message())),
         };
         set_result(replica, result);
-        // If this request is lost, the job's lease expires.
+        // Ignore errors, because the replica also drops the job when the job's lease expires.
         let _ = self.send(check, replica, Action::Release(true)).await;
     }
 

@@ -11,7 +11,7 @@ use crate::proto::raft::check_response::Outcome;
 use crate::proto::raft::{CheckRequest, CheckResponse};
 use crate::raft::types::GroupId;
 
-/// First byte of requests and responses. The other users of `Request::Ask` have 1 to 4.
+/// First byte of requests and responses. Other protocols over `Request::Ask` use the values 1 to 4.
 const KIND: u8 = 5;
 
 /// Time to wait for a response, in election timeouts.

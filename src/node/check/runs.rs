@@ -22,10 +22,10 @@ use crate::proto::raft::check_response::Outcome;
 use crate::raft::types::GroupId;
 use crate::types::ShardId;
 
-/// On-demand runs whose results a node keeps.
+/// Maximum number of on-demand runs whose results a node keeps.
 const RUNS_MAX: usize = 4;
 
-/// Most groups in one page of a run's report.
+/// Maximum number of groups in one page of a run's report.
 const PAGE_GROUPS_MAX: usize = 64;
 
 /// Pause before the scheduler looks for the next group that is due.
@@ -46,7 +46,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// NOT_SERVING without a known state; FAILED_PRECONDITION below cluster version 3.
+    /// NOT_SERVING if this node has no cluster state yet; FAILED_PRECONDITION below cluster
+    /// version 3.
     #[cfg(test)]
     pub(crate) async fn check_consistency(&self) -> Result<Vec<GroupReport>> {
         let mut reports = Vec::new();
@@ -83,7 +84,8 @@ impl Node {
             let report = self.check_group(group).await;
             let state = self.meta.state().filter(|_| group != GroupId::META);
             match state.filter(|state| state.shard(ShardId(group.0)).is_none()) {
-                // The shard was split meanwhile, which happens once. Check its children instead.
+                // The shard was split during the check, which happens at most once per cluster.
+                // Check its child shards instead.
                 Some(state) if report.verdict == Verdict::Inconclusive => {
                     groups.extend(state.serving().map(|(id, _)| GroupId(id.0)));
                 }
@@ -98,7 +100,7 @@ impl Node {
     /// # Errors
     ///
     /// FAILED_PRECONDITION for an unknown shard, below cluster version 3, or while a different
-    /// check is running on this node. NOT_SERVING without a known state.
+    /// check is running on this node. NOT_SERVING if this node has no cluster state yet.
     pub(crate) fn start_check(self: &Arc<Self>, shard: Option<ShardId>) -> Result<u64> {
         let groups = self.groups_to_check(shard)?;
         let mut runs = self.checks.runs.lock();
@@ -189,8 +191,8 @@ impl Node {
             if !is_due {
                 continue;
             }
-            // The claim is stored first, so that a check that never finishes does not keep the
-            // other groups from their turn.
+            // Record the start of the check before running it, so that a check that never finishes
+            // cannot starve the other groups.
             match self.meta.change(|state| Ok(state.claim_check(now_ms, interval_ms))).await {
                 Ok(Some(group)) => _ = self.check_group(GroupId(group)).await,
                 Ok(None) => {}

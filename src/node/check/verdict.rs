@@ -147,8 +147,9 @@ impl GroupReport {
         }
     }
 
-    /// Discards digests of later indexes. A retried proposal can be in the log twice, and a replica
-    /// that skipped the first entry with a snapshot hashes at the second.
+    /// Keeps only the digests taken at the lowest log index. Indexes can differ because a retried
+    /// proposal can be in the log twice, and a replica that skipped the first entry by installing a
+    /// snapshot hashes its state at the second entry.
     fn keep_one_index(&mut self) {
         let indexes = self.replicas.iter().filter_map(|replica| Some(replica.digest?.index));
         self.index = indexes.min().unwrap_or(0);
@@ -168,8 +169,8 @@ impl GroupReport {
         self.replicas.iter().any(|replica| replica.status == status)
     }
 
-    /// True if the replicas that match are a majority of the voters. A single voter is not enough,
-    /// because nothing confirms its state.
+    /// True if the replicas that satisfy `matches` are a majority of the voters. A single voter is
+    /// not enough, because no other replica confirms its state.
     fn is_majority(&self, matches: impl Fn(&ReplicaReport) -> bool) -> bool {
         let voters = self.replicas.iter().filter(|replica| replica.is_voter);
         let matching = voters.clone().filter(|replica| matches(replica)).count();
@@ -179,8 +180,9 @@ impl GroupReport {
     /// Returns the positions of the replicas to replace.
     pub(super) fn replacements(&self) -> Vec<usize> {
         let status = match self.verdict {
-            // A corrupt replica of the majority stays until the next check. Replacing it now could
-            // copy the state of a diverged leader.
+            // Replace only the diverged replicas. A corrupt replica whose hash agrees with the
+            // majority stays until the next check, because its replacement could be copied from a
+            // diverged leader.
             Verdict::Diverged => ReplicaStatus::Diverged,
             Verdict::Corrupt if self.is_majority(|it| it.status == ReplicaStatus::Ok) => {
                 ReplicaStatus::Corrupt

@@ -47,7 +47,8 @@ pub(super) struct Worker {
     receiver: Mutex<Option<mpsc::Receiver<Job>>>,
     /// Bytes per second, for all jobs together.
     rate: AtomicU64,
-    /// The time at which the bytes read so far are within the rate.
+    /// The rate limiter's state: the earliest time at which another step may start without
+    /// exceeding `rate`.
     next_step: Mutex<Option<Instant>>,
     /// The corruption that the last scrub of each replica found.
     corruption: Mutex<BTreeMap<GroupId, (ReplicaId, String)>>,
@@ -78,7 +79,8 @@ impl From<storage::Error> for JobError {
     fn from(error: storage::Error) -> Self {
         let is_corrupt = match &error {
             storage::Error::Corruption { .. } => true,
-            // A bad sector or a missing table loses data, as a wrong checksum does.
+            // An unreadable sector or a missing table file counts as corruption, because it loses
+            // data just as a checksum mismatch does.
             storage::Error::Io { source, .. } => {
                 source.raw_os_error() == Some(EIO) || source.kind() == std::io::ErrorKind::NotFound
             }
@@ -186,7 +188,7 @@ impl Node {
     pub(in crate::node) async fn run_check_jobs(self: Arc<Self>) {
         let Some(mut receiver) = self.checks.worker.receiver.lock().take() else { return };
         let jobs = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
-        // The limit leaves slots for released jobs that have not noticed yet.
+        // The limit is above `JOBS_MAX`, because a released job keeps its slot until its next step.
         jobs.for_each_concurrent(4 * JOBS_MAX, |job| self.run_job(job)).await;
     }
 
@@ -235,7 +237,8 @@ impl Node {
         Ok(())
     }
 
-    /// Calls `step` at the node's rate until it returns `None`. Returns the total of its bytes.
+    /// Calls `step` repeatedly, within the node's rate limit, until it returns `None`. Returns the
+    /// total bytes that the steps read.
     async fn run_steps(
         &self,
         job: &Job,
@@ -256,8 +259,9 @@ impl Node {
         }
     }
 
-    /// Fails if the job was released, its lease has expired, or its replica was erased. A view
-    /// would keep an erased replica's engine from being removed.
+    /// Fails if the job was released, its lease has expired, or its replica was erased. The job
+    /// must end in the last case, because its view would prevent the removal of the replica's
+    /// engine.
     fn ensure_wanted(&self, job: &Job) -> Result<(), JobError> {
         self.replica_with_id(job.group, job.replica).map_err(JobError::Aborted)?;
         let jobs = self.checks.worker.jobs.lock();

@@ -8,9 +8,9 @@
 //! * [`move_replicas`] acts on the **shards** that this node leads. It advances the membership
 //!   change in the cluster state, and reports the group's committed membership, for which the
 //!   leader is authoritative.
-//! * [`govern()`] acts while this node leads the **meta group**. It starts membership changes,
-//!   maintains the meta group's membership, declares nodes lost that have been unreachable for too
-//!   long, and removes nodes that have left.
+//! * [`reconcile_cluster`] acts while this node leads the **meta group**. It starts membership
+//!   changes, maintains the meta group's membership, declares nodes lost that have been unreachable
+//!   for too long, and removes nodes that have left.
 //! * [`split`] acts while this node leads the **unsplit shard**, which holds all keys. It copies
 //!   the keys to the child shards.
 //!

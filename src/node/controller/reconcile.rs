@@ -57,7 +57,7 @@ pub(crate) async fn reconcile_cluster(node: Arc<Node>) {
     }
 }
 
-/// The meta leader's in-memory view of node liveness.
+/// The meta group leader's in-memory view of node liveness.
 #[derive(Default)]
 struct FailureDetector {
     silent: BTreeMap<NodeName, Instant>,
@@ -71,8 +71,8 @@ struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// Records which nodes respond. An unreachable node keeps the time at which it was first
-    /// missed.
+    /// Records which nodes respond. For an unreachable node, keeps the time at which it first
+    /// failed to respond.
     fn note(&mut self, state: &ClusterState, reached: &BTreeSet<NodeName>) {
         let now = Instant::now();
         self.silent.retain(|node, _| !reached.contains(node) && state.members.contains_key(node));
@@ -93,8 +93,9 @@ impl FailureDetector {
             self.parting.entry(node.clone()).or_insert_with(Instant::now);
         }
         let stays = |(node, since): &(&NodeName, &Instant)| {
-            // A leaving node need not be reachable, because a new leader has had no responses yet,
-            // and no leader gets responses from a former voter.
+            // A leaving node gets its grace period even if it appears unreachable. It may well be
+            // up, because a new leader has had no responses yet, and no leader gets responses from
+            // a former voter.
             let leaves = state.members[*node].life == NodeLifecycle::Leaving;
             (leaves || reached.contains(*node)) && since.elapsed() < time
         };
@@ -158,7 +159,8 @@ async fn reconcile_once(
     let goal = TargetMembership { voters, nodes };
     replica.step_towards(&goal).await?;
 
-    // A departing voter is briefly outside the group, until it is added back as a learner.
+    // Count the nodes of both the current and the target membership as members, because a departing
+    // voter is briefly outside the group until it is added back as a learner.
     let present = members.nodes().map(|(replica, name)| (*replica, name.clone()));
     let members = present.chain(goal.nodes).collect();
     if state.clone().forget(&members) {

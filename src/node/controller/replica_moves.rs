@@ -53,7 +53,8 @@ fn is_due(replica: &Replica, state: &ClusterState) -> bool {
     shard.change.is_some() || index_of(&membership) > shard.as_of || has_strays(&membership)
 }
 
-/// Returns true if the group has learners, which are left over unless a change is in progress.
+/// Returns true if the group has learners. Unless a membership change is in progress, they are
+/// leftovers of an earlier change.
 fn has_strays(membership: &StoredMembership) -> bool {
     membership.membership().learner_ids().next().is_some()
 }

@@ -22,9 +22,9 @@
 //! # Expiry
 //!
 //! Each shard has its own clock, and rows may arrive late. TTLs are therefore measured from one
-//! fixed time, the origin, and before the children open, their clocks advance as far as the
-//! source's clock has since then ([`Split::AlignClock`]). A key that has expired in the source has
-//! therefore expired in its child shard too.
+//! fixed time, the origin, and before the children open, their clocks advance by as much as the
+//! source's clock has advanced since the origin ([`Split::AlignClock`]). A key that has expired in
+//! the source has therefore expired in its child shard too.
 //!
 //! Reads of the source remain linearizable: if a child can have acknowledged a write, the read sees
 //! that the source is closed (`raft/state`).
@@ -107,7 +107,7 @@ const fn millis_between(start: Timestamp, end: Timestamp) -> u64 {
     end.as_millis().saturating_sub(start.as_millis())
 }
 
-/// A row with the shards that need it.
+/// A row to copy, with the child shards that must receive it.
 type NeededRow = (RowDestination, CopiedRow);
 
 /// One attempt to copy the source's rows to the child shards.
@@ -157,7 +157,8 @@ impl<'a> Attempt<'a> {
         }
         let last = async {
             attempt.step(source, Split::Close { attempt: number }).await?;
-            // This replica may have to apply entries of another leader first.
+            // Wait until this replica has applied the step that closes the source. It may have to
+            // apply entries from another leader first.
             while replica.state().closed_by() != Some(number) {
                 sleep(RETRY_PAUSE / 10).await;
             }

@@ -24,7 +24,8 @@ impl ChildRoutes {
     /// Redirects commands that were queued for the parent shard.
     pub(super) fn queue(&self, queued: QueuedCommands) {
         let Origin::Caller { command, .. } = &queued.origin else {
-            // Reject forwarded commands. Their node redirects them once it learns of the split.
+            // Reject forwarded commands, because the node that forwarded them redirects them itself
+            // once it learns of the split.
             return queued.refuse(ended());
         };
         let slices: BTreeSet<usize> = match &command.change {

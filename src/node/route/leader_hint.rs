@@ -14,7 +14,7 @@ pub(super) struct LeaderHint {
     believed: Option<NodeName>,
     /// The leader, according to other nodes.
     leader: Option<NodeName>,
-    /// True if that node has served as the leader; false if another node only named it.
+    /// True if `leader` has served a request as the leader; false if another node only named it.
     has_led: bool,
     /// The round-robin position of the node to try when the leader is unknown.
     turn: usize,
@@ -53,8 +53,8 @@ impl LeaderHint {
     /// named, if any.
     ///
     /// Returns true if the hinted node can be tried without a backoff. That is not the case if
-    /// `node` was itself only a hint, because two nodes that name each other would cause a busy
-    /// loop.
+    /// `node` was itself tried only because of a hint, since two nodes that name each other would
+    /// cause a busy loop.
     pub(super) fn not_leading(
         &mut self,
         node: &NodeName,

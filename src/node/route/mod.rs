@@ -14,7 +14,8 @@
 //!   forward it again.
 //! * A message for a shard without a local replica is rejected with NotHere, which means that it
 //!   was definitely not applied.
-//! * While the local replica is standalone, commands go directly to its committer.
+//! * While the local replica is standalone, commands go directly to its committer, the thread that
+//!   commits them without Raft.
 //! * After a split, commands go to the child shards' routes (`child_routes.rs`).
 //!
 //! # Tasks
@@ -68,7 +69,7 @@ pub struct ShardRoute {
     local_replica: ArcSwapOption<Replica>,
     replicas: ArcSwap<BTreeMap<ReplicaId, NodeName>>,
     active: OnceLock<Arc<ActiveRoute>>,
-    /// The error for requests while the only replica is local and corrupt.
+    /// The error that requests fail with while the shard's only replica is local and corrupt.
     damage: ArcSwapOption<Error>,
     /// True once the shard was split.
     was_split: AtomicBool,
@@ -165,7 +166,7 @@ impl ShardRoute {
         slots.acquire_many_owned(IN_FLIGHT_MAX).await.ok()
     }
 
-    /// The node's committers, which standalone groups use.
+    /// The node's committers: the threads that commit the writes of standalone groups.
     pub(super) fn committers(&self) -> Result<&Committers> {
         Ok(&self.active()?.settings.committers)
     }
@@ -335,8 +336,9 @@ impl ShardRoute {
                 (Err(error), _) => failed = Some(error),
                 (Ok(()), Some(Leader::Here)) => return Ok(Target::Here(replica)),
                 (Ok(()), Some(Leader::There(_, node))) => believed = Some(node),
-                // Not for a new replica: it may still be joining its group, so the other members
-                // learn of the leader first and are tried instead.
+                // Fail if the local replica knows no leader, unless the replica is new. A new
+                // replica may still be joining its group, so the other members learn of the leader
+                // first and are tried instead.
                 (Ok(()), None) if !replica.is_new() => return Err(self.no_leader()),
                 (Ok(()), None) => {}
             }

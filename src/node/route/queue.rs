@@ -50,8 +50,8 @@ pub(super) const IN_FLIGHT_MAX: u32 = 4;
 /// Maximum bytes of commands that are batched into one entry.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum size of an encoded command. The rest of a peer message is reserved for preceding
-/// entries.
+/// Maximum size of an encoded command. The rest of a peer message is reserved for the log entries
+/// that precede the command's entry.
 const PROPOSAL_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX - 2 * ENTRY_BYTES_MAX;
 
 /// The queued commands of one group.
@@ -135,7 +135,8 @@ impl CommandQueue {
         if waiting.closed {
             return Some(queued);
         }
-        // The lock is held, so commands commit in the order of the calls.
+        // Pass the commands on while holding the lock, so that they commit in the order of the
+        // calls.
         if let Some(heirs) = &waiting.children {
             heirs.queue(queued);
             return None;
@@ -189,8 +190,9 @@ impl CommandQueue {
         self.arrived.notify_one();
     }
 
-    /// Takes the batch for the next entry, which is empty if all its clients have cancelled. Unless
-    /// this node `leads`, forwarded commands are rejected.
+    /// Takes the batch for the next log entry. The batch is empty if all its clients have
+    /// cancelled. If this node is not the leader (`leads` is false), forwarded commands are
+    /// rejected.
     pub(super) fn take(&self, leads: bool) -> Vec<QueuedCommands> {
         let mut waiting = self.waiting.lock();
         let (mut taken, mut bytes) = (Vec::new(), 0);
@@ -314,10 +316,12 @@ impl CommandQueue {
     }
 }
 
-/// Rejects commands that no peer message could carry, because their entry would block the log.
-/// Only raised request limits allow such commands.
+/// Rejects commands that are too large for a peer message, because their entry could never be
+/// replicated and would block the log. Such commands are possible only if the request size limits
+/// were raised.
 fn check_message_size(queued: &QueuedCommands) -> Result<()> {
-    // Encoding every command twice would be costly, and small ones cannot reach the limit.
+    // Skip small commands, because they cannot reach the limit and encoding every command twice
+    // would be costly.
     if queued.size_bytes() < PROPOSAL_BYTES_MAX / 8 {
         return Ok(());
     }
@@ -328,7 +332,7 @@ fn check_message_size(queued: &QueuedCommands) -> Result<()> {
     Err(Error::limit("size of a replicated write", "the write", PROPOSAL_BYTES_MAX, bytes, "bytes"))
 }
 
-/// The error for a node that mistook this node for the leader.
+/// The error for a peer that forwarded commands to this node although it is not the leader.
 fn not_leading() -> Error {
     Error::new(Reason::NoLeader, "this node does not lead the group")
 }

@@ -242,7 +242,7 @@ impl ActiveRoute {
             }
             Err(AppendFailure::NotAppended) => {
                 // Ignore the error's leader hint, because during a leadership transfer it names the
-                // successor too early.
+                // successor before the successor has been elected.
                 self.put_back(commands, &replica.no_quorum());
             }
             Err(AppendFailure::Lost(why)) => self.lose(commands, &why),

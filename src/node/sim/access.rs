@@ -138,12 +138,13 @@ impl Cluster {
             }
         }
         let found = replica.state().with_engine(read);
-        // A crashed disk fails a read before the rest of the node notices.
+        // Report the node as down if its disk has crashed, because reads fail before the rest of
+        // the node stops.
         found.map_err(|error| if running.fs.crashed() { down() } else { error })
     }
 
-    /// Confirms a linearizable read of `replica`. With several groups, every second read confirms
-    /// all groups in one batch, as a range read does.
+    /// Runs the ReadIndex barrier for a linearizable read of `replica`. With several groups, every
+    /// second read runs the barrier for all groups in one batch, as a range read does.
     async fn confirm(&self, running: &Incarnation, replica: &Arc<Replica>) -> Result<()> {
         let groups: Vec<_> = self.groups().collect();
         if groups.len() > 1 && self.reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) {

@@ -21,7 +21,7 @@ async fn at_rest(nodes: u8) -> Arc<Cluster> {
     cluster
 }
 
-/// Confirms reads on the first node for all groups except those that `spared` leads.
+/// Runs a batched read barrier on the first node, for all groups except those led by node `spared`.
 async fn confirm(cluster: &Cluster, spared: Option<usize>) -> Vec<bool> {
     let running = cluster.running(0).expect("up");
     let groups = cluster.groups().filter(|group| cluster.leader(*group) != spared);

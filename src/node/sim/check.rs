@@ -167,7 +167,8 @@ fn without_a_majority_nothing_is_replaced() {
         assert_eq!(replica_ids(&cluster, GROUP), before);
         assert_eq!(mismatches(&cluster), [(Some(ShardId(0)), Vec::new())]);
 
-        // The operator rebuilds one follower from the leader, which gives that state a majority.
+        // The operator rebuilds one follower from the leader, so that a majority has the leader's
+        // state.
         let [rebuilt, last] = [1, 2].map(|it| cluster.running(it).expect("up").replica(GROUP).id());
         let meta = Arc::clone(node(&cluster, 0).meta());
         meta.change(|state| state.renew_replica(ShardId(0), rebuilt)).await.expect("two are left");
@@ -308,7 +309,8 @@ fn schedule_waits_after_a_start_and_survives_restarts() {
         sleep(DELAY / 2).await;
         assert_eq!(node(&cluster, 0).settings.metrics.checks.read_bytes.get(), 0);
 
-        // No node ever runs for a whole interval.
+        // Restart all nodes several times per check interval. The schedule must still make
+        // progress.
         let mut passes = std::collections::BTreeSet::new();
         for _ in 0..7 {
             sleep(INTERVAL * 3 / 10).await;

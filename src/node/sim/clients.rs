@@ -380,8 +380,8 @@ impl Client {
                     acknowledged = 0;
                 }
                 Ok(other) => self.record.violate(format!("a batch was answered {other:?}")),
-                // Quorum was lost for too long. Stop, because another batch would leave two numbers
-                // in doubt.
+                // Quorum was lost for too long, so this batch's outcome is unknown. Stop, because
+                // the check cannot handle a second batch with an unknown outcome.
                 Err(_) => return,
             }
             let node = self.some_node();

@@ -581,7 +581,7 @@ pub(crate) fn newcomer(name: &NodeName) -> JoiningNode {
     }
 }
 
-/// Removes a directory of flat directories.
+/// Removes a directory whose subdirectories contain only files.
 fn remove_directories(fs: &SimFileSystem, directory: &std::path::Path) -> std::io::Result<()> {
     if fs.exists(directory)? {
         for name in fs.list(directory)? {

@@ -64,7 +64,8 @@ async fn shrink_right_after_losing(lost: usize) -> bool {
     let cluster = founded(1).await;
     wait("all replicas are placed", || cluster.check_converged().is_ok()).await;
     let node = cluster.running((lost + 1) % 3).expect("up").node;
-    // Losing the meta leader would cause an election, after which the loss is known.
+    // Do not crash the meta group's leader, because its successor would already know that the node
+    // is down.
     if cluster.leader(GroupId::META) != Some(lost) {
         cluster.crash(lost, false);
         cluster.gone(lost);

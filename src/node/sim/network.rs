@@ -315,7 +315,8 @@ async fn deliver_all(
         let work = process.enter(|| endpoint.receiver.receive(&network.names[from], message));
         let mut work = process.run(work);
         drop(endpoint.receiver);
-        // Polled before the next message is handed over, which keeps the order.
+        // Poll the handler once before delivering the next message, so that handlers start in
+        // message order.
         let first = futures::poll!(&mut work);
         let (network, incarnation) = (Arc::clone(&network), endpoint.incarnation);
         tokio::spawn(async move {

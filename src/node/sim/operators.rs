@@ -131,7 +131,8 @@ impl Nemesis {
         true
     }
 
-    /// Renews a wiped node. If there is none and the cluster is healthy, wipes a node instead.
+    /// Lets a wiped node rejoin. If no node is wiped and the cluster is healthy, wipes a node
+    /// instead.
     pub(super) async fn wipe_or_renew(&mut self) {
         if !self.cluster.wiped().is_empty() {
             return self.renew_wiped().await;
@@ -213,8 +214,8 @@ impl Nemesis {
         }
     }
 
-    /// Starts spares that were admitted although the operator got no response. Returns true if no
-    /// such spare remains in the cluster state.
+    /// Starts the spare nodes that the cluster admitted although the operator got no response.
+    /// Returns true if all of them have joined.
     async fn spares_are_in(&mut self) -> bool {
         let members = self.ask(|state| {
             // Write a new state as a fence, so that any change still in flight fails its

@@ -1,5 +1,5 @@
-//! Tests that idle groups quiesce, and wake on requests and faults. `router/tests/idle.rs` covers
-//! random faults.
+//! Tests that idle groups quiesce, and wake on requests and faults. `router/tests/quiescence.rs`
+//! covers random faults.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -75,7 +75,7 @@ fn node_without_a_replica_finds_the_leader() {
             put(&cluster, 2, 4).await;
             cluster.running(1).expect("up").node.hand_over().await;
             cluster.crash(1, true);
-            // A quorum needs the other replica. Writes wait meanwhile.
+            // Reattach this replica, because the quorum needs it. Writes wait until then.
             cluster.attach_replica(2, GROUP);
             put(&cluster, 2, 5).await;
             cluster.end().await;
@@ -160,7 +160,8 @@ fn writes_with_request_ids_survive_the_loss_of_their_leader() {
     }
 }
 
-/// Two of five nodes have no replica, and one of the two is the first node that the other tries.
+/// Two of five nodes have no replica of the shard, and one of them tries the other first when it
+/// looks for the leader.
 #[test]
 fn other_node_without_a_replica_is_skipped() {
     simulate(1, async || {

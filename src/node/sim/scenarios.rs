@@ -196,7 +196,8 @@ fn reads_continue_during_leadership_transfers() {
     }
 }
 
-/// In a rolling restart, freshly restarted nodes vote only for the target of a leadership transfer.
+/// Leadership transfers must stay fast during a rolling restart. Freshly restarted nodes withhold
+/// their votes, except from the target of a transfer.
 #[test]
 fn leader_hands_over_to_restarted_nodes() {
     for seed in 0..SEEDS {
@@ -327,7 +328,8 @@ async fn restart_the_follower_that_answered(seed: u64) -> (Instant, Instant) {
     let mut replaced_at = None;
     while replaced_at.is_none_or(|at: Instant| at.elapsed() < ELECTION_TIMEOUT * 3) {
         assert!(Instant::now() < deadline, "seed {seed}: no new leader is elected");
-        // No node answers, so only a lease can confirm this fast.
+        // No peer responds, so a read that is confirmed within 1 ms must have used the leader's
+        // lease.
         let read = timeout(Duration::from_millis(1), old.replica(GROUP).confirm_by_lease()).await;
         if read.is_ok_and(|read| read.is_ok()) {
             last_read = Some(Instant::now());

@@ -31,7 +31,8 @@ pub(in crate::router) struct Decisions {
     pub(in crate::router) shard: ShardId,
     /// The shard's clock before and after the lookup.
     pub(in crate::router) clocks: [Timestamp; 2],
-    /// The committed transactions, each with its chosen branch and its prepare numbers.
+    /// The committed transactions, each with its chosen branch (true if its conditions held) and
+    /// its participants' prepare numbers.
     pub(in crate::router) committed: Vec<(TxnId, bool, PrepareNumbers)>,
 }
 

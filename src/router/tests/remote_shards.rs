@@ -27,7 +27,7 @@ async fn begin(shape: Shape, seed: u64) -> (Nodes, Vec<Key>, NodeIndex) {
     (nodes, keys, stranger)
 }
 
-/// Runs the scenario `run` on such a cluster for each seed.
+/// For each seed, starts a cluster with `begin` and runs the scenario `run` on it.
 fn scenario(shape: impl Fn() -> Shape, run: impl AsyncFn(&Nodes, &[Key], NodeIndex)) {
     for seed in 0..SEEDS {
         simulate(seed, async || {
@@ -158,7 +158,8 @@ fn a_leader_that_does_not_serve_any_more_is_forgotten() {
     });
 }
 
-/// Each round asks every holder once. After a pause the next round begins, until the deadline.
+/// Each round tries every node that hosts the shard once. After a pause the next round begins,
+/// until the deadline.
 #[test]
 fn unserved_shard_is_asked_for_in_rounds_until_the_deadline() {
     scenario(wide, async |nodes, keys, stranger| {
@@ -215,7 +216,8 @@ fn read_completes_as_soon_as_a_replica_returns() {
     });
 }
 
-/// The caller gets the last error about its shard, and none about another shard.
+/// The caller gets the last error for the shard that was not served, never an error for another
+/// shard.
 #[test]
 fn read_returns_the_last_error_of_the_unserved_shard() {
     scenario(wide, async |nodes, keys, stranger| {

@@ -199,8 +199,8 @@ impl Play {
             let first = state.placement.nodes(shard).first()?;
             Some(self.nodes.index(first))
         });
-        // The other replicas form a quorum. The leader is the preferred one, so it will not try to
-        // transfer leadership to the detached replica.
+        // Detach a follower only if the other replicas form a quorum and the preferred node leads,
+        // because any other leader could transfer leadership to the detached replica.
         let spare = holders.len() >= 3 && leader.is_some() && leader == preferred;
         let follower = holders.into_iter().find(|node| Some(*node) != leader);
         if let Some(follower) = follower

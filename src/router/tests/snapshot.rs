@@ -10,7 +10,7 @@ use crate::storage::Direction;
 
 const SHARDS: u32 = 3;
 
-/// A page of two items, so that a few keys need several.
+/// A limit of two items per page, so that even a few keys span several pages.
 const PAGE: PageLimits = PageLimits { items: 2, bytes: usize::MAX };
 
 impl Bench {
@@ -22,7 +22,7 @@ impl Bench {
         self.router.page(query.clone(), PAGE, Freshness::Linearizable, deadline()).await
     }
 
-    /// Reads all pages of `query`, and does `between` after each.
+    /// Reads all pages of `query`, and calls `between` after each page.
     async fn read(&self, mut query: Query, between: impl AsyncFn()) -> Vec<(String, String)> {
         let mut found = Vec::new();
         loop {

@@ -20,7 +20,8 @@ impl Race {
         self.0.routers.lock()[&(node % 3)].clone()
     }
 
-    /// Runs `clients`, which end at [`Self::is_split`], during the split.
+    /// Runs `clients` while the shard is split. The clients must stop once [`Self::is_split`] is
+    /// true.
     async fn split_during(&self, clients: impl Future) {
         self.0.cluster.network.set_weather(Weather { delay_ms: 1..=25, lost_of_1000: 0 });
         let split = async {

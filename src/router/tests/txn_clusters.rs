@@ -138,7 +138,7 @@ impl Play {
             let page = self.ask(random, async |router: Router| {
                 router.page(query.clone(), limits, Freshness::Linearizable, within(limit)).await
             });
-            // A node of the snapshot may be down.
+            // Give up on errors, because a node that holds part of the snapshot may be down.
             let Ok(Page { items, more }) = page.await else { return };
             let last = items.last().map(|item| item.key.clone());
             found.extend(items.into_iter().map(|item| (item.key.into_string(), item.value)));

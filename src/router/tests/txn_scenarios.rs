@@ -221,7 +221,8 @@ fn snapshot_is_causally_consistent() {
     });
 }
 
-/// Each attempt holds its locks for longer than a leader waits before resolving a first attempt.
+/// The network is so slow that each attempt holds its locks past the timeout after which a leader
+/// treats a first attempt as orphaned. The transaction must still commit.
 #[test]
 fn transaction_on_a_slow_network_commits() {
     commits_with_delays(400..=400);

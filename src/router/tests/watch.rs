@@ -171,8 +171,8 @@ async fn change_wakes_only_matching_watchers() {
     assert_eq!(after, expected, "no other watcher is woken");
 }
 
-/// Other keys change by more than the feed and the change log retain. The idle watcher skips those
-/// changes without needing a reset.
+/// Writes to unwatched keys exceed what the feed and the change log retain. The idle watcher skips
+/// those changes without needing a reset.
 #[tokio::test]
 async fn quiet_watcher_stays_near_the_last_change() {
     // The node keeps 4 MiB of the recent changes of each shard.

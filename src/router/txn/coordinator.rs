@@ -65,7 +65,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Pause before a step is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Maximum decisions queued for Forget per primary shard. Its leader cleans up any others later.
+/// Maximum number of decisions queued for Forget per primary shard. The primary shard's leader
+/// later deletes any decisions that did not fit.
 const FOLLOWED_MAX: usize = 100_000;
 
 /// State shared by all coordinators on a node.
@@ -97,8 +98,9 @@ pub(super) struct TxnRequest {
     pub(super) txn: Txn,
     pub(super) fingerprint: Fingerprint,
     pub(super) request_id: Option<RequestId>,
-    /// For a batch with a request id, its fingerprint as a single command. One shard may have had
-    /// all its keys at the first attempt, before a split or a restore.
+    /// For a batch with a request id, the fingerprint that the batch has as a single-shard command.
+    /// An earlier request may have recorded the id that way, if one shard owned all the keys before
+    /// a split or a restore.
     pub(super) batch_fingerprint: Option<Fingerprint>,
 }
 
@@ -135,7 +137,8 @@ impl Coordinator {
     pub(super) async fn run(mut self) -> Result<TxnOutcome> {
         match (self.run_attempts().await, self.request.batch_fingerprint) {
             (Err(error), Some(fingerprint)) if error.reason() == Reason::InvalidRequestId => {
-                // The id may belong to this very batch, recorded as a single command.
+                // The request id may have been recorded by this same batch when it ran as a
+                // single-shard command, so retry with that command's fingerprint.
                 self.request.fingerprint = fingerprint;
                 Box::pin(self.run_attempts()).await
             }
@@ -225,8 +228,8 @@ impl Coordinator {
         Ok(None)
     }
 
-    /// Aborts an attempt and waits until its locks are released. Otherwise they would block the
-    /// next attempt, whose own locks would in turn block the one after it.
+    /// Aborts an attempt and waits until its locks are released. Without the wait, each attempt
+    /// could be blocked by the locks of the previous attempt.
     async fn unlock(&self, id: TxnId, shards: &[ShardId]) {
         let until = self.deadline.min(Instant::now() + PREPARE_WITHIN);
         // Ignore a timeout, because the next attempt detects an unreachable shard.
@@ -289,7 +292,8 @@ impl Coordinator {
                 Ok(Outcome::TxnStep(answer)) => Ok(*answer),
                 Ok(Outcome::Locked) => Ok(TxnStepResult::Done),
                 Ok(Outcome::PutMany { count }) if self.request.is_batch_of(count) => {
-                    // The response to a batch has no results.
+                    // The primary shard already applied this batch as a single command. Report
+                    // success, without results because a batch has none.
                     let (failed, results) = (Vec::new(), Vec::new());
                     let outcome = TxnOutcome::Done { succeeded: true, failed, results };
                     Ok(TxnStepResult::Answered { committed: false, outcome })

@@ -7,7 +7,7 @@
 //! | primary shard's response | effect on the read |
 //! |---|---|
 //! | not committed, but may still commit | the result is valid, because it was current when the primary responded |
-//! | committed | retry, because the participant has not applied the writes yet. The second time, the reader sends it the decision |
+//! | committed | retry, because the participant has not applied the writes yet. The second time, the reader sends the decision to the participant |
 //! | no decision, and `not_after` has passed | retry, because the participant may have applied the decision and the primary forgotten it. If the lock is still there, the transaction never committed and the result is valid |
 //!
 //! Locks first seen on a retry are ignored: their transactions commit after the read began, so the
@@ -40,8 +40,8 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// The errors of [`GatherResult::into_complete`]; NO_LEADER if the deadline passes before a participant
-    /// applies a decision.
+    /// The errors of [`GatherResult::into_complete`]; NO_LEADER if the deadline passes before a
+    /// participant applies a decision.
     pub(in crate::router) async fn gather_resolved<T>(
         &self,
         read: &Read<T>,
@@ -83,9 +83,12 @@ impl Router {
         }
     }
 
-    /// Queries the primary shards of the locks in `met`. Returns `None` if the read result is
-    /// valid, and otherwise the committed locks. `late` accumulates the locks whose transactions
-    /// can no longer commit, and so are aborted if the lock is seen again.
+    /// Asks the primary shards whether the transactions behind the locks in `met` have committed.
+    /// Returns `None` if the read's result is valid. Otherwise the read must be retried, and this
+    /// returns the locks of the committed transactions.
+    ///
+    /// `late` accumulates the locks whose commit deadline has passed without a decision. If a retry
+    /// sees such a lock again, its transaction was aborted.
     async fn committed(
         &self,
         slices: ShardMap,
@@ -109,7 +112,8 @@ impl Router {
                     let found = decisions.committed.iter().find(|(id, ..)| *id == lock.id);
                     match found {
                         Some((_, succeeded, votes)) => {
-                            // A decision applies only to locks whose prepare number it lists.
+                            // The decision applies to this lock only if it lists the lock's prepare
+                            // number.
                             if votes.contains(&(lock.shard, lock.vote)) {
                                 committed.push((*lock, *succeeded));
                                 is_right = false;

@@ -18,8 +18,8 @@ use crate::types::ShardId;
 /// longer could find its decision already forgotten and apply the transaction twice.
 pub(super) const COORDINATED_MAX: Duration = Duration::from_mins(1);
 
-/// Age at which the primary shard's leader takes over delivering a decision. The coordinator has
-/// stopped by then.
+/// Age of a commit decision at which the primary shard's leader starts delivering it to the
+/// participants itself. The coordinator has stopped by then.
 const DECIDED_FOR: Duration = COORDINATED_MAX.saturating_mul(2);
 
 /// Timeout of one recovery pass. The next pass retries.

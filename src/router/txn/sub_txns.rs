@@ -14,7 +14,7 @@ use crate::types::{Key, ShardId};
 pub(super) struct SubTxn {
     /// Its conditions and operations.
     pub(super) txn: Txn,
-    /// Their positions in the whole transaction.
+    /// The positions of those conditions and operations in the whole transaction.
     conditions: Vec<u32>,
     operations: [Vec<u32>; 2],
 }
@@ -79,8 +79,8 @@ pub(super) fn participant_results(
                     Ok(OperationResult::Get(found)) => {
                         let bytes = found.as_ref().map_or(0, |found| found.value.bytes().len());
                         let bytes = (operation.key().as_bytes().len() + bytes) as u64;
-                        // Each shard enforced the size limit on its own, but the total may exceed
-                        // it.
+                        // Each shard enforced the size limit only on its own results, so check the
+                        // total across shards here.
                         match room.checked_sub(bytes) {
                             Some(left) => {
                                 *room = left;

@@ -7,7 +7,8 @@
 //! A change wakes only the watchers whose filter matches it ([`Index`]). Slow watchers do not block
 //! the feed. They catch up from the shard's change log.
 //!
-//! A partitioned node receives no changes, so its feeds fail to make clients reconnect elsewhere.
+//! A partitioned node receives no changes, so its feeds report an error, which makes clients
+//! reconnect to another node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -75,7 +76,8 @@ struct RecentChanges {
 
 /// One change row, decoded once for all watchers.
 pub(super) struct Change {
-    /// The events in order. If empty, watchers must reset and rescan the state.
+    /// The events in order. If there are none, watchers must reset, that is, scan the current state
+    /// again.
     pub(super) events: Vec<Event>,
     pub(super) bytes: usize,
 }

@@ -6,9 +6,9 @@
 //! | a prefix | by the prefix's hash, with one lookup per prefix length in use |
 //! | any other range | linear scan of a list, once per batch of changes |
 //!
-//! No events are queued per watcher. The index only records, per shard, the position from which the
-//! watcher must read, until the watcher collects it. A hash collision causes only a spurious
-//! wakeup.
+//! No events are queued per watcher. For each watcher and shard, the index only records the
+//! position from which the watcher must read, until the watcher collects it. A hash collision
+//! causes only a spurious wakeup.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

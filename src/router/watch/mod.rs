@@ -12,8 +12,8 @@
 //!
 //! * A watcher is a [`Filter`] plus one cursor per shard. It is pull-based: nothing is queued, and
 //!   the next message is built only after the client has taken the previous one.
-//! * A change wakes only the matching watchers. Other watchers skip it when their next token is
-//!   due.
+//! * A change wakes only the matching watchers. Other watchers move their cursors past it when
+//!   their next resume token is due.
 //! * Between two tokens, each change of a key is delivered once and in order. There is no order
 //!   across shards.
 //! * The initial state is scanned page by page while writes continue, so changes that the scan
@@ -56,7 +56,8 @@ const MESSAGE_BYTES: usize = 1 << 20;
 /// Page limits of the initial scan.
 const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 256 << 10 };
 
-/// Maximum interval between tokens, so that an idle watcher's token stays within retention.
+/// Maximum interval between resume tokens, so that an idle watcher's latest token does not point to
+/// changes that the change log has already dropped.
 const TOKEN_EVERY: Duration = Duration::from_secs(30);
 
 /// Timeout of an initial-scan or catch-up read.
@@ -111,10 +112,11 @@ struct Cursor {
     shard: ShardId,
     /// The sequence number of the next change to deliver.
     next: u64,
-    /// True if there may be matching changes to read. If false, the index will report the next one.
+    /// True if there may be matching changes to read. If false, the watcher index reports the next
+    /// matching change.
     is_unread: bool,
-    /// No token is issued before this sequence number, because the state scan may reflect earlier
-    /// changes only partially.
+    /// No resume token is issued until the cursor reaches this sequence number, because the state
+    /// scan may reflect earlier changes only partially.
     token_safe_from: u64,
     feed: Arc<Feed>,
 }
@@ -171,9 +173,11 @@ impl Watcher {
     /// Any read error. The watcher remains usable.
     pub async fn next(&mut self, router: &Router, until: Option<Instant>) -> Result<Message> {
         loop {
-            // Collect notifications first, because a pending shard is not notified again.
+            // Collect notifications first, because the index does not wake the watcher again for a
+            // shard whose notification is still uncollected.
             self.collect_notifications();
-            // Boxed, because both futures are large and rare, and every event would pay for them.
+            // The next two futures are boxed, because they are large and rarely needed. Inline,
+            // they would enlarge the future that every event creates.
             if self.slices != router.slices() {
                 return Box::pin(self.reset(router)).await;
             }
@@ -190,7 +194,8 @@ impl Watcher {
                 return Ok(Message { events, token, ..Message::default() });
             }
             let due = until.map_or(self.token_due, |until| until.min(self.token_due));
-            // An overdue token must wait for the changes that complete the state scan.
+            // If a token is due but not yet safe, poll until the changes made during the state scan
+            // have been read.
             let due = if is_due { now + BEGIN_POLL } else { due };
             // Wake up to send a token even if nothing changes.
             self.timer.as_mut().reset(due);
@@ -233,7 +238,8 @@ impl Watcher {
     fn seek_to_token(&mut self, token: &Token) {
         let fits = token.slices == self.slices && token.next.len() == self.cursors.len();
         for (position, stand) in self.cursors.iter_mut().enumerate() {
-            // Sequence number 0 forces a reset. A position past the end is from a different log.
+            // Fall back to sequence number 0, which forces a reset. A position past the end of the
+            // change log is invalid, because it must come from a different log.
             let next = token.next.get(position).copied().filter(|next| fits && *next <= stand.next);
             stand.next = next.unwrap_or(0);
             stand.token_safe_from = 0;
@@ -255,7 +261,8 @@ impl Watcher {
         Ok(Message { reset: true, ..Message::default() })
     }
 
-    /// Reads a page of `query`, the first unscanned range. On error the watcher is unchanged.
+    /// Reads the next page of the state scan. `query` is the first key range in `self.state`, which
+    /// holds the ranges that remain to be scanned. On error the watcher is unchanged.
     async fn read_state(&mut self, router: &Router, query: Query) -> Result<Message> {
         let asked = query.clone();
         let page = router.with_read_permit(|router| async move {
@@ -296,7 +303,7 @@ impl Watcher {
 
     /// Advances the idle cursors past changes that do not match the filter.
     fn skip_unmatched(&mut self) {
-        // A feed notifies watchers before it advances its watermark. Holding this lock blocks
+        // A feed notifies watchers before it advances `notified_up_to`. Holding this lock blocks
         // notifications, so no matching change can be skipped.
         let news = self.listed.news.from.lock();
         for stand in self.cursors.iter_mut().filter(|stand| !stand.is_unread) {
