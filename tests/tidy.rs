@@ -136,7 +136,7 @@ fn install_from_git_finds_one_package_with_binaries() {
         };
         directories.extend(entries(&directory).into_iter().filter(|p| p.is_dir() && !skipped(p)));
     }
-    // `fuzz/run` writes that manifest, and git ignores it.
+    // Exclude `fuzz`, because `fuzz/run` generates its manifest and git ignores that file.
     packages.retain(|package| package != Path::new("fuzz"));
     assert_eq!(packages, [Path::new("")]);
 }
@@ -236,7 +236,8 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
     }
 }
 
-/// The modules that a line names after `crate::` or the name of the storage crate, also in braces.
+/// Returns the modules that a line of code names after `crate::` or after the storage crate's name,
+/// including those in a `{...}` list.
 fn imported_modules(code: &str) -> Vec<String> {
     let word = |text: &str| {
         let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');

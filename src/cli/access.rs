@@ -358,7 +358,8 @@ fn check_replaceable(directory: &Path, authorities: Option<&[u8]>) -> Result<()>
         Some(String::from_utf8_lossy(&content).into_owned())
     };
     let (token, header) = (read("token"), read("header"));
-    // The CA file beside an earlier token is ours, even if the CA has been replaced since.
+    // If the directory has a token from an earlier run, kvstore also wrote its CA file. Do not
+    // compare that file, because the CA may have been rotated since.
     let ca = read(CA).zip(authorities).filter(|_| token.is_none());
     let foreign = if token.is_some_and(|text| !text.starts_with(TOKEN)) {
         "token"
@@ -379,7 +380,7 @@ fn check_replaceable(directory: &Path, authorities: Option<&[u8]>) -> Result<()>
 fn write_secret(directory: &Path, name: &str, secret: &str) -> Result<()> {
     let path = directory.join(name);
     let written = DirBuilder::new().recursive(true).mode(0o700).create(directory).and_then(|()| {
-        // Remove any existing file, because it would keep its permissions.
+        // Remove any existing file first, because overwriting a file keeps its old permissions.
         let _ = fs::remove_file(&path);
         let mut options = fs::OpenOptions::new();
         let mut file = options.write(true).create_new(true).mode(0o600).open(&path)?;

@@ -287,7 +287,9 @@ impl Create {
     }
 }
 
-/// Rejects a directory for a new node or user if it holds the certificates of something else.
+/// Rejects the directory for a new node or user if it already contains a certificate, or a CA file
+/// that shares no certificate with `authorities`. Such files belong to another application or
+/// cluster.
 fn check_unclaimed(directory: &Path, authorities: &str) -> Result<()> {
     let why = "belongs to another application or cluster; choose another name or another --out";
     let (certificate, ca) = (directory.join(CERTIFICATE), directory.join(CA));

@@ -237,7 +237,8 @@ fn shard_object(shard: &Shard) -> Value {
     })
 }
 
-/// Describes a change: `n1 to n4: copying, 43 %, 120 entries behind, about 2m 5s left`.
+/// Describes a shard's ongoing replica move or split, for example `n1 to n4: copying, 43 %, 120
+/// entries behind, about 2m 5s left`.
 fn format_change(change: &ShardChange) -> String {
     if change.step == SPLITTING {
         return "it is being split".to_owned();
@@ -380,7 +381,7 @@ fn show_settings(
     settings: &ClusterSettings,
     output: &mut Output,
 ) -> Result<()> {
-    // `kvstore backup schedule` shows the rest.
+    // The remaining settings are omitted here, because `kvstore backup schedule` shows them.
     let &ClusterSettings {
         replication_factor,
         replace_after_seconds,

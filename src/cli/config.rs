@@ -95,7 +95,8 @@ fn show(output: &mut Output, values: &[ConfigRow], json: bool) -> Result<()> {
     let heading = ["KEY", "VALUE", "ORIGIN"].map(str::to_owned).to_vec();
     let rows = values.iter().map(|shown| {
         let ignored = shown.ignored.map(|why| format!(" (ignored: {why})")).unwrap_or_default();
-        // With an empty cell, the origin would look like the value.
+        // Print an empty value as `""`, because the origin after a blank cell would look like the
+        // value.
         let value = if shown.value.is_empty() { "\"\"" } else { &shown.value };
         vec![shown.key.clone(), value.to_owned(), format!("{}{ignored}", shown.origin)]
     });

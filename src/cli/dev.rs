@@ -180,7 +180,8 @@ impl DevNode {
         status.is_ok_and(|status| status.ready && status.node == self.name)
     }
 
-    /// Returns an error with the end of the log, which may be deleted when this command exits.
+    /// Returns an error that quotes the last lines of the node's log, because the log file may be
+    /// deleted when this command exits.
     fn failure(&self, what: &str) -> Error {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<_> = log.lines().collect();

@@ -119,7 +119,8 @@ impl Files {
         Ok((engines, found))
     }
 
-    /// Returns the node's replicas, if it has a replica table.
+    /// Returns the id of this node's replica in each Raft group, or `None` if there is no data
+    /// directory or it has no replica table.
     fn held(&self) -> crate::error::Result<Option<BTreeMap<GroupId, ReplicaId>>> {
         let held = self.data.clone().map(|data| held(Arc::new(RealFileSystem), data));
         let held = held.transpose();

@@ -1,4 +1,5 @@
-//! Command errors. Each has a message, which [`say`](super::output::say) prints, and an exit code.
+//! Command errors. Each has an exit code and a message, which
+//! [`print_message`](super::output::print_message) prints.
 
 use std::fmt;
 use std::process::ExitCode;

@@ -12,7 +12,7 @@ const NODES_SHOWN: usize = 5;
 pub(super) struct Finding {
     /// A machine-readable identifier.
     pub(super) name: String,
-    /// `page` or `warn`.
+    /// The severity: `page` (urgent) or `warn`.
     pub(super) severity: String,
     /// The affected nodes. Empty if the finding is about this machine.
     pub(super) nodes: Vec<String>,

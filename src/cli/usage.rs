@@ -136,7 +136,8 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
         let why = "the benchmark reads the log of its server, and sets this itself";
         return Err(Error::Usage(format!("--set {key} would have no effect: {why}")));
     }
-    // A script may pass both addresses of a server for every transport.
+    // Accept `--endpoint` together with `--http-endpoint`, because a script may pass both addresses
+    // regardless of the transport. Reject only the unused address on its own.
     let (endpoints, connections) = if line.is("transport", &[Transport::Rest]) {
         line.reject(&["connections"], "REST opens one connection per --in-flight operation")?;
         line.reject(&["security"], "REST is measured without TLS and credentials")?;
@@ -165,7 +166,8 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Rejects `--security` if every connection would be unencrypted and anonymous regardless.
+/// Rejects `--security` if it would have no effect, because no endpoint uses TLS or would be sent
+/// the token.
 fn security(line: &Invocation<'_>) -> Result<()> {
     let Some(security) = line.values::<CallerSecurity>("security").next() else { return Ok(()) };
     let uses_it = |endpoint: &Endpoint| {
@@ -224,7 +226,8 @@ impl<'a> Invocation<'a> {
         }
     }
 
-    /// Fails if the key bound `name` is given but empty, as an unset shell variable leaves it.
+    /// Fails if the option `name`, which bounds a key range, is an empty string. That typically
+    /// comes from an unset shell variable, and would leave the range unbounded.
     fn reject_empty(&self, name: &str, advice: &str) -> Result<()> {
         if self.values::<String>(name).any(String::is_empty) {
             let message = format!("--{name} is empty, so it would not limit the keys; {advice}");

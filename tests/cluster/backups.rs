@@ -27,7 +27,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Stores each number under its `keys`, in their order.
+    /// Starts the writer, which stores each number `n` under every key in `keys(n)`, in that order.
     fn start(client: Client, keys: impl Fn(u64) -> Vec<String> + Send + 'static) -> Self {
         let acknowledged = Arc::<AtomicU64>::default();
         let last = Arc::clone(&acknowledged);
@@ -157,7 +157,8 @@ async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes() {
     for (nodes, shards) in [(1, 4), (5, 64)] {
         let cluster = Cluster::start(&Setup::of(nodes).shards(shards)).await;
         if let Err(why) = until_done(|| cluster.command(&["backup", "restore", place])).await {
-            // The last kill came after the restore had completed.
+            // A killed run had already completed the restore, so the final run was rejected because
+            // the cluster is not empty.
             assert!(why.contains("holds keys"), "{why}");
         }
         let (restored, _) = read(&cluster.client(0)).await;
@@ -173,7 +174,9 @@ async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes() {
     assert_eq!(counts[0], counts[1]);
 }
 
-/// The previous release can neither load request ids nor choose a version floor.
+/// Restores into nodes of the previous release, which can neither load request ids nor pick a
+/// starting version above all earlier versions. The restore must warn if request ids are lost, and
+/// must still not reuse a version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn restore_into_the_last_release_warns_and_reuses_no_version() {

@@ -1,5 +1,5 @@
 //! Consistency checks with real processes: replicas are altered or corrupted on purpose, and
-//! `kvstore cluster check` or the schedule finds them.
+//! `kvstore cluster check` or the scheduled background check must find them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -165,7 +165,8 @@ async fn corrupt_shadowed_block(cluster: &Cluster, node: usize) -> PathBuf {
 #[ignore = "long"]
 async fn altered_replica_is_found_and_replaced_under_load() {
     run("altered replica", Setup::of(3).shards(2), async |scene: &mut Scene<'_>| {
-        // The first planned node of a shard is its preferred leader, and the last one follows.
+        // Alter a follower first, then the leader. The first node in a shard's target placement is
+        // its preferred leader, and the last node is a follower.
         for position in [2, 0] {
             let cluster = &mut *scene.cluster;
             let name =

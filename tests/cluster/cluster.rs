@@ -79,7 +79,7 @@ pub(crate) struct Cluster {
     directory: Option<TempDir>,
     /// The settings of all nodes.
     environment: Vec<(String, String)>,
-    /// Number of names given to nodes so far.
+    /// Number of nodes created so far, used to generate the next node name.
     named: usize,
     reached: watch::Sender<Vec<Reach>>,
 }

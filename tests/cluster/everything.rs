@@ -1,8 +1,8 @@
 //! The short version of the simulation in `api::tests::everything`, with real processes.
 //!
 //! Under mixed load a cluster grows from 1 to 3 nodes, is upgraded, splits, grows to 5 nodes,
-//! shrinks and renews a wiped node, while nodes are killed and paused. Then a backup is restored
-//! into a new cluster.
+//! shrinks and lets a wiped node rejoin under its old id, while nodes are killed and paused. Then a
+//! backup is restored into a new cluster.
 
 use rand::Rng as _;
 
@@ -39,7 +39,8 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Void>
     cluster.all_settle().await;
     upgrade_to_newest(cluster, mixed).await;
 
-    // The fourth node triggers the split. Its source shard loses its leader as the copy starts.
+    // Adding a fourth node triggers the split of shard 0. That shard loses its leader just as its
+    // data starts to be copied.
     let source = cluster.leader_of(0).await.ok_or(Void("the shard has no leader".to_owned()))?;
     cluster.join().await;
     cluster.logs_anywhere("splitting the only shard").await;

@@ -16,7 +16,8 @@ use crate::scenario::TURN;
 use crate::transfers::request;
 use crate::{WAIT_TIMEOUT, upgrade};
 
-/// Values of 1 MB in the participant shard, more than one log entry may write.
+/// Number of 1 MB values in the participant shard. Together they exceed the amount of data that
+/// applying one log entry may write.
 const VALUES: usize = 140;
 
 /// How often the large request is sent, and how many increments are sent concurrently with it.
@@ -28,7 +29,8 @@ fn keys_in(shard: u32) -> impl Iterator<Item = String> {
     keys.filter(move |key| shard_of(key.as_bytes(), 2).0 == shard)
 }
 
-/// A cross-shard transaction that checks `keys` of the participant, and so rewrites their values.
+/// Returns a small cross-shard transaction with an existence condition on each of `keys`. The keys
+/// are in the participant shard, which has to rewrite their values to prepare the transaction.
 fn check_exists(keys: &[String]) -> TxnRequest {
     let conditions: Vec<_> = keys.iter().map(|key| json!({"key": key, "exists": true})).collect();
     let get = json!({"get": {"key": keys_in(0).next()}});
@@ -57,8 +59,8 @@ async fn answered<T>(call: impl AsyncFn() -> Result<T, tonic::Status>) -> Result
     }
 }
 
-/// With `KVSTORE_TEST_EARLIER`, the request first stops nodes of the previous release, and the
-/// current binary has to replay their logs.
+/// If `KVSTORE_TEST_EARLIER` is set, the request is first sent to nodes of the previous release,
+/// which exit because of it. The current binary then has to replay their logs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn transaction_that_would_write_too_much_is_rejected() {

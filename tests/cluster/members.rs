@@ -225,7 +225,8 @@ async fn lose_and_replace(scene: &mut Scene<'_>) -> Result<(), Void> {
     let name = cluster.nodes[lost].name.clone();
     cluster.kill_node(lost);
     cluster.nodes[lost].wipe();
-    // A wiped node waits to be renewed, and exits once it has been replaced.
+    // A wiped node waits for permission to rejoin under its old id, and exits once another node has
+    // replaced it.
     cluster.start_node(lost);
     cluster.logs(lost, "waiting to rejoin under this node's old id").await;
 

@@ -25,7 +25,8 @@ const CLIENTS: usize = 2;
 /// Pause of a client between two rounds, and before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Marks failures that a slow machine cannot explain.
+/// Text in the message of failures that are real correctness violations, as opposed to timeouts on
+/// a slow machine.
 const BROKEN: &str = "a promise is broken";
 
 type Values = BTreeMap<String, String>;
@@ -33,7 +34,7 @@ type Values = BTreeMap<String, String>;
 /// The acknowledged writes of one round.
 #[derive(Clone)]
 struct Round {
-    /// A batch whose keys were overwritten since.
+    /// A batch whose keys were overwritten afterwards, so that applying it again would be detected.
     batch: BatchPutRequest,
     transfer: TxnRequest,
     response: TxnResponse,
@@ -133,8 +134,9 @@ impl MixedLoad {
         }
     }
 
-    /// Retries the first and the last writes, and checks that every transfer was applied once. The
-    /// load must have stopped. `client` may belong to a cluster that was restored from a backup.
+    /// Resends the writes of the first ten and last ten rounds, and checks that every transfer was
+    /// applied exactly once. The load must have stopped. `client` may belong to a cluster that was
+    /// restored from a backup.
     pub(crate) async fn verify(&self, client: &Client) {
         let rounds = self.rounds.borrow().len();
         for round in (0..rounds).filter(|round| *round < 10 || round + 10 >= rounds) {

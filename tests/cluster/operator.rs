@@ -162,7 +162,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the addresses of the nodes with replicas of a shard. Empty while they are not known.
+    /// Returns the addresses of the nodes that have a replica of `shard`, or an empty list if the
+    /// placement is not known yet.
     pub(crate) async fn holders(&self, shard: u32) -> Vec<SocketAddr> {
         let seen = self.seen().await;
         let shards = seen.map(|seen| seen.shards).unwrap_or_default();

@@ -82,7 +82,8 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// Maximum bytes sent, as a multiple of the data that has to move.
 const SENT_MAX: f64 = 1.2;
 
-/// The same limit for the small debug workload, where other peer traffic weighs more.
+/// Replaces `SENT_MAX` for the small debug workload, where unrelated peer traffic is a larger share
+/// of the bytes sent.
 const SENT_MAX_OF_LITTLE: f64 = 1.5;
 
 /// Maximum p99 latency during joins, as a multiple of the steady-state p99 before, between and
@@ -156,7 +157,7 @@ async fn two_nodes_join_under_load() {
     assert!(sent.files > sent.messages, "most data must move as files");
 }
 
-/// Stores values that cannot be compressed, with a caller at each node.
+/// Stores incompressible values, using one client per node.
 async fn fill(cluster: &Cluster, mebibytes: u64) {
     let values = usize::try_from(mebibytes << 20).expect("it is less than memory") / VALUE_BYTES;
     let nodes = cluster.nodes.len();
@@ -235,8 +236,8 @@ impl Sent {
     }
 }
 
-/// Returns the bytes that the newest node must have received for an even spread: its share of all
-/// replicas.
+/// Returns the minimum number of bytes that the newest node had to receive: the size of an even
+/// share of all replicas.
 async fn bytes_that_had_to_move(cluster: &Cluster, mebibytes: u64) -> f64 {
     let Seen { nodes, shards } = cluster.seen().await.expect("it answers");
     let replicas = shards.iter().map(|shard| shard.voters.len()).sum::<usize>();

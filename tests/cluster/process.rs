@@ -28,7 +28,7 @@ const LOG_LINES_SHOWN: usize = 30;
 pub(crate) struct Process {
     pub(crate) name: String,
     pub(crate) grpc: SocketAddr,
-    /// The address of its health and metrics.
+    /// The HTTP address of the node's health and metrics endpoints.
     pub(crate) http: SocketAddr,
     /// The binary to run at the next start.
     pub(crate) program: PathBuf,
@@ -74,7 +74,7 @@ impl Process {
         self.environment.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Returns its settings, by their names in the environment.
+    /// Returns the node's settings as environment variable names and values.
     pub(crate) fn settings(&self) -> Vec<(String, String)> {
         self.environment.clone()
     }

@@ -50,7 +50,7 @@ pub(crate) struct Network {
 struct Shared {
     /// Links by sender, then receiver.
     by_sender: Vec<Vec<watch::Sender<Link>>>,
-    /// The processes, to identify the node that connects.
+    /// The process id of each node, used to identify the node that opened a connection.
     pids: Mutex<Vec<Option<u32>>>,
     /// Changes when connections are to be closed.
     resets: watch::Sender<u64>,
@@ -126,7 +126,7 @@ async fn carry(stream: TcpStream, from: usize, to: usize, node: SocketAddr, shar
     let there = shared.by_sender[from][to].subscribe();
     let back = shared.by_sender[to][from].subscribe();
     let mut resets = shared.resets.subscribe();
-    // Packets of both directions are needed to open a connection.
+    // Wait until neither direction is partitioned, because a TCP handshake needs both.
     let connect = async {
         shared.open(&mut there.clone()).await;
         shared.open(&mut back.clone()).await;
@@ -158,7 +158,8 @@ impl Shared {
         if link.borrow().cut {
             self.held.fetch_add(1, Ordering::SeqCst);
         }
-        // The sender lives as long as the proxies.
+        // Ignore the error, which cannot occur because the channel's sender lives as long as the
+        // proxies.
         let _ = link.wait_for(|link| !link.cut).await;
     }
 }
@@ -211,8 +212,8 @@ fn owns(pid: u32, port: u16) -> bool {
 
 /// Returns the inode of the connected socket with this local port.
 fn connected_inode(port: u16) -> Option<u64> {
-    // sl local_address rem_address st tx:rx tr:tm retrnsmt uid timeout inode; addresses as hex,
-    // 0100007F:PORT.
+    // The columns are `sl local_address rem_address st tx:rx tr:tm retrnsmt uid timeout inode`.
+    // Addresses are hexadecimal, so 127.0.0.1 appears as `0100007F:PORT`.
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
     let local = format!("0100007F:{port:04X}");
     table.lines().skip(1).find_map(|line| {

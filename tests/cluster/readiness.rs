@@ -201,7 +201,7 @@ async fn partitioned_node_becomes_unready_and_its_peers_stay_ready() {
             network.set(other, 0, Link { cut, ..Link::default() });
         }
     };
-    // A replica knows the other voters once it has entries.
+    // Wait until every replica has log entries, because only then does it know the other voters.
     let has_entries = |shard: &serde_json::Value| shard["details"]["lastIndex"] != 0;
     every_shard_is(cluster.nodes[0].http, 200, has_entries).await;
     let mut watching = client(cluster.nodes[0].grpc).await.expect("it listens");
@@ -246,7 +246,8 @@ async fn partitioned_node_becomes_unready_and_its_peers_stay_ready() {
 async fn a_node_that_comes_back_at_another_port_is_found_there() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3)).await;
-    // `kvstore.cluster.members` still has its old port, on all nodes.
+    // Restart the third node on a new port. On all nodes, `kvstore.cluster.members` still lists the
+    // old port.
     cluster.kill_node(2);
     cluster.nodes[2].grpc = (Ipv4Addr::LOCALHOST, free_port()).into();
     cluster.start_node(2);

@@ -75,7 +75,8 @@ async fn cluster_is_recovered_from_two_of_four_nodes_and_accepts_joins() {
     assert!(!to.exists() && before == left.each_ref().map(|directory| files(directory)));
 
     let killed = until_done(|| recovery(&left, &to, &["--accept-loss"])).await;
-    // The last kill may have come after the last step.
+    // A killed run may already have completed the recovery. The final run then fails because the
+    // target directory is not empty.
     assert!(killed.as_ref().err().is_none_or(|why| why.contains("is not empty")), "{killed:?}");
     assert!(before == left.each_ref().map(|directory| files(directory)), "they stay as they were");
 

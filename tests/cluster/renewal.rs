@@ -12,7 +12,8 @@ use crate::scenario::{OPERATIONS_BETWEEN, Scene, run};
 
 const SHARDS: u32 = 4;
 
-/// A node can be renewed after 30 election timeouts without contact, which is 18 seconds here.
+/// Short Raft timeouts. A node can be renewed only after 30 election timeouts without contact,
+/// which is 18 seconds with these settings.
 pub(crate) const QUICK: [(&str, &str); 2] =
     [("KVSTORE_RAFT_ELECTIONTIMEOUT", "600ms"), ("KVSTORE_RAFT_HEARTBEATINTERVAL", "90ms")];
 

@@ -62,7 +62,8 @@ async fn revoked_token_is_rejected_on_every_node() {
     assert!(create.output().expect("the program is built").status.success());
     // All nodes can share one directory, because they do not verify each other's certificates.
     let directory: &'static str = format!("{out}/n1").leak();
-    // A token is validated even if it is optional, so the harness itself can work without one.
+    // Make authentication optional, so that the test harness needs no token. Nodes still validate
+    // any token that a client sends.
     let settings = [("KVSTORE_SECURITY_DIR", directory), ("KVSTORE_SECURITY_REQUIRED", "false")];
     let cluster = Cluster::start(&Setup::of(3).with(&settings)).await;
     fill(&cluster).await;

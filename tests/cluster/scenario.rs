@@ -48,8 +48,8 @@ pub(crate) struct Scene<'a> {
 /// The description of a failed check.
 pub(crate) type Wrong = String;
 
-/// Runs `fault` repeatedly under load, for the time in the environment and at least once. Then runs
-/// the checks. Returns the state that the clients shared.
+/// Runs `fault` repeatedly under load for `KVSTORE_TEST_CLUSTER_SECONDS`, and at least once. Then
+/// runs the checks. Returns the state that the clients shared.
 pub(crate) async fn run(
     name: &str,
     setup: Setup,
@@ -132,7 +132,7 @@ async fn final_checks(cluster: &Cluster, shared: &Shared) -> Result<(), Wrong> {
     wrong_fresh(&shared.fresh(), &copies).map(broken).map_or(Ok(()), Err)
 }
 
-/// Marks a failure that a slow machine cannot explain.
+/// Labels a failure as a real correctness violation, as opposed to a timeout on a slow machine.
 fn broken(finding: impl std::fmt::Display) -> Wrong {
     format!("a promise is broken: {finding}")
 }

@@ -29,7 +29,8 @@ async fn doctor_status_and_top_show_an_alarm_until_it_is_over() {
         .await;
     };
     has(false).await;
-    // A node quarantines corrupt files under such names.
+    // Trigger an alarm by creating a file with the suffix that a node gives to quarantined corrupt
+    // files.
     let aside = node.data().join("raft.damaged");
     std::fs::write(&aside, "").expect("writable");
     has(true).await;

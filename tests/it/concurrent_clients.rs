@@ -98,7 +98,7 @@ async fn connections_above_the_limit_are_logged_once() {
     let _first = TcpStream::connect(&program.http).expect("it listens");
     for _ in 0..20 {
         let mut further = tokio::net::TcpStream::connect(&program.http).await.expect("it listens");
-        // Closed or reset.
+        // The node closes or resets each connection beyond the limit.
         assert!(matches!(further.read(&mut [0]).await, Ok(0) | Err(_)));
     }
     program.logs("reached kvstore.http2.connections-max", 1).await;

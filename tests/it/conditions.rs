@@ -6,7 +6,8 @@ use reqwest::{Client, Method, RequestBuilder, Response};
 
 use crate::node::{TestNode, get, put, text};
 
-/// The three paths of a key, each with a body that stores `2`.
+/// The three REST path prefixes under which a key can be written, each with a request body that
+/// stores `2`.
 const PATHS: [(&str, &str); 3] = [
     ("/api/v1/kv/", r#"{"value": "2"}"#),
     ("/api/v1/keys/", r#"{"value": "2"}"#),
@@ -233,8 +234,8 @@ async fn concurrent_writes_under_conditions_lose_nothing() {
                 let read = http.get(&url).send().await.expect("an answer");
                 let tag = read.headers()["etag"].to_str().expect("text").to_owned();
                 let number: u32 = read.json().await.expect("a number");
-                // Half of them also name a version that never existed, so that the node has to
-                // read.
+                // Half of the writers also list a version that never existed, because with several
+                // versions in `If-Match` the node has to read the key first.
                 let tags = if writer % 2 == 0 { tag } else { format!("\"999999999\", {tag}") };
                 let write = http.put(&url).header("if-match", tags).body((number + 1).to_string());
                 match write.send().await.expect("an answer").status().as_u16() {

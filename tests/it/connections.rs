@@ -92,7 +92,8 @@ async fn cancelled_calls_do_not_affect_other_calls() {
     let mut bytes = Vec::new();
     push_call(&mut bytes, 1, "Get");
     push(&mut bytes, DATA, END_STREAM, 1, &message(&get("k")));
-    // Send everything in one write, as a node would read it after a pause.
+    // Send all frames in one write, so that the node reads them at once, as it would after being
+    // paused.
     for call in 1..=300 {
         push_call(&mut bytes, 1 + 2 * call, "Get");
         push_reset(&mut bytes, 1 + 2 * call);

@@ -65,7 +65,8 @@ async fn empty_standalone_node_can_join_a_cluster_later() {
     let old = Program::start(first.path(), &["kvstore.node.id=n1"]);
     let seed = old.grpc.replace("http://", "kvstore.cluster.join=");
     let settings = ["kvstore.node.id=n2", seed.as_str()];
-    // A watch starts only once the node has logged the entry that begins its change log.
+    // Run the second node standalone first. Opening a watch waits until the node has written the
+    // log entry that starts its change log, and that entry must not prevent the join.
     let unused = Program::start(second.path(), &settings[..1]);
     drop(unused.client().await.watch(WatchRequest::default()).await.expect("it starts"));
     drop(unused);

@@ -58,8 +58,8 @@ impl Frames {
         timeout(WAIT_TIMEOUT, frame).await.expect("a frame arrives in time")
     }
 
-    /// Waits until the node has read everything. Returns the frames received meanwhile, or the
-    /// reason why the node ended the connection.
+    /// Sends a PING to wait until the node has read all earlier frames. Returns the frames received
+    /// meanwhile, or the reason why the node ended the connection.
     pub(crate) async fn all_read(&mut self) -> Result<Vec<Frame>, String> {
         let mut ping = Vec::new();
         push(&mut ping, PING, 0, 0, &[7; 8]);
@@ -120,7 +120,8 @@ pub(crate) fn push(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payloa
 
 /// Begins a call of `method`.
 pub(crate) fn push_call(bytes: &mut Vec<u8>, stream: u32, method: &str) {
-    // POST, http; then names by their number in HPACK's table: path, authority, content-type.
+    // HPACK: `:method POST` and `:scheme http` come from the static table. The path, authority and
+    // content-type are literal values whose names are static table indexes.
     let mut headers = vec![0x83, 0x86];
     let mut literal = |name: &[u8], value: &str| {
         headers.extend_from_slice(name);

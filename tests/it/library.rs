@@ -1,5 +1,6 @@
-//! Checks that programs written against the released library API still compile. The engine
-//! benchmark uses the API of release 0.1.0, so do not adapt it to an API change.
+//! Checks that programs written against the released library API still compile. This test includes
+//! source files of the engine benchmark, which uses the API of release 0.1.0. If an API change
+//! breaks the test, restore compatibility instead of adapting the benchmark.
 
 #[allow(unreachable_pub, dead_code, reason = "it belongs to another package")]
 #[path = "../../benches/engines/src/contestants/contract.rs"]

@@ -30,7 +30,7 @@ async fn lsm_engine_exports_metrics_and_memory_engine_does_not() {
     assert!(value("kvstore_engine_flushes ") >= 2.0);
     assert!(value("kvstore_engine_flushed_bytes ") > 100_000.0);
     assert!(value("kvstore_engine_log_syncs ") > 0.0);
-    // After a flush the log has segments of the smallest size.
+    // After a flush, the log still occupies disk space, because its segments have a minimum size.
     assert!(value("kvstore_disk_usage_bytes{kind=\"log\"}") >= 2.0 * 1024.0 * 1024.0);
     assert!(value("kvstore_disk_usage_bytes{kind=\"tables\"}") > 1000.0);
     for name in [

@@ -12,10 +12,10 @@ use tonic::Code;
 
 use crate::node::{WAIT_TIMEOUT, get, put, text};
 
-/// Rounds of kill -9; `KVSTORE_TEST_KILLS` for more.
+/// Number of kill -9 rounds. `KVSTORE_TEST_KILLS` overrides it.
 const KILLS: u64 = 20;
 
-/// The same for the baseline engine.
+/// Number of kill -9 rounds for sled, the baseline engine.
 const KILLS_OF_SLED: u64 = 3;
 
 pub(crate) struct Program {
@@ -118,8 +118,8 @@ async fn kill_9_loses_no_acknowledged_write_of_the_baseline_engine() {
 async fn kill_in_rounds(settings: &[&str], rounds: u64) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let writers = 8;
-    // The last acknowledged number of each writer. A writer overwrites one key, and adds a fresh
-    // one each time.
+    // The last acknowledged number of each writer. For each number, a writer creates a new key and
+    // also overwrites its one fixed key.
     let acknowledged: Arc<Vec<AtomicU64>> =
         Arc::new((0..writers).map(|_| AtomicU64::new(0)).collect());
     let mut total = 0;

@@ -177,7 +177,8 @@ async fn node_of_an_earlier_release_opens_intact() {
     }
 }
 
-/// The first node's existing data is in no Raft log, so the joining node receives it as files.
+/// The first node's data was written in standalone mode and is in no Raft log, so the joining node
+/// has to receive it as files.
 #[tokio::test]
 async fn node_of_an_earlier_release_hands_its_data_to_another() {
     for release in RELEASES {

@@ -18,7 +18,7 @@ fn path_text(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
-/// Starts a node with `shards` shards, whose node copies go into `copies`.
+/// Starts a node with `shards` shards that writes its single-node backups into `copies`.
 async fn start(shards: u32, copies: &Path) -> TestNode {
     let count = format!("kvstore.hash-ring.shards={}", if shards == 1 { 16 } else { shards });
     let split = format!("kvstore.hash-ring.split-at-start={}", shards > 1);
@@ -29,7 +29,8 @@ async fn put_version(node: &TestNode, key: &str) -> u64 {
     node.client().await.put(put(key, "0")).await.expect("stored").into_inner().version
 }
 
-/// Writes `key`, and checks that the version is larger than `newest`, which it replaces.
+/// Writes `key`, checks that the new version is larger than `newest`, and stores the new version in
+/// `newest`.
 async fn assert_version_grows(node: &TestNode, key: &str, newest: &mut u64) {
     let version = put_version(node, key).await;
     assert!((*newest + 1..1 << 53).contains(&version), "version {version} follows {newest}");
@@ -64,7 +65,7 @@ async fn node_copy_keeps_request_ids_and_reuses_no_version() {
     let mut node = start(4, copies.path()).await;
     let first = add(&node, &["hits"], "once").await;
     kvstore(&node, &["backup", "create", "--name", "copy"], b"").done();
-    // Most of these keys are in shards that are empty in the copy.
+    // Write keys after the backup. Most of them belong to shards that are empty in the backup.
     let mut newest = Vec::new();
     for key in COUNTERS {
         newest.push(put_version(&node, key).await);
@@ -153,7 +154,9 @@ async fn retries_are_applied_once_after_a_restore() {
     }
 }
 
-/// Earlier releases send the same document parts under the same fingerprint, but no request ids.
+/// Resumes a restore that an earlier release began. Earlier releases send the same chunks of
+/// documents under the same backup fingerprint, but no request ids, so the resumed restore must
+/// still load the request ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resumed_restore_of_an_earlier_release_gets_the_request_ids() {
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -167,7 +170,8 @@ async fn resumed_restore_of_an_earlier_release_gets_the_request_ids() {
     let manifest = fs::read(root.path().join("backups/one.json")).expect("readable");
     let begin = BeginRestoreRequest { fingerprint: crc32c::crc32c(&manifest).wrapping_add(1) };
     let run = admin.begin_restore(begin).await.expect("it is empty").into_inner().run;
-    // The value differs from the backup, to show that the part is not sent again.
+    // Load a value that differs from the backup, to show that the resumed restore does not send
+    // this chunk again.
     let marker = Some(LoadedValue::Json("41".into()));
     let rows = vec![LoadedRow { key: "hits".into(), value: marker, version: 1, lives_ms: None }];
     admin.load_rows(LoadRowsRequest { run, slice: 0, number: 0, rows }).await.expect("stored");

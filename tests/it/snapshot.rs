@@ -70,7 +70,7 @@ async fn scan_of_a_snapshot_does_not_see_later_writes() {
     let mut count = 0;
     while let Some(item) = items.message().await.expect("no error") {
         if count == 0 {
-            // The rest has not been read yet.
+            // Write while the rest of the scan is still unread. The scan must not see these writes.
             client.put(put("k/2999", "2")).await.expect("stored");
             client.put(put("k/9999", "2")).await.expect("stored");
         }

@@ -247,7 +247,8 @@ async fn backs_up_and_restores(engine: &str) {
     let data = &loaded.config.storage.data_dir;
     std::fs::create_dir_all(data.join("lost+found")).expect("as on a new volume");
     kvstore::server::restore(&path, &loaded.config).expect("restored");
-    // Simulate a kill before the last step, which leaves all shards and the recovery marker.
+    // Simulate a kill just before the restore's last step: all shards and the `recovery` marker
+    // directory exist, but the identity files do not.
     for identity in ["identity.json", "identity.json.copy"] {
         std::fs::remove_file(data.join(identity)).expect("it was written");
     }

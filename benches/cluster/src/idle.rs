@@ -18,8 +18,8 @@ const SETTINGS: [&str; 2] =
 const CPU_PERCENT_BAR: f64 = 3.0;
 const RESIDENT_MIB_BAR: f64 = 120.0;
 
-/// A cluster has settled once its CPU use stops falling from one window to the next, within 10 %
-/// plus a few clock ticks.
+/// Length of a CPU sampling window. A cluster has settled once its CPU use stops falling from one
+/// window to the next, with a tolerance of 10 % plus a few clock ticks (`WINDOW_NOISE`).
 const WINDOW: Duration = Duration::from_secs(2);
 const WINDOW_NOISE: Duration = Duration::from_millis(30);
 

@@ -45,8 +45,8 @@ fn rate(figures: &Figures) -> f64 {
     figures.latencies.len() as f64 / figures.time.as_secs_f64()
 }
 
-/// Extrapolates the CPU-bound throughput, in calls per second, if the busiest node had a machine
-/// like this to itself.
+/// Estimates the CPU-bound throughput, in calls per second, that the cluster would reach if its
+/// busiest node had all CPUs of this machine to itself.
 fn capacity(figures: &Figures) -> f64 {
     let busiest = figures.busiest_cpu.as_secs_f64();
     machine::processors() as f64 * figures.latencies.len() as f64 / busiest

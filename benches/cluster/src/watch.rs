@@ -171,7 +171,8 @@ pub async fn measure(system: System, watchers: usize, options: &Options) -> Outc
     Ok(())
 }
 
-/// Opens watchers of all keys, and fills their buffers.
+/// Opens `count` watchers of all keys that never read their streams, and writes large values to
+/// fill their buffers.
 async fn stall(cluster: &Cluster, connections: &Connections, count: usize) -> Outcome<Vec<Events>> {
     let mut stalled = Vec::new();
     for node in cluster.nodes.iter().cycle().take(count) {

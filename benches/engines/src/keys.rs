@@ -5,8 +5,8 @@ use std::sync::Arc;
 /// The `db_bench`-style key that most rows use: a big-endian number padded to 16 bytes.
 pub type Key = [u8; 16];
 
-/// Returns the key with this index. Only even numbers are used, so that a missing key lies between
-/// two others.
+/// Returns the key with this index. Written keys contain only even numbers, which leaves the odd
+/// numbers between them for lookups of missing keys.
 pub fn key(index: u64) -> Key {
     padded(index * 2)
 }

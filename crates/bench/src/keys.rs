@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn scrambled_hot_keys_are_hot_and_lie_scattered() {
         let counts = counts(&draw(Distribution::Zipfian, 1));
-        // The first rank of 10^10 has a share of 1 / 26.47.
+        // With 10^10 ranks, the most frequent rank has probability 1 / zeta = 1 / 26.47.
         let share = counts[0].1 as f64 / DRAWS as f64;
         assert!((0.03..0.05).contains(&share), "{share}");
         let hottest: Vec<u64> = counts.iter().take(4).map(|&(key, _)| key).collect();

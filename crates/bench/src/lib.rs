@@ -1,5 +1,5 @@
-//! `kvstore bench`: a YCSB-style load generator that can also compare the store with the limit of
-//! its transport.
+//! `kvstore bench`: a YCSB-style load generator that can also compare the store's throughput with
+//! the maximum that its transport allows.
 //!
 //! This crate is internal to kvstore. Use it through the `kvstore` crate, whose command line
 //! calls it.

@@ -106,8 +106,8 @@ impl OwnServer {
             "kvstore.grpc.port=0".to_owned(),
             "kvstore.storage.engine=memory".to_owned(),
             format!("kvstore.storage.data-dir={}", directory.join("data").display()),
-            // Always set this, because an inherited `KVSTORE_SECURITY_DIR` is the client's
-            // directory.
+            // Set this even without TLS. Otherwise the server would inherit `KVSTORE_SECURITY_DIR`,
+            // which names the client's directory.
             format!("kvstore.security.dir={}", node.display()),
             "kvstore.security.required=false".to_owned(),
         ];

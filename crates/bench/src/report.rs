@@ -20,12 +20,12 @@ pub(super) struct Report {
     /// True if the run ended early.
     interrupted: bool,
     product: Side,
-    /// The no-op on the same stack.
+    /// The results for the no-op endpoint (`--echo`), which uses the same network stack.
     echo: Option<Side>,
     /// The same load without TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     plain: Option<Side>,
-    /// The ratio of product to echo or plain.
+    /// The ratios of the `product` results to the `echo` or `plain` results.
     ratio: Option<Ratios>,
 }
 
@@ -98,7 +98,8 @@ struct RoundFigures {
     p99_us: f64,
 }
 
-/// Ratios between the two sides: of their medians, and the minimum and maximum over paired rounds.
+/// Ratios between the two sides of a comparison: the ratio of their medians, and the lowest and
+/// highest ratio within a single round.
 #[derive(Debug, Clone, Copy, Serialize)]
 struct Ratios {
     rate: Ratio,
@@ -155,7 +156,8 @@ impl Report {
         self.interrupted = true;
     }
 
-    /// The side that the product is compared with, and its name.
+    /// Returns the name and results of the baseline (`echo` or `plain`) that the real workload is
+    /// compared with.
     fn other(&self) -> Option<(&'static str, &Side)> {
         let echo = self.echo.as_ref().map(|echo| ("echo", echo));
         echo.or(self.plain.as_ref().map(|plain| ("plain", plain)))

@@ -37,7 +37,7 @@ pub(super) struct Bench<'a> {
 pub(super) enum Contestant {
     /// The real workload.
     Product,
-    /// A no-op on the same stack.
+    /// The same load against a no-op endpoint on the same network stack.
     Echo,
     /// The same workload without TLS or credentials.
     Plain,
@@ -64,9 +64,9 @@ pub(super) struct RoundResult {
 
 /// The barriers that synchronize the start of a round's threads.
 struct RoundBarrier {
-    /// Every thread is connected, or has failed.
+    /// Opens once every thread has connected or failed to connect.
     ready: Barrier,
-    /// The clocks have been read.
+    /// Opens once the main thread has sampled the start time and CPU times, and starts the load.
     go: Barrier,
     began: OnceLock<Instant>,
     failed: AtomicBool,

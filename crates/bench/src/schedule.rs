@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 /// The longest that a worker sleeps, so that it notices an interrupt even if nothing is due.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The approximate maximum number of groups in which unsent operations are recorded.
+/// Approximate limit on the number of (wait, count) pairs that `Schedule::overdue` returns. A
+/// larger backlog of unsent operations is grouped to fit.
 const OVERDUE_GROUPS_MAX: u64 = 10_000;
 
 /// What a worker should do next.
@@ -72,7 +73,8 @@ impl<'a> Schedule<'a> {
         self.ends
     }
 
-    /// Returns the step at `now`. A due operation counts as issued.
+    /// Returns what the worker should do at `now`. If an operation is due, the schedule counts it
+    /// as issued, so the caller must start it.
     pub(super) fn next(&mut self, now: Instant) -> NextStep {
         if now >= self.ends || self.stop.load(Ordering::Relaxed) {
             return NextStep::Over;
@@ -131,7 +133,8 @@ impl Timer {
         Ok(Self { timer })
     }
 
-    /// Waits until `at`. May return early after an earlier wait was dropped.
+    /// Waits until `at`. May return early if the future of an earlier call was dropped before it
+    /// completed.
     pub(super) fn until(&self, at: Instant) -> impl Future<Output = ()> + use<'_> {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
         // A zero duration would disarm the timer.

@@ -126,7 +126,8 @@ struct Slots<'a> {
     jobs: Vec<Option<Job>>,
     free: Vec<usize>,
     over: bool,
-    /// Read once per batch, because reading the clock costs more than generating an operation.
+    /// The cached current time. It is read once per batch of operations, because reading the clock
+    /// costs more than generating an operation.
     now: Instant,
 }
 

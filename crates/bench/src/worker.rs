@@ -173,9 +173,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_stall_shows_in_every_operation_that_was_due_meanwhile() {
-        // The load is 1,000 operations a second for 600 ms, and the server stalls for 300 ms of it.
-        // Half of the operations wait, 150 ms on average. Calls go out one at a time: a generator
-        // that omits unsent operations would see one slow operation in 300.
+        // The load is 1,000 operations a second for 600 ms, and the server stalls for 300 ms of
+        // that time. Half of the operations therefore wait, 150 ms on average. Only one call is in
+        // flight, so a generator with coordinated omission would report just one slow operation
+        // in 300.
         let plan =
             plan(&["--rate", "1000", "--duration", "600ms", "--in-flight", "1", "--warmup", "0s"]);
         let (tally, server) =

@@ -116,7 +116,7 @@ pub(super) struct KnownKeys {
 
 #[derive(Debug)]
 struct KeyCounts {
-    /// All keys below this exist.
+    /// Every key with a lower number exists.
     known: u64,
     /// For each key starting at `known`, whether its insert has finished.
     pending: VecDeque<bool>,

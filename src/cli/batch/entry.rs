@@ -46,7 +46,7 @@ pub(super) enum EntryFormat {
     Entry(Entry),
     Page {
         items: Vec<Entry>,
-        /// More keys follow the page.
+        /// True if the page is not the last one of its range read.
         more: bool,
     },
     /// A map from keys to JSON text. Accepted only if it is the sole object in the input, because a
@@ -140,7 +140,7 @@ pub(super) fn read(object: &str, in_array: bool) -> Result<EntryFormat, InvalidE
     }
 }
 
-/// Reads an item of a page.
+/// Parses one element of the `items` array in a range page or batch-get response.
 fn item(object: &RawValue) -> Result<Entry, InvalidEntry> {
     let line: Line<'_> = serde_json::from_str(object.get())
         .map_err(|error| format!("an object in \"items\" cannot be read: {error}"))?;

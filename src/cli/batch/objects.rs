@@ -118,8 +118,8 @@ impl<R: Read> Objects<R> {
         }
     }
 
-    /// Skips the name of a field of server-sent events. The whole line is skipped if the field is
-    /// not `data`.
+    /// Skips the field name in a server-sent event line such as `data: {...}`. Skips the whole line
+    /// if the field is not `data`.
     fn event_field(&mut self) -> Result<(), BadLine> {
         let mut name = String::new();
         while name.len() <= "event".len()
@@ -157,7 +157,7 @@ struct Input<R> {
     line: u64,
     /// Bytes consumed from the current line.
     column: u64,
-    /// Remaining size limit of the current object, in bytes.
+    /// Number of further bytes that the current object may have before it exceeds the size limit.
     left: usize,
 }
 

@@ -66,7 +66,7 @@ pub(super) struct Reader<R> {
     /// The line on which the last object began.
     line: u64,
     batch: Batch,
-    /// True if more keys follow the last page of the input.
+    /// True if the last range page in the input had a next-page token, so the export is incomplete.
     more: bool,
 }
 
@@ -142,7 +142,8 @@ impl<R: Read> Reader<R> {
             finished.extend(self.take());
         }
         self.batch.ttl = ttl;
-        // Overwritten values still count, because the limit applies to the bytes read.
+        // If the key is already in the batch, the replaced entry still counts towards the batch
+        // size, because the limits apply to the input that was read.
         self.batch.bytes += bytes;
         self.batch.lines += 1;
         self.batch.entries.insert(entry.key, Text { line: self.line, text });

@@ -243,14 +243,15 @@ fn halves(batch: Batch) -> [Batch; 2] {
         half.lines += 1;
         half.entries.insert(key, text);
     }
-    // Overwritten lines have no entry, so count them in the first half.
+    // A line whose key was repeated later in the batch has no entry of its own. Count such lines in
+    // the first half, so that the total stays the same.
     let lines: u64 = halves.iter().map(|half| half.lines).sum();
     halves[0].lines += batch.lines - lines;
     halves
 }
 
-/// Returns the input line of the entry that the node rejected. The error contains only a prefix of
-/// the key.
+/// Returns the input line of the entry that the node rejected. Matches keys by prefix, because the
+/// error contains only the start of the key.
 fn line_of(batch: &Batch, failure: &Failure) -> Option<u64> {
     let start = failure.metadata.get("key")?;
     let named = batch.entries.iter().filter(|(key, _)| key.starts_with(start.as_str()));

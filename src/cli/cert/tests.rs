@@ -178,7 +178,7 @@ fn ca_is_rotated_in_three_steps() {
     let place = tempfile::tempdir().expect("a directory");
     create(&place, "n1=10.0.0.1 --user ada").expect("made");
     let security = place.path().join("security");
-    // A directory with a token, which has no certificate.
+    // The security directory of a token user, which has the CA file but no user certificate.
     fs::DirBuilder::new().mode(0o700).create(security.join("bob")).expect("made");
     fs::copy(security.join(CA), security.join("bob").join(CA)).expect("copied");
     let issuers = |directory: &Path, file: &str| -> Vec<String> {

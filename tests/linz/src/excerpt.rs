@@ -24,8 +24,8 @@ pub struct Violation {
     pub key: String,
     /// The contradiction.
     pub why: &'static str,
-    /// The operations that contradict each other, and the writes of the values and versions in
-    /// them.
+    /// The operations that contradict each other, plus the writes that produced the values and
+    /// versions which those operations mention.
     pub operations: Vec<Operation>,
 }
 
@@ -53,7 +53,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Returns the violation for a key without a valid order.
+/// Builds the violation report for a key whose operations have no valid linearization.
 pub(crate) fn no_order(key: String, operations: &[Operation]) -> Violation {
     let needed = shrink(operations);
     // Also include the writes that produced the values and versions mentioned, to help the reader.

@@ -23,7 +23,7 @@
 //! before another was called comes first. In this order every response must be valid:
 //!
 //! * a Get finds the value of the last write before it, with the version of that write;
-//! * versions of a key grow in that order, from 1 on;
+//! * a key's versions increase in that order, and are at least 1;
 //! * a condition on the version holds exactly when the response reports that it did;
 //! * an operation that ended as [`Outcome::Failed`] is not in the order;
 //! * a write that ended as [`Outcome::Unknown`], or did not end, is in the order at most once. It
@@ -38,8 +38,9 @@
 //!
 //! # Limits
 //!
-//! Expiry is not modelled: use keys without ttl. A condition may name a version that no answer
-//! contains. It is taken to hold if any write of unknown version could have been there.
+//! Expiry is not modelled: use keys without ttl. A condition may name a version that appears in no
+//! response. The checker assumes that such a condition can hold whenever the key's current value
+//! could come from a write whose version is unknown.
 //!
 //! Callers: simulations of clusters (virtual time) and `tests/cluster` (real processes).
 

@@ -108,7 +108,7 @@ impl Lists {
     }
 }
 
-/// The transactions that use one key, by their numbers.
+/// The readers and writers of one key, identified by transaction index.
 #[derive(Default)]
 struct Uses<'a> {
     writers: BTreeMap<u64, usize>,
@@ -140,7 +140,9 @@ impl Uses<'_> {
             }
             match order.get(list.len()) {
                 Some(writer) => graph.add(reader, *writer),
-                // No edge leaves a transaction that was never applied, so it is in no cycle.
+                // The reader precedes every writer whose element was never read. Such a writer may
+                // never have been applied, but then it has no outgoing edge and cannot create a
+                // false cycle.
                 None => self.writers.values().for_each(|unseen| graph.add(reader, *unseen)),
             }
         }
@@ -148,7 +150,8 @@ impl Uses<'_> {
     }
 }
 
-/// Adjacency lists. The nodes are the transactions, followed by their start times.
+/// The dependency graph as adjacency lists. The first vertices are the transactions. The remaining
+/// vertices represent their start times, and are chained to encode real-time order.
 struct Graph(Vec<Vec<usize>>);
 
 impl Graph {
@@ -196,7 +199,8 @@ impl Graph {
 mod tests {
     use super::*;
 
-    /// Appends, and reads. `None`: the outcome is unknown.
+    /// A test transaction: its appends and its reads. The reads are `None` if its outcome is
+    /// unknown.
     type Step<'a> = (&'a [(&'a str, u64)], Option<&'a [(&'a str, &'a [u64])]>);
 
     /// Checks a sequence of rounds. The transactions within a round are concurrent.

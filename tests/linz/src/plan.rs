@@ -45,7 +45,8 @@ pub(crate) enum Effect {
     Removed(Condition),
 }
 
-/// One operation that is certainly in the order, between its call and its return.
+/// An operation that must appear in the linearization, at some point between its call and its
+/// return.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Step {
     pub(crate) called: u64,
@@ -53,8 +54,8 @@ pub(crate) struct Step {
     pub(crate) effect: Effect,
 }
 
-/// Calls of writes that may or may not be in the order, and whose values were never read. Each list
-/// is sorted.
+/// The call times of optional writes: writes that may or may not have been applied, and whose
+/// values were never read. Each list is sorted.
 #[derive(Debug, Default)]
 pub(crate) struct Optional {
     /// Puts without condition.
@@ -65,10 +66,10 @@ pub(crate) struct Optional {
     pub(crate) deletes: Vec<u64>,
     /// Deletes that require a version that appears in no response.
     pub(crate) guesses: Vec<u64>,
-    /// The first Put that requires each version. One is enough, because a replaced version never
-    /// recurs.
+    /// For each version, the call time of the first Put that is conditional on that version. One
+    /// Put is enough, because a replaced version never recurs.
     pub(crate) replaces: HashMap<Version, u64>,
-    /// The first Delete that requires a version.
+    /// For each version, the call time of the first Delete that is conditional on that version.
     pub(crate) removes: HashMap<Version, u64>,
     /// Puts whose response is ignored.
     pub(crate) forgotten_puts: Windows,
@@ -76,11 +77,12 @@ pub(crate) struct Optional {
     pub(crate) forgotten_deletes: Windows,
 }
 
-/// The call-to-return intervals of writes that may have been applied. They are not counted, because
-/// each may explain many responses.
+/// The call-to-return intervals of writes whose responses are ignored. Unlike other optional
+/// writes, the search does not count their uses, because each may explain many responses.
 #[derive(Debug, Default)]
 pub(crate) struct Windows {
-    /// Each call, with the latest return among this write and all earlier ones.
+    /// For each write, its call time and the latest return time among this write and all earlier
+    /// writes.
     windows: Vec<(u64, u64)>,
 }
 
@@ -121,7 +123,7 @@ struct Write {
     operation: usize,
     /// The value's version, and the operation whose response contains that version.
     version: Option<(Version, usize)>,
-    /// The first return of a Get that found it.
+    /// The earliest return time among the Gets that read this value.
     read_by: Option<u64>,
 }
 
@@ -275,7 +277,8 @@ impl Optional {
     fn add(&mut self, operation: &Operation, condition: Condition) {
         let called = operation.called;
         match (operation.action, condition) {
-            // These change nothing. The last one replaces one unread value by another.
+            // These operations need no tracking, because they have no observable effect. A Put that
+            // requires an unknown version only replaces one unread value with another.
             (Action::Get, _)
             | (Action::Delete { .. }, Condition::Absent)
             | (Action::Put { .. }, Condition::UnknownVersion) => {}

@@ -57,7 +57,8 @@ struct State {
     used: Used,
 }
 
-/// A next move: the state after it, and its step unless it is an optional write.
+/// A candidate move of the search: the resulting state and the step that it takes, or no step if it
+/// applies an optional write.
 #[derive(Debug, Clone, Copy)]
 struct Move {
     state: State,
@@ -111,9 +112,9 @@ pub(crate) fn search(plan: &Plan, states_max: usize) -> Found {
 struct Search<'a> {
     plan: &'a Plan,
     state: State,
-    /// The taken steps in order, each with the latest call time up to that step. Steps that found
-    /// an absent key or a mismatch do not advance this time, because they could also come later,
-    /// when the key is absent again.
+    /// The steps linearized so far, in order, each with the latest call time up to that step. Steps
+    /// that found an absent key or a version mismatch do not advance this time, because they could
+    /// also be linearized later, when the key is absent again.
     order: Vec<(usize, u64)>,
     taken: Bits,
     left: Events,
@@ -154,7 +155,7 @@ impl<'a> Search<'a> {
         self.puts += usize::from(matches!(effect, Effect::Put(..)));
     }
 
-    /// Returns the latest call of the taken steps.
+    /// Returns the latest call time among the steps linearized so far, as recorded in `order`.
     fn until(&self) -> u64 {
         self.order.last().map_or(0, |(_, until)| *until)
     }
@@ -183,7 +184,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns the next moves, the likeliest last.
+    /// Returns the candidate moves, with the most promising move last.
     fn moves(&self) -> Vec<Move> {
         let mut takes = Vec::new();
         let mut wanted = Wanted::default();
@@ -203,8 +204,9 @@ impl<'a> Search<'a> {
         let mut moves = Vec::new();
         if let Some(now) = self.left.first_return() {
             let able = Able { optional: &self.plan.optional, now, until: self.until() };
-            // One move may lead to the other: removed, then created; or stored unread, then removed
-            // by a guess.
+            // Reaching the wanted state may take two optional writes, so also try the opposite
+            // state. The key may be deleted and then created. Or it may get an unread value, which
+            // a Delete that requires an unknown version (`guesses`) then removes.
             let guess = able.has_more(&self.plan.optional.guesses, self.state.used.guesses);
             if wanted.absent || wanted.unread {
                 able.become_absent(self.state, &mut moves);
@@ -230,7 +232,8 @@ impl<'a> Search<'a> {
 #[derive(Debug, Clone, Copy, Default)]
 struct Wanted {
     absent: bool,
-    /// A version that was never read. Also set if any version other than the current one would do.
+    /// True if a pending step needs a version that was never read, or any version other than the
+    /// current one.
     unread: bool,
 }
 
@@ -250,7 +253,8 @@ fn is_matching_read(effect: Effect, register: Register) -> bool {
     matches!(effect, Effect::Saw(_) | Effect::Mismatch(_)) && after(effect, register).is_ok()
 }
 
-/// Returns the register after a step, or the states that the step would need.
+/// Returns the register after applying `effect`. If the effect is impossible now, returns the
+/// register states that would make it possible.
 fn after(effect: Effect, register: Register) -> Result<Register, Wanted> {
     match effect {
         Effect::Saw(None) if register != Register::Absent => Err(Wanted::ABSENT),
@@ -285,12 +289,14 @@ fn holds(condition: Condition, register: Register) -> Result<(), Wanted> {
     if right { Ok(()) } else { Err(wanted) }
 }
 
-/// The optional writes that may come next.
+/// Determines which optional writes may be linearized next.
 struct Able<'a> {
     optional: &'a Optional,
-    /// The first return of the remaining steps. Writes called before it may come.
+    /// The earliest return time among the remaining steps. An optional write is eligible only if it
+    /// was called before this time.
     now: u64,
-    /// The latest call of the taken steps. Writes that returned after it may come.
+    /// The latest call time among the steps linearized so far. A write whose response is ignored is
+    /// eligible only if it returned after this time.
     until: u64,
 }
 
@@ -303,7 +309,7 @@ impl Able<'_> {
         call.is_some_and(|called| *called < self.now)
     }
 
-    /// Adds the optional writes after which the key is absent.
+    /// Adds a move for each kind of eligible optional write that makes the key absent.
     fn become_absent(&self, state: State, moves: &mut Vec<Move>) {
         let State { register, used } = state;
         if register == Register::Absent {
@@ -328,7 +334,8 @@ impl Able<'_> {
         }
     }
 
-    /// Adds the optional writes after which the key has a version that was never read.
+    /// Adds a move for each kind of eligible optional write that gives the key a version that was
+    /// never read.
     fn become_unread(&self, state: State, moves: &mut Vec<Move>) {
         let State { register, used } = state;
         if register == Register::Unread {
@@ -373,8 +380,9 @@ impl Bits {
         }
     }
 
-    /// Returns the words without the full ones at the beginning and the empty ones at the end.
-    /// Steps are in the order of their calls, so the rest is short.
+    /// Returns a compact form of the bitset: the index of the first word that is not all ones, and
+    /// the words from there without trailing zero words. The result is short, because steps are
+    /// indexed by call time and are taken in roughly that order.
     fn trimmed(&self) -> (usize, Box<[u64]>) {
         let first = self.words.iter().position(|word| *word != u64::MAX);
         let first = first.unwrap_or(self.words.len());

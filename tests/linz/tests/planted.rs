@@ -321,7 +321,8 @@ fn a_full_history_takes_no_more() {
 
 #[test]
 fn violation_lists_only_the_necessary_operations() {
-    // The first Delete explains nothing after the second Put.
+    // The Delete is not reported, because it precedes the second Put and so cannot explain the
+    // final read of a missing key.
     wrong(
         "no order explains",
         &["[put 1 = 5] [delete = yes] [get = missing] [put 2 = 6] [get = 2@6] [get = missing]"],
@@ -346,8 +347,9 @@ fn fine(drawing: &[&str]) {
     check(&drawn(drawing), STATES_MAX).expect_linearizable("it is fine");
 }
 
-/// Checks that the violation of `drawing` is `why`, and names exactly these operations. Each is
-/// given by its beginning, without the client.
+/// Checks that the history in `drawing` is a violation whose reason contains `why`, and that the
+/// report lists exactly `operations`. Each expected operation is a prefix of its report line,
+/// without the client id.
 fn wrong(why: &str, drawing: &[&str], operations: &[&str]) {
     let Verdict::Violation(violation) = check(&drawn(drawing), STATES_MAX) else {
         panic!("this passes: {drawing:#?}")

@@ -1,6 +1,6 @@
-//! fjall, with the common budgets and its defaults: bloom filters, no compression in the first two
-//! levels, and LZ4 below. By default each write goes to the page cache before it returns
-//! (`PersistMode::Buffer`).
+//! fjall, with the same memory budget as the other engines, and otherwise its defaults: bloom
+//! filters, no compression in the first two levels, and LZ4 below. By default each write goes to
+//! the page cache before it returns (`PersistMode::Buffer`).
 
 use std::path::Path;
 use std::time::Duration;

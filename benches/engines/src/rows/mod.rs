@@ -66,7 +66,7 @@ const fn cost(name: &'static str, unit: Unit) -> Row {
     Row { name, class: Some(Class::PageCache), unit }
 }
 
-/// Rows that share a database.
+/// A group of workloads (report rows) that run on the same database.
 pub struct Stage {
     pub rows: &'static [Row],
     run: fn(&mut Run<'_>) -> Outcome<()>,

@@ -108,7 +108,7 @@ impl Messages {
         }
     }
 
-    /// True if `text` is the text of that key.
+    /// True if `text` is the formatted key for key number `key`.
     fn is_key(&self, key: u64, text: &[u8]) -> bool {
         if text.len() != self.key_bytes || !text.starts_with(KEY_PREFIX.as_bytes()) {
             return false;
@@ -377,7 +377,7 @@ fn check_version(message: &[u8]) -> Read<u64> {
     }
 }
 
-/// Checks the number of items of a range.
+/// Checks that a range response has between `least` and `limit` items.
 pub(super) fn check_count(count: u32, limit: u32, least: u32) -> Read<u64> {
     if count < least {
         return Err(InvalidResponse("a range response is missing keys"));

@@ -54,7 +54,7 @@ pub(crate) fn is_linearizable_without(operations: &[Operation], forgotten: &[boo
 struct State {
     content: Content,
     newest: Version,
-    /// The latest call so far.
+    /// The latest call time among the operations ordered so far.
     until: u64,
 }
 
@@ -64,7 +64,7 @@ impl Oracle<'_> {
             let answered = matches!(self.operations[*index].outcome, Outcome::Ok(_));
             answered && left[*index] && !self.forgotten[*index]
         };
-        // Unknown and forgotten operations may be missing.
+        // Operations with an unknown outcome or an ignored response may be left out of the order.
         let must_come: Vec<usize> = (0..left.len()).filter(must_come).collect();
         let returned = must_come.iter().map(|index| self.operations[*index].returned);
         let Some(first) = returned.min() else { return true };

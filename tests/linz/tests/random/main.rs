@@ -75,7 +75,8 @@ proptest! {
     }
 }
 
-/// Eight clients, tens of keys, thousands of operations, as tests with real processes have them.
+/// A history as large as those of the cluster tests: eight clients, tens of keys and thousands of
+/// operations.
 const LARGE: Shape = Shape { clients: 8, keys: 20, operations: 20_000, calm: true };
 
 #[test]

@@ -43,7 +43,8 @@ impl Fault {
     ];
 }
 
-/// The source of decisions: a list of bytes, then zeros; or a seed.
+/// The source of random choices: either a list of bytes, followed by zeros once it is exhausted, or
+/// a seeded generator.
 pub(crate) struct Decisions<'a> {
     bytes: std::slice::Iter<'a, u8>,
     state: Option<u64>,
