@@ -86,8 +86,8 @@ fn trace_id_suffix() -> String {
     current::trace_id().map(|id| format!(" (trace_id={id})")).unwrap_or_default()
 }
 
-/// Returns the trace id of the current call. No id is generated for expected outcomes such as a
-/// missing key, but one that the client sent is returned.
+/// Returns the trace id of the current call. For an expected outcome such as a missing key, returns
+/// the id only if the client sent it, and does not generate a new id.
 fn call_id(error: &Error) -> Option<TraceId> {
     match error.kind() {
         Kind::NotFound | Kind::Mismatch => current::known_trace_id(),

@@ -181,7 +181,7 @@ struct Bench {
     cluster: Arc<FakeCluster>,
     grpc: Routes,
     http: axum::Router,
-    /// Dropped after the fields that use its shards.
+    /// Declared last, so that the replicas are dropped after the fields that use them.
     _replicas: Vec<TestReplica>,
 }
 

@@ -43,7 +43,8 @@ pub const PART_BYTES: usize = 1 << 20;
 /// Idle time after which a run's checkpoints are removed.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 
-/// Maximum duration of a write barrier, even if the node that requested it fails.
+/// Maximum time that a write barrier pauses a shard's writes. The barrier then lifts itself, even
+/// if the node that requested it has failed.
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
 /// Timeout for a node to create a checkpoint, which takes a flush and some hard links.
@@ -193,7 +194,7 @@ impl Agent {
                 tracing::info!(%node, %error, "cannot end the backup on a node; its checkpoints will expire");
             }
         };
-        // Callers name a node once for each of its shards.
+        // Deduplicate, because callers list a node once for each of its shards.
         let nodes: BTreeSet<_> = nodes.into_iter().collect();
         futures::future::join_all(nodes.into_iter().map(end)).await;
     }
@@ -302,7 +303,7 @@ impl Agent {
             Ok(())
         };
         if let Err(error) = blocking(remove) {
-            // The node removes them on its next start.
+            // Only warn, because the node removes leftover checkpoints at its next start.
             tracing::warn!(directory = %directory.display(), %error, "backup checkpoints were not removed");
         }
     }
@@ -325,7 +326,8 @@ impl Agent {
         let taken = &mut || {
             if held {
                 in_time = self.release(run, shard);
-                // Wait for all barriers to lift, because copying would take CPU from paused shards.
+                // Wait until the run's write barriers on all local shards are lifted, because
+                // copying files would take CPU time from the shards whose writes are still paused.
                 wait_while(|| self.holds_any(run), HOLD_MAX);
             }
         };

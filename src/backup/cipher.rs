@@ -71,8 +71,8 @@ impl Key {
 
     pub(super) fn new(secret: [u8; KEY_BYTES]) -> Self {
         let mut key = Self { secret, name: String::new() };
-        // The name is the tag of an empty message, under a derived key that no file uses. It
-        // reveals nothing about the master key.
+        // The key's public name is the authentication tag of an empty message, under a derived key
+        // that no file uses. It reveals nothing about the master key.
         let mut tag = Vec::new();
         key.segment(&[0; SALT_BYTES], "name").seal(0, &mut tag);
         let name = tag.first_chunk().expect("a tag has 16 bytes");

@@ -158,7 +158,8 @@ pub fn create(
         Ok(made)
     });
     if made.is_err() {
-        // Report the first failure. The next backup of this name tries to remove the files again.
+        // Ignore a cleanup error, so that the original failure is reported. The next backup with
+        // this name tries to remove the files again.
         let _ = remove_all(&unfinished);
     }
     made

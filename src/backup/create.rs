@@ -157,7 +157,7 @@ async fn store(
     Ok(BackupSummary { name, contents, new_files, new_bytes })
 }
 
-/// Returns the files of a backup that are not among `there`, each once.
+/// Returns the backup's files that the target's listing `there` lacks, without duplicates.
 fn missing(
     name: &str,
     contents: &BackupManifest,

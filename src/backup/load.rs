@@ -4,12 +4,13 @@
 //! database and no concurrent write is lost. The restore reuses the Raft commands with which a
 //! split copies rows ([`Split`]), so it is as durable as any write.
 //!
-//! 1. Every shard closes. If any shard has a document by then, the shards reopen and the restore is
-//!    rejected.
+//! 1. Every shard closes to clients. If any shard has a document by then, the shards reopen and the
+//!    restore is rejected.
 //! 2. Every shard receives rows: documents first, then request ids. Rows arrive in numbered parts,
 //!    and resending a part is idempotent.
-//! 3. Every shard opens. Versions continue from a new floor (`raft/state/version_floor`), so that a
-//!    condition from before the restore cannot match a different value.
+//! 3. Every shard opens to clients. New key versions start above a raised lower bound, the version
+//!    floor (`raft/state/version_floor`), so that a conditional write with a version from before
+//!    the restore cannot match a different value.
 //!
 //! The client may stop at any point. The attempt number includes the backup's fingerprint, so
 //! restoring the same backup resumes after the parts already loaded, and restoring another backup
@@ -41,7 +42,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct RestoreProgress {
     /// The id of the restore.
     pub run: u64,
-    /// For each hash slice in order, the number of parts loaded, or `None` if it is complete.
+    /// For each hash slice (the range of key hashes that one shard owns), in order: the number of
+    /// parts loaded, or `None` if the slice is complete.
     pub parts: Vec<Option<u64>>,
 }
 
@@ -78,7 +80,8 @@ impl Agent {
     /// FAILED_PRECONDITION if the cluster has a document, or is being split.
     pub async fn begin_load(&self, fingerprint: u32) -> Result<RestoreProgress> {
         let shards = self.serving()?;
-        // Offsets 0, 1 and `u32::MAX` are reserved for closing, reopening and aborting.
+        // The restore's attempt number is a base plus the fingerprint. Clamp the fingerprint,
+        // because the offsets 0, 1 and `u32::MAX` are reserved for closing, reopening and aborting.
         let fingerprint = u64::from(fingerprint.clamp(2, u32::MAX - 1));
         let looked = self.restore_states(&shards).await?;
         let newest = looked.iter().map(|looked| looked.attempt).max().unwrap_or(0);
@@ -94,11 +97,13 @@ impl Agent {
         let claim = |state: &mut ClusterState| state.claim_copy(newest);
         let first = self.node()?.meta().change(claim).await?;
         let run = first + fingerprint;
-        // A shard that is already loading has no client writes, so it needs no check.
+        // Only open shards need the emptiness check, because a shard that is already loading has no
+        // client writes.
         let open = shards.iter().zip(&looked).filter(|(_, looked)| looked.parts.is_none());
         let open: Vec<_> = open.map(|(shard, _)| *shard).collect();
         self.step_all(&open, &Split::Begin { attempt: first }).await?;
-        // Check before closing, because a cluster in use would stay closed if the client died.
+        // Check for keys before closing the shards, because a cluster that is in use would stay
+        // closed if the restore client died at that point.
         if looked.iter().any(|looked| looked.parts.is_none() && !looked.is_empty) {
             return Err(holds_keys());
         }
@@ -175,7 +180,8 @@ impl Agent {
                 let message = "the restore has ended, or is ending, and cannot be aborted; run it again to complete it";
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
-            // The highest attempt number reserved for this run.
+            // Abort by starting a new, empty attempt, with the highest attempt number that is
+            // reserved for this run.
             attempt = run | u64::from(u32::MAX);
             self.step_all(&shards, &Split::Receive { attempt }).await?;
         }

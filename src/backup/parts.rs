@@ -1,21 +1,23 @@
 //! Partitions a backup into the numbered parts that a restore sends to each slice of the target
-//! cluster.
+//! cluster. A slice is the range of key hashes that one shard owns.
 //!
 //! The same backup and slice count always give the same parts, so an interrupted restore can skip
-//! the parts that the cluster already has. Request ids follow all documents of a slice. Document
-//! parts therefore have the same numbers as in releases that restored no request ids, and either
-//! release can resume a restore that the other started.
+//! the parts that the cluster already has. Request ids are sent after all documents of a slice.
+//! Document parts therefore have the same numbers as in releases that restored no request ids, and
+//! either release can resume a restore that the other started.
 //!
 //! # Routing request ids
 //!
-//! The rule is that of a split (`state_machine/split`): the id of a single-key write follows its
-//! key, and any other id goes to every slice that takes over keys of the source shard. That
-//! includes the new primary shard of a transaction, which is the shard of its lowest key hash.
+//! Request ids are routed as in a split (`state_machine/split`). The id of a single-key write goes
+//! to the slice of its key, and any other id goes to every slice that takes over keys of the source
+//! shard. For a transaction, those slices include its new primary shard, which is the shard of its
+//! lowest key hash.
 //!
-//! A split also drops the fingerprint of a batch, so that any part of the batch counts as a retry.
-//! That is only safe if all keys of the target slice come from one source shard. Otherwise the
-//! backup may contain just some parts of a `per_shard` batch, and a retry would be acknowledged
-//! without writing the rest. Such slices keep the fingerprint, and reject a retry that differs.
+//! A split also drops the fingerprint (the content hash) of a batch, so that any subset of the
+//! batch counts as a retry. That is only safe if all keys of the target slice come from one source
+//! shard. Otherwise the backup may contain only some shards' writes of a non-atomic (`per_shard`)
+//! batch, and a retry would be acknowledged without writing the rest. Slices with several source
+//! shards therefore keep the fingerprint, and reject a retry that differs.
 
 use std::ops::Range;
 

@@ -134,7 +134,8 @@ async fn prune_now(
         let unneeded: Vec<_> = unneeded.into_keys().collect();
         for files in unneeded.chunks(FILES_MAX) {
             place.remove(files).await?;
-            // Deleting from a directory never yields, but the claim renewal must get to run.
+            // Yield so that the claim can be renewed, because deleting from a local directory never
+            // yields on its own.
             tokio::task::yield_now().await;
         }
         place.tidy(&unneeded);
@@ -243,7 +244,7 @@ mod tests {
         let pruned = prune(&place, keep, false).await.expect("prunes");
         assert_eq!(pruned, told);
         assert!(pruned.kept == ["c"] && pruned.removed == ["a", "b"], "{pruned:?}");
-        // Each of the two had a table and a file of its own.
+        // Each of the two removed backups had one unshared table and one checkpoint file.
         assert_eq!((pruned.files, files(&place).await), (4, all - 6));
         assert!(place.list("running").await.expect("lists").is_empty());
         let nothing =

@@ -3,19 +3,22 @@
 //!
 //! # Full restore
 //!
-//! One thread partitions the backup into parts (`parts`), and one sender per slice uploads them in
-//! order. An interrupted restore skips the parts that the cluster already has.
+//! One thread partitions the backup into parts (`parts`), and one sender per hash slice (target
+//! shard) uploads them in order. An interrupted restore skips the parts that the cluster already
+//! has.
 //!
 //! Nodes of an earlier release cannot load request ids, and only add a fixed gap to the versions.
-//! The restore detects such nodes, reports the lost ids, and computes the version floor itself.
+//! The restore detects such nodes, reports the lost ids, and itself computes the version floor, the
+//! lower bound for new key versions.
 //!
 //! # Prefix restore
 //!
 //! Rows are restored as ordinary writes with new versions, because a key's version must never
 //! decrease in a running cluster. Existing keys are overwritten only if the caller requests it.
 //!
-//! A cluster that never had a write would count from 1 and reuse the versions of the backup's
-//! cluster. It first goes through a restore without rows, which raises its version floor.
+//! A cluster that never had a write would assign versions from 1, and so reuse the versions of the
+//! backup's cluster. Such a cluster first gets a full restore without rows, which raises its
+//! version floor.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -181,7 +184,7 @@ pub async fn restore(
     let count = receivers.len();
     let sent = stream::iter(receivers).map(send).buffer_unordered(count).try_collect::<()>();
     let (sent, keys) = futures::future::join(sent, queued).await;
-    // Report a sender's error first, because it also makes the reader fail.
+    // Report a sender's error first, because a failed sender also makes the reader fail.
     sent?;
     let keys = keys?;
     let last_version = target.last_version(last_version);
@@ -194,12 +197,13 @@ pub async fn restore(
 enum TargetRelease {
     /// The node loads request ids and chooses the version floor.
     Current,
-    /// The node does neither.
+    /// The node neither loads request ids nor chooses the version floor.
     Earlier,
 }
 
 impl TargetRelease {
-    /// Returns the `last_version` to end a restore with, given the newest version of the backup.
+    /// Returns the `last_version` to send when ending a restore. `of_backup` is the newest key
+    /// version in the backup.
     fn last_version(self, of_backup: u64) -> u64 {
         match self {
             Self::Current => of_backup,
@@ -254,8 +258,9 @@ fn queue_parts(
             )
         })
     })?;
-    // Slices open only after all parts were sent. So if the interrupted run sent request ids to any
-    // slice, the open slices have theirs too.
+    // Slices open to clients only after all parts were sent. So if the interrupted run sent request
+    // ids to any slice, the slices that are already open have received their request ids too, and
+    // no warning is needed.
     if ids_skipped && !ids_were_loaded {
         let cause = match target {
             TargetRelease::Earlier => {
@@ -284,8 +289,9 @@ pub async fn give_up(client: &Client, prepared: &VerifiedBackup) -> Result<(), B
     Ok(())
 }
 
-/// Makes sure that the cluster's versions are not behind those of the backup, which only a restore
-/// into a cluster without any writes can change. Returns the reason if it cannot.
+/// Ensures that the cluster's key versions are at least as high as the backup's. Versions can only
+/// be raised, by a restore without rows, if the cluster has never had a write. Otherwise returns
+/// the reason why they could not be raised.
 async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Result<(), String> {
     let stats = client.stats(StatsRequest {}).await;
     let stats = stats
@@ -301,7 +307,8 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
             .to_owned());
     }
     let raise = async {
-        // This read fails during a full restore, whose progress must not be discarded.
+        // Probe with a read, which fails while a full restore is in progress, because `give_up`
+        // would discard that restore's progress.
         let probe = RangeRequest { limit: Some(1), keys_only: true, ..RangeRequest::default() };
         client.range(probe).await?;
         give_up(client, prepared).await
@@ -338,7 +345,8 @@ pub async fn restore_part(
             return Err(Error::new(Reason::FailedPrecondition, message).into());
         }
     }
-    // Old conditions cannot refer to keys that are restored under another name.
+    // Warn only if the keys keep their names, because clients cannot hold old versions of keys that
+    // are restored under another prefix.
     if let Err(cause) = ensure_newer_versions(client, &prepared).await
         && to == prefix
     {

@@ -10,7 +10,8 @@
 //! | 0 | `3` |
 //! | 1 | `0`: an error's reason and message follow as JSON; `1`: the result follows |
 //!
-//! A release without cluster backups responds in another format, which is how it is detected.
+//! A node whose release lacks cluster backups responds in another format, which lets the sender
+//! detect such a node.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;

@@ -141,9 +141,10 @@ impl Play {
         format!("{name}/{writer}/{}", self.begun[writer].load(Ordering::SeqCst))
     }
 
-    /// Writes `first`, and then `then` once that is acknowledged. A second client reads `first`
-    /// from some replica and writes `seen`. The value of `first` only grows, because the writer
-    /// switches to new keys after a write with an unknown outcome.
+    /// Writes a counter to the key `first` and, once that is acknowledged, to the key `then`. A
+    /// second client (`follow`) reads `first` from some replica and copies the value to the key
+    /// `seen`. The value of `first` only grows, because the writer switches to new keys after a
+    /// write with an unknown outcome.
     async fn write(self: Arc<Self>, seed: u64, writer: usize, groups: [GroupId; 3]) {
         let mut random = StdRng::seed_from_u64(seed);
         for number in 1.. {
@@ -346,7 +347,7 @@ fn checkpoint_of_a_deposed_leader_is_rejected() {
                 let next = play.cluster.name((old + 1) % 3).clone();
                 let running = play.cluster.running(old).expect("up");
                 running.route(group).move_leader(&next).await.expect("it takes over");
-                // The writes of other nodes do not wait.
+                // The old leader's write barrier does not block writes at the new leader.
                 let stored = play.put_at((old + 1) % 3, group, "k", 1).await;
                 assert!(stored.is_some(), "the next leader stores it");
             }
@@ -368,7 +369,7 @@ fn restore_resumes_after_its_last_part() {
             let play = Play::start(shape, seed).await;
             let mut groups: Vec<_> = play.cluster.groups().collect();
             if play.cluster.shape.whole {
-                // The others have no replicas yet.
+                // Only the unsplit shard runs, because its child shards have no replicas yet.
                 groups = vec![GroupId(3)];
             }
             wait("all are led", || groups.iter().all(|it| play.cluster.leader(*it).is_some()))
@@ -392,7 +393,7 @@ fn restore_resumes_after_its_last_part() {
                 load(1, slice, 0).await.expect("a retry changes nothing");
                 load(1, slice, 2).await.expect_err("a part is missing");
             }
-            // Nothing else is written or read meanwhile.
+            // Clients can neither write nor read during the restore.
             let first = if play.cluster.shape.whole { GroupId(3) } else { GroupId(0) };
             assert!(!play.put(&mut random, first, "first", 1).await, "the shard is closed");
             let leader = play.cluster.leader(first).expect("it is led");
@@ -440,7 +441,7 @@ fn restore_that_is_given_up_leaves_an_empty_cluster() {
         };
         let begun = agent.begin_load(7).await.expect("it is empty");
         agent.load(begun.run, 0, 0, vec![row]).await.expect("stored");
-        // The restore of another backup supersedes it.
+        // Restoring another backup supersedes the first restore.
         let other = agent.begin_load(8).await.expect("it takes over");
         let late: Result<()> = agent.load(begun.run, 0, 1, Vec::new()).await;
         assert_eq!(late.expect_err("it is over").reason(), Reason::FailedPrecondition);

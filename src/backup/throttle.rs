@@ -5,7 +5,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// Assigns consecutive time slots, so that all readers share one rate. Idle time earns no burst.
+/// Assigns consecutive time slots, so that all readers share one rate. Unlike a token bucket, it
+/// does not allow a burst after an idle period.
 pub(super) struct Throttle {
     bytes_a_second: u64,
     /// The end of the last assigned slot.

@@ -51,8 +51,8 @@ pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPee
 /// peers. Returns immediately if the cluster was formed earlier.
 ///
 /// Returns no cluster if the cluster was formed with a previous incarnation of this data directory,
-/// which has since been wiped. The node must then [`join`]. If `rejoins` is set, the same applies
-/// to a node that is no longer a member.
+/// which has since been wiped. The node must then [`join`]. If `rejoins` is set, a node that is no
+/// longer a member also gets no cluster and must join.
 ///
 /// The peer service must be running until this returns, which requires contact with all initial
 /// members. The caller may drop the future and call again.

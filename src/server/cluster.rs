@@ -55,8 +55,9 @@ const LOG_SENT_BYTES: u64 = 256 << 10;
 /// Maximum bytes of in-flight commands across all groups, at the default memory size.
 const BUDGET_BYTES: usize = 256 << 20;
 
-/// An engine keeps 1/N of the disk reserve free. The leader already rejects new commands when free
-/// space falls below the full reserve, so committed commands can still be applied.
+/// The divisor for the share of the disk reserve (the minimum free space) that an engine keeps
+/// free. The leader already rejects new commands when free space falls below the full reserve, so
+/// the engine's lower limit leaves space to apply committed commands.
 const ENGINE_RESERVE_PART: u64 = 4;
 
 /// The message for a node that has left its cluster.
@@ -145,7 +146,8 @@ impl Cluster {
         let service = PeerService::new(Arc::clone(&local), Arc::clone(&fs), age, stopping.clone());
         let rate = config.cluster.move_rate;
         let transport = Arc::new(PeerTransport::new(Arc::clone(&local), Arc::clone(&fs), rate));
-        // The extra, last route is for the unsplit shard with which a cluster starts.
+        // One route per hash slice, plus a last route for the single unsplit shard with which a
+        // cluster starts.
         let slices = config.hash_ring.shards;
         let routes: Vec<_> = (0..=slices).map(|id| ShardRoute::new(GroupId(id))).collect();
         let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
@@ -344,7 +346,8 @@ impl Cluster {
         tasks.extend(membership.start_tasks(formed.cluster, directory, node, &self.stopping));
         *self.tasks.lock() = tasks;
         if formed.members.len() == 1 {
-            // A single node does not wait for peers, so this is quick.
+            // Wait until the node is ready. This is quick, because a single node does not wait for
+            // peers.
             while self.why_not_ready().is_some_and(|why| why != readiness::DAMAGED)
                 && self.failure().is_none()
             {

@@ -61,9 +61,9 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 const STREAM_WINDOW: u32 = 256 << 10;
 
 /// HTTP/2 flow-control window of the connection. It is much larger than a stream's window, so that
-/// a stalled session does not block other calls. h2 also allows half of it for the overhead of
-/// small frames, which is 137,000 unread session operations. Beyond that, h2 assumes a flood and
-/// closes the connection.
+/// a stalled session does not block other calls. The h2 crate also limits the overhead of buffered
+/// small frames to half of this window, which is enough for 137,000 unread session operations.
+/// Beyond that, h2 assumes a flood and closes the connection.
 const CONNECTION_WINDOW: u32 = 64 << 20;
 
 /// Stream resets allowed per second, for each concurrent stream that a client may open. If the node
@@ -295,7 +295,8 @@ impl hyper::rt::Timer for HeadTimer {
     }
 
     fn sleep_until(&self, _: std::time::Instant) -> Pin<Box<dyn hyper::rt::Sleep>> {
-        // The first request's bytes have shown that this is HTTP/1.1.
+        // hyper calls this only for HTTP/1.1. On the first call, the request has already begun,
+        // because hyper read its first bytes to detect the protocol.
         let begun = !self.state.http1.swap(true, Ordering::Relaxed);
         Box::pin(Head {
             sleep: sleep(if begun { HEAD_MAX } else { self.idle }),

@@ -15,9 +15,10 @@
 //! single-node directory that has never stored data is reinitialized if a later configuration lists
 //! other nodes (`unused`).
 //!
-//! A member's directory is *forming* until its cluster is formed (`peers/form`), or *joining* until
-//! a cluster has admitted it (`peers/join`). From then on it is permanently *formed*. A directory
-//! that is wiped and reused gets a new incarnation id, which lets the cluster detect the wipe.
+//! A member's directory is *forming* until its cluster is formed (`peers/bootstrap`), or *joining*
+//! until a cluster has admitted it (`peers/join`). From then on it is permanently *formed*. A
+//! directory that is wiped and reused gets a new incarnation id, which lets the cluster detect the
+//! wipe.
 //!
 //! Membership changes over time, so for a formed directory `kvstore.cluster.members` and
 //! `kvstore.cluster.join` are only hints for finding peers. Only a forming directory needs the same

@@ -37,7 +37,7 @@ const PEER_CONNECTIONS: usize = 256;
 /// Capacity of each worker's queue of accepted connections.
 const ACCEPTED_MAX: usize = 64;
 
-/// How long no connection must be rejected before the recovery is logged.
+/// How long `accept` must run without errors or rejected connections before the recovery is logged.
 const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 
 /// Shared by both ports.
@@ -198,8 +198,9 @@ fn is_loopback(address: &SocketAddr) -> bool {
 }
 
 /// Distributes connections to the workers round-robin. Connections over the limit are closed
-/// immediately, so that their clients need not wait for a timeout. `spare` provisionally admits
-/// some of them until the handshake shows whether they come from peers.
+/// immediately, so that their clients need not wait for a timeout. The exception is the slots in
+/// `spare`, which are reserved for peers: a connection may hold such a slot until the handshake
+/// shows whether it comes from a peer.
 async fn accept(
     listener: &TcpListener,
     shared: &Shared,

@@ -264,7 +264,8 @@ impl Membership {
         let meta = node.meta();
         let about = self.resolve_join_info().await;
         let own = self.newcomer(&about);
-        // Time out, because a quorum may be impossible until the peers learn this node's address.
+        // Limit the wait for the cluster state, because the meta group may have no quorum until the
+        // peers learn this node's address.
         let _ = timeout(PAUSE, meta.changed(0)).await;
         let mut was_listed = false;
         loop {
@@ -428,8 +429,8 @@ impl AdmissionHandler for Admission {
                     _ => peers::Reason::NotReady,
                 };
                 let mut message = error.message().to_owned();
-                // Add `--endpoint` to the suggested command, because the waiting node cannot serve
-                // it.
+                // Add this node's address as `--endpoint` to the suggested `kvstore node renew`
+                // command, because the node that is waiting to join cannot serve that command.
                 let state = node.meta().state();
                 let here = state.as_ref().and_then(|state| state.members.get(node.name()));
                 if let Some(here) = here

@@ -258,7 +258,7 @@ impl Server {
             stopping,
         };
         if is_alone && let Err(error) = server.joined().await {
-            // Nothing was stored yet.
+            // Ignore a shutdown error, because nothing has been stored yet.
             let _ = server.stop().await;
             return Err(error);
         }
@@ -307,7 +307,7 @@ impl Server {
         self.health.set_accepting(false);
         if let Some(joining) = self.joining {
             joining.abort();
-            // The task was aborted, or has ended.
+            // Ignore the result, because the task was aborted or has already ended.
             let _ = joining.await;
         }
         let cluster = Arc::clone(&self.storage.cluster);
@@ -348,8 +348,8 @@ impl Server {
 fn start_workers(storage: &Storage) -> Result<Arc<Workers>, Error> {
     let workers = Workers::start(Threads::new().serving).map_err(Error::Thread)?;
     if !storage.cluster.is_standalone() {
-        // Limit the threads now, because clients may open long-lived connections before the node
-        // has joined.
+        // Limit the number of serving threads now instead of after joining, because clients may
+        // open long-lived connections before the node has joined.
         workers.share(Threads::new().serving_in_cluster());
     }
     Ok(Arc::new(workers))

@@ -1,5 +1,5 @@
 //! Samples this node every [`SAMPLE_INTERVAL`] to evaluate its alarms and measure its load. The
-//! observer (`api/observe`), the health check and the metrics report the latest sample.
+//! observer (`api/admin/observe`), the health check and the metrics report the latest sample.
 //!
 //! Sampling runs on a blocking thread, because it queries the file system.
 

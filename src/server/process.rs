@@ -41,7 +41,7 @@ const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 /// See [`enum@Error`].
 pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
     let log = logs::init(&log_options(&loaded.config.logging)).map_err(Error::Log)?;
-    // The unsplit shard has the id after those of its future children.
+    // The initial, unsplit shard has id N, because its future child shards use the ids 0 to N - 1.
     ShardId(loaded.config.hash_ring.shards).declare_unsplit();
     let metrics = Arc::new(Metrics::new());
     log.watch(&metrics);
@@ -135,7 +135,7 @@ async fn serve(
         error = &mut broken => return give_up(server, error).await,
         joined = server.joined() => {
             if let Err(error) = joined {
-                // Nothing was stored yet.
+                // Ignore a shutdown error, because nothing has been stored yet.
                 let _ = server.stop().await;
                 return Err(error);
             }
@@ -165,8 +165,8 @@ fn notify_systemd(states: &[NotifyState<'_>]) {
     }
 }
 
-/// Stops a node after a fatal error. Other nodes take over its shards, and have replicas of the
-/// writes that it cannot flush.
+/// Stops a node after a fatal error. Other nodes take over its shards. Writes that this node cannot
+/// flush are safe on the other replicas.
 async fn give_up(server: Server, error: Error) -> Result<(), Error> {
     if matches!(error, Error::Broken(_)) {
         tracing::error!("{error}");

@@ -22,8 +22,9 @@ pub(super) const META: &str = "meta group";
 /// backlog under any load, and few enough to be applied within a second.
 pub(super) const APPLY_LAG_MAX: u64 = 10_000;
 
-/// Counts the shards on `node` by state. Each shard is in exactly one of the first four states. It
-/// may also be at risk (one more failure would lose its quorum), moving, or quiesced (`asleep`).
+/// Counts the shards on `node` by state. Each shard is exactly one of `led`, `leaderless`, `behind`
+/// and `failed`. It may also be at risk (one more failure would lose its quorum), moving, or
+/// quiesced (`asleep`).
 pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
     let [mut led, mut leaderless, mut behind, mut failed] = [0; 4];
     let [mut at_risk, mut moving, mut asleep] = [0; 3];
@@ -73,9 +74,9 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
     ComponentHealth::composite(shards.chain(meta).chain(damaged).collect::<BTreeMap<_, _>>())
 }
 
-/// Summarizes the shards for which `node` is a voter. A node without any uses the meta group, which
-/// every node has. A node that lost its replicas is not ready until their replacements are voters,
-/// so that a rolling restart waits for it.
+/// Counts the shards for which `node` is a voter by leadership state. If there are no such shards,
+/// counts the meta group instead, which every node has. A node that lost its replicas is not ready
+/// until their replacements are voters, so that a rolling restart waits for that node.
 pub(super) fn leader_counts(node: &Node, state: &ClusterState) -> LeaderCounts {
     let mut standing = LeaderCounts::default();
     let votes =
@@ -153,7 +154,7 @@ fn shard_health(status: raft::Status) -> ComponentHealth {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaderCounts {
     led: usize,
-    /// Groups without a leader that can elect one.
+    /// Groups that have no leader but can reach a quorum to elect one.
     electing: usize,
     /// Groups whose local replica does not exist yet.
     coming: usize,

@@ -31,7 +31,8 @@ pub struct SurvivingCluster {
     pub lost: Vec<u32>,
     /// A description of each corrupt replica that was skipped.
     pub damaged: Vec<String>,
-    /// The number of log entries that may hold unacknowledged writes.
+    /// The number of log entries that are not known to be committed. Recovery may apply these
+    /// writes although they were never acknowledged.
     pub uncertain: u64,
 }
 

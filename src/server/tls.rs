@@ -66,7 +66,8 @@ const ERROR_DAYS: u64 = 7;
 /// The first byte of a TLS connection: a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// The first byte of HTTP/2, `PRI`. No method of HTTP/1.1 that is served begins with `PR`.
+/// The first two bytes of the HTTP/2 preface, `PRI`. They identify HTTP/2, because no supported
+/// HTTP/1.1 method begins with `PR`.
 const HTTP2_PREFACE: &[u8] = b"PR";
 
 /// The response to plaintext HTTP/1.1 from another machine.

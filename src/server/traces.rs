@@ -37,7 +37,7 @@ use crate::proto::otlp::{
 use crate::telemetry::traces::{self, AttributeValue};
 use crate::telemetry::{Episode, EpisodeSummary, Metrics, Tracer};
 
-/// How often the queue is drained. It holds the spans of a few thousand calls.
+/// How often the span queue is drained. The queue holds the spans of a few thousand calls.
 const EVERY: Duration = Duration::from_millis(200);
 
 /// Maximum spans per export request.

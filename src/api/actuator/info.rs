@@ -17,7 +17,7 @@ pub struct Info {
     pub node: String,
     /// The node's advertised host name or address.
     pub host: String,
-    /// Its storage engine.
+    /// The name of the node's storage engine.
     pub engine: String,
     /// How many shards the keys are spread over.
     pub shards: u32,

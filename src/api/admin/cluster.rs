@@ -97,8 +97,8 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Moves all replicas of `node` to `by`, and then removes `node` permanently.
     fn replace(&self, node: NodeName, by: NodeName) -> ClusterFuture<()>;
 
-    /// Lets `node`, whose data directory was wiped, rejoin: its id goes to the next node that
-    /// requests it.
+    /// Lets `node`, whose data directory was wiped, rejoin under its old id. The id is assigned to
+    /// the next data directory that asks to join with it.
     fn renew(&self, node: NodeName) -> ClusterFuture<()>;
 
     /// Returns the cluster-wide settings.

@@ -77,7 +77,8 @@ impl Member {
     }
 
     fn is_up(&self, node: &NodeName) -> bool {
-        // A node that uses the member's id with a different data directory is not that member.
+        // If the reachable process has the member's id but a wiped data directory, the member
+        // itself counts as down.
         *node == self.own || (self.reaches)(node) && !(self.is_wiped)(node)
     }
 
@@ -267,7 +268,8 @@ impl ClusterAdmin for Member {
         let names = |replicas: &crate::cluster::Replicas| -> Vec<String> {
             let mut names: Vec<_> = replicas.values().map(|node| node.0.clone()).collect();
             names.sort_unstable();
-            // A renewed node may have both a retired replica and its replacement.
+            // A node that rejoined after losing its data may be listed twice: for its retired
+            // replica and for the replacement.
             names.dedup();
             names
         };
@@ -344,7 +346,8 @@ impl ClusterAdmin for Member {
     fn remove(&self, name: NodeName, force: bool) -> ClusterFuture<()> {
         let state = self.state().ok().filter(|state| state.members.contains_key(&name));
         if let Some(state) = state.filter(|_| !self.is_up(&name)) {
-            // There may be too few other nodes to take over its replicas.
+            // Check first that the removal is possible, because too few nodes may remain to take
+            // over the replicas.
             if let Err(TransitionError(why)) = (*state).clone().remove(&name) {
                 return refused(format!(
                     "{why}. If only the data of {name} is lost, start it with an empty data directory and run: kvstore node renew {name}"
@@ -499,7 +502,7 @@ fn describe_settings(state: &ClusterState) -> ClusterSettings {
 }
 
 /// Describes a shard's replica change and its progress as seen from this node. Only the leader
-/// knows a replica's lag. If the log does not reach back far enough, the replica first receives
+/// knows a replica's lag. If the leader's log has been compacted, the new replica first receives
 /// snapshot files, and then log entries.
 fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status>) -> ShardChange {
     let to = change.add.as_ref();
@@ -532,7 +535,8 @@ fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status
     }
 }
 
-/// Describes the single shard while it is being split.
+/// Returns the change that is reported for the cluster's initial, unsplit shard while it is being
+/// split.
 fn being_split() -> ShardChange {
     ShardChange { step: SPLITTING.to_owned(), ..ShardChange::default() }
 }

@@ -84,7 +84,7 @@ impl PeerNodes for Arc<OnceLock<Arc<Node>>> {
     }
 }
 
-/// The latest observation of this node. Shared between clones.
+/// This node's latest observation (its alarms and metrics). Shared between clones.
 #[derive(Clone)]
 struct LocalObservation {
     node: String,

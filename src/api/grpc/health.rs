@@ -88,7 +88,8 @@ impl health_server::Health for HealthService {
             stream::unfold(state, |(mut changes, first, stopping)| async move {
                 if !first {
                     tokio::select! {
-                        // Send the last change before the end.
+                        // Poll for changes first, so that the last status change is sent before the
+                        // stream ends.
                         biased;
                         changed = changes.changed() => changed.ok()?,
                         () = stopping.cancelled() => return None,
@@ -99,7 +100,8 @@ impl health_server::Health for HealthService {
             })
             .left_stream()
         } else {
-            // A later version of the server may have the service.
+            // Keep the stream open, as the health protocol requires, because an unknown service may
+            // become known later.
             let unknown = stream::iter([ServingStatus::ServiceUnknown]);
             unknown.chain(stream::pending().take_until(stopping.cancelled_owned())).right_stream()
         };

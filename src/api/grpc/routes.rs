@@ -28,7 +28,8 @@ const RESPONSE_MARGIN_BYTES: usize = 4 << 20;
 /// All gRPC services.
 pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
     let max = api.limits().request_bytes;
-    // A Poll response contains complete transactions and batches.
+    // A response must fit a page or a whole batch, because Poll never divides the changes of a
+    // transaction or batch.
     let answer = api.limits().page_bytes.max(api.limits().batch_bytes);
     let response_bytes = answer + RESPONSE_MARGIN_BYTES;
     let kv = KvServiceServer::new(api.clone())

@@ -175,8 +175,8 @@ impl Session {
         true
     }
 
-    /// Returns the next operation that may start. Pending while there is none, or the window is
-    /// full.
+    /// Returns the next operation that may start. Pending while there is none, or while the session
+    /// is at its limit of in-flight operations or bytes.
     fn poll_operation(&mut self, context: &mut Context<'_>) -> Poll<Option<SessionRequest>> {
         if self.end.is_some() {
             return Poll::Ready(None);
@@ -212,7 +212,8 @@ impl Session {
             Some(Operation::Get(get)) => self.writing.has(&get.key),
             Some(Operation::BatchGet(_) | Operation::Range(_)) => !self.writing.0.is_empty(),
             _ if self.transacting.0.is_empty() => false,
-            // The queue of each shard orders all other writes.
+            // These writes wait only for transactions, because the shard's queue already orders
+            // them with other writes.
             Some(Operation::Put(put)) => self.transacting.has(&put.key),
             Some(Operation::Delete(delete)) => self.transacting.has(&delete.key),
             Some(Operation::BatchPut(batch)) => {
@@ -263,7 +264,8 @@ impl Session {
             }
             Operation::BatchPut(batch) => {
                 let mut keys = Keys::written(batch.entries.keys().map(String::as_str));
-                // It may become a transaction, or be proposed again after a split.
+                // Treat the batch like a transaction for ordering, because it may become a
+                // cross-shard transaction, or be proposed again after a split.
                 keys.transacted.clone_from(&keys.written);
                 let answer = api.batch_put(batch, call);
                 self.wait_for(id, bytes, keys, answer.map_ok(session_response::Result::BatchPut));
@@ -315,7 +317,8 @@ impl Session {
         self.writing.add(&keys.written);
         self.transacting.add(&keys.transacted);
         let running = self.running.take();
-        // An async block would hold the state of `answer` twice.
+        // Use `map`, because an async block would store the `answer` future twice and double the
+        // allocation.
         self.in_flight.push(Box::pin(answer.map(move |answer| {
             drop(running);
             CompletedOperation { id, bytes, keys, answer }

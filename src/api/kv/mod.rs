@@ -211,8 +211,9 @@ impl Api {
         }
     }
 
-    /// Batches are atomic from cluster version 2 on. A node that has just started may not know the
-    /// version yet, or know an outdated one, so only a quorum can confirm that it is lower.
+    /// Returns the atomicity to request for a batch. Batches are atomic in cluster version 2 and
+    /// later. A node that has just started may have no cluster version or an outdated one, so it
+    /// falls back to per-shard batches only after a quorum confirms the lower version.
     fn batch_atomicity(&self) -> Atomicity {
         if self.0.cluster.check_feature(Feature::Transactions).is_ok() {
             return Atomicity::Required;
@@ -238,7 +239,8 @@ impl Api {
         let limits = &self.0.limits;
         let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         validate::batch_size(entries.len(), bytes, limits)?;
-        // The order of a hash map is random, and a simulation must replay identically.
+        // Sort the entries, because hash map order is random and a simulation must replay
+        // identically.
         #[cfg(test)]
         let entries = std::collections::BTreeMap::from_iter(entries);
         let checked = entries.into_iter().map(|(key, value)| {

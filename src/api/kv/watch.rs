@@ -30,8 +30,8 @@ use crate::telemetry::{Op, OpenResourceGuard, Subject};
 /// Bytes of keys and values after which a response is split.
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// Timeout for determining a watcher's start position. A new cluster enables its change log within
-/// this time.
+/// Timeout for determining a watcher's start position. It is long enough for a new cluster to
+/// enable its change log.
 const BEGIN_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long Poll waits by default.

@@ -219,8 +219,8 @@ pub(in crate::api) fn refused(error: &Error, headers: &HeaderMap) -> Response<Bo
 }
 
 pin_project! {
-    /// The response future. The permit is released when the response headers are ready, because
-    /// flow control limits the response body.
+    /// The response future. The permit is released as soon as the response headers are ready,
+    /// because flow control already bounds the memory that the response body uses.
     #[derive(Debug)]
     pub struct Answer<F> {
         #[pin]

@@ -186,8 +186,8 @@ impl Audit {
     }
 }
 
-/// The hash of the denied key, passed to the authentication layer as an extension of a REST
-/// response.
+/// The hash of a key to which access was denied. A REST response carries it as an extension, so
+/// that the authentication layer can write it to the audit log.
 #[derive(Clone)]
 pub(in crate::api) struct DeniedKey(pub(in crate::api) String);
 

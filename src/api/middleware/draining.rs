@@ -32,7 +32,8 @@ pub struct ConnectionDraining(pub CancellationToken);
 pub(in crate::api) struct DrainingBody<B> {
     inner: B,
     in_flight: Arc<InFlight>,
-    /// True for HTTP/1, whose connection, and thus this body, is polled anyway when the node stops.
+    /// True for HTTP/1. Such a body needs no stall timer before shutdown, because shutdown wakes
+    /// its connection, which then polls the body.
     is_http1: bool,
     /// The stall timer, which is set while no bytes arrive.
     stall_timer: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,

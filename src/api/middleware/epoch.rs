@@ -1,4 +1,5 @@
-//! The `kvstore-epoch` header, which notifies a shard-aware client that its ring is stale.
+//! The `kvstore-epoch` header, which notifies a shard-aware client that its ring (its cached map of
+//! shards to nodes) is stale.
 //!
 //! A request may carry the epoch of the client's ring. If the node's epoch differs when the
 //! response starts, the response carries the node's epoch. This applies to gRPC and REST, including

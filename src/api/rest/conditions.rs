@@ -11,7 +11,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::error::{Error, Reason, Result};
 
-/// A version that no key ever has. A write that requires it is fully validated and then rejected.
+/// A version that no key ever has. A write that requires this version passes through validation as
+/// usual, and then always fails with a version mismatch.
 pub(in crate::api) const NO_VERSION: u64 = u64::MAX;
 
 /// The version of a key that does not exist.

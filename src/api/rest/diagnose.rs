@@ -55,7 +55,8 @@ pub(in crate::api) fn before(
     if takes_body && !query.is_empty() {
         fields::check_no_conflict(query, content)?;
     }
-    // Inside a value the quotes are escaped (\"key\"), so false positives are rare.
+    // A cheap text search decides whether to parse for a `key` field. False positives are rare,
+    // because quotes inside a value are escaped (\"key\").
     let names_key = query.contains("key=")
         || (takes_body && std::str::from_utf8(content).is_ok_and(|text| text.contains("\"key\"")));
     if names_key { same_key(path, query, content) } else { Ok(()) }
@@ -271,7 +272,8 @@ fn batch(content: &[u8], limits: &RequestLimits) -> Result<()> {
     let mut deserializer = serde_json::Deserializer::from_slice(content);
     match deserializer.deserialize_map(Count { max: limits.batch_entries }) {
         Ok(checked) => checked,
-        // The router will fail on it too, and `after` then reports it.
+        // Ignore malformed JSON here, because the generated router rejects it and `after` then
+        // reports the error.
         Err(_) => Ok(()),
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Depending on the method, the generated router reads the query, the body or both. It ignores
 //! fields in the other location, and silently picks one of two conflicting values. [`into_query`]
-//! and [`check_no_conflict`] ensure that no field is lost. [`normalize_query`] and [`normalize_body`] normalize valid
-//! proto3 JSON forms that the generated parsers would reject.
+//! and [`check_no_conflict`] ensure that no field is lost. [`normalize_query`] and
+//! [`normalize_body`] normalize valid proto3 JSON forms that the generated parsers would reject.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -18,7 +18,8 @@ const TRANSCODED: [&str; 2] = ["/api/v1/kv", "/api/v1/keys"];
 /// The prefix of documents, which are not transcoded. The rest of the path is a key.
 const DOCUMENTS: &str = "/api/v1/json";
 
-/// Paths that accept POST. Those under a key prefix also accept the methods of a key.
+/// Paths that accept POST. The paths under `/api/v1/kv/` also name a key (such as `batch`), so they
+/// accept GET, HEAD, PUT and DELETE too.
 const POSTED: [&str; 5] = ["/api/v1/kv/batch", "/api/v1/kv/batch-get", TXN, DELETE_RANGE, POLL];
 
 /// The path that returns each shard's leader. It is outside the key prefixes.
@@ -45,8 +46,9 @@ pub(in crate::api) const POLL: &str = "/api/v1/poll";
 /// The path of the node's statistics.
 pub(in crate::api) const STATS: &str = "/api/v1/kv/stats";
 
-/// Reserved paths, which some methods do not treat as a key. Each has a link to the path at which
-/// the key of that name supports all methods.
+/// Paths that name both an endpoint and a key, depending on the method. For example, GET
+/// `/api/v1/kv/range` reads a range, but PUT writes the key `range`. Each is paired with a `Link`
+/// header value for the path under `/api/v1/keys/`, where every method addresses the key.
 const RESERVED_PATHS: [(&str, &str); 5] = [
     ("/api/v1/kv/range", "</api/v1/keys/range>; rel=\"canonical\""),
     ("/api/v1/kv/scan", "</api/v1/keys/scan>; rel=\"canonical\""),

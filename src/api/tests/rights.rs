@@ -305,7 +305,7 @@ impl Guarded {
 
 /// Returns the error reason if the response is an authentication or authorization failure.
 async fn refusal(answer: Response<tonic::body::Body>) -> Option<&'static str> {
-    // METHOD_NOT_ALLOWED is another reason.
+    // Strip METHOD_NOT_ALLOWED first, so that it is not mistaken for an authorization failure.
     let find = |bytes: &[u8]| {
         let text = String::from_utf8_lossy(bytes).replace("METHOD_NOT_ALLOWED", "");
         ["LOGIN_REQUIRED", "BAD_CREDENTIAL", "NOT_ALLOWED"]
@@ -321,7 +321,8 @@ async fn refusal(answer: Response<tonic::body::Body>) -> Option<&'static str> {
         .is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
     {
         let body = answer.into_body().collect().await.expect("a body").to_bytes();
-        // The metrics output also contains reason names.
+        // Count only error responses, because a successful metrics response also contains reason
+        // names.
         let reason = find(&body).filter(|_| status.is_client_error());
         let expected = match reason {
             Some("NOT_ALLOWED") => StatusCode::FORBIDDEN,
@@ -570,7 +571,7 @@ async fn operator_gets_in_when_everybody_is_locked_out() {
     for name in ["admin", "user-A", "user-e"] {
         let delete = admin::DeleteUserRequest { name: name.to_owned(), force: true };
         if let Err(status) = client.delete_user(delete).await {
-            // The last call may have removed its own caller.
+            // The previous call may have deleted the user that this client authenticates as.
             assert_eq!(status.code(), Code::Unauthenticated);
         }
     }
@@ -594,7 +595,8 @@ async fn operator_gets_in_when_everybody_is_locked_out() {
 /// Makes `subscriber` this thread's default until the result is dropped.
 ///
 /// While only one subscriber exists, `tracing` lets the first thread that reaches a log statement
-/// decide whether it is enabled. Another test's thread could disable it, so a second one is kept.
+/// decide whether that statement is enabled. Another test's thread could disable the statement, so
+/// this function keeps a second subscriber alive.
 fn capture_with(subscriber: impl tracing::Subscriber + Send + Sync + 'static) -> impl Sized {
     let second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default());
     (second, tracing::subscriber::set_default(subscriber))

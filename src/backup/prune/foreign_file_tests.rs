@@ -16,7 +16,7 @@ const FOREIGN: [(&str, &[u8]); 10] = [
     ("backups/postgres/1/dump", b"create table"),
     ("backups/postgres/2/dump", b""),
     ("backups/model/3/checkpoint", b"kv"),
-    // A note inside the backup that is removed, and a copy of one node.
+    // A user's note inside a backup that the prune removes, and a file of a single-node backup.
     ("backups/a/0/notes.txt", b"notes"),
     ("backups/monday/shard-0/checkpoint", b"kvLSMchk..."),
     ("tables/customers.csv", b"id,name"),

@@ -155,7 +155,8 @@ impl Bucket {
         let listed = match self.store.list_with_delimiter(Some(&folder)).await {
             Ok(listed) => listed,
             Err(error) => {
-                // `object_store` classifies errors only for single-object requests, so try one.
+                // Read a single object to get a more precise error, because `object_store` does not
+                // classify the errors of list requests.
                 let read = self.store.get(&self.path("backups")).await;
                 return Err(self.failed("list", "", &read.err().unwrap_or(error)));
             }
@@ -306,7 +307,7 @@ async fn read_piece(file: &mut tokio::fs::File) -> io::Result<Vec<u8>> {
 }
 
 impl Kind {
-    /// Checks that the library finds credentials in the variables.
+    /// Checks that `variables` contain the credentials that `object_store` needs.
     fn check(&self, shown: &str, variables: &BTreeMap<String, String>) -> Result<()> {
         let are_there = |names: &[&str]| names.iter().all(|name| variables.contains_key(*name));
         if are_there(self.needs) && self.credentials.iter().any(|names| are_there(names)) {
@@ -334,7 +335,8 @@ impl Kind {
             retry_timeout: RETRY_TIMEOUT,
             backoff: BackoffConfig::default(),
         };
-        // Variables that the library does not know are for other programs.
+        // Ignore variables that `object_store` does not know, because they are meant for other
+        // programs.
         macro_rules! store {
             ($builder:ty, $named:ident) => {{
                 let builder = <$builder>::new().with_client_options(options).with_retry(retry);

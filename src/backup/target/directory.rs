@@ -59,7 +59,7 @@ impl Directory {
             for entry in entries {
                 let entry = entry.map_err(|error| failed("list", &directory, &error))?;
                 let facts = match entry.metadata() {
-                    // Another command has removed it since.
+                    // Another command removed the entry after the directory was listed.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     facts => facts.map_err(|error| failed("read", &entry.path(), &error))?,
                 };

@@ -58,8 +58,8 @@ fn shard(status: &Status) -> ShardId {
     ShardId(status.group.0)
 }
 
-/// True if some of `all` voters are down and the `up` remaining ones are a bare quorum. A healthy
-/// group of two is not at risk, because it never tolerated a failure.
+/// True if only `up` of a group's `all` voters are up, and one more failure would lose the quorum.
+/// A healthy group of two does not count as at risk, because it could never tolerate a failure.
 const fn is_at_risk(up: usize, all: usize) -> bool {
     up < all && up == all / 2 + 1
 }
@@ -73,8 +73,8 @@ fn at_risk(state: &ClusterState, is_up: &dyn Fn(&NodeName) -> bool) -> Vec<Strin
     shards.map(|(id, _)| id.to_string()).collect()
 }
 
-/// Returns the lagging replicas of a shard: the local one on `own`, or its followers if it is the
-/// leader. Learners and nodes that are down are excluded.
+/// Returns the lagging replicas of a shard: the replica on this node (`own`) and, if this node is
+/// the leader, its followers. Learners and nodes that are down are excluded.
 fn behind(
     status: &Status,
     own: &NodeName,

@@ -1,5 +1,5 @@
 //! A client of the simulated cluster. It sends each request to a random node with a random
-//! deadline, and checks what holds for every response.
+//! deadline, and checks the invariants that apply to every response.
 
 use std::cell::Cell;
 use std::fmt::Debug;
@@ -19,7 +19,7 @@ use crate::error::{Error, Kind, Reason, Result};
 use crate::node::sim::NodeIndex;
 use crate::proto::v1::{self, Consistency, get_response, item};
 
-/// Virtual time within which anything that a run waits for must happen.
+/// Maximum virtual time that a simulation run waits for any condition.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A unary request of the public API.
@@ -72,7 +72,8 @@ impl<'a> Client<'a> {
         Self { world, deployment, number, next_node: Cell::new(None) }
     }
 
-    /// Waits until a node starts, and directs the next request there. False if the load has ended.
+    /// Waits until a node starts, and directs the next request to that node. Returns false if the
+    /// workloads are stopped first.
     pub(super) async fn await_restart(&self) -> bool {
         let node = self.world.stopping.run_until_cancelled(self.deployment.next_start()).await;
         self.next_node.set(node);

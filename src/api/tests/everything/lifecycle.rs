@@ -1,4 +1,4 @@
-//! The operator, who takes the cluster through its lifecycle, and the faults in between.
+//! A simulated operator, which takes the cluster through its lifecycle and injects faults.
 //!
 //! Each phase starts a change, injects random faults while the change is in progress, repairs them,
 //! and waits for the change to complete. A phase that does not complete fails the run.
@@ -194,7 +194,8 @@ impl<'a> Operator<'a> {
         .await?;
         let node = self.nemesis.some_node();
         self.cluster.wipe(node);
-        // Nothing happens during the 30 election timeouts for which the node must be silent.
+        // Slow the clients down to save CPU time, because the wiped node may only rejoin after it
+        // has been unreachable for 30 election timeouts.
         let slowdown = self.world.slowdown.replace(20);
         self.admit(node).await?;
         self.world.slowdown.set(slowdown);

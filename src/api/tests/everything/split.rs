@@ -1,5 +1,6 @@
 //! The split phase. The critical steps of a split take milliseconds, so random faults and a light
-//! load would almost always miss them. This phase aims both at those steps.
+//! load would almost always miss them. This phase therefore times its faults and load bursts to
+//! coincide with those steps.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ enum Stage {
     Copying,
     /// The source shard rejects writes.
     Closed,
-    /// The meta group has ended the source shard. Some nodes may not have learned that yet.
+    /// The meta group has committed the end of the split, which retires the source shard. Some
+    /// nodes may not have learned that yet.
     Ended,
 }
 
@@ -123,7 +125,7 @@ impl Operator<'_> {
         self.world.count("fault: during the split");
     }
 
-    /// Returns the leaders of the child shards that do not lead the source shard.
+    /// Returns the nodes that lead a child shard, except for the node that leads the source shard.
     fn child_leaders(&self) -> Vec<NodeIndex> {
         let cluster = self.cluster;
         let leaders = (0..cluster.shape.groups).filter_map(|child| cluster.leader(GroupId(child)));

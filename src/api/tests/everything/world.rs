@@ -90,7 +90,7 @@ pub(super) struct World {
     events: RefCell<BTreeMap<&'static str, u64>>,
     /// The value of every version of every key that was read.
     versions: RefCell<BTreeMap<String, BTreeMap<u64, String>>>,
-    /// Keys that will not change again: since when, and their value.
+    /// Keys that will not change again, each with the time at which it became final and its value.
     finals: RefCell<BTreeMap<String, (Moment, Option<String>)>>,
 }
 

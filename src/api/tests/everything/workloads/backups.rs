@@ -28,12 +28,13 @@ const CREATE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub(super) struct Backups {
-    /// The backup to restore, the number of shards of its target, and its contents.
+    /// The backup to restore, the shard count of the cluster to restore it into, and the backup's
+    /// contents.
     kept: RefCell<Option<(SimBackup, u32, Snapshot)>>,
 }
 
-/// Creates a backup for a target with so many `shards`. Returns `None` if that fails, or if the
-/// backup does not claim to be consistent.
+/// Creates a backup, partitioned for a restore into a cluster with `shards` shards. Returns `None`
+/// if that fails, or if the backup is not marked as consistent.
 async fn create(client: &Client<'_>, shards: u32) -> Option<SimBackup> {
     let cluster = &client.deployment.cluster;
     let disk = |name: &str| -> Arc<dyn FileSystem> {
@@ -117,7 +118,8 @@ impl Workload for Backups {
                 };
                 let history = ChangeLogLimits { time: Duration::ZERO, bytes: 0 };
                 let deployment = Deployment::new(shape, history, world.random(0..u64::MAX));
-                // The version floor of a restore follows the wall clock, which must not start over.
+                // Continue the old cluster's wall clock in the new cluster, because a restore
+                // derives the lowest new key version from the wall clock.
                 for node in deployment.cluster.present() {
                     let elapsed_ms = i64::try_from(world.now().ms).expect("a run is short");
                     deployment.cluster.clock(node).turn(elapsed_ms);

@@ -39,7 +39,8 @@ async fn transfer(client: &Client<'_>) {
 
 async fn audit(client: &Client<'_>) -> Check {
     if client.world.is_splitting() {
-        // The split can only overtake a read at a node that still routes to the source shard.
+        // Prefer nodes that still route to the source shard, because only there can the split
+        // complete in the middle of a read.
         client.prefer(&client.deployment.unaware_of_split());
     }
     let Ok(found) = client.get_many(&keys(PREFIX, ACCOUNTS), Consistency::Snapshot).await else {
@@ -62,7 +63,8 @@ impl Workload for Bank {
                 return try_join_all(audits.map(|_| audit(client))).await.map(drop);
             }
             transfer(client).await;
-            // Reads that the split has overtaken need transfers to race with.
+            // Keep transferring while nodes learn that the split has ended, so that a stale read of
+            // the source shard has newer writes to miss.
             let has_ended = || deployment.cluster.state().is_some_and(|it| it.whole.is_none());
             while client.number == 0 && world.is_splitting() && has_ended() {
                 world.sleep_ms(1..3).await;

@@ -1,4 +1,5 @@
-//! The online consistency check, under load and faults. It must never blame a healthy replica.
+//! The online consistency check, under load and faults. It must never report a healthy replica as
+//! inconsistent.
 
 use tokio::time::Instant;
 

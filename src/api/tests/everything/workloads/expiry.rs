@@ -1,8 +1,8 @@
 //! Keys with a ttl do not expire early, expire eventually, and never reappear once any linearizable
 //! read or snapshot has found them expired.
 //!
-//! A cross-shard transaction suspends the expiry of the keys that it locks. So the writers aim a
-//! transaction and a snapshot at the moment when their keys expire. During the split, more keys are
+//! A cross-shard transaction suspends the expiry of the keys that it locks. The writers therefore
+//! run a transaction and a snapshot just as their keys expire. During the split, more keys are
 //! written and polled, so that some of them expire while they are being copied.
 
 use std::cell::RefCell;

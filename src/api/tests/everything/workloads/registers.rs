@@ -35,7 +35,8 @@ impl Workload for Registers {
                 3..7 => Action::Put { value: Value(world.unique()), if_version },
                 _ => Action::Delete { if_version },
             };
-            // The history has the outcome.
+            // Ignore the result, because `perform` records it in the history, which is checked
+            // later.
             let _ = perform(client, &key, action).await;
             Ok(())
         })

@@ -20,7 +20,8 @@ use crate::error::Result;
 use crate::proto::v1::session_response::Result as Response;
 use crate::proto::v1::{BatchPutRequest, Consistency, DeleteRequest, PutRequest, TxnRequest};
 
-/// Clients from this number on retry only at nodes that have just started.
+/// Clients with this number or a higher one send their retries only to nodes that have just
+/// started.
 const RESTART_CLIENTS_FROM: u32 = 2;
 
 /// A write of any kind.

@@ -1,7 +1,8 @@
-//! A watcher mirrors all keys. It changes its node often, and resumes from its last token.
+//! A watcher mirrors all keys. It often switches to another node, and resumes from its last token.
 //!
-//! After a token, the versions of each key grow, and counters grow in steps of one, so no event is
-//! missing or duplicated. At the end the mirror equals the store.
+//! Once the watcher has a token, each key's versions must increase, and counters must grow in steps
+//! of one. This shows that no event is missing or duplicated. At the end the mirror must equal the
+//! store.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -115,7 +116,8 @@ impl Workload for Watch {
             if client.number > 0 {
                 return self.follow(client).await;
             }
-            // The mirror checks the events of whichever increments are applied.
+            // Ignore the result, because the mirror's checks hold whether or not this increment is
+            // applied.
             let _ = client.send(txn([add(&client.world.pick(&keys(COUNTERS, 3)), 1)])).await;
             Ok(())
         })
