@@ -53,7 +53,7 @@ pub(super) struct Item {
     /// The key as it was written.
     pub key: String,
     pub text: String,
-    /// The reason why a foreign key has no effect.
+    /// For a key that kvstore does not have (`Target::Foreign`), the reason why it is ignored.
     pub ignored: Option<&'static str>,
 }
 
@@ -106,7 +106,7 @@ impl SpringProperties<'_> {
     }
 }
 
-/// Returns the index in the key table of `path`, which must be in its documented spelling.
+/// Returns the index of `path` in the key table. `path` must use the key's documented spelling.
 pub(super) fn row(path: &str) -> Option<usize> {
     KEYS.iter().position(|key| key.path == path)
 }

@@ -162,7 +162,8 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
         // An unresolved placeholder is not an error if a later layer overrides the value.
         let resolved = match placeholder::resolve(&item.text, &lookup) {
             Err(_) if !effective => continue,
-            // Nor is it an error in an ignored key, whose value is never read.
+            // An unresolved placeholder is also allowed in an ignored key, because its value is
+            // never read.
             Err(_) if item.ignored.is_some() => Ok(item.text.clone()),
             other => other,
         };
@@ -258,7 +259,8 @@ fn normalize_value(
     let plain = sanitize::unquoted(literal);
     if key.secret {
         if plain != literal {
-            // Keep the quotes, because other nodes may use the secret with its quotes.
+            // Keep the quotes, because other nodes may treat them as part of the secret, and
+            // stripping them here would break peer authentication.
             let path = key.path;
             warnings.push(format!(
                 "{}: {path} has quotes around it, which are kept as part of the value",
@@ -272,8 +274,8 @@ fn normalize_value(
     }
     let path = sanitize::path(literal, sources.variable("HOME"));
     if path.as_deref() != Ok(literal) && sources.working_dir.join(literal).exists() {
-        // Use the literal path, because an earlier release created that directory and stored data
-        // in it.
+        // The unexpanded path (such as `~/kv`) exists. Keep using it, because an earlier release
+        // did not expand paths and may have stored data there.
         let (origin, path) =
             (&item.origin, path.unwrap_or_else(|_| "the intended path".to_owned()));
         warnings.push(format!(

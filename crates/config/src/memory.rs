@@ -166,8 +166,8 @@ impl Hierarchy {
             let (list, group) = rest.split_once(':')?;
             controllers(list).then_some(group)
         })?;
-        // A container may see its cgroup's full path on the host, while only that cgroup is
-        // mounted.
+        // In a container, `/proc/self/cgroup` may show the cgroup's full path on the host, although
+        // only the container's own cgroup is mounted. Make the path relative to the mounted cgroup.
         let group = Path::new(group).strip_prefix(mounted_group).unwrap_or(Path::new(""));
         Some(Self { mounted: mounted.into(), group: group.to_owned(), files })
     }

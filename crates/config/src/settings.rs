@@ -265,7 +265,8 @@ pub struct Raft {
     /// `stale-max`: how long after the last leader contact a replica still serves stale reads;
     /// `None` (set to 0) means no limit.
     pub stale_max: Option<Duration>,
-    /// `log-keep`: the number of entries kept in a shard's Raft log before the snapshot index.
+    /// `log-keep`: the number of entries that a shard's Raft log keeps after log compaction, so
+    /// that a lagging follower can catch up without a snapshot.
     pub log_keep: u64,
     /// `snapshot-log-size`: bytes that a shard writes between two snapshots.
     pub snapshot_log_size: u64,
@@ -459,8 +460,8 @@ pub struct Traces {
 /// `kvstore.backup.*`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backup {
-    /// `dir`: the only directory under which backups are written; with `None` (empty), such backups
-    /// are rejected.
+    /// `dir`: the only directory under which this node writes local backups on request; with `None`
+    /// (empty), such requests are rejected.
     pub dir: Option<PathBuf>,
     /// `url`: the target for scheduled backups; `None` if empty.
     pub url: Option<String>,

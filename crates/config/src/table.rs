@@ -628,8 +628,9 @@ pub static KEYS: &[Key] = &[
     ),
 ];
 
-/// Keys of the legacy Java system and its frameworks that are ignored, each with the reason or its
-/// replacement. A key matches if it equals the prefix, or continues it after a dot.
+/// Key prefixes of the legacy Java system and its frameworks that kvstore ignores, each with the
+/// reason or the key that replaces it. A key matches if it equals the prefix, or starts with the
+/// prefix followed by a dot.
 pub(super) static FOREIGN: &[(&str, &str)] = &[
     ("spring.profiles", "only used to select profiles"),
     ("spring", "Spring Boot only"),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::{storage, wal};
 
-/// The result of every layer above the engines.
+/// The result type used by every layer above the storage engines.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The category of an error, which determines how the client should react.
@@ -82,7 +82,7 @@ pub enum Reason {
     LimitExceeded,
     /// `if_version` does not match.
     VersionMismatch,
-    /// Too much is in flight.
+    /// Too many requests or bytes are in flight.
     Overloaded,
     /// The disk is full, or no more files can be opened. The message says which.
     DiskFull,
@@ -98,13 +98,13 @@ pub enum Reason {
     OutcomeUnknown,
     /// A read timed out.
     DeadlineExceeded,
-    /// The state of the node or cluster does not allow it.
+    /// The current state of the node or cluster does not allow the request.
     FailedPrecondition,
     /// There is no such path.
     UnknownPath,
     /// The path does not support this method.
     MethodNotAllowed,
-    /// A browser sent the request for a page of another site.
+    /// A browser sent the request on behalf of a web page from another origin.
     CrossOrigin,
     /// The call needs a credential.
     LoginRequired,
@@ -204,7 +204,7 @@ impl Reason {
         }
     }
 
-    /// Describes the reason for the error reference.
+    /// Returns the description of this reason in the generated error documentation.
     #[doc(hidden)]
     pub const fn description(self) -> &'static str {
         match self {
@@ -259,7 +259,8 @@ impl Reason {
         }
     }
 
-    /// Says whether and how a client should retry, for the error reference.
+    /// Returns advice on whether and how a client should retry, for the generated error
+    /// documentation.
     #[doc(hidden)]
     pub const fn retry_advice(self) -> &'static str {
         match (self, self.kind()) {

@@ -24,11 +24,11 @@ use crate::command::Outcome;
 use crate::error::{Error, Reason, Result};
 use crate::telemetry::stages::{self, Stages};
 
-/// The command is in a queue of this node.
+/// State: the command is waiting in a queue on this node.
 const QUEUED: u8 = 0;
-/// As [`QUEUED`], and the shard has no leader.
+/// State: like [`QUEUED`], but the shard currently has no leader.
 const LEADERLESS: u8 = 1;
-/// The serving side has claimed the command.
+/// State: the executing side has claimed the command.
 const TAKEN: u8 = 2;
 /// The waiting task has cancelled or dropped its ticket. This state is final.
 const LEFT: u8 = 3;
@@ -37,21 +37,21 @@ const LEFT: u8 = 3;
 /// group commits.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Creates the two halves.
+/// Creates the two halves of the channel: one for the executing side, and one for the waiting task.
 pub fn ticket() -> (Caller, Ticket) {
     let (reply, answer) = oneshot::channel();
     let state = Arc::new(AtomicU8::new(QUEUED));
     (Caller { state: Arc::clone(&state), reply }, Ticket { state, answer })
 }
 
-/// The serving side's handle for responding to a waiting task.
+/// The handle with which the executing side claims a command and responds to the waiting task.
 #[derive(Debug)]
 pub struct Caller {
     state: Arc<AtomicU8>,
     reply: oneshot::Sender<Answer>,
 }
 
-/// The outcome of a command, with its stages if it was applied.
+/// The outcome of a command, with its per-stage latencies if it was applied.
 type Answer = (Result<Outcome>, Option<Stages>);
 
 impl Caller {

@@ -105,13 +105,14 @@ impl fmt::Display for Version {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u32);
 
-/// The id of the shard that holds all keys before the split. It is process-wide because shard ids
-/// appear in messages at every layer, most of which do not know the shard count.
+/// The id of the unsplit shard, which holds all keys until the cluster splits it into the
+/// configured shards. The value is process-wide because every layer formats shard ids in messages,
+/// and most layers do not know the shard count from which the id is derived.
 static UNSPLIT: OnceLock<ShardId> = OnceLock::new();
 
 impl ShardId {
-    /// Declares that this id is the unsplit shard, which users know as shard 0. Only a process that
-    /// runs a single node calls this.
+    /// Declares that this id is the unsplit shard, which is shown to users as shard 0. The setting
+    /// is process-wide, so only a process that runs a single node may call this.
     #[doc(hidden)]
     pub fn declare_unsplit(self) {
         let _ = UNSPLIT.set(self);

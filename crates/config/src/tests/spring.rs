@@ -277,7 +277,8 @@ fn quotes_are_stripped_and_home_directories_expanded() {
 
 #[test]
 fn literal_paths_and_quoted_secrets_of_earlier_releases_still_work() {
-    // The directory is named literally `~`, and every node has the secret with quotes.
+    // Simulate a setup from an earlier release, which created a directory literally named `~`, and
+    // kept the quotes as part of the secret on every node.
     let world = World::new().env("HOME", "/home/ada").env("KVSTORE_STORAGE_DATADIR", "~/kv");
     let world = world.file_in("~/kv", "identity.json", "{}").env("KVSTORE_CLUSTER_SECRET", "\"s\"");
     let loaded = world.load();

@@ -1,7 +1,8 @@
 //! The access document: the cluster's replicated users, roles and tokens.
 //!
-//! The document is stored as JSON under one key of the meta group. This module parses, validates
-//! and modifies it, without using the clock or the network.
+//! The document is stored as JSON under one key of the meta group (the Raft group for cluster
+//! metadata). This module parses, validates and modifies it, without using the clock or the
+//! network.
 //!
 //! ```json
 //! { "format": 1,
@@ -39,7 +40,8 @@ pub const READER: &str = "reader";
 /// The user that unauthenticated clients act as.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// The operator's name in logs. It is reserved, so no user can have it.
+/// The name under which the operator (a client that proves knowledge of the cluster secret) appears
+/// in logs. It is reserved, so no user can have it.
 pub const OPERATOR: &str = "operator";
 
 /// Maximum size of the document, which is enough for about 4,000 tokens.
@@ -137,11 +139,11 @@ pub struct UserChange {
 #[serde(deny_unknown_fields)]
 pub struct Document {
     format: u32,
-    /// By name.
+    /// The roles, by name.
     pub roles: BTreeMap<String, Role>,
-    /// By name.
+    /// The users, by name.
     pub users: BTreeMap<String, User>,
-    /// By the hexadecimal SHA-256 of the token.
+    /// The tokens, keyed by their SHA-256 in hexadecimal.
     pub tokens: BTreeMap<String, Token>,
 }
 

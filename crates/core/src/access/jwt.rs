@@ -37,8 +37,8 @@ const KEYS_MAX: usize = 64;
 /// Tolerated clock skew between the issuer and this node.
 const LEEWAY: Duration = Duration::from_mins(1);
 
-/// Upper bound for a token's expiry. It is below `NEVER`, because callers that never expire are not
-/// revalidated.
+/// Upper bound for a token's expiry. It is below `Timestamp::NEVER`, because a caller with that
+/// expiry skips revalidation, and would stay valid after its signing key was removed.
 const EXPIRY_MAX: Timestamp = Timestamp::from_millis(Timestamp::NEVER.as_millis() - 1);
 
 /// Number of cache slots. The cached tokens take at most 16 MiB.
@@ -133,7 +133,7 @@ impl Claims {
     }
 }
 
-/// A verified token with its caller.
+/// A cache entry: a verified token, its claims, and the `Caller` that it authenticates.
 struct CachedToken {
     token: Box<str>,
     claims: Arc<Claims>,
@@ -172,8 +172,8 @@ impl IssuerKeys {
         Ok(Self { issuer, keys, remembered, seed: rand::random() })
     }
 
-    /// Takes over from the key set `before`. Keys in both sets stay valid, and the other old keys
-    /// are revoked.
+    /// Prepares this key set to replace `before`. Tokens signed with a key that is in both sets
+    /// stay valid, unless the issuer settings have changed. All other keys of `before` are revoked.
     pub(super) fn follow(&mut self, before: &Self) {
         for old in &before.keys {
             match self.keys.iter_mut().find(|key| key.jwk == old.jwk) {

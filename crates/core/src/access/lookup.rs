@@ -70,7 +70,7 @@ pub(super) struct AuthenticatedCaller {
     pub(super) shown: CredentialKind,
     pub(super) limits: Option<Arc<Limits>>,
     pub(super) calls: Calls,
-    /// The generation of the table that the caller came from.
+    /// The generation of the lookup table from which these permissions were resolved.
     number: u64,
 }
 
@@ -125,7 +125,7 @@ impl Hasher for NameHasher {
     }
 }
 
-/// The user of a certificate.
+/// The user that a certificate name maps to.
 struct CertificateUser {
     caller: Arc<AuthenticatedCaller>,
     /// Certificates issued at or before this time are rejected.
@@ -293,7 +293,8 @@ pub struct Access {
 }
 
 impl Default for Access {
-    /// Starts without users, so only operators can use connections that require authentication.
+    /// Creates a view without users. Until the access document is loaded, only operators can use
+    /// connections that require authentication.
     fn default() -> Self {
         let operator = AuthenticatedCaller::new(OPERATOR, Rights::all(), CredentialKind::Proof);
         Self {

@@ -10,8 +10,8 @@
 //! | rate and concurrency limits | `limits` |
 //! | per-connection state | `connection` |
 //!
-//! This module does no I/O, never blocks, and does not depend on gRPC. `api/gate` uses it to
-//! authenticate callers. Each operation in `api/` then requests a [`Grant`], without which it
+//! This module does no I/O, never blocks, and does not depend on gRPC. `api/middleware/auth` uses
+//! it to authenticate callers. Each operation in `api/` then requests a [`Grant`], without which it
 //! cannot reach the router.
 //!
 //! # Rules
@@ -64,7 +64,7 @@ const PREFIXES_LISTED: usize = 8;
 /// A client's identity and permissions. Cheap to clone.
 #[derive(Clone)]
 pub struct Caller {
-    /// `None` for a caller of an open node.
+    /// The authenticated user, or `None` if the node does not require authentication.
     known: Option<Arc<AuthenticatedCaller>>,
     /// The issue time of the client certificate, if there is one.
     made: Timestamp,
@@ -73,7 +73,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// A caller of an open node. It may do everything.
+    /// The caller on an open node (a node that does not require authentication). It may do
+    /// everything.
     pub const OPEN: Self = Self { known: None, made: Timestamp::BEGINNING, ends: Timestamp::NEVER };
 
     /// Returns a caller without any permissions.
@@ -86,7 +87,7 @@ impl Caller {
         Self { known: Some(known), ..Self::OPEN }
     }
 
-    /// The name of the user; `None` for a caller of an open node.
+    /// Returns the user's name, or `None` if the node does not require authentication.
     pub fn name(&self) -> Option<&str> {
         self.known.as_ref().map(|known| &*known.name)
     }
@@ -157,7 +158,7 @@ pub enum Permission<'a> {
     },
     /// To view node status and metrics.
     Observe,
-    /// To do everything else.
+    /// To perform administrative operations, which include everything not listed above.
     Admin,
 }
 

@@ -62,7 +62,8 @@ impl Keys {
         Self { intervals: merged, prefixes }
     }
 
-    /// The shortest prefixes of the set, in order.
+    /// Returns the prefixes that define the set, sorted, and without any prefix that a shorter one
+    /// covers.
     pub fn prefixes(&self) -> &[String] {
         &self.prefixes
     }
@@ -149,7 +150,8 @@ mod tests {
         assert!(!Keys::default().covers(nothing) && Keys::below(["x"]).covers(nothing));
     }
 
-    /// Returns all keys of up to three letters, which is one letter longer than any bound.
+    /// Returns all keys of up to three letters. The generated prefixes and range bounds have at
+    /// most two.
     fn keys() -> Vec<Vec<u8>> {
         let letters = [b'a', b'b', b'c'];
         let mut keys = vec![Vec::new()];
@@ -175,7 +177,7 @@ mod tests {
             for key in keys() {
                 prop_assert_eq!(own.contains(&key), is_own(&key), "{:?}", key);
             }
-            // A prefix narrows the bounds of a query in the same way.
+            // Intersect the range with the prefix, as a range query with a prefix does.
             let beyond = successor(prefix.as_bytes());
             let start = start.as_bytes().max(prefix.as_bytes());
             let end = match (end.as_ref().map(String::as_bytes), beyond.as_deref()) {

@@ -245,7 +245,8 @@ mod tests {
     #[test]
     fn shares_follow_the_weights_until_a_node_has_every_shard() {
         let ceil = |list: &[(u16, &str)]| loads(list).iter().map(|it| it[1]).collect::<Vec<_>>();
-        // Three of eight parts would be 18 of 48. The other nodes divide 32, not 30.
+        // By weight (3/8), the last node would get 18 of the 48 replicas, but there are only 16
+        // shards. The other nodes therefore divide 32 replicas instead of 30.
         let unequal = [(100, ""), (100, ""), (100, ""), (200, ""), (300, "")];
         assert_eq!(ceil(&unequal), [7, 7, 7, 13, 16]);
         assert_eq!(loads(&[(100, ""), (200, ""), (100, ""), (200, "")])[0], [8, 8, 10]);

@@ -159,8 +159,8 @@ struct Slot {
 }
 
 impl Plan {
-    /// Keeps the replicas of `previous` that may stay in `topology`, and leaves a gap for every
-    /// missing one.
+    /// Starts a plan with the replicas of `previous` that may stay in `topology`. Each missing
+    /// replica leaves a gap (an empty slot) in its shard's node list.
     fn keep(previous: &Placement, topology: &Topology) -> Self {
         let Topology { members, replication_factor, virtual_nodes_per_node } = topology;
         let count = previous.shards.len();
@@ -251,8 +251,9 @@ impl Plan {
         found.is_some()
     }
 
-    /// Fills a gap along an augmenting path: a node at its bound takes the gap and passes one of
-    /// its `movable` replicas to another node, and so on until a node has spare capacity.
+    /// Fills the empty slot `gap` along an augmenting path: a node at its load bound takes the slot
+    /// and passes one of its `movable` replicas to another node, and so on until a node has spare
+    /// capacity.
     fn fill_by_chain(&mut self, gap: Slot, movable: impl Fn(&Self, Slot, usize) -> bool) -> bool {
         // Breadth-first search, which records for each node the replica that would move to it. The
         // shortest chain moves the least data, and its steps never conflict with each other.
@@ -275,8 +276,8 @@ impl Plan {
         false
     }
 
-    /// Applies the chain that ends at `node`: each node takes its incoming replica from the
-    /// previous node, back to the gap.
+    /// Applies the augmenting path that ends at `node`, working backwards to the empty slot. Each
+    /// node on the path takes over the slot that `coming` lists for it.
     fn shift(&mut self, node: usize, coming: &[Option<Slot>]) {
         let mut next = Some(node);
         while let Some((node, slot)) = next.and_then(|node| Some((node, coming[node]?))) {
@@ -357,7 +358,7 @@ impl Plan {
         }
     }
 
-    /// Puts `node` into the slot, and returns the previous one.
+    /// Puts `node` into the slot, and returns the node that was there before.
     fn put(&mut self, slot: Slot, node: Option<usize>) -> Option<usize> {
         let previous = std::mem::replace(&mut self.shards[slot.shard][slot.index], node);
         if let Some(previous) = previous {
@@ -398,8 +399,8 @@ impl Plan {
         !self.before[slot.shard].contains(&node)
     }
 
-    /// Returns a sort key for a node's load: its excess over the bound, then its offset from its
-    /// share.
+    /// Returns a sort key for how overloaded a node is: the number of its replicas above its bound,
+    /// then its replica count minus its rounded-down share.
     fn excess(&self, node: usize) -> (usize, isize) {
         let (count, load) = (self.held[node].len(), &self.spread.loads[node]);
         (count.saturating_sub(load.bound), count.cast_signed() - load.floor.cast_signed())

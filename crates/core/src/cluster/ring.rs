@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn tokens_are_stable_across_releases() {
-        // A changed hash would move most replicas when an upgraded cluster grows.
+        // The token values must never change, because most replicas would then move the next time
+        // that an upgraded cluster grows.
         let expected = [
             (9_068_943_168_074_715_508, 0),
             (9_199_458_309_517_928_322, 1),

@@ -1,6 +1,6 @@
 //! The replicated cluster state: the members, the planned and actual placement of every shard, and
-//! the replica changes in progress. It is one document in the meta group, and every node has a
-//! copy.
+//! the replica changes in progress. It is one document in the meta group (the Raft group for
+//! cluster metadata), and every node has a copy.
 //!
 //! Transitions are pure functions that either produce a new state or return an error. A caller
 //! reads the state from the meta group, applies a transition, and writes the result back with
@@ -17,14 +17,15 @@
 //!
 //! # Invariants
 //!
-//! * A replica number is never reused.
+//! * A replica number (a replica's Raft node id) is never reused.
 //! * A shard has at most one change at a time, which adds a replica, removes one, or does both. The
 //!   controller starts the change. Only the shard's leader completes it, because the leader knows
 //!   what its group has committed. Any controller can therefore resume a change without having to
 //!   guess its progress.
 //! * A leader tags each report with the log index of the membership entry. Stale reports are
 //!   ignored.
-//! * A replica may be erased once a quorum-confirmed state no longer lists it.
+//! * A node may erase a replica only once the replica is absent from a cluster state that a quorum
+//!   of the meta group has confirmed.
 //! * A cluster may start with a single shard that holds all keys (`unsplit`). That shard's id
 //!   follows the ids of all other shards, which have no replicas until the split.
 //!
@@ -75,8 +76,8 @@ pub const NODES_MAX: usize = 1_024;
 /// failures.
 const META_VOTERS_MAX: usize = 5;
 
-/// Maximum number of replicas that a node receives concurrently. Two would finish sooner, but would
-/// slow down client calls by the same factor (`benches/README.md`).
+/// Maximum number of replicas that a node receives concurrently. With two, rebalancing would finish
+/// sooner, but client calls would slow down by the same factor (`benches/README.md`).
 const ARRIVING_MAX: usize = 1;
 
 /// A replica's Raft node id.
@@ -265,7 +266,7 @@ pub struct JoiningNode {
     pub program: Option<Release>,
     /// The node's meta group replica, if that replica has lost its data.
     pub lost_meta: Option<ReplicaNumber>,
-    /// True if the node has been waiting to rejoin under its old name.
+    /// True if the node is retrying after it has waited to rejoin under its old name.
     pub returns: bool,
 }
 
@@ -347,7 +348,8 @@ impl ClusterState {
         (1..).zip(names.into_iter().cloned()).take(count).collect()
     }
 
-    /// Returns the number of the meta group's replica on `node`, one of `founders`.
+    /// Returns the replica number that `node`, which is one of the initial members `founders`, has
+    /// in the meta group.
     pub fn first_meta_replica<'a>(
         founders: impl IntoIterator<Item = &'a NodeName>,
         node: &NodeName,
@@ -458,7 +460,8 @@ impl ClusterState {
                     unwanted.push(id);
                 }
             } else if !change.cancelled && !shard.keeps_majority(change.remove, 0, reached) {
-                // The next change removes an unreachable replica first.
+                // This removal would leave no reachable quorum. Cancel it, so that the next change
+                // can remove an unreachable replica first.
                 unwanted.push(id);
             }
         }
@@ -503,7 +506,8 @@ impl ClusterState {
             shard.voters.iter().any(|(replica, other)| other == node && !is_void(replica))
         };
         let missing: Vec<_> = wanted.iter().filter(|node| !is_here(node)).collect();
-        // Remove replicas without data first, then those on unreachable nodes.
+        // Remove retired replicas (which lost their data) first, then replicas on unreachable
+        // nodes.
         let is_extra =
             |(replica, node): &(&_, &NodeName)| is_void(replica) || !wanted.contains(node);
         let mut extra: Vec<_> = shard.voters.iter().filter(is_extra).collect();
@@ -513,7 +517,7 @@ impl ClusterState {
             reached.contains(*node) && arriving.get(*node).copied().unwrap_or(0) < ARRIVING_MAX
         };
         let (add, remove) = if missing.is_empty() {
-            // Remove only the surplus.
+            // No planned node lacks a replica, so only remove a surplus replica.
             let (replica, _) = extra.first()?;
             (None, Some(**replica))
         } else {
@@ -607,7 +611,8 @@ impl ClusterState {
         !gone.is_empty()
     }
 
-    /// Returns the node that should lead a shard: the first voter of its placement.
+    /// Returns the node that should lead a shard: the first node in the shard's planned placement
+    /// that is a voter.
     pub fn preferred_leader(&self, shard: ShardId) -> Option<&NodeName> {
         let place = self.shard(shard)?;
         let voters: Vec<_> =
@@ -636,7 +641,7 @@ impl ClusterState {
     }
 }
 
-/// Returns how many of `nodes` nodes vote in the meta group: an odd number.
+/// Returns the number of meta group voters for a cluster of `nodes` nodes. The result is odd.
 fn voters_of(nodes: usize) -> usize {
     let most = nodes.min(META_VOTERS_MAX);
     if most.is_multiple_of(2) { most.saturating_sub(1) } else { most }

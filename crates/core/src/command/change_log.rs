@@ -9,7 +9,7 @@ pub struct ChangeLogUpdate {
     pub from: u64,
     /// Keys with a TTL that were written before the change log started.
     pub expiring: Vec<Key>,
-    /// True once all such keys have been listed.
+    /// True if this update completes the list of `expiring` keys, which may span several updates.
     pub is_whole: bool,
 }
 

@@ -39,7 +39,8 @@ pub struct Command {
 }
 
 impl Command {
-    /// True if the command only removes data, which a nearly full disk still allows.
+    /// True if the command only removes data. Such commands are allowed even when the disk is
+    /// nearly full.
     pub fn is_delete(&self) -> bool {
         match &self.change {
             Change::Delete { .. } | Change::DeleteMany { .. } | Change::History(_) => true,
@@ -53,8 +54,8 @@ impl Command {
     /// True if it is safe to resend the command when an earlier attempt may have been applied.
     pub fn is_repeatable(&self) -> bool {
         match &self.change {
-            // Prepare and Commit are not resent, because the coordinator must know that an earlier
-            // attempt may still be in flight.
+            // Prepare and Commit are not resent automatically, because that would hide from the
+            // transaction coordinator that an earlier attempt may still be in flight.
             Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
             _ => self.request_id.is_some(),
         }
@@ -96,11 +97,13 @@ pub enum Change {
         /// The time to live of all entries, as in `Put`.
         ttl: Option<TtlSeconds>,
     },
-    /// Removes many keys. May process only a prefix of the list.
+    /// Removes many keys. The shard may stop before the end of the list, and the outcome reports
+    /// how many keys it processed.
     DeleteMany {
         /// The keys.
         keys: Vec<Key>,
-        /// Keys with a newer version are kept. `None` means the shard's latest version.
+        /// The highest version to delete: keys with a newer version are kept. `None` means the
+        /// shard's latest version.
         upto: Option<Version>,
     },
     /// Executes a single-shard transaction.
@@ -139,7 +142,7 @@ impl Change {
         }
     }
 
-    /// Bytes of keys and values, for bounding queues.
+    /// Returns the total size of the keys and values in bytes, which is used to limit queue sizes.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Put { key, value, .. } => key.as_bytes().len() + value.bytes().len(),
@@ -175,7 +178,7 @@ pub enum Outcome {
         /// Their number.
         count: u32,
     },
-    /// A prefix of the key list was deleted, except for keys with newer versions.
+    /// The first `done` keys of the list were deleted, except for keys with a version above `upto`.
     DeleteMany {
         /// The number of keys processed, at least 1.
         done: u32,
@@ -209,12 +212,14 @@ pub enum Outcome {
     /// The shard is closed for writes because of a split; nothing changed. The write must go to the
     /// child shards.
     Closed,
-    /// The log entry reached its write budget before this command; nothing changed. The proposing
-    /// node proposes the command again.
+    /// This command would have exceeded the limit on the bytes that one log entry may write;
+    /// nothing changed. The proposing node proposes the command again in a later entry.
     Deferred,
-    /// The command by itself exceeds the write budget of a log entry; nothing changed.
+    /// The command by itself exceeds the limit on the bytes that one log entry may write; nothing
+    /// changed.
     TooLarge,
-    /// An earlier attempt applied the transaction, and its gets now find too many bytes to return.
+    /// The command is a retry of a transaction that was already applied. A retry executes the
+    /// transaction's get operations again, and their results now exceed the size limit.
     RetryTooLarge,
 }
 

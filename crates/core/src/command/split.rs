@@ -12,7 +12,8 @@ use crate::types::Version;
 /// One step of a shard split, applied to the source or to a child shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Split {
-    /// The source accepts writes during this attempt, even if an earlier attempt closed it.
+    /// Starts a copy attempt on the source. The source accepts writes during the copy, even if an
+    /// earlier attempt had closed it.
     Begin {
         /// The attempt.
         attempt: u64,
@@ -36,16 +37,17 @@ pub enum Split {
         /// The rows.
         rows: Vec<CopiedRow>,
     },
-    /// Aligns the clock of a new shard with that of the source, so that a key which has expired
-    /// in the source does not reappear. Needs cluster version 3.
+    /// Aligns a child shard's clock with the source's clock, so that a key which has expired in the
+    /// source does not reappear in the child. Needs cluster version 3.
     ///
-    /// The first such step of an attempt makes the new shard's time the *origin*, from which the
-    /// lifetimes of all copied rows count. Every such step advances the clock to at least
-    /// `elapsed_ms` after the origin.
+    /// On the first such step of an attempt, the child records its current time as the *origin*.
+    /// The TTLs of all copied rows are measured from the origin. Every such step advances the
+    /// child's clock to at least `elapsed_ms` after the origin.
     AlignClock {
         /// The attempt.
         attempt: u64,
-        /// Milliseconds by which the source's clock has advanced since before the first step.
+        /// Milliseconds by which the source's clock has advanced since just before the attempt's
+        /// first `AlignClock` step.
         elapsed_ms: u64,
     },
     /// A child shard has received all rows, and starts accepting writes.
@@ -64,8 +66,9 @@ pub struct CopiedRow {
     pub key: Bytes,
     /// The value in the engine; `None`: the source has deleted the row.
     pub value: Option<Bytes>,
-    /// Milliseconds until the row expires; `None`: never. They count from the origin of
-    /// [`Split::AlignClock`], or without one from the entry that carries the row.
+    /// Milliseconds until the row expires, or `None` if it never expires. The time is measured from
+    /// the origin that [`Split::AlignClock`] recorded. If the attempt had no such step, it is
+    /// measured from the timestamp of the log entry that carries the row.
     pub lives_ms: Option<u64>,
 }
 

@@ -173,8 +173,9 @@ const FOUND: u8 = 4;
 const ADDED: u8 = 5;
 
 impl Txn {
-    /// The transaction that stores a batch atomically. Batches arrive as maps, so the keys are
-    /// sorted to give every attempt the same fingerprint.
+    /// Creates a transaction that stores a batch atomically. Batches arrive as unordered maps, so
+    /// the keys are sorted to give every retry the same fingerprint (the hash that identifies an
+    /// idempotent retry).
     #[doc(hidden)]
     pub fn of_batch(mut entries: Vec<(Key, Value)>, ttl: Option<TtlSeconds>) -> Self {
         entries.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
@@ -196,7 +197,7 @@ impl Txn {
         self.operations.iter().chain(&self.otherwise).all(frees)
     }
 
-    /// Bytes of keys and values.
+    /// Returns the total size of the transaction's keys and values, in bytes.
     pub fn size_bytes(&self) -> usize {
         let tests = self.conditions.iter().map(|condition| match &condition.test {
             Predicate::Value(value) => value.bytes().len(),
@@ -324,8 +325,8 @@ impl TxnOutcome {
         }
     }
 
-    /// Returns the outcome without the values of its gets, which is the form stored for idempotent
-    /// retries.
+    /// Returns the outcome without the values that its get operations read. The shard stores this
+    /// form to answer idempotent retries.
     #[doc(hidden)]
     #[must_use]
     pub fn without_found(mut self) -> Self {

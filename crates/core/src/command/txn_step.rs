@@ -66,7 +66,7 @@ pub enum TxnStep {
     Settle {
         /// The transaction.
         id: TxnId,
-        /// As in [`Prepare`].
+        /// The commit deadline, by the primary shard's clock.
         not_after: Timestamp,
     },
     /// Deletes decision records that are no longer needed.
@@ -96,9 +96,9 @@ pub struct Prepare {
 pub struct Commit {
     /// The transaction.
     pub id: TxnId,
-    /// As in [`Prepare`].
+    /// The time of the first attempt, in milliseconds. Older transactions have priority (wait-die).
     pub age: u64,
-    /// As in [`Prepare`].
+    /// The commit deadline, by the primary shard's clock.
     pub not_after: Timestamp,
     /// The fingerprint of the entire transaction, which identifies an idempotent retry.
     pub fingerprint: [u8; 16],
@@ -114,14 +114,16 @@ pub struct Commit {
 /// entire transaction.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ParticipantResults {
-    /// The indexes of the primary's conditions in the entire transaction.
+    /// For each condition on the primary shard's keys, its index in the entire transaction's
+    /// condition list.
     pub conditions: Vec<u32>,
     /// The indexes of the conditions that failed on participants.
     pub failed: Vec<u32>,
-    /// For each branch, the maximum number of bytes that the primary's gets may return.
+    /// For each branch, the maximum number of bytes that the get operations on the primary shard
+    /// may return.
     pub room: [u64; 2],
-    /// The results of both branches of the entire transaction. `None` marks an operation on the
-    /// primary.
+    /// For each of the two branches, one result per operation of the entire transaction. `None`
+    /// marks an operation that the primary shard has yet to execute.
     pub lists: [Vec<Option<PreparedResult>>; 2],
 }
 
@@ -148,8 +150,8 @@ pub enum TxnStepResult {
     },
     /// The primary shard has determined the transaction's outcome.
     Answered {
-        /// True if this attempt committed. Otherwise an earlier attempt committed, or an operation
-        /// failed.
+        /// True if this attempt committed. False if an earlier attempt of the same request had
+        /// already committed, or if an operation failed.
         committed: bool,
         /// The outcome of the entire transaction.
         outcome: TxnOutcome,
@@ -163,9 +165,10 @@ pub enum TxnStepResult {
     Over,
     /// The final decision.
     Settled {
-        /// True if all conditions held; `None`: the transaction is aborted.
+        /// For a committed transaction, whether all its conditions held. `None` if the transaction
+        /// aborted.
         succeeded: Option<bool>,
-        /// The prepare numbers with which the transaction committed.
+        /// The participants' prepare numbers, as recorded with the commit decision.
         votes: PrepareNumbers,
     },
     /// The step was applied, either now or earlier.
@@ -194,7 +197,7 @@ const SETTLED: u8 = 5;
 const DONE: u8 = 6;
 
 impl TxnStep {
-    /// Bytes of keys and values.
+    /// Returns the total size of the step's keys and values, in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Prepare(Prepare { part, .. }) => part.size_bytes(),

@@ -3,8 +3,8 @@
 use prometheus::core::Collector;
 use prometheus::{IntCounter, IntCounterVec, Opts};
 
-/// The values of the label `result`. Each series exists from the start, so that `increase` sees the
-/// first event.
+/// The values of the label `result`. Each series is created at startup, because PromQL's `increase`
+/// would otherwise miss the series' first event.
 const RESULTS: [&str; 5] = ["consistent", "inconclusive", "corrupt", "diverged", "no_majority"];
 
 /// A node's counters for consistency checks.

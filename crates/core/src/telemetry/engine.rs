@@ -28,8 +28,9 @@ pub use crate::compat::telemetry_engine::*;
 /// Returns the statistics by name. Called on each scrape, so it must not block for long.
 pub type StatsSource = Box<dyn Fn() -> BTreeMap<&'static str, f64> + Send + Sync>;
 
-/// The families that are monotonic while an engine is open: the gauge's name, the counter's name,
-/// and the divisor that converts to the counter's unit.
+/// The statistics that never decrease while an engine is open, and are therefore also exported as
+/// counters. Each entry has the gauge's name, the counter's name, and the divisor that converts to
+/// the counter's unit.
 const COUNTERS: [(&str, &str, f64); 17] = [
     ("background_failures", "background_failures", 1.0),
     ("cache_evictions", "cache_evictions", 1.0),

@@ -1,5 +1,6 @@
-//! Log deduplication for recurring conditions. An episode is logged once when it begins and once
-//! when it ends, even if the condition is observed thousands of times per second.
+//! Log deduplication for recurring conditions. An episode is a period during which a condition,
+//! such as a full disk, holds. It is logged once when it begins and once when it ends, even if the
+//! condition is observed thousands of times per second.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ pub struct Episode {
     /// How long the condition must be absent before the episode ends, so that a flapping condition
     /// is reported as one episode.
     quiet: Duration,
-    /// Lets the healthy path skip the lock.
+    /// True while an episode is in progress. Lets the common case, with no episode, skip the lock.
     open: AtomicBool,
     met: Mutex<Option<OpenEpisode>>,
 }

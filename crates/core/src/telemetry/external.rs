@@ -44,8 +44,8 @@ impl ExternalHistogram {
         Self { desc: desc(name_and_help, &[]), units_in_one, bounded, kept: Arc::default() }
     }
 
-    /// Replaces the counts. Stale counts from a concurrent scrape are ignored, because Prometheus
-    /// would interpret a decrease as a restart.
+    /// Replaces the counts. Counts that are older than the stored ones, as a slower concurrent
+    /// scrape may supply, are ignored because Prometheus would interpret a decrease as a restart.
     pub fn set(&self, buckets: &[u64], sum: u64) {
         let mut kept = self.kept.lock();
         if buckets.iter().sum::<u64>() >= kept.count() {

@@ -37,8 +37,9 @@ const LINES_MAX: usize = 16_384;
 /// Maximum time to wait for a blocked destination at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The openraft modules that log an error when a group stops. They are muted because groups stop at
-/// every shutdown, and any other stop terminates the node, which logs the cause once.
+/// The openraft modules that log an error whenever a Raft group stops. They are muted because a
+/// stop during shutdown is normal, and any other stop terminates the node, which logs the cause
+/// itself.
 const SHUTDOWN_TARGETS: [&str; 5] = [
     "openraft::core::heartbeat::worker",
     "openraft::core::raft_core",
@@ -238,7 +239,7 @@ mod tests {
             tracing::warn!(target: "kvstore::api", "slow");
             tracing::info!(target: "h2::codec", "chatter");
         });
-        // Both hold the queue, and dropping them flushes it.
+        // The dispatcher and the guard both hold the log queue, so drop both to flush it.
         drop((dispatch, guard));
         String::from_utf8(output.0.lock().clone()).expect("the log is UTF-8")
     }

@@ -348,7 +348,8 @@ pub(super) fn labelled(labels: &[(&str, &str)]) -> proto::Metric {
     proto::Metric::from_label(labels.iter().map(pair).collect())
 }
 
-/// Reads [`Operation`]s as a counter by op and outcome and a histogram by op.
+/// Exports the [`Operation`] histograms as two metrics: a counter labelled by `op` and `outcome`,
+/// and a latency histogram labelled by `op`.
 struct OperationsCollector {
     operations: Arc<[Operation; Op::ALL.len()]>,
     total: Desc,

@@ -22,7 +22,7 @@ pub struct Reading {
     pub description: String,
     /// The unit, if the name states one.
     pub base_unit: Option<&'static str>,
-    /// The sums over all series that match.
+    /// The metric's values, summed over all series that match the requested tags.
     pub measurements: Measurements,
     /// The labels that the request did not filter on, with their values.
     pub available_tags: BTreeMap<String, BTreeSet<String>>,
@@ -35,14 +35,15 @@ pub enum Measurements {
     Count(f64),
     /// The value of a gauge.
     Value(f64),
-    /// The values of a histogram. Only the buckets are kept, so `max` is the bound of the highest
-    /// bucket in use. It is exact for a single value.
+    /// The values of a histogram. Individual samples are not stored, so `max` is an estimate: the
+    /// upper bound of the highest non-empty bucket, capped at the sum. It is exact if there is only
+    /// one sample.
     Distribution {
         /// Number of values.
         count: f64,
         /// Sum of the values.
         total: f64,
-        /// Upper bound of the values, except those above all buckets.
+        /// An upper bound for the samples, except for samples in the `+Inf` bucket.
         max: f64,
     },
 }
@@ -130,7 +131,8 @@ fn measure(kind: MetricType, series: &[&Metric]) -> Measurements {
             let histograms = || series.iter().map(|metric| metric.get_histogram());
             let max = histograms().map(|histogram| {
                 let full = histogram.get_sample_count();
-                // Take the lowest bucket that holds all values, or the highest one.
+                // Use the first bucket whose cumulative count includes all samples, or else the
+                // last finite bucket.
                 let buckets = histogram.get_bucket();
                 let top = buckets.iter().find(|bucket| bucket.cumulative_count() == full);
                 let bound =
@@ -150,7 +152,8 @@ fn measure(kind: MetricType, series: &[&Metric]) -> Measurements {
     }
 }
 
-/// Writes one family. A counter is named without `_total`, its sample with it.
+/// Writes one metric family in OpenMetrics format. For a counter, the family name omits the
+/// `_total` suffix and the sample name includes it.
 fn open_metrics_family(text: &mut String, family: &MetricFamily) {
     let name = family.name();
     let (kind, base) = match family.get_field_type() {

@@ -189,7 +189,8 @@ impl SlowList {
         self.evict_expired(&mut kept, ended);
     }
 
-    /// Removes the calls that have expired at `now`, and updates the thresholds for the fast path.
+    /// Removes the calls that have expired at `now`. Also updates `shortest` and `outdated_at`,
+    /// which let most calls skip the lock.
     fn evict_expired(&self, kept: &mut Vec<RetainedCalls>, now: Instant) {
         kept.retain(|kept| now.saturating_duration_since(kept.ended) < KEPT_FOR);
         let last = kept.last().filter(|_| kept.len() == KEPT_MAX);

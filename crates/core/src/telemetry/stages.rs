@@ -10,8 +10,8 @@
 //! All commands in an entry share one [`EntryTimings`] for the last three stages. Each command
 //! therefore costs one subtraction and two relaxed atomic adds, without locks or allocations.
 //!
-//! A call wrapped in [`timed`] obtains the stages of the write that it waited for. The write's
-//! ticket reports them through a task-local variable.
+//! [`timed`] runs a call and returns the stage timings of the write that the call waited for. The
+//! write's `Ticket` (the future for its outcome) passes the timings through a task-local variable.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -60,7 +60,8 @@ impl EntryTimings {
     /// Creates the timings of an entry from the times at which it was created (`taken`), synced on
     /// the leader (`durable`), `committed` and `applied`.
     pub fn new(taken: Instant, durable: Instant, committed: Instant, applied: Instant) -> Self {
-        // The other voters may be faster than the leader's disk.
+        // Followers may form a quorum before the leader's own sync finishes. The `majority` stage
+        // is zero in that case.
         let committed = committed.max(durable);
         let stages = Stages {
             queue: Duration::ZERO,
@@ -108,7 +109,8 @@ pub fn tell(stages: Stages) {
     });
 }
 
-/// `kvstore_stage_duration_seconds`. Clones are handles to the same counts.
+/// The per-stage latency histograms, exported as `kvstore_stage_duration_seconds`. Clones share the
+/// same counts.
 #[derive(Clone)]
 pub struct StageTimings {
     desc: Desc,

@@ -16,7 +16,7 @@ use prometheus::proto;
 /// Number of finite buckets. The last bound is 2^26 us.
 const BOUNDED: usize = 27;
 
-/// One more bucket for longer durations.
+/// Total number of buckets: the finite buckets, plus `+Inf` for longer durations.
 const BUCKETS: usize = BOUNDED + 1;
 
 /// Maximum number of stripes. Additional threads share stripes.
@@ -104,7 +104,7 @@ impl Totals {
         &self.buckets
     }
 
-    /// Adds another total.
+    /// Returns the sum of these totals and `other`.
     pub(super) fn and(mut self, other: &Self) -> Self {
         for (total, more) in self.buckets.iter_mut().zip(&other.buckets) {
             *total += more;
@@ -113,7 +113,7 @@ impl Totals {
         self
     }
 
-    /// Converts the totals for Prometheus: cumulative counts, seconds.
+    /// Converts the totals to a Prometheus histogram, with cumulative counts and times in seconds.
     pub(super) fn to_proto(&self) -> proto::Histogram {
         let mut below = 0;
         let buckets = (0..BOUNDED)
@@ -133,8 +133,8 @@ impl Totals {
     }
 }
 
-/// Returns the bucket of a duration: the smallest power of two of a microsecond that is not below
-/// it.
+/// Returns the bucket index for a duration: the smallest `n` for which the duration is at most
+/// `2^n` microseconds.
 #[inline]
 const fn bucket(nanos: u64) -> usize {
     let micros = nanos.div_ceil(1_000);

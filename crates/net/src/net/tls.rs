@@ -222,8 +222,8 @@ struct Identity {
     facts: CertificateInfo,
 }
 
-/// The crypto provider for all connections. rustls has no default when a build includes two
-/// providers.
+/// Returns the crypto provider for all connections. It is chosen explicitly because rustls has no
+/// default when a build includes two providers.
 pub fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
         LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));

@@ -11,12 +11,13 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
-/// Initial buffer size. `BytesMut` does not remember a smaller original capacity, and would regrow
-/// from zero.
+/// Initial buffer size. It is no smaller than 1 KiB because `BytesMut` does not remember an
+/// original capacity below that, and would regrow the buffer from zero.
 const BUFFER_BYTES: usize = 1 << 10;
 
-/// Buffered size at which a stream flushes its messages. Small messages then fit in two HTTP/2
-/// frames, and the buffer does not double again.
+/// Number of buffered bytes at which a stream flushes its messages. It is just under 32 KiB, so
+/// that a batch of small messages fits in two 16 KiB HTTP/2 frames and the buffer does not have to
+/// double again.
 const SEND_BYTES: usize = 31 << 10;
 
 /// A gRPC codec that encodes `T` and decodes `U` with small initial buffers.

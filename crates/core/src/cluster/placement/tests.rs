@@ -21,14 +21,14 @@ enum Change {
     Replicate(u32),
 }
 
-/// The kinds of changes in a history.
+/// The kinds of changes that a generated test sequence contains.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Kind {
     /// Identical nodes join and leave.
     Alike,
     /// Nodes with different weights and zones join and leave.
     Unlike,
-    /// Anything.
+    /// All kinds of changes.
     Any,
 }
 
@@ -119,7 +119,7 @@ fn moved(before: &Placement, after: &Placement) -> Vec<(usize, NodeName)> {
         .collect()
 }
 
-/// Counts the replicas that are gone although their node remains.
+/// Counts the replicas that were removed from nodes which are still members in `after`.
 fn given_up(before: &Placement, after: &Placement) -> usize {
     let pairs = before.shards.iter().zip(&after.shards);
     let lost = pairs.flat_map(|(before, after)| before.iter().filter(|it| !after.contains(it)));
@@ -286,8 +286,9 @@ proptest! {
             }
             if after.topology.members.len() < before.topology.members.len() {
                 let all_stayed = given_up(before, after) == 0;
-                // The flow must agree. If all replicas stayed, check that only for few shards,
-                // where it is cheap.
+                // Replicas on the remaining nodes must stay exactly if the maximum flow shows that
+                // they can. The flow is expensive to compute, so if all replicas stayed, it is only
+                // checked for small shard counts.
                 if !all_stayed || shards < 16 {
                     prop_assert_eq!(all_stayed, all_could_stay(before, after));
                 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterState, NodeName, UnknownFields};
 use crate::types::ShardId;
 
-/// The meta group's number among the records. Shards have their own numbers.
+/// The key of the meta group's check record. A shard's record uses the shard id as its key.
 const META: u32 = u32::MAX;
 
 /// A check that did not pass is repeated after the interval divided by this number.
@@ -18,7 +18,8 @@ const RETRY_DIVISOR: u64 = 8;
 pub enum CheckOutcome {
     /// All replicas were equal and intact at this log index.
     Passed { index: u64 },
-    /// Replicas differed at this log index. `diverged` is empty if there was no majority.
+    /// Replicas differed at this log index. `diverged` lists the nodes that differed from the
+    /// majority, and is empty if no majority agreed on one state.
     Mismatch { index: u64, diverged: Vec<NodeName> },
     /// The check neither passed nor found a mismatch.
     Incomplete,
@@ -45,7 +46,8 @@ impl CheckRecord {
     fn is_due(&self, now_ms: u64, interval_ms: u64) -> bool {
         let passed = self.passed_ms == self.started_ms && self.diverged.is_none();
         let wait_ms = if passed { interval_ms } else { interval_ms / RETRY_DIVISOR };
-        // A time far in the future came from a wrong clock, and must not suspend the schedule.
+        // Use the absolute difference, because a start time far in the future, recorded by a wrong
+        // clock, would otherwise suspend the schedule.
         now_ms.abs_diff(self.started_ms) >= wait_ms
     }
 }
@@ -62,8 +64,8 @@ impl ClusterState {
         std::iter::once(META).chain(self.serving().map(|(id, _)| id.0))
     }
 
-    /// Returns the group that has waited longest among those that are due for a check. No group is
-    /// due during the split, which is about to replace the shard.
+    /// Among the Raft groups that are due for a check, returns the group whose last check is the
+    /// oldest. No group is due during a split, because the unsplit shard is about to be replaced.
     #[doc(hidden)]
     pub fn due_check(&self, now_ms: u64, interval_ms: u64) -> Option<u32> {
         if self.is_splitting() {
@@ -76,7 +78,8 @@ impl ClusterState {
         self.checked_groups().filter(is_due).min_by_key(started)
     }
 
-    /// Records that the check of the [due](Self::due_check) group starts, and returns that group.
+    /// Picks the next [due](Self::due_check) group, records that its check starts at `now_ms`, and
+    /// returns the group.
     #[doc(hidden)]
     pub fn claim_check(&mut self, now_ms: u64, interval_ms: u64) -> Option<u32> {
         let group = self.due_check(now_ms, interval_ms)?;
@@ -105,8 +108,9 @@ impl ClusterState {
         record.started_ms = started_ms;
     }
 
-    /// Returns the groups with an unresolved mismatch: the shard's number for clients, or `None`
-    /// for the meta group, and the diverged nodes. There are no nodes if there was no majority.
+    /// Returns the groups with an unresolved mismatch. Each item has the shard number that clients
+    /// see (`None` for the meta group), and the nodes that differed from the majority. The node
+    /// list is empty if no majority agreed on one state.
     #[doc(hidden)]
     pub fn mismatches(&self) -> impl Iterator<Item = (Option<ShardId>, &[NodeName])> {
         self.checked_groups().filter_map(|group| {
@@ -115,7 +119,8 @@ impl ClusterState {
         })
     }
 
-    /// Returns the time since which every group has passed a check; 0 if some group never has.
+    /// Returns the oldest of the groups' last passed checks, as its start time. Returns 0 if some
+    /// group has never passed a check.
     #[doc(hidden)]
     pub fn all_checked_since_ms(&self) -> u64 {
         let passed = |group| self.checks.get(&group).map_or(0, |record| record.passed_ms);

@@ -13,7 +13,7 @@
 //! | [`ClusterState::report`] drops the retired number once no membership contains it | the shard's leader |
 //!
 //! A number can only be retired if the group has a quorum without it, because the change could not
-//! commit otherwise. The error says so.
+//! commit otherwise. Without that quorum, the request fails with an error that explains this.
 //!
 //! Used by `node/corruption`.
 
@@ -50,8 +50,8 @@ impl ClusterState {
             Some(ReplicaChange { add: Some((coming, _)), cancelled, .. }) if *coming == replica => {
                 *cancelled = true;
             }
-            // The shard is shedding a surplus replica. Remove this one instead, because removing a
-            // healthy replica could cost the quorum.
+            // The change in progress removes a surplus replica. Make it remove the retired replica
+            // instead, because removing a healthy replica could cost the quorum.
             Some(ReplicaChange { add: None, remove, .. }) => *remove = Some(replica),
             _ => {}
         }

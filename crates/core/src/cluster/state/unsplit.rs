@@ -10,9 +10,9 @@
 //! | [`ClusterState::claim_split`] assigns a number to an attempt to copy all rows | the leader of the unsplit shard |
 //! | [`ClusterState::end_split`] removes the unsplit shard once the children have all rows | the leader of the unsplit shard |
 //!
-//! A claim fences off all earlier attempts, whose [`ClusterState::end_split`] is then rejected. The
-//! unsplit shard can therefore accept writes again as soon as a new attempt is claimed.
-//! `node/controller/splitting` performs the copy.
+//! Claiming a new attempt number fences off all earlier attempts: [`ClusterState::end_split`]
+//! rejects them. The unsplit shard can therefore accept writes again as soon as a new attempt is
+//! claimed. `node/controller/splitting` performs the copy.
 
 use std::collections::BTreeSet;
 
@@ -88,9 +88,9 @@ impl ClusterState {
         }
     }
 
-    /// Reserves 2^32 attempt numbers for importing rows from outside the cluster, and returns the
-    /// first. They are above `newest` and all earlier split attempts, and below all later split
-    /// attempts.
+    /// Reserves 2^32 copy attempt numbers for importing rows from outside the cluster, as a restore
+    /// does, and returns the first number. The reserved numbers are above `newest` and all earlier
+    /// split attempts, and below all later split attempts.
     ///
     /// # Errors
     ///

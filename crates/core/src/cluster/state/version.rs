@@ -3,7 +3,7 @@
 //! | event | cluster version |
 //! |---|---|
 //! | the cluster bootstraps | the newest that all initial members support, once each has reported its release |
-//! | a node that does not support the version tries to join | unchanged: the write that would admit the node rejects it |
+//! | a node that does not support the version tries to join | unchanged, and the join is rejected |
 //! | all nodes support a newer version, and have been up for an hour | the newer version (`node/controller/reconcile`) |
 //!
 //! Until the version is raised, any node can be rolled back to its previous release. Afterwards

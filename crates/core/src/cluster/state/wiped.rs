@@ -12,9 +12,9 @@
 //! | [`ClusterState::plan`] adds the new replicas, one at a time | the leader of the meta group |
 //!
 //! A lost directory is indistinguishable from a temporarily unreachable one. A name is therefore
-//! released only after a long absence, and any response from the old directory cancels the release.
-//! If the old directory returns after the name was reassigned, the members reject it because its
-//! incarnation no longer matches.
+//! released only after a long absence, and the release is cancelled if the node responds with its
+//! old directory. If the old directory returns after the name was reassigned, the members reject it
+//! because its incarnation no longer matches.
 //!
 //! A node can only be renewed if each of its groups has a quorum without it. The meta group needs
 //! no such check, because committing the write proves that it has a quorum.
@@ -160,7 +160,7 @@ impl ClusterState {
 }
 
 impl Shard {
-    /// True if `node` has a voting replica with its data.
+    /// True if `node` has a voting replica that has not been retired after a data loss.
     pub fn votes_on(&self, node: &NodeName) -> bool {
         self.voters.iter().any(|(replica, on)| on == node && !self.void.contains(replica))
     }
@@ -184,7 +184,7 @@ mod tests {
         list.iter().copied().map(NodeName::from).collect()
     }
 
-    /// The node with an empty data directory.
+    /// Returns the join request of the node `name` after its data directory was wiped.
     fn wiped(name: &str) -> JoiningNode {
         JoiningNode { incarnation: Incarnation(Uuid::from_u128(99)), ..newcomer(name) }
     }
@@ -244,7 +244,8 @@ mod tests {
         let TransitionError(why) = state.admit(wiped("n3")).expect_err("it was not renewed");
         assert!(why.ends_with("let the node rejoin with: kvstore node renew n3"), "{why}");
         state.renew(&"n3".into()).expect("it is silent");
-        // The old directory responds after all.
+        // The node turns out to be reachable with its old data directory, which cancels the release
+        // of its name.
         silence(&mut state, &[]);
         state.admit(wiped("n3")).expect_err("the name is taken");
         assert!(state.renew(&"n9".into()).is_err());

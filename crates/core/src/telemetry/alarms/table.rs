@@ -25,7 +25,7 @@ const FILES_MAX: [f64; 2] = [0.8, 0.7];
 /// Clock offset in seconds: the thresholds that raise and clear `clocks_apart`.
 const CLOCKS_APART: [f64; 2] = [2.0, 1.0];
 
-/// How long before a certificate expires `certificate_ends` is raised.
+/// The `certificate_ends` alarm is raised when a certificate expires within this time.
 const EXPIRES_WITHIN: Duration = Duration::from_hours(14 * 24);
 
 /// The observations of a node and its cluster from which alarms are evaluated. Unknown values keep
@@ -42,9 +42,11 @@ pub struct AlarmInputs {
     pub behind: Vec<String>,
     /// Descriptions of corrupt files.
     pub damaged: Vec<String>,
-    /// Replicas that differed from their majority, until a later consistency check passes.
+    /// Replicas whose state differed from the majority of their group in a consistency check. They
+    /// stay listed until a later check passes.
     pub diverged: Vec<String>,
-    /// Shards whose replicas differed without a majority, until a later check passes.
+    /// Shards whose replicas differed in a consistency check, with no majority agreeing on one
+    /// state. They stay listed until a later check passes.
     pub inconsistent: Vec<String>,
     /// True if the engine rejects writes because of a disk failure.
     pub is_read_only: bool,
@@ -86,10 +88,10 @@ pub struct ScheduledBackups {
 #[doc(hidden)]
 pub struct AlarmDefinition {
     pub name: &'static str,
-    /// The condition, for the alarm reference.
+    /// Describes the condition in the generated alarm documentation.
     pub description: &'static str,
     pub severity: Severity,
-    /// How long the condition has to hold.
+    /// How long the condition must hold before the alarm is raised.
     pub after: Duration,
     /// Returns the alarm's text if the condition holds. The flag is true if the alarm is already
     /// raised, which selects the threshold for hysteresis.

@@ -9,7 +9,8 @@ const SAMPLE_EVERY: Duration = Duration::from_mins(1);
 /// Number of samples to keep: one hour's worth, plus the newest.
 const SAMPLES_MAX: usize = 61;
 
-/// Minimum observation window, because compactions use space temporarily and distort a shorter one.
+/// Minimum observation window. Compactions use extra space temporarily, which would distort the
+/// trend of a shorter window.
 const OBSERVED_MIN: Duration = Duration::from_mins(15);
 
 /// The free space of a disk over the last hour.

@@ -81,7 +81,7 @@ impl<W: Write> Write for Lines<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        // The next line reports the failure.
+        // Ignore a flush error, because writing the next log line will report the failure.
         let _ = self.writer.flush();
         Ok(())
     }
@@ -194,7 +194,7 @@ fn append(path: &Path) -> io::Result<(File, (u64, u64))> {
 mod tests {
     use super::*;
 
-    /// Accepts a number of bytes, then fails.
+    /// A writer that accepts a limited number of bytes and then fails, like a full disk.
     struct Full(Vec<u8>, usize);
 
     impl Write for Full {

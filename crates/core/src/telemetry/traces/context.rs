@@ -166,7 +166,8 @@ pub fn read_state<'a>(values: impl Iterator<Item = &'a [u8]>) -> String {
     state
 }
 
-/// The key of a member; `None` if the member is malformed.
+/// Returns the key of one `key=value` member of a `tracestate`, or `None` if the member is
+/// malformed.
 fn member_key(member: &[u8]) -> Option<&[u8]> {
     let (key, value) = member.split_at(member.iter().position(|byte| *byte == b'=')?);
     let value = &value[1..];
@@ -242,7 +243,7 @@ mod tests {
 
     use super::*;
 
-    /// The example of the specification.
+    /// The example `traceparent` from the W3C specification.
     const EXAMPLE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     fn state(values: &[&str]) -> String {

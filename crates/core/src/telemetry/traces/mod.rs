@@ -1,8 +1,8 @@
 //! Distributed tracing: head-based sampling of calls, and the [`Span`]s that a node exports to a
 //! collector.
 //!
-//! 1. `api/traced` extracts a call's trace context and calls [`Tracer::samples`], which costs one
-//!    comparison for an unsampled call.
+//! 1. `api/middleware/trace` extracts a call's trace context and calls [`Tracer::samples`], which
+//!    costs one comparison for an unsampled call.
 //! 2. A sampled call has an [`ActiveSpan`] on each node that it reaches. The [`TraceContext`] is
 //!    propagated between nodes to link the spans.
 //! 3. Finished spans wait in a bounded queue until `server/traces` exports them. If the queue is

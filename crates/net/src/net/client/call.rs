@@ -89,7 +89,8 @@ impl CallPolicy {
         Self { repeat: RetryCondition::Write, timeout: Some(LONG_TIMEOUT), sends_deadline: false }
     }
 
-    /// Policy for one step of a long-running mutation. The caller continues with the remainder.
+    /// Policy for one call of a long-running mutation, such as a range delete. The node may do only
+    /// part of the work, and the caller then sends another request for the rest.
     pub(super) const fn part() -> Self {
         Self { repeat: RetryCondition::Unsent, timeout: Some(LONG_TIMEOUT), sends_deadline: false }
     }

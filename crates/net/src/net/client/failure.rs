@@ -74,7 +74,8 @@ impl Failure {
                 return Self::unconnected(endpoint, ChannelClosed);
             }
             let message = one_line(&format!("{}: {}", endpoint.url(), with_root(status)));
-            // A node that lacks the method has not run it.
+            // UNIMPLEMENTED means that the node lacks the method, so the call was definitely not
+            // applied.
             return Self::new(status.code(), "", message, status.code() != Code::Unimplemented);
         };
         Self {
@@ -99,7 +100,7 @@ impl Failure {
         self.refused_tls
     }
 
-    /// True if tonic's own timer, set from the deadline, ended the call.
+    /// True if the call was ended by tonic's client-side deadline timer, and not by the node.
     pub(super) fn is_own_deadline(status: &Status) -> bool {
         let mut next = status.source();
         while let Some(error) = next {
@@ -128,17 +129,18 @@ impl Failure {
         self.reason.is_empty() && self.is_transient()
     }
 
-    /// True if this response also determines the outcome of earlier attempts. A node that rejects a
-    /// request because of its content has checked the request id.
+    /// True if this error also determines the outcome of earlier attempts. That holds when a node
+    /// rejects the request because of its content, since the node has then already checked the
+    /// request id for an earlier result.
     fn is_definitive(&self) -> bool {
         let settling =
             matches!(self.code, Code::InvalidArgument | Code::Aborted | Code::FailedPrecondition);
         settling && !self.reason.is_empty()
     }
 
-    /// Adjusts the failure of a write for earlier attempts that may have been applied. A definitive
-    /// response from a node also covers those attempts, because the node deduplicates by request
-    /// id.
+    /// Converts the failure of a write to OUTCOME_UNKNOWN if this attempt or an earlier one
+    /// (`maybe_applied`) may have been applied. A definitive rejection is not converted, because
+    /// the node deduplicates by request id, so the rejection also covers the earlier attempts.
     pub(super) fn for_write(mut self, maybe_applied: bool) -> Self {
         self.maybe_applied = !self.is_definitive() && (maybe_applied || self.maybe_applied);
         if self.maybe_applied && self.reason != "OUTCOME_UNKNOWN" {

@@ -61,8 +61,8 @@ use crate::proto::v1::{
     TxnRequest, TxnResponse, WatchRequest,
 };
 
-/// Maximum response size. A page can be configured to be up to 256 MiB, and the rest allows for
-/// encoding overhead.
+/// Maximum response size. A range page can be configured to be up to 256 MiB, and the remaining 44
+/// MiB allow for encoding overhead.
 const RESPONSE_BYTES_MAX: usize = 300 << 20;
 
 /// A client of one cluster. It can be shared by reference for concurrent calls.
@@ -285,7 +285,7 @@ fn admin(channel: Channel) -> AdminServiceClient<Channel> {
     AdminServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
-/// Returns 128 random bits.
+/// Generates a request id: a random UUID.
 fn request_id() -> String {
     Uuid::new_v4().simple().to_string()
 }

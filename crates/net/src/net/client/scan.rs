@@ -90,8 +90,9 @@ impl<'a> Scan<'a> {
         if rest.reverse {
             rest.end_key.clone_from(last);
         } else {
-            // The last key is returned again and skipped, because its successor may be too long for
-            // a range bound.
+            // Resume at the last key received, and skip that key when the node returns it again.
+            // Resuming at the next possible key is not an option, because that key may exceed the
+            // length limit for range bounds.
             rest.start_key.clone_from(last);
             rest.limit = rest.limit.map(|limit| limit.saturating_add(1));
         }

@@ -59,7 +59,8 @@ impl<'a> Watch<'a> {
             let policy = CallPolicy::stream(self.client.timeout);
             self.stream = Some(self.client.call(policy, &self.request, watch).await?);
             self.has_begun = true;
-            // An interrupted initial snapshot is sent again from the start.
+            // The node resends an interrupted initial snapshot from the start, so return a reset to
+            // make the caller discard the partial snapshot.
             let reset = WatchResponse { reset: true, ..WatchResponse::default() };
             return Ok(std::mem::take(&mut self.is_partial).then_some(reset));
         };
@@ -75,8 +76,9 @@ impl<'a> Watch<'a> {
         };
         self.waits = Backoff::default();
         if message.reset {
-            // The caller discards all keys on a reset, so resuming from the old token would not be
-            // enough.
+            // The caller discards all keys on a reset. If the stream breaks before the next token,
+            // the client must therefore request a full snapshot instead of resuming from the old
+            // token.
             self.request.token.clear();
             self.request.state = true;
         }

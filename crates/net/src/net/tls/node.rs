@@ -141,7 +141,8 @@ impl NodeFiles {
         &self.ends
     }
 
-    /// The secrets accepted from other nodes. This node authenticates with the first.
+    /// The secrets accepted from other nodes. This node authenticates itself with the first secret
+    /// in the list.
     pub fn secrets(&self) -> &[String] {
         &self.secrets
     }
@@ -222,9 +223,10 @@ fn peer_client(
     Ok(config)
 }
 
-/// Verifies the certificate of a dialed peer. The name is checked later, against the node id that
-/// the peer authenticates as. Without `roots`, any certificate is accepted, because the proof of
-/// the cluster secret is bound to the channel.
+/// Verifies the peer's certificate on an outgoing connection. The certificate's name is checked
+/// later, against the node id that the peer authenticates as. Without `roots`, any certificate is
+/// accepted. That is safe because the peer must still prove knowledge of the cluster secret, and
+/// the proof is bound to this TLS connection.
 #[derive(Debug)]
 struct PeerVerifier {
     roots: Option<Arc<RootCertStore>>,
