@@ -28,9 +28,10 @@ const ADDRESS_BYTES_MAX: usize = 253 + 6;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmissionResult {
     /// The [`revision`](crate::cluster::ClusterIdentity::revision) of this member list. It is
-    /// higher than that of the last list without the new node.
+    /// higher than the revision of any earlier list that did not contain the new node.
     pub revision: u64,
-    /// All members, including the new node, with their incarnations and addresses.
+    /// All members, including the new node, each with its incarnation (the unique id of its data
+    /// directory) and address.
     pub members: BTreeMap<NodeName, (Incarnation, String)>,
     /// The id of the new node's replica in the metadata group, which stores the member list.
     pub meta_replica: u64,

@@ -33,7 +33,7 @@ impl Batch {
         self.frames.is_empty()
     }
 
-    /// Bytes of the messages and their frames.
+    /// Returns the total size of the messages, including the overhead of their frames.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }

@@ -32,7 +32,8 @@ use crate::proto::raft::{
 /// The timeout for connecting and completing the handshake, and separately for opening a stream.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A direct lane is closed after this long without data.
+/// A direct lane (a peer connection that bypasses HTTP/2, see `wire`) is closed after this long
+/// without incoming data.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// HTTP/2 keepalive settings that detect an unresponsive node as quickly as a direct lane does.
@@ -233,9 +234,9 @@ async fn handshake(
     Ok(peer)
 }
 
-/// Converts an error from the server, and checks whether it means that this node was removed.
-/// Locally generated rejections must not pass through here, because their reasons describe the
-/// other node.
+/// Converts an error status from the server, and marks this node as removed from the cluster if the
+/// server's rejection says so. Do not pass in a rejection that this node generated: a reason such
+/// as `NotAMember` would then be about the server, but would be applied to this node.
 fn refused(local: &LocalPeer, status: Status) -> DialError {
     let error = DialError::from(status);
     if let DialError::Refused(refusal) = &error {

@@ -1,5 +1,5 @@
-//! The server side of a lane: starts handling messages in order, runs the handlers concurrently,
-//! and sends each reply as soon as it is ready.
+//! The server side of a lane (an ordered peer channel): starts handling messages in order, runs the
+//! handlers concurrently, and sends each reply as soon as it is ready.
 //!
 //! The connection drives this stream by polling it for replies. Each poll first starts new
 //! messages, then yields the finished replies.
@@ -43,7 +43,8 @@ pub struct Exchange<M> {
     arrived: vec::IntoIter<Frame>,
     working: FuturesUnordered<PendingRequest>,
     working_bytes: usize,
-    /// Completes when the peer may no longer be served.
+    /// Completes when this node must stop serving the peer, because this node is stopping or the
+    /// peer is no longer a member.
     over: BoxFuture<'static, PeerRejection>,
     end: Option<Result<(), Status>>,
 }

@@ -1,6 +1,6 @@
-//! The [`Transport`] implementation over the gRPC port. Each pair of node and lane has a [`Link`]
-//! with its own connection, so that one lane cannot block another. Each file transfer also gets its
-//! own connection.
+//! The [`Transport`] implementation over the gRPC port. For every peer, each lane (traffic class)
+//! has a [`Link`] with its own connection, so that one lane cannot block another. Each file
+//! transfer also gets its own connection.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;

@@ -180,13 +180,14 @@ pub(super) struct Peer {
     pub(super) formed: Option<ClusterIdentity>,
     /// The session token, valid for one stream or one call.
     pub(super) token: Bytes,
-    /// How long the stream may last.
+    /// How long the client may use a stream before it must open a new stream; `None` means no
+    /// limit.
     pub(super) stream_age: Option<Duration>,
 }
 
 impl ClientHandshake {
-    /// Starts a handshake as `who`, in the membership state `standing`. `to` is the expected
-    /// server; `None` accepts any node.
+    /// Starts a handshake for the local node `who`, whose membership state is `standing`. `to` is
+    /// the name that the server must have; `None` accepts any node.
     pub(super) fn new(
         who: &PeerIdentity,
         standing: &MembershipState,
@@ -304,7 +305,8 @@ pub(super) enum Claim {
     Founder,
     /// A node that wants to join.
     Candidate,
-    /// A member, according to the given revision of the member list or a later one.
+    /// A node that claims to be a member as of the given revision of the member list, or a later
+    /// revision.
     Member {
         /// The revision of the member list that the node has.
         revision: u64,
@@ -463,7 +465,8 @@ impl ServerHandshake {
     }
 }
 
-/// Checks the role that `node` claims, and its incarnation, against the member list `ours`.
+/// Checks the role and the incarnation that the peer `node` claims against this node's member list,
+/// `ours`.
 pub(super) fn check(
     ours: &ClusterIdentity,
     node: &NodeName,

@@ -5,8 +5,8 @@
 //!   Joining is idempotent, so a node that crashes partway through simply retries.
 //! * An incompatible node is rejected by the first seed that it reaches, and fails with that
 //!   error.
-//! * A node whose data directory was wiped waits until the cluster renews it, which lets it
-//!   rejoin under its old id.
+//! * A node whose data directory was wiped waits until the cluster lets it rejoin under its old id,
+//!   either through `kvstore node renew` or automatically (`kvstore.cluster.renew: auto`).
 //! * An existing member sends the same request when its address has changed, or when it has
 //!   lost the earlier response.
 //!
@@ -130,9 +130,11 @@ fn endpoints(local: &LocalPeer, seeds: &[Endpoint]) -> Vec<Endpoint> {
 fn is_permanent(local: &LocalPeer, refusal: &PeerRejection) -> bool {
     let is_member = matches!(local.standing(), MembershipState::Formed(_));
     match refusal.reason {
-        // If this node is already a member, the address is what is wrong, so try the others.
+        // If this node is already a member, then the contacted address merely belongs to another
+        // cluster, so the remaining addresses are still worth trying.
         Reason::AnotherCluster => !is_member,
-        // A member has been replaced for good, whereas a wiped node can wait to be renewed.
+        // If this node is a member, a node with another data directory has permanently taken over
+        // its name. Otherwise this node was wiped, and can wait to rejoin under its old id.
         Reason::AnotherIncarnation => is_member,
         reason => reason.is_final(),
     }

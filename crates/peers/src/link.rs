@@ -1,5 +1,5 @@
-//! The client side of a lane to one node: pipelines calls in order over one stream, and matches
-//! replies by id.
+//! The client side of a lane (an ordered peer channel) to one node: pipelines calls in order over
+//! one stream, and matches replies by id.
 //!
 //! ```text
 //! call -> waiting -> (batched when the stream is writable) -> in flight -> reply
@@ -89,7 +89,7 @@ struct State {
     next_id: u64,
     /// The generation number of the current stream, incremented whenever a stream ends.
     streams: u64,
-    /// Since when calls have been in flight without any reply arriving.
+    /// The start of the current period in which calls have been in flight but no reply has arrived.
     silent_since: Instant,
     round_trip: RoundTrip,
     /// How many seconds the peer's clock is ahead, according to its last keepalive.
@@ -168,7 +168,7 @@ impl Link {
         Self { shared, task }
     }
 
-    /// True if its stream is open.
+    /// True if the link's stream is open or draining.
     pub(super) fn is_open(&self) -> bool {
         matches!(self.shared.state.lock().phase, Phase::Open | Phase::Draining)
     }
@@ -178,7 +178,8 @@ impl Link {
         self.shared.state.lock().phase == Phase::Idle
     }
 
-    /// True if the last attempt to open a stream has failed, even while the next one runs.
+    /// True if the last completed attempt to open a stream failed. Stays true while a retry is in
+    /// progress.
     pub(super) fn is_down(&self) -> bool {
         self.shared.state.lock().failed
     }
@@ -297,8 +298,8 @@ impl Shared {
         Ok((Waiter { shared: Arc::clone(self), id }, receiver))
     }
 
-    /// Returns true if a stream should be opened now, because a call is queued or the last stream
-    /// `broke`. Sets the phase accordingly.
+    /// Returns true if a stream should be opened now, either because a call is queued or because
+    /// the previous stream failed (`broke` is true). Sets the phase accordingly.
     fn begin(&self, broke: bool) -> bool {
         let mut state = self.state.lock();
         let wanted = broke || !state.waiting.is_empty();
@@ -366,7 +367,8 @@ impl Shared {
         }
     }
 
-    /// Ends a draining stream and returns true if all its replies have arrived.
+    /// If the stream is draining and all outstanding replies have arrived, ends the stream and
+    /// returns true.
     fn drained(&self) -> bool {
         let mut state = self.state.lock();
         let drained = state.phase == Phase::Draining && state.in_flight.is_empty();
@@ -419,7 +421,8 @@ struct Outgoing {
     stream: u64,
     /// The time after which the stream stops writing, so that it can be replaced.
     until: Option<Instant>,
-    /// True once the stream has yielded to other tasks, so that they can add calls to the batch.
+    /// True if the stream has already returned `Pending` once for the next batch, which gives other
+    /// tasks a chance to queue more calls for that batch.
     gathered: bool,
 }
 

@@ -63,7 +63,8 @@ pub struct LocalPeer {
     expelled: watch::Sender<Option<Reason>>,
     /// The reason, as given by a member, why this node has not been admitted yet.
     waits: Mutex<Option<String>>,
-    /// Members whose name was presented with a different incarnation since they were last reached.
+    /// Members that appear to have lost their data directory: since this node last reached the
+    /// member, a node has connected under the member's name with a different incarnation.
     wiped: Mutex<BTreeSet<NodeName>>,
     /// Set on a node with a security directory.
     security: OnceLock<Arc<NodeSecurity>>,
@@ -222,8 +223,9 @@ impl LocalPeer {
         self.wiped.lock().contains(node)
     }
 
-    /// Records the incarnation of a `node` that connected without claiming membership. If a member
-    /// with that name has a different incarnation, it is marked as wiped.
+    /// Called when `node` connects without claiming to be a member. If the member list has a
+    /// different incarnation for that name, marks the member as wiped (it has lost its data
+    /// directory).
     pub(super) fn note_incarnation(&self, node: &NodeName, incarnation: Incarnation) {
         // Only members are recorded, which bounds the set.
         if let MembershipState::Formed(formed) = &*self.standing.borrow()
@@ -233,9 +235,10 @@ impl LocalPeer {
         }
     }
 
-    /// Handles a rejection from a peer, marking this node as expelled if the peer does not
-    /// recognize it as a member. A peer with an older member list would have accepted this node, so
-    /// the rejection proves that a newer list excludes it.
+    /// Handles a rejection from a peer. If the peer does not recognize this node as a member, marks
+    /// this node as removed from the cluster. That conclusion is safe because peers accept any node
+    /// whose member list is newer than their own, so the rejection cannot come from an outdated
+    /// list.
     pub(super) fn handle_rejection(&self, refusal: &PeerRejection) {
         let removed = matches!(refusal.reason, Reason::NotAMember | Reason::AnotherIncarnation);
         if removed && matches!(&*self.standing.borrow(), MembershipState::Formed(_)) {

@@ -153,7 +153,8 @@ impl PeerService {
         Ok((session, Arc::clone(receiver)))
     }
 
-    /// Returns the replies to `messages`, if `token` allows the stream.
+    /// Opens an exchange for the incoming `messages` and returns its stream of replies. Fails
+    /// unless the session `token` authorizes a stream.
     fn replies<M>(&self, token: &[u8], messages: M) -> Result<Exchange<M>, PeerRejection>
     where
         M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin,
@@ -165,7 +166,7 @@ impl PeerService {
     }
 }
 
-/// The token in the caller's metadata.
+/// Returns the session token from the request's gRPC metadata.
 fn token(metadata: &MetadataMap) -> Bytes {
     let token = metadata.get_bin(TOKEN_HEADER).and_then(|token| token.to_bytes().ok());
     token.unwrap_or_default()

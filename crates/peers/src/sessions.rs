@@ -24,14 +24,15 @@ const TOKEN_AGE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Session {
     pub(super) node: NodeName,
     pub(super) incarnation: Incarnation,
-    /// The role that it claims in the cluster.
+    /// The role that the peer claims in the cluster.
     pub(super) claim: Claim,
     /// True if the peer addressed this node by name. Otherwise it may only request to join.
     pub(super) addressed: bool,
 }
 
 impl Session {
-    /// Fails if the member list no longer supports the peer's claimed role.
+    /// Checks the peer's claimed role and incarnation against the current member list, which may
+    /// have changed since the handshake.
     pub(super) fn check(&self, standing: &MembershipState) -> Result<(), PeerRejection> {
         match standing {
             MembershipState::Formed(ours) => check(ours, &self.node, self.incarnation, self.claim),

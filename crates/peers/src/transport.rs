@@ -100,7 +100,8 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, Failure>>;
 }
 
-/// Handles requests from other nodes that are opaque to this layer.
+/// Handles requests from other nodes. The transport treats the requests and responses as opaque
+/// bytes.
 pub trait RequestHandler: Send + Sync + 'static {
     /// Handles a request from the authenticated node `from`. The handler must not send requests to
     /// other nodes, because a request may travel only one hop.

@@ -89,8 +89,9 @@ pub(super) struct Reader {
     packets: FramedRead<ReadHalf<Box<dyn Io>>, LengthDelimitedCodec>,
     silence_max: Duration,
     silence: Pin<Box<Sleep>>,
-    /// The number of buffered bytes of a partial packet when the timeout was last reset; `None` if
-    /// a packet has arrived since.
+    /// How many bytes of an incomplete packet had been received when the idle timeout was last
+    /// reset; `None` if a complete packet has arrived since. Used to detect progress within a large
+    /// packet.
     buffered: Option<usize>,
     is_trusted: bool,
     on_clock: Box<dyn Fn(Timestamp) + Send>,
@@ -191,8 +192,8 @@ impl Writer {
         self.write().await
     }
 
-    /// Sends `messages`, interleaved with keepalives, followed by an end packet or the stream's
-    /// rejection.
+    /// Sends `messages`, interleaved with keepalives. Finishes with an end packet, or with a
+    /// rejection packet if `messages` yields a rejection.
     pub(super) async fn send_all<M: Message>(
         &mut self,
         messages: impl Stream<Item = Result<M, Status>>,

@@ -138,7 +138,8 @@ fn buffered(dir: &Path, threads: u64, committed: bool) -> f64 {
     per_second(BUFFERED_RECORDS, begin)
 }
 
-/// Name, unit, and for each round the value and its ratio to the bare loop.
+/// A result row: the benchmark's name, its unit, and for each round the measured value and its
+/// ratio to the raw system call loop.
 type Row = (String, &'static str, Vec<(f64, f64)>);
 
 /// Result rows, in insertion order.

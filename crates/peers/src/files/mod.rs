@@ -19,7 +19,7 @@
 //! * Files are staged in one flat directory. Anything other than a plain file name is rejected
 //!   before any write. Files that are not on the list are removed.
 //! * A node runs at most [`TRANSFERS_MAX`] transfers in each direction, and only one at a time
-//!   per sender and header.
+//!   per sender and header. The header is an opaque message that identifies the transfer.
 
 mod receive;
 mod send;

@@ -29,7 +29,8 @@ use crate::util::fs::{File, FileSystem};
 /// The timeout for the sender's next message.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long to wait for an earlier attempt with the same header to end.
+/// How long a new transfer waits for an earlier attempt of the same transfer (same sender and
+/// header) to end.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sync after this many bytes, because otherwise the final sync of a large file would take too
@@ -50,7 +51,8 @@ pub(crate) struct IncomingTransfers {
 
 type Key = (NodeName, Bytes);
 
-/// The slot of a transfer. Dropping it frees the slot.
+/// Held by a running transfer. It counts toward `TRANSFERS_MAX`, and blocks other attempts with the
+/// same sender and header until it is dropped.
 struct TransferSlot {
     receiving: Arc<IncomingTransfers>,
     key: Key,
@@ -127,7 +129,7 @@ struct Staging {
 
 /// The file that is being received.
 struct StagedFile {
-    /// Its position in the list.
+    /// The file's index in the transfer's file list.
     position: usize,
     file: Arc<dyn File>,
     /// The checksum of all bytes so far.
@@ -229,7 +231,7 @@ impl Transfer {
     }
 }
 
-/// The values that a blocking step needs.
+/// The staging directory and the file list, cloned for file I/O that runs on a blocking thread.
 struct Work {
     directory: PathBuf,
     files: Arc<Vec<FileInfo>>,
@@ -310,8 +312,8 @@ fn prepare_directory(fs: &dyn FileSystem, work: &Work) -> Result<(), PeerRejecti
     Ok(())
 }
 
-/// Opens the file at `position` so that it can be resumed. Returns `None` if it is already
-/// complete, after syncing it.
+/// Opens the file at index `position` of the file list, so that receiving continues after the bytes
+/// that are already on disk. If the file is already complete, syncs it and returns `None`.
 fn stage(
     fs: &dyn FileSystem,
     work: &Work,
@@ -395,7 +397,7 @@ fn sync_directory(fs: &dyn FileSystem, work: &Work) -> Result<(), PeerRejection>
 }
 
 impl StagedFile {
-    /// Adds the bytes up to `size` to the checksum.
+    /// Reads the file from disk up to offset `size`, and adds those bytes to the running checksum.
     fn hash_to(&mut self, size: u64) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];
         while self.offset < size {

@@ -31,7 +31,7 @@ use crate::util::fs::{File, FileSystem};
 /// or sync a file first.
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Chunks that are read ahead.
+/// Maximum number of chunks that are read from disk ahead of being sent.
 const CHUNKS_AHEAD: usize = 2;
 
 /// Shared state and limits of outgoing transfers.

@@ -20,7 +20,7 @@ fn id() -> Bytes {
     uuid_bytes(Uuid::from_u128(9))
 }
 
-/// A handshake with n2 by a client in the membership state `standing`.
+/// A handshake in progress between a test client and the server n2.
 struct Talk {
     calling: ClientHandshake,
     standing: MembershipState,
@@ -154,7 +154,7 @@ fn proof_is_bound_to_its_tls_channel() {
         assert_eq!(refused.expect_err("another").reason, Reason::SecretsDiffer);
         assert_eq!(check(&elsewhere), Err(Reason::SecretsDiffer));
     }
-    // Each kind of connection has its own version.
+    // Plaintext and TLS use different handshake versions, and each rejects the other's hello.
     assert!(ServerHandshake::new(calling.hello(), false).is_err());
     let plain = ClientHandshake::new(&who("n1", 1), &formed(), Some(&"n2".into()));
     assert!(ServerHandshake::new(plain.hello(), true).is_err());

@@ -115,8 +115,8 @@ impl Handshake {
         if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
             return Err(PeerRejection::new(Reason::NotAdmitted, why));
         }
-        // A bootstrapping node gets no token: it adopts the cluster from the welcome and reconnects
-        // as a member.
+        // A bootstrapping node needs no session token, because it only adopts the cluster identity
+        // from the welcome message, and then reconnects as a member.
         let token = if called.claim() == Claim::Founder {
             Bytes::new()
         } else {

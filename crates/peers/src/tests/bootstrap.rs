@@ -6,7 +6,7 @@ use super::*;
 
 const THREE: [&str; 3] = ["n1", "n2", "n3"];
 
-/// A node that forms a cluster of `members`.
+/// Returns the setup of a node that bootstraps a new cluster with the initial `members`.
 fn forming(name: &'static str, incarnation: u128, members: &[&str]) -> Setup {
     let standing = MembershipState::Forming(names(members));
     Setup { standing, ..member(name, incarnation) }
@@ -144,7 +144,7 @@ async fn node_with_a_wrong_secret_keeps_trying_to_form() {
         assert!(!first.is_finished() && !second.is_finished() && !strangers.is_finished());
         tokio::task::yield_now().await;
     }
-    // A node with the right secret takes the name.
+    // Replace n3 with a node that has the right secret, after which the cluster forms.
     strangers.abort();
     stranger.kill();
     let (_third, third) = start(forming("n3", 3, &THREE), &ports);

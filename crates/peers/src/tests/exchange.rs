@@ -6,7 +6,8 @@ use futures::stream::FuturesUnordered;
 use super::*;
 use crate::transport::IN_FLIGHT_BYTES_MAX;
 
-/// The nodes n1 and n2. n1 knows n2, which has the receiver.
+/// Starts the sender n1, which has n2's address, and the node n2, which passes incoming messages to
+/// `receiver`.
 fn pair(receiver: &Arc<Double>) -> (Node, Node) {
     let sender = Node::start(member("n1", 1), &Double::new());
     let receiving = Node::start(member("n2", 2), receiver);
@@ -132,7 +133,7 @@ async fn killed_node_is_reached_again_after_its_restart() {
     let back = Node::start_at(member("n2", 2), address);
     back.service.receive_with(Arc::clone(&receiver) as Arc<dyn Receiver>);
     assert_eq!(sender.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
-    // No earlier message is delivered later.
+    // Messages that failed while the node was down are not delivered after it restarts.
     assert!(receiver.received().iter().all(|message| message == "hello"));
 }
 
@@ -171,7 +172,7 @@ async fn bytes_in_flight_are_limited() {
     let message = Bytes::from(message);
     let call = |timeout| link.call(message.clone(), Bytes::new(), timeout);
     let calls: Vec<_> = (0..MESSAGES).map(|_| call(TEST_TIMEOUT)).collect();
-    // Because of the frame overhead, one message fewer fits than the payload size suggests.
+    // Subtract one message, because the frame overhead also counts toward the in-flight limit.
     let fit = IN_FLIGHT_BYTES_MAX / MESSAGE_BYTES - 1;
     receiver.wait_for_messages(fit).await;
     let (bytes, waiting) = link.load();

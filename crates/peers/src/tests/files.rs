@@ -120,7 +120,7 @@ fn info(name: &str, content: &[u8]) -> FileInfo {
     FileInfo { name: name.to_owned(), size: content.len() as u64, checksum }
 }
 
-/// Returns once `path` has at least `bytes`.
+/// Waits until the file at `path` is at least `bytes` long.
 async fn grown(path: &Path, bytes: u64) {
     let until = Instant::now() + TEST_TIMEOUT;
     while !std::fs::metadata(path).is_ok_and(|file| file.len() >= bytes) {
@@ -145,7 +145,7 @@ async fn files_arrive_complete_and_other_files_are_removed() {
 #[tokio::test]
 async fn interrupted_transfer_resumes() {
     let world = World::with(&[("a", 2 << 20), ("b", 8 << 20)]);
-    // The rate is low enough to interrupt the second file.
+    // Limit the rate, so that the test can interrupt the transfer during the second file.
     let slow = {
         let runtime = world.sender.runtime.as_ref().expect("it runs");
         let _inside = runtime.enter();

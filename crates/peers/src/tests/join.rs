@@ -13,8 +13,8 @@ use crate::cluster::{JoiningNode, Release, Weight, Zone};
 use crate::handshake::ClientHandshake;
 use crate::proto::raft::{JoinRequest, JoinResponse};
 
-/// Simulates the replicated member list. It admits every node, and all followers see the change
-/// immediately.
+/// Simulates the replicated member list. It admits every node, and immediately passes each change
+/// to all nodes in `followers`.
 struct List {
     state: Mutex<AdmissionResult>,
     /// The admitted nodes, in order.
@@ -38,7 +38,8 @@ impl List {
         })
     }
 
-    /// Makes `node` follow the member list and admit joining nodes.
+    /// Subscribes `node` to changes of this member list, and makes it use the list to admit joining
+    /// nodes.
     fn serve(self: &Arc<Self>, node: &Node) {
         self.followers.lock().push(Arc::clone(&node.local));
         node.service.admit_with(Arc::clone(self) as Arc<dyn AdmissionHandler>);
@@ -255,7 +256,8 @@ async fn node_that_crashed_while_joining_gets_the_same_answer() {
     assert_eq!(list.newcomers().len(), 2);
 }
 
-/// A wiped node cannot rejoin under its old name until it is renewed.
+/// A node that lost its data directory cannot rejoin under its old name until the cluster allows it
+/// (`kvstore node renew`).
 #[tokio::test]
 async fn wiped_node_waits_until_it_is_renewed() {
     let ports = ports(2);
@@ -333,8 +335,8 @@ async fn returning_node_accepts_peers_with_a_newer_member_list() {
     let came = Node::start(newer.clone(), &Double::new());
     came.knows(&[&away]);
     assert_eq!(came.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
-    // Once the node has the newer list it enforces it, and disconnects peers that a later list
-    // removes.
+    // Once n2 has the newer member list it enforces that list, and it disconnects n1 when a later
+    // revision removes n1.
     let MembershipState::Formed(mut known) = newer.standing else { unreachable!("it is formed") };
     away.local.set_formed(known.clone());
     assert_eq!(came.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
@@ -349,7 +351,8 @@ async fn returning_node_accepts_peers_with_a_newer_member_list() {
     assert!(why.contains("node n1 was removed from this cluster"), "{why}");
 }
 
-/// n2 was renewed while the node with its old data directory was down.
+/// While the old n2 was down, a node with a new data directory took over its name. When the old n2
+/// returns, it must be the node that is expelled, not n1.
 #[tokio::test]
 async fn outdated_incarnation_is_rejected_without_expelling_its_peer() {
     let old = Node::start(founder("n2", 2), &Double::new());

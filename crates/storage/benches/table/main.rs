@@ -96,7 +96,7 @@ fn build(path: &Path, rows: u64, options: TableOptions) -> u64 {
     builder.finish().expect("finished").size_bytes
 }
 
-/// The ceiling: no blocks, no versions, no checksums, no cache.
+/// The ideal baseline: a sorted array without blocks, versions, checksums or a cache.
 struct Ceiling {
     keys: Vec<[u8; 16]>,
     values: Vec<u8>,
@@ -230,7 +230,8 @@ impl Bench {
         }
     }
 
-    /// Measures parts of a lookup, and a lookup that misses the cache but not the page cache.
+    /// Measures the steps of a point lookup separately: key hashing, the filter check, the complete
+    /// lookup, and block cache reads.
     fn cold_and_parts(&self) {
         let table = &self.tables[0].1;
         let mut race = Race::new("parts of a get", self.hits.len());

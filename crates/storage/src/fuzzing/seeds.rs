@@ -85,8 +85,8 @@ pub fn run_mutations(targets: &[(&str, Target)]) {
     }
 }
 
-/// Returns a random seed with one to four mutations, of the kinds that libFuzzer applies most
-/// often.
+/// Picks a random input from the seed corpus, and applies one to four mutations of the kinds that
+/// libFuzzer uses most often.
 fn mutation(seeds: &[(PathBuf, Vec<u8>)], random: &mut StdRng) -> Vec<u8> {
     let any = |random: &mut StdRng| seeds[random.random_range(0..seeds.len())].1.clone();
     let mut bytes = any(random);

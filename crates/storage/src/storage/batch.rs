@@ -89,8 +89,8 @@ impl WriteBatch {
         &self.encoded
     }
 
-    /// Returns the batch's last seqno, given its first. A batch consumes one seqno per operation,
-    /// and at least one.
+    /// Returns the batch's last sequence number, given its `first`. A batch uses one sequence
+    /// number per operation, and a batch without operations still uses one.
     pub(crate) fn last_seqno(&self, first: Seqno) -> Seqno {
         Seqno(first.0 + self.count.max(1) as u64 - 1)
     }

@@ -53,7 +53,7 @@ const HEADER_BYTES: usize = 36;
 const END_BYTES: usize = 16;
 const FLAG_EXPIRES: u8 = 1;
 
-/// Target block size. A block ends after the entry that reaches it.
+/// Target block size. A block is closed after the first entry that brings it to this size.
 const BLOCK_BYTES: usize = 64 * 1024;
 const BLOCK_BYTES_MAX: usize =
     BLOCK_BYTES + 1 + 8 + 2 * VARINT_BYTES_MAX + KEY_BYTES_MAX + VALUE_BYTES_MAX;
@@ -88,7 +88,7 @@ pub(super) struct Header {
     pub(super) kind: Kind,
     /// The engine's clock.
     pub(super) clock: Timestamp,
-    /// The engine's latest batch.
+    /// The sequence number of the engine's latest batch.
     pub(super) seqno: Seqno,
 }
 

@@ -24,8 +24,9 @@ pub enum Error {
         /// A description of the corruption.
         detail: String,
     },
-    /// A system call failed. A failed write has poisoned the engine, unless the engine still
-    /// reports itself as writable, in which case nothing was changed.
+    /// A system call failed. After a failed write, check whether the engine still reports itself as
+    /// writable. If it does, nothing was changed. Otherwise the engine is poisoned, and rejects all
+    /// further writes.
     #[error("{operation} of {} failed: {source}", path.display())]
     Io {
         /// The call that failed.

@@ -31,8 +31,9 @@ pub(super) fn check_batch(batch: &WriteBatch) -> Result<()> {
 }
 
 /// Returns how many bytes must remain free on disk after `batch`, given a reserve of
-/// `reserve_bytes`. Deletes may use three quarters of the reserve because they free up space, and
-/// so may the caller's accompanying metadata writes to reserved keys.
+/// `reserve_bytes`. A batch that only deletes may use three quarters of the reserve, because
+/// deletes free up space. Such a batch may also contain puts to reserved keys, which hold the
+/// caller's metadata.
 pub(super) fn reserve_for(batch: &WriteBatch, reserve_bytes: u64) -> u64 {
     let grows = |operation| match operation {
         Operation::Put { key, .. } => key.first() != Some(&RESERVED_PREFIX),

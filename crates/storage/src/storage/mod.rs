@@ -191,8 +191,8 @@ pub trait Scan: Send {
 /// * The writes that survive a crash are a prefix of all writes: a lost write is never older than a
 ///   surviving one. [`Durability`] determines the minimum length of that prefix.
 /// * An **empty batch** with [`Durability::Sync`] is a barrier: it only makes all earlier writes
-///   durable. It needs a new sync only if no engine in the environment has started one since this
-///   engine's last write.
+///   durable. Because engines share syncs, it needs a new sync only if no engine in the environment
+///   has started a sync since this engine's last write.
 /// * A batch written with `None` or `Buffered` is visible when the call returns. Readers may see it
 ///   before it is durable.
 /// * A read sees every batch whose `write` returned before the read began, and never sees a
@@ -253,7 +253,7 @@ pub trait StorageEngine: Reader + 'static {
     /// and `bytes` may always be approximate.
     fn status(&self) -> EngineStatus;
 
-    /// Returns the newest batch that would survive a power loss.
+    /// Returns the sequence number of the newest batch that would survive a power loss.
     fn durable(&self) -> Seqno;
 
     /// Returns a lower bound for the next expiry that is later than the clock, or `None` if nothing

@@ -149,7 +149,8 @@ pub struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    /// Reads `input`, which needs no buffer of its own.
+    /// Creates a reader for `input`. The reader buffers internally, so `input` need not be
+    /// buffered.
     pub fn new(input: R) -> Self {
         Self { input, encoding: None, bytes: Vec::new(), text: Vec::new(), given: 0 }
     }

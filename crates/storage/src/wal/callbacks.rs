@@ -54,7 +54,8 @@ impl Callbacks {
 }
 
 impl State {
-    /// Removes the first callback if it is due: its level has been reached, or the log is poisoned.
+    /// Removes and returns the first callback if it is ready to run, because its record has reached
+    /// the requested durability level or the log is poisoned.
     fn take_due(&mut self) -> Option<(Callback, Result<()>)> {
         let (position, level) = self.callbacks.first()?;
         let outcome =
@@ -98,7 +99,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Wakes the callbacks' thread after a level was reached.
+    /// Wakes the `wal-callbacks` thread after a write or sync has completed, if any callbacks are
+    /// pending.
     pub(super) fn wake_callbacks(&self, state: &State) {
         if state.callbacks.len() > 0 {
             self.callbacks_due.notify_one();
@@ -149,7 +151,8 @@ impl Shared {
         self.files_due.notify_all();
     }
 
-    /// Completes the callbacks that remain at shutdown, without committing anything for them.
+    /// Runs the callbacks that are still pending at shutdown, without writing or syncing their
+    /// records first.
     pub(super) fn complete_remaining_callbacks(&self) {
         let mut state = self.state.lock();
         while let Some((position, level)) = state.callbacks.first() {

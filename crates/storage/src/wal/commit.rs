@@ -58,7 +58,8 @@ use crate::util::fs::Operation;
 const GATHER_FRACTION: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
-/// The state of a turn: its target, if it has a leader. Guarded by `state`.
+/// The state of a turn, which is the exclusive right to write or to sync the log (see the module
+/// documentation). Guarded by `state`.
 #[derive(Debug, Default)]
 pub(super) struct CommitTurn {
     target: Option<Position>,
@@ -77,14 +78,16 @@ pub(super) struct Turnstile {
 }
 
 impl CommitTurn {
-    /// Prevents other threads from becoming leader. A reserved turn covers no position yet, so
-    /// newcomers join the group of the turn that is about to be taken.
+    /// Reserves the turn, so that no other thread can become leader. A reserved turn has no target
+    /// position yet, so threads that arrive meanwhile wait in the next group, which this leader
+    /// serves once it calls `take`.
     fn reserve(&mut self) {
         debug_assert!(self.target.is_none(), "one leader at a time");
         self.target = Some(Position::BEGINNING);
     }
 
-    /// Begins the turn, which is free or reserved by the caller.
+    /// Starts the turn, which will write or sync the log up to `target`. The turn must be free or
+    /// reserved by the caller.
     fn take(&mut self, target: Position) {
         debug_assert!(self.target.is_none_or(|at| at == Position::BEGINNING), "one leader");
         self.target = Some(target);
@@ -218,9 +221,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Commit delay: briefly waits for the threads that the previous sync served to return with
-    /// their next record. Otherwise the threads split into two alternating groups, and every commit
-    /// waits for two syncs. A single writer does not wait.
+    /// Commit delay: briefly waits for the threads that the previous sync served to commit their
+    /// next records, so that this sync includes them. Without the delay, the threads would split
+    /// into two groups that sync alternately, and every commit would wait for two syncs. A single
+    /// writer is not delayed.
     fn gather(&self, state: &mut MutexGuard<'_, State>) {
         if self.options.background == Background::Caller {
             return;

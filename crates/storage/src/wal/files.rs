@@ -17,8 +17,8 @@ use super::sync::MutexGuard;
 use super::{Options, Position, SEGMENT_BYTES_MIN};
 use crate::util::fs::{DirLock, FileSystem, Operation};
 
-/// Full segments are only synced in the background if a sync was requested within this many
-/// segments, including the active one.
+/// Full segments are only synced in the background if a caller requested a sync while one of the
+/// newest `SYNC_SEGMENTS` segments, including the current one, was active.
 const SYNC_SEGMENTS: u32 = 2;
 
 /// The smallest preallocated segment is 1/`SMALL_SEGMENT_DIVISOR` of the configured segment size.
@@ -64,8 +64,8 @@ pub(super) fn salt(options: &Options, number: u32) -> u32 {
 }
 
 impl Shared {
-    /// Ensures that a segment large enough for a record of `bytes` is ready. The lock is released
-    /// meanwhile, so another thread may use the segment first.
+    /// Ensures that a preallocated segment is large enough for a record of `bytes`. The state lock
+    /// is released during the I/O, so another thread may use that segment first.
     pub(super) fn make_segment<'a>(
         &'a self,
         state: MutexGuard<'a, State>,
@@ -105,7 +105,8 @@ impl Shared {
         true
     }
 
-    /// Creates the next segment, or grows the one that is ready. The caller holds `files`.
+    /// Preallocates the next segment, or grows the existing preallocated segment to `needed` bytes.
+    /// The caller holds the `files` lock.
     fn make_ready(&self, needed: u32) -> Result<()> {
         let (ready, number) = {
             let state = self.state.lock();
@@ -127,8 +128,8 @@ impl Shared {
         if ready.is_none() {
             state.next_number = next;
         }
-        // The ready segment may have become active, with its old size, while it was being grown. In
-        // that case no segment is ready.
+        // The preallocated segment may have become the active segment, with its old size, while it
+        // was being grown. In that case, `ready` must stay empty.
         if ready.is_none() || state.ready.is_some() {
             state.ready = Some(Arc::new(segment));
         }

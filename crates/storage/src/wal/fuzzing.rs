@@ -52,7 +52,8 @@ fn seal_record(bytes: &mut [u8], offset: usize, number: u32, salt: u32) -> Optio
     let owner = Owner(u64::from_le_bytes(*record.get(16..)?.first_chunk()?));
     let kind = Kind(*record.get(24)?);
     let whole = usize::try_from(body_bytes.checked_add(64)?).ok()?;
-    // A record that is far too long passes here: the decoder must refuse it.
+    // Leave a record unchanged if its length field exceeds the input, because the decoder must
+    // reject such a record.
     if whole > record.len() + 64 {
         return None;
     }

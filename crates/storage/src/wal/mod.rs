@@ -388,8 +388,8 @@ impl Wal {
         self.shared.on_level(position, level, callback)
     }
 
-    /// Returns the position of the next record, unless it needs another segment. All records with a
-    /// smaller position have been appended.
+    /// Returns the end of the log. The next record gets this position, unless it does not fit into
+    /// the active segment. All records with a smaller position have been appended.
     pub fn end(&self) -> Position {
         self.shared.state.lock().end
     }
@@ -422,8 +422,9 @@ impl Wal {
         self.shared.release_all(owner);
     }
 
-    /// Commits for the first pending callback if necessary, and runs all callbacks that are due.
-    /// Returns false if none were pending. This is the work of the `wal-callbacks` thread.
+    /// Writes or syncs the log as far as the first pending callback requires, and then runs all
+    /// callbacks whose records have reached their level. Returns false if no callbacks were
+    /// pending. This is the work of the `wal-callbacks` thread.
     pub fn drive(&self) -> bool {
         self.shared.drive()
     }

@@ -9,7 +9,7 @@ use super::{Owner, Position};
 pub struct Pin {
     /// The owner of the records.
     pub owner: Owner,
-    /// The first position it may still need.
+    /// The position of the oldest record that the owner may still need.
     pub position: Position,
 }
 

@@ -118,7 +118,8 @@ impl Files {
 /// The state of a replay.
 #[derive(Debug, Default)]
 struct ReplayState {
-    /// The number of segments that have records. `end` is the end offset of the last of them.
+    /// The number of segments that contain records. `end` is the offset at which the records of the
+    /// last such segment end.
     kept: usize,
     end: u32,
     stop: ReplayEnd,
@@ -128,7 +129,7 @@ struct ReplayState {
     watermark: Position,
     summaries: BTreeMap<Owner, OwnerSummary>,
     last: Position,
-    /// The next segment, if the last record is a link to one.
+    /// The successor segment's number, if the last replayed record is a `KIND_NEXT` link.
     next: Option<u32>,
 }
 
@@ -153,7 +154,7 @@ pub(super) fn inspect<E: From<Error>>(
     Ok(replayed.report(&files.found))
 }
 
-/// Steps 1 to 4.
+/// Steps 1 to 4 of recovery: reads and checks the log without modifying it.
 fn read<E: From<Error>>(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -171,7 +172,7 @@ fn read<E: From<Error>>(
     Ok((files, replayed))
 }
 
-/// Step 1.
+/// Step 1: lists the directory, opens every segment and checks its header.
 fn find_files(fs: &dyn FileSystem, dir: &Path) -> Result<Files> {
     let names = fs.list(dir).map_err(|error| Error::io(Operation::List, dir, error))?;
     let mut found = BTreeMap::new();
@@ -201,8 +202,9 @@ fn read_begin(segment: &Segment) -> Result<Result<SegmentLink, String>> {
     begin.map(Ok).ok_or_else(|| Error::corruption(&segment.path, SEGMENT_HEADER_BYTES, detail))
 }
 
-/// Step 2. A segment's name is durable before the segment is used, and segments are only removed in
-/// order from either end, so a gap before a used segment is corruption.
+/// Step 2: checks that the segments form a chain. A gap before a segment with records is
+/// corruption, because a segment's name is durable before the segment is used, and segments are
+/// only removed in order from either end of the log.
 fn check_chain(found: &[DiscoveredSegment]) -> Result<()> {
     for pair in found.windows(2) {
         let Ok(begin) = &pair[1].begin else { continue };
@@ -217,7 +219,7 @@ fn check_chain(found: &[DiscoveredSegment]) -> Result<()> {
     Ok(())
 }
 
-/// Step 3.
+/// Step 3: replays the records of all segments to the visitor.
 fn replay<E: From<Error>>(
     found: &[DiscoveredSegment],
     visit: &mut impl FnMut(RecordRef<'_>) -> Result<(), E>,
@@ -281,7 +283,8 @@ fn check_next(
         let Segment { number, follows, .. } = found.segment;
         number == next || follows == last
     });
-    // A recovery without disk space for a new segment leaves such a placeholder file.
+    // If an earlier recovery had no disk space for a new segment, it left a temporary file that
+    // reserves the discarded segment's number (see `reserve_number`).
     let is_held =
         || temporary.iter().filter_map(|name| reserved_number(name)).any(|number| number >= next);
     if is_there || is_held() {
@@ -388,7 +391,7 @@ impl ReplayState {
     }
 }
 
-/// Steps 5 to 9.
+/// Steps 5 to 9: makes the files on disk match the replayed records, and starts a new segment.
 fn repair(
     fs: Arc<dyn FileSystem>,
     dir: PathBuf,
@@ -453,7 +456,7 @@ fn repair(
     Ok((shared, recovery))
 }
 
-/// Step 7 for one segment.
+/// Step 7: makes the replayed records of one segment durable.
 fn make_durable(fs: &dyn FileSystem, segment: &Segment, replayed: &ReplayState) -> Result<()> {
     let Segment { number, bytes, path, .. } = segment;
     let contains_watermark = *number == replayed.watermark.segment;
@@ -464,7 +467,7 @@ fn make_durable(fs: &dyn FileSystem, segment: &Segment, replayed: &ReplayState) 
     secured.map_err(|(operation, error)| Error::io(operation, path, error))
 }
 
-/// Does step 6 for one file.
+/// Step 6: durably removes one file.
 fn remove(fs: &dyn FileSystem, dir: &Path, path: &Path) -> Result<()> {
     fs.remove(path).map_err(|error| Error::io(Operation::Remove, path, error))?;
     fs.sync_dir(dir).map_err(|error| Error::io(Operation::SyncDir, dir, error))

@@ -66,7 +66,8 @@ pub(super) struct State {
     pub(super) ready: Option<Arc<Segment>>,
     /// The number of the next segment to create.
     pub(super) next_number: u32,
-    /// The link for the first record of the next segment, while there is no active one.
+    /// The link to the previous segment, to be written as the first record of the next segment.
+    /// Only used while there is no active segment.
     pub(super) link: SegmentLink,
     /// All segments with records.
     pub(super) segments: BTreeMap<u32, Arc<Segment>>,
@@ -114,7 +115,7 @@ pub(super) struct State {
 #[derive(Debug)]
 pub(super) struct Active {
     pub(super) segment: Arc<Segment>,
-    /// The end of the segment before.
+    /// The position at which the previous segment's records end.
     pub(super) previous_end: Position,
 }
 

@@ -31,7 +31,8 @@ mod model {
     #[derive(Debug)]
     pub(in crate::wal) struct MutexGuard<'a, T> {
         mutex: &'a Mutex<T>,
-        /// `None` only while the guard is unlocked or waits.
+        /// `None` only while the mutex is temporarily unlocked, or during a wait on a condition
+        /// variable.
         held: Option<InnerGuard<'a, T>>,
     }
 

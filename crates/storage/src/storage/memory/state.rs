@@ -123,7 +123,7 @@ impl Row {
     }
 }
 
-/// The entries of `map` from `start` to before `end`.
+/// Returns the entries of `map` from `start`, inclusive, to `end`, exclusive.
 pub(super) fn range<'a>(
     map: &'a Map,
     start: &[u8],
@@ -182,7 +182,7 @@ impl State {
         self.bytes + self.map.len() as u64 * ENTRY_OVERHEAD_BYTES
     }
 
-    /// The earliest expiry after the clock.
+    /// Returns the earliest expiry time that is later than the engine's clock.
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
         let after_clock = Timestamp::from_millis(self.clock.as_millis().checked_add(1)?);
         self.expiries.range((after_clock, RowKey::new(&[]))..).next().map(|(at, _)| *at)

@@ -49,10 +49,10 @@ pub(super) struct Core {
 /// Tracks which batches are durable.
 struct Progress {
     durable: Seqno,
-    /// The latest batch that each upcoming sync will make durable. The length is at most one more
-    /// than the number of syncs that can overlap.
+    /// For each sync round that has not finished, the newest batch that the round will make
+    /// durable. The length is at most one more than the number of syncs that can overlap.
     pending: VecDeque<(Round, Seqno)>,
-    /// The syncs that cover the newest batch.
+    /// The flush round and the sync round that will include the newest batch.
     cover: CoveringRounds,
 }
 
@@ -282,7 +282,8 @@ impl StorageEngine for SledEngine {
     }
 }
 
-/// A snapshot, kept readable by the overlay's before-images.
+/// A snapshot. It stays readable during later writes because the overlay (`versions`) keeps the
+/// previous contents of the rows that those writes change.
 pub(super) struct SledView {
     pub(super) core: Arc<Core>,
     pub(super) state: State,

@@ -38,9 +38,12 @@ impl GroupSync {
         self.rounds.lock().ended
     }
 
-    /// Waits until `round` or a later round has succeeded, calling `sync` as the leader if no round
-    /// is running. After a failure every waiting thread leads its own round, so once `sync` has
-    /// failed it must keep failing.
+    /// Waits until `round` or a later round has succeeded. If no round is running, this thread
+    /// becomes the leader and calls `sync`.
+    ///
+    /// Once `sync` has failed, it must fail on every later call. An error is only returned to the
+    /// round's leader, and each remaining waiter then leads a new round, where a successful retry
+    /// would hide the failure.
     pub(super) fn wait(&self, round: Round, sync: impl Fn() -> Result<()>) -> Result<()> {
         let mut rounds = self.rounds.lock();
         while rounds.ended < round {

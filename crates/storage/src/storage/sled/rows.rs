@@ -23,14 +23,14 @@ pub(super) const STATE_KEY: &[u8] = &[0];
 const STATE_VERSION: u8 = 1;
 const EXPIRY_PREFIX: u8 = 1;
 const ENTRY_PREFIX: u8 = 2;
-/// First row key beyond all entries.
+/// The exclusive upper bound of the row keys of all entries.
 const BEYOND_ENTRIES: &[u8] = &[ENTRY_PREFIX + 1];
 const FLAG_EXPIRES: u8 = 1;
 
 /// An engine's metadata as of one batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct State {
-    /// The newest batch.
+    /// The sequence number of the newest batch.
     pub(super) seqno: Seqno,
     /// The clock.
     pub(super) clock: Timestamp,
@@ -139,7 +139,7 @@ pub(super) fn expiry_bound(expires_at: Timestamp) -> Vec<u8> {
     key
 }
 
-/// The first key beyond all expiry rows.
+/// The exclusive upper bound of the keys of all expiry rows.
 pub(super) const BEYOND_EXPIRIES: &[u8] = &[ENTRY_PREFIX];
 
 /// Decodes an expiry row's key into the expiry time and the entry's row key. Returns `None` for any

@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 /// A running scan.
 pub(super) struct SledScan {
     view: SledView,
-    /// The rest of the range, as row keys: narrowed chunk by chunk.
+    /// The part of the range that has not been read yet, as row keys. It shrinks after each chunk.
     start: IVec,
     end: IVec,
     direction: Direction,
@@ -126,8 +126,8 @@ where
         Self { store, tree, images: images.peekable(), direction }
     }
 
-    /// Moves a chunk into `rows`. Returns the key up to which both runs have been read, or `None`
-    /// if both have ended.
+    /// Merges the next chunk of rows into `rows`. Returns the last key that was read from the tree
+    /// or the before-images, or `None` if both inputs are exhausted.
     fn take_into(mut self, rows: &mut VecDeque<(IVec, IVec)>) -> Result<Option<IVec>> {
         let mut bytes = 0;
         let mut last = None;

@@ -63,7 +63,8 @@ const CLOSING_POLL: Duration = Duration::from_millis(2);
 /// along with their pages.
 const LOG_BYTES_PER_BYTE: u64 = 2;
 
-/// The flush round and the sync round that cover a write.
+/// The group commit rounds that include a write: the flush round that passes it to the operating
+/// system, and the sync round that makes it durable.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CoveringRounds {
     written: Round,
@@ -180,8 +181,9 @@ impl Store {
         }
     }
 
-    /// Converts an error for a batch that has been applied and is waiting for durability. If
-    /// another thread's sync failed, `Poisoned` would wrongly imply that nothing was applied.
+    /// Converts an error that occurred after a batch was applied, while waiting for durability. If
+    /// another thread's sync failed, the error is `Poisoned`, which must not be returned here
+    /// because it tells the caller that nothing was applied.
     pub(super) fn after_apply(&self, error: Error) -> Error {
         match error {
             Error::Poisoned { cause } => {
@@ -243,7 +245,7 @@ impl Store {
         CoveringRounds { written: self.written.next_round(), synced: self.synced.next_round() }
     }
 
-    /// Waits until the writes covered by `cover` have reached `durability`.
+    /// Waits until the writes that are included in the rounds `cover` have reached `durability`.
     pub(super) fn wait_durable(&self, cover: CoveringRounds, durability: Durability) -> Result<()> {
         match durability {
             Durability::None => Ok(()),

@@ -112,7 +112,7 @@ fn full_disk_refuses_puts_and_takes_deletes_from_the_reserve() {
         .expect("writes");
     drop(environment);
 
-    // This leaves only half of the reserve.
+    // Set the reserve to twice the free space, so that the disk appears to be full.
     let reserve = 2 * free_bytes(directory.path());
     let full = SledOptions { disk_reserve_bytes: reserve, ..SledOptions::default() };
     let environment = SledEnvironment::open(directory.path(), full).expect("opens");

@@ -38,7 +38,8 @@ pub(super) type Image = Option<IVec>;
 pub(super) struct Versions {
     /// The state that new readers see.
     now: State,
-    /// The images of each row, oldest first, each with the batch that replaced it.
+    /// The before-images of each row, oldest first, each with the sequence number of the batch that
+    /// overwrote it.
     images: BTreeMap<IVec, Vec<(Seqno, Image)>>,
     /// The keys of the rows that each batch recorded images for, in batch order.
     touched: VecDeque<(Seqno, Vec<IVec>)>,
@@ -144,7 +145,8 @@ impl Versions {
         }
     }
 
-    /// Publishes `now` after the batch that was recorded last has been applied.
+    /// Makes `now` the state that new readers see. Call this once the batch last passed to `record`
+    /// has been applied to the tree.
     pub(super) fn publish(&mut self, now: State) {
         self.now = now;
         self.collect();

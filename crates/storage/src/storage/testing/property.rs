@@ -17,8 +17,8 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 const OPERATIONS: &str = "KVSTORE_TEST_OPERATIONS";
 
-/// Runs `test` on random cases of `strategy`, which take about `operations_each` operations, until
-/// `operations` are done.
+/// Runs `test` on random cases from `strategy`. Each case is assumed to perform about
+/// `operations_each` operations, and enough cases are run to reach a total of `operations`.
 pub fn check<S: Strategy>(
     source_file: &'static str,
     (operations, operations_each): (u32, u32),

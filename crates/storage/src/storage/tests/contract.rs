@@ -98,7 +98,7 @@ fn reopened_engine_claims_no_more_than_is_durable(subject: &'static Subject) {
     let engine = home.open("main");
     let claimed = engine.durable();
     if subject.keeps_files && claimed >= newest {
-        // The write must then be in the files at this moment.
+        // The engine reports the write as durable, so a copy of its files must contain the write.
         let copy = copy_of(&home);
         let environment = (subject.open)(&copy).expect("opens");
         let engine = environment.open("main").expect("opens");
@@ -199,7 +199,8 @@ fn scan_reads_a_snapshot_taken_at_its_start(subject: &'static Subject) {
         let mut scan = engine.scan(KeyRange::ALL, direction).expect("scans");
         let mut seen = Vec::new();
         for number in 0.. {
-            // Writes ahead of the scan and behind it, in steps that differ from the scan's.
+            // Modify keys on both sides of the scan's position. The strides 13 and 29 spread the
+            // writes over the key range.
             let mut batch = put(&key(number * 13 % 500), b"new");
             batch.delete(&[&key(number * 29 % 500)]);
             batch.put(&[b"x", &key(number)], &[b"x"], None);
@@ -299,9 +300,9 @@ fn checkpoint(home: &Home, name: &str) -> Vec<Row> {
     rows(&*engine)
 }
 
-/// Installs the checkpoint in `copy` over an engine that has other entries. Either the install
-/// fails with an error that names `file` and keeps those entries, or the engine ends up with
-/// exactly the rows `whole`.
+/// Installs the corrupted checkpoint in `copy` over an engine that already has other entries. Two
+/// outcomes are allowed: the install fails with an error that names `file` and the engine keeps its
+/// entries, or the engine ends up with exactly the rows in `whole`.
 fn install_damaged(home: &Home, copy: &Path, file: &Path, whole: &[Row], what: &str) {
     if let Err(error) = home.environment().install("target", copy) {
         assert!(error.to_string().contains(&*file.to_string_lossy()), "{what}: {error}");

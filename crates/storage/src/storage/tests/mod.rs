@@ -117,7 +117,7 @@ impl Home {
         self.directory.path().join("data")
     }
 
-    /// A path beside the environment.
+    /// Returns the path `name` in the temporary directory, next to the environment's directory.
     pub(crate) fn beside(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }

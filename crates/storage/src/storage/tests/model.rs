@@ -35,8 +35,8 @@ fn engine_behaves_as_a_map_with_a_clock(subject: &'static Subject) {
 
 #[derive(Debug, Clone)]
 enum Change {
-    /// Expires this many milliseconds after the model's clock. At zero or below, it has expired
-    /// already.
+    /// A key, a value and an optional expiry, in milliseconds relative to the model's clock. An
+    /// expiry of zero or less means that the entry has already expired.
     Put(Vec<u8>, Vec<u8>, Option<i64>),
     Delete(Vec<u8>),
     DeleteRange(Vec<u8>, Vec<u8>),
@@ -51,7 +51,8 @@ enum Read {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Moves the clock by this much, in either direction, if given.
+    /// Writes a batch of changes. The batch may also carry a clock, given as a positive or negative
+    /// offset from the current clock.
     Write {
         changes: Vec<Change>,
         clock: Option<i64>,
@@ -69,7 +70,8 @@ enum Step {
     Reopen {
         environment: bool,
     },
-    /// Continues from a checkpoint, installed under a new name or the current name.
+    /// Takes a checkpoint, installs it under a new name or the current name, and continues the test
+    /// on the installed engine.
     Copy {
         over: bool,
     },

@@ -29,7 +29,8 @@ fn golden_scripts_match(subject: &'static Subject) {
     let mut ran = 0;
     for entry in std::fs::read_dir(scripts).expect("there are scripts") {
         let path = entry.expect("an entry").path();
-        // Print the script's name, because the comparison does not. It is only shown on failure.
+        // Print the script's name, because a golden file mismatch does not report it. The output is
+        // only shown if the test fails.
         println!("{} on {}", path.display(), subject.kind);
         goldenscript::run(&mut Runner::new(subject), &path).expect("the script runs");
         ran += 1;
@@ -37,7 +38,8 @@ fn golden_scripts_match(subject: &'static Subject) {
     assert!(ran > 0, "there are scripts");
 }
 
-/// Bytes as a script writes them: each character is the byte of that number.
+/// A byte string in a script. Each character stands for the byte with the same code, so `\xff` is
+/// the byte 255.
 #[derive(Default)]
 struct Text(Vec<u8>);
 
@@ -90,12 +92,13 @@ enum Command {
     },
     /// Shows the clock.
     Now,
-    /// Shows if the engine reports an expiry, not later than `by`.
+    /// Prints `yes` if the engine's next expiry is at or before `by`, and `no` otherwise.
     Expiring {
         #[arg(key)]
         by: u64,
     },
-    /// Counts by a scan, and compares with the engine's status if that is exact.
+    /// Counts the entries with a scan, and checks the engine's status against the result if the
+    /// engine keeps exact counts.
     Count,
     View(String),
     DropView(String),
@@ -120,7 +123,7 @@ enum Command {
 struct Runner {
     home: Home,
     name: String,
-    // Closed before the environment is.
+    // `Drop` closes the engine and its views before the environment in `home` is closed.
     engine: Option<Arc<dyn StorageEngine>>,
     views: BTreeMap<String, Box<dyn Reader>>,
     collecting: Option<WriteBatch>,
@@ -137,7 +140,7 @@ impl Runner {
         self.engine.as_deref().expect("an engine is open")
     }
 
-    /// Returns the reader for a command: a view if the command has its name as prefix.
+    /// Returns the view that the command's prefix names, or the engine if there is no prefix.
     fn reader(&self, view: Option<&str>) -> Result<&dyn Reader, Box<dyn Error>> {
         match view {
             None => Ok(self.engine()),

@@ -52,7 +52,7 @@ mod tests {
         for (name, bytes) in [("a", 1), ("b/one", 100_000), ("b/c/two", 5_000), ("b/c/empty", 0)] {
             fs::write(path(name), vec![7; bytes]).expect("written");
         }
-        // A link costs nothing, and neither does a hole.
+        // Neither a hard link nor a sparse file adds to the disk usage.
         fs::hard_link(path("b/one"), path("b/c/link")).expect("linked");
         fs::File::create(path("hole")).expect("made").set_len(1 << 30).expect("grown");
         std::os::unix::fs::symlink(path("b"), path("again")).expect("linked");

@@ -180,7 +180,7 @@ fn full_segments_are_synced_early_only_if_syncs_are_requested() {
 #[test]
 fn closed_log_starts_no_segment() {
     let fs = SimFileSystem::new(1);
-    // The segments of this log grow.
+    // Seed 3 selects options under which segments grow with the log (see `small`).
     let wal = open(&fs, 3).expect("opened").wal;
     while wal.status().segments < 6 {
         append(&wal, ONE, &[5; 300]);

@@ -219,7 +219,7 @@ fn without_handles_appends_are_refused_once_segments_are_full() {
     }
 }
 
-/// True for a failed sync of the directory after a segment was removed.
+/// True if a sync ran out of file descriptors, as the directory sync after a segment removal can.
 fn is_out_of_handles_of_a_removal(error: &Error) -> bool {
     matches!(error, Error::Io { operation: Operation::Sync | Operation::SyncDir, source, .. } if is_out_of_handles(source))
 }
@@ -295,7 +295,7 @@ fn a_removal_that_fails_is_reported_and_tried_again() {
 fn failure_while_the_log_shrinks_keeps_later_records_durable() {
     let spent = || {
         let fs = SimFileSystem::new(1);
-        // The segments of this log grow.
+        // Seed 3 selects options under which segments grow with the log (see `small`).
         let wal = open(&fs, 3).expect("opened").wal;
         while wal.status().segments < 6 {
             append(&wal, ONE, &[5; 300]);

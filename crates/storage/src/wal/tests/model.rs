@@ -74,7 +74,7 @@ fn commits_of_both_levels_return_and_keep_their_promise() {
 #[test]
 fn commits_hold_while_segments_change_and_are_removed() {
     explore(|| segments_change(1000));
-    // The segments of this log grow.
+    // Seed 3 selects options under which segments grow with the log (see `small`).
     explore(|| segments_change(3));
 }
 
@@ -140,8 +140,8 @@ fn failed_sync_fails_all_commits_and_is_not_repeated() {
         for thread in threads {
             thread.join().expect("no panic");
         }
-        // A segment that is being created may still be synced after the failure, which acknowledges
-        // nothing.
+        // A segment that is being preallocated may still be synced after the failure. That is
+        // harmless, because such a sync acknowledges no records.
         let log = fs.log();
         let mut syncs = log.iter().filter(|entry| entry.operation == Operation::Sync);
         if let Some(failed) = syncs.find(|entry| entry.fault.is_some()) {

@@ -146,7 +146,7 @@ fn commits_that_wait_for_a_sync_share_the_next_one() {
 #[test]
 fn writer_stays_in_its_segment_until_the_next_one_is_ready() {
     let fs = SimFileSystem::new(1);
-    // The segments of this log grow, up to 8 KiB.
+    // Seed 3 selects options under which segments grow with the log, up to 8 KiB (see `small`).
     let wal = open(&fs, 3).expect("opened").wal;
     fs.hold_syncs(true);
     let written: Vec<_> = std::thread::scope(|scope| {

@@ -1,5 +1,5 @@
-//! A random, single-threaded workload with several owners, and a checker for the guarantees that
-//! the log gave it.
+//! A random, single-threaded workload with several owners, and a checker that compares a recovered
+//! log with the acknowledgements that the workload received.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -157,8 +157,8 @@ fn release_some(wal: &Wal, random: &mut Random, acks: &mut Acknowledgements) {
     if count == 0 {
         return;
     }
-    // Only durable records are released, as by an engine that has flushed, or a group that has
-    // purged.
+    // Release only durable records, as an engine does after a flush, or a Raft group after purging
+    // its log.
     let index = usize::try_from(random.below(count as u64)).expect("small").min(acks.synced);
     let Some(position) = acks.records.get(index).map(|record| record.position) else { return };
     for owner in 0..3 {

@@ -35,7 +35,7 @@ impl FileImage {
         self.size
     }
 
-    /// Sectors of disk space it takes.
+    /// Returns the number of disk sectors that the file occupies.
     pub(super) fn sectors_used(&self) -> u64 {
         let reserved = self.reserved.div_ceil(SECTOR_BYTES as u64);
         reserved + self.sectors.range(reserved..).count() as u64

@@ -140,7 +140,7 @@ impl SimFileSystem {
         self.shared.state.lock().crash_at = Some(step);
     }
 
-    /// Makes every later call fail, held syncs included.
+    /// Makes every later call fail, including syncs that are currently blocked by `hold_syncs`.
     pub fn crash_now(&self) {
         self.shared.state.lock().crashed = true;
         self.shared.syncs.notify_all();
@@ -203,7 +203,7 @@ impl SimFileSystem {
         Ok(())
     }
 
-    /// Makes each `sync_data` wait before it does anything, while `held` is set.
+    /// While `held` is true, every `sync_data` call blocks before it takes effect.
     pub fn hold_syncs(&self, held: bool) {
         self.shared.state.lock().held = if held { BlockedSyncs::All } else { BlockedSyncs::None };
         self.shared.syncs.notify_all();

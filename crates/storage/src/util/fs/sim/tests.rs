@@ -324,9 +324,10 @@ fn file_is_unchanged_if_its_replacement_lacks_handles_or_space() {
             replace_file(&fs, dir, "a", b"new").expect("again");
         }
     }
-    // Unchanged: `NoHandles` at create, and `DiskFull` at create, write, sync and rename. In doubt:
-    // `NoHandles` at the three calls that open nothing and at the directory sync, `Io` at all five
-    // steps, and `DiskFull` at the directory sync.
+    // The file is known to be unchanged after `NoHandles` at create, and after `DiskFull` at
+    // create, write, sync or rename. The outcome is unknown after `NoHandles` at the three calls
+    // that open no file or at the directory sync, after `Io` at any of the five steps, and after
+    // `DiskFull` at the directory sync.
     assert_eq!((unchanged, in_doubt), (1 + 4, 4 + 5 + 1));
 }
 

@@ -129,7 +129,8 @@ impl Tree {
         ]);
     }
 
-    /// Counts open handles up (`true`) or down.
+    /// Increments the file's count of open handles if `opened` is true, and decrements it
+    /// otherwise.
     pub(super) fn handle(&mut self, node: NodeId, opened: bool) {
         if let Some(Node::File { handles, .. }) = self.nodes.get_mut(&node) {
             *handles = if opened { *handles + 1 } else { handles.saturating_sub(1) };
