@@ -6,11 +6,11 @@
 //!
 //! * The group's clock is the largest applied timestamp. Each replica extrapolates it with its
 //!   monotonic clock, and the leader stamps entries with the result.
-//! * If the leader's wall clock is ahead, the leader slews the group's clock by 1/[`SLEW_DIVISOR`] until it
-//!   catches up, which bounds the relative error of a key's lifetime. Time during which no replica
-//!   was running does not count, as with etcd's leases.
-//! * A leader's adjustments are discarded at the end of its term unless they were applied, so a
-//!   partitioned leader has no effect.
+//! * If the leader's wall clock is ahead, the leader speeds up (slews) the group's clock by
+//!   1/[`SLEW_DIVISOR`] until it catches up, which bounds the relative error of a key's lifetime.
+//!   Time during which no replica was running does not count, as with etcd's leases.
+//! * A leader's slew takes effect only through the timestamps of applied entries. The rest is
+//!   discarded at the end of its term, so a partitioned leader cannot move the group's clock.
 //! * The clock never goes backwards. A wall clock that is behind is ignored.
 //! * A group's first timestamp comes from the wall clock.
 //!
@@ -28,8 +28,8 @@ use crate::util::time::Timestamp;
 /// this much time.
 const PERSIST_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Slew rate: if the wall clock is ahead, the group's clock runs faster by 1/`SLEW_DIVISOR`. That is enough
-/// to compensate for drift between monotonic clocks.
+/// Slew rate: if the wall clock is ahead, the group's clock runs faster by 1/`SLEW_DIVISOR`. That
+/// is enough to compensate for drift between monotonic clocks.
 const SLEW_DIVISOR: u32 = 1_000;
 
 /// Returns true if the clock of `engine` should be advanced to `now`, either because a key may have
@@ -56,7 +56,8 @@ struct State {
 struct LastProposedStamp {
     term: u64,
     seen: ObservedStamp,
-    /// Accumulated slew toward the wall clock that has not been added to the time yet.
+    /// The correction toward the wall clock that has accumulated but has not been added to the time
+    /// yet, because only whole milliseconds are added.
     pull: Duration,
 }
 

@@ -10,8 +10,8 @@
 //! * A group's commands are applied in queue order, because each group is assigned to one
 //!   committer.
 //! * Reads see only durable data, because entries are applied after the sync.
-//! * A command whose client cancelled while it was queued is not applied (`ticket`).
-//! * Nothing is appended for a replica after the round that contains its [`Item::Stop`].
+//! * A command whose client cancelled while it was queued is not applied.
+//! * Nothing is appended for a replica after the round that processes its [`Item::Stop`].
 //!
 //! # Failures
 //!
@@ -257,7 +257,8 @@ impl Round {
         let (mut commands, mut stops) = (Vec::with_capacity(items.len()), Vec::new());
         for item in items {
             match item {
-                // A round can queue work behind a stop, for example a write that hit a lock.
+                // Commands can follow a replica's `Stop` in the queue, because a round requeues
+                // work, for example a write that hit a lock.
                 Item::Commands(replica, queued) if replica.is_stopped() => {
                     StandaloneState::reject_stopped(queued);
                 }
@@ -312,7 +313,8 @@ impl Round {
         }
         for (replica, done) in self.stops.drain(..) {
             replica.stop();
-            // Release the engine first, because the waiting task may reopen it.
+            // Drop the replica, and with it the engine, before notifying the task that requested
+            // the stop, because that task may reopen the engine.
             drop(replica);
             // The group may have been dropped, in which case there is no receiver.
             let _ = done.send(());

@@ -23,12 +23,13 @@ pub(super) fn drop_later_commit(request: &mut AppendRequest) {
     }
 }
 
-/// Turns a leadership transfer into an ordinary vote request, unless the leader that this replica
-/// follows (`local_vote`) started the transfer.
+/// Downgrades a vote request that is flagged as a leadership transfer to an ordinary vote request,
+/// unless the transfer was started by the leader that this replica follows (`local_vote`).
 ///
-/// openraft lets any transfer override the leader lease, even a delayed transfer of an earlier
-/// leader. The request does not name the leader that started it, but the candidate's last entry
-/// does, because a transfer begins only after the candidate has that leader's whole log.
+/// openraft lets any transfer override the leader lease, even a delayed transfer from an earlier
+/// leader. The request does not name the leader that started the transfer. That leader can be
+/// derived from the candidate's last log id, because a transfer begins only after the candidate has
+/// the leader's whole log.
 pub(super) fn drop_stale_transfer(request: &mut VoteRequest, local_vote: Option<Vote>) {
     let started_by = request.last_log_id.map(|last| last.leader_id);
     if !injected_bugs::is(Bug::StaleTransfer) {
@@ -38,8 +39,9 @@ pub(super) fn drop_stale_transfer(request: &mut VoteRequest, local_vote: Option<
 
 /// For each follower, the send time of the latest AppendEntries request that it acknowledged.
 ///
-/// Lease reads use these times because openraft's can be too late: it credits a response to every
-/// pipelined request that ends at the same log id, including requests that are still unanswered.
+/// Lease reads use these times because the times that openraft tracks can be too recent, which
+/// would extend the lease: openraft treats one response as acknowledging every pipelined request
+/// that ends at the same log id, including requests that are still unanswered.
 #[derive(Debug, Default)]
 pub(super) struct Acknowledgements(Mutex<BTreeMap<ReplicaId, (LeaderId, Instant)>>);
 

@@ -78,8 +78,8 @@ impl LockWaitQueue {
         let mut waiting = self.waiting.lock();
         let mut all: Vec<_> = waiting.drain(..).map(|queued| (true, queued)).collect();
         all.extend(commands.into_iter().map(|queued| (false, queued)));
-        // Restore arrival order, because some commands were proposed earlier and rejected by the
-        // state machine.
+        // Restore arrival order, because `commands` may include older commands that were already
+        // proposed once and hit a lock in the state machine.
         all.sort_by_key(|(_, queued)| queued.since);
         let verdicts = state.with_engine(|engine| {
             let (wait_max, written, ages) = (self.wait_max, HashSet::new(), HashMap::new());

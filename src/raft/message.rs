@@ -1,4 +1,4 @@
-//! Wire format of the requests and replies between replicas. `peers/transport.rs` sends them.
+//! Wire format of the requests and replies between replicas. `crates/peers` sends them.
 //!
 //! # Request
 //!
@@ -6,16 +6,16 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | 1..17 | cluster id |
-//! | varint | group; 0 for ask |
+//! | varint | group; 0 for an ask request (kind 9) |
 //! | varint | sending replica; 0 if a node is forwarding a client request (propose, move leader, ask) |
-//! | varint | target replica; 0 for any replica of the group on that node (the same requests) |
+//! | varint | target replica; 0 for any replica of the group on that node, in forwarded client requests |
 //! | 1 | kind |
 //! | rest | body |
 //!
 //! | kind | request | body |
 //! |---|---|---|
 //! | 1 to 4 | append, vote, pre-vote, leadership transfer | see `encoding.rs` |
-//! | 5 | propose | a proposal (`command/encoding.rs`) whose timestamp is used as a flag: `1` requests stage timings, which older releases do not return |
+//! | 5 | propose | a proposal (`crates/core/src/command/encoding.rs`) whose timestamp is used as a flag: `1` requests stage timings, which older releases do not return |
 //! | 6 | read index | empty |
 //! | 7 | snapshot (the header before its files) | vote |
 //! | 8 | move leader | node name (slice) |
@@ -99,7 +99,8 @@ const BATCH_REPLY: u8 = 9;
 const APPLIED_WITH_STAGES: u8 = 10;
 const AWAKE: u8 = 11;
 
-/// The timestamp that a forwarded proposal carries to request the write's stage timings.
+/// A sentinel for the timestamp field of a forwarded proposal. It asks the leader to return the
+/// time that the write spent in each stage of the write path.
 pub(crate) const ASKS_FOR_STAGES: Timestamp = Timestamp::from_millis(1);
 
 /// The sender and the receiver of a message.
@@ -140,7 +141,8 @@ pub enum Request {
     /// Asks the leader to confirm its leadership with a quorum and return the read index. The
     /// sender may include its own current vote, which counts towards the quorum.
     ReadIndex(Option<Vote>),
-    /// Asks the replica to confirm that it has not voted for a leader later than this one.
+    /// Asks the replica to confirm that it has not voted for a later leader than the one in this
+    /// vote.
     Confirm(Vote),
     /// Installs the snapshot in the files that follow, sent by the leader with this vote.
     Snapshot(Vote),

@@ -141,8 +141,8 @@ impl Peer {
         self.transport.call(&self.node, lane, request.encode(&self.envelope), timeout)
     }
 
-    /// Sends an AppendEntries request now, unless this leader is silent. The future waits for the
-    /// response.
+    /// Sends an AppendEntries request immediately, unless this leader has lost its quorum and is
+    /// suppressing such requests. The returned future waits for the response.
     fn send_append(
         &self,
         mut request: AppendRequest,
@@ -330,10 +330,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 
 /// The highest commit index that this leader has sent to any follower.
 ///
-/// A replica responds to its client once it has applied the entry that it proposed. By then it may
-/// have lost leadership, and the new leader may not have applied the entry yet. For
-/// linearizability, the new leader's reads therefore wait for every commit index that it has
-/// announced (`replica/quorum.rs`).
+/// A replica responds to its client once it has applied the entry that it proposed. By then that
+/// replica may have become a follower, and may have learned the commit index from a new leader that
+/// has not applied the entry yet. For linearizability, a leader's reads therefore wait until it has
+/// applied the highest commit index that it has sent (`replica/quorum.rs`).
 #[derive(Debug, Default)]
 pub(super) struct AnnouncedCommit(Mutex<Option<LogId>>);
 
@@ -388,7 +388,7 @@ impl<'a> SnapshotTransfer<'a> {
 impl Drop for SnapshotTransfer<'_> {
     fn drop(&mut self) {
         let mut copies = self.copies.running.lock();
-        // A later snapshot may have replaced it.
+        // A later transfer to the same follower may have replaced this one in the map.
         if copies.get(&self.to).is_some_and(|copy| Arc::ptr_eq(copy, &self.progress)) {
             copies.remove(&self.to);
         }

@@ -135,8 +135,9 @@ impl QueuedCommands {
         matches!(self.commands(), [Command { change: Change::TxnStep(_), .. }])
     }
 
-    /// True if `outcome` had no effect and this node proposes the command again: its entry was
-    /// full, or a key was locked. A transaction step that hits a lock goes back to its coordinator.
+    /// Returns true if `outcome` means that the command had no effect and this node must propose it
+    /// again, because its log entry reached the write limit or a key was locked. A transaction step
+    /// that hits a lock is not proposed again, but is returned to its coordinator.
     pub(crate) fn must_be_proposed_again(&self, outcome: Option<&Outcome>) -> bool {
         !self.is_forwarded()
             && match outcome {
@@ -146,8 +147,8 @@ impl QueuedCommands {
             }
     }
 
-    /// Returns the wait-die age of the transaction if the command is a step that needs locks, and
-    /// `None` otherwise.
+    /// Returns the transaction's start timestamp, which is its wait-die priority, if the command is
+    /// a transaction step that needs locks. Returns `None` otherwise.
     pub(crate) fn age(&self) -> Option<u64> {
         let [Command { change: Change::TxnStep(step), .. }] = self.commands() else { return None };
         match &**step {
@@ -184,7 +185,7 @@ impl QueuedCommands {
     }
 
     /// Responds to the client or forwarding node, consuming one of `outcomes` per command.
-    /// `entry_timings` belongs to the commands' log entry, if known.
+    /// `entry_timings` holds the stage timings of the commands' log entry, if known.
     pub(crate) fn answer(
         self,
         outcomes: &mut impl Iterator<Item = Outcome>,

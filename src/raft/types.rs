@@ -37,7 +37,7 @@ use crate::types::ShardId;
 pub struct GroupId(pub u32);
 
 impl GroupId {
-    /// The meta group, which stores the cluster state (`cluster/state`).
+    /// The meta group, which stores the cluster state (`crates/core/src/cluster/state.rs`).
     pub const META: Self = Self(u32::MAX);
 }
 
@@ -125,7 +125,7 @@ pub type TransferRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 ///   process is restarted, and a crash loses no acknowledged write.
 /// * **Randomness can be seeded** with [`seeded`]. With a paused clock on a single thread, a whole
 ///   cluster then runs deterministically. Tests also use a different watch channel, because tokio's
-///   wakes its receivers in random order.
+///   channel wakes its receivers in random order.
 /// * **Timers are coalesced.** A `sleep_until` may be delayed by up to [`COALESCE_MAX`] so that it
 ///   fires together with others. openraft's only long sleep is each group's tick, 67 ms by default,
 ///   which has a random phase. Without coalescing, waking for each group's tick would be most of an
@@ -138,8 +138,8 @@ pub struct Runtime(TokioRuntime);
 const COALESCE_MAX: Duration = Duration::from_millis(16);
 
 /// Rounds `deadline` up to an instant that other timers share: a multiple of [`COALESCE_MAX`] after
-/// `origin`. Short sleeps use a half, a quarter and so on of that step, so that no sleep doubles in
-/// length.
+/// `origin`. Short sleeps are rounded to a finer step (a half, a quarter and so on), so that
+/// rounding never doubles the length of a sleep.
 fn coalesced_deadline(
     deadline: TokioInstant,
     now: TokioInstant,

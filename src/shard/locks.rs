@@ -20,7 +20,8 @@ const LEFT_MAX: usize = 1_000;
 const LOCK_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
-/// No coordinator retries for longer, so a transaction that appears older indicates clock skew.
+/// No coordinator retries a transaction for longer than this, so a transaction that appears older
+/// indicates clock skew.
 const TRIED_MAX: Duration = Duration::from_mins(1);
 
 impl ReadHandle {
@@ -98,8 +99,8 @@ impl Shard {
         })
     }
 
-    /// Returns the transactions that committed in this shard more than `age` ago and are not yet
-    /// forgotten, if this node leads the shard.
+    /// If this node leads the shard, returns the transactions that committed in this shard more
+    /// than `age` ago and whose commit record has not been released by a `Forget` step.
     ///
     /// # Errors
     ///

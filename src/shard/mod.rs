@@ -87,7 +87,8 @@ pub struct ShardStatus {
 pub struct ReadHandle(Arc<Replica>);
 
 impl ReadHandle {
-    /// The number of the next change; 0 if the shard has no complete change log.
+    /// The sequence number of the next change in the change log; 0 if the change log has not
+    /// started or its expiry index is still being backfilled.
     pub fn next_change(&self) -> u64 {
         *self.0.state().next_change().borrow()
     }
@@ -99,7 +100,8 @@ impl ReadHandle {
     }
 
     /// Rejects a non-stale read of a shard that a split or restore has closed. Readers call this
-    /// again after the read, because a closed shard's clock runs ahead of its child shards' clocks.
+    /// again after the read, because a closed shard's clock runs ahead of its child shards' clocks,
+    /// so a key could appear expired here while it is still live in a child shard.
     ///
     /// # Errors
     ///
@@ -437,7 +439,8 @@ impl DocumentScan<'_> {
         let fate = self.fates.and_then(|fates| fates.get(std::str::from_utf8(key).ok()?));
         let (expires_at, is_gone) = match fate {
             None => (entry.expires_at, false),
-            // A locked key does not expire, so later reads may still find it.
+            // Return the document even if its TTL has elapsed, because expiry is suspended while a
+            // key is locked, so later reads may still find it.
             Some(ResolvedIntent::Expires(at)) => {
                 (Some(*at), *at <= self.now && injected_bugs::is(Bug::LockedKeyExpiresInSnapshot))
             }

@@ -19,7 +19,8 @@ use crate::util::time::Timestamp;
 /// Metadata of a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ViewInfo {
-    /// The number of the next change; 0 if the shard has no complete change log.
+    /// The sequence number of the next change in the change log; 0 if the change log has not
+    /// started or its expiry index is still being backfilled.
     pub(crate) next_change: u64,
     /// The prepared cross-shard transactions, each with its primary shard and prepare number.
     pub(crate) held: Vec<(TxnId, ShardId, PrepareNumber)>,
@@ -108,8 +109,8 @@ impl ShardReader {
         let mut found = Vec::new();
         for (key, fate) in self.resolved_intents().into_iter().flatten() {
             let ResolvedIntent::Stored { value, version, expires_at } = fate else { continue };
-            // Include values whose TTL has elapsed, because they too appear when the shard applies
-            // the decision.
+            // Values whose TTL has already elapsed are not filtered out, because the shard also
+            // stores them briefly when it applies the commit decision.
             if !range.contains(key.as_bytes()) {
                 continue;
             }

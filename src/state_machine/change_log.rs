@@ -32,7 +32,8 @@ use crate::util::time::Timestamp;
 /// split across entries.
 const EXPIRED_MAX: usize = 2_000;
 
-/// Maximum bytes of events in a row. A larger change is recorded as a row without events.
+/// Maximum bytes of events in a row. A larger change is recorded as a row without events, which
+/// makes watchers reread the shard's state.
 const ROW_BYTES_MAX: usize = 24 << 20;
 
 /// The range of changes that a shard's change log retains.
@@ -56,7 +57,7 @@ pub(super) struct ChangeLogWriter {
     events: Vec<u8>,
     /// Expiry index rows that this batch has written or has read from the engine.
     expiring: BTreeMap<RowKey, Version>,
-    /// The engine's expiry index has not been read at or after this time.
+    /// This batch has read the engine's expiry index only for times before this one.
     unread: Timestamp,
 }
 
@@ -228,9 +229,9 @@ impl CommandBatch<'_> {
         self.writing.unread = Timestamp::NEVER;
     }
 
-    /// Advances the clock directly to `time`. Keys that expire in between produce no events, so
-    /// this is only for a shard that is receiving rows: its watchers reread the state when it
-    /// opens.
+    /// Advances the clock directly to `time`. Keys that expire in between produce no events. This
+    /// is therefore used only for a shard that is receiving copied rows, because its watchers
+    /// reread the whole state once the shard starts serving.
     pub(super) fn skip_to(&mut self, time: Timestamp) {
         if time <= self.clock {
             return;
@@ -320,7 +321,8 @@ impl CommandBatch<'_> {
                 break;
             }
             let version = row.value.try_into().map_err(|_| malformed())?;
-            // A later command of this batch may have given the row another version.
+            // Keep an existing map entry, because a command of this batch may have written a newer
+            // version for the same index row.
             expiring
                 .entry(RowKey::from_slice(row.key))
                 .or_insert(Version(u64::from_le_bytes(version)));

@@ -9,8 +9,8 @@ use crate::error::Result;
 use crate::injected_bugs;
 use crate::types::{Key, Version};
 
-/// Bytes of values after which a command stops. All replicas must stop at the same key, so changing
-/// this needs a new cluster version.
+/// A command stops after reading this many bytes of values. All replicas must stop at the same key,
+/// so changing this needs a new cluster version.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl CommandBatch<'_> {

@@ -3,8 +3,9 @@
 //! Entries never share a batch. The result of an entry therefore depends only on the log, and not
 //! on how many entries a replica happens to apply at a time.
 //!
-//! A command can write far more than it carries. For example, a transaction that locks keys with a
-//! ttl rewrites their values. So the limit is on the bytes that the entry writes:
+//! A command can write far more bytes than its own size. For example, locking a key that has a TTL
+//! rewrites the value, in order to suspend its expiry. The limit therefore applies to the bytes
+//! that the entry writes:
 //!
 //! | the command that crosses [`ENTRY_WRITE_BYTES_MAX`] | its outcome |
 //! |---|---|
@@ -12,8 +13,9 @@
 //! | is the first | [`Outcome::TooLarge`] |
 //! | is the first, and ends a prepared transaction | it is applied, because a decided transaction must not fail; the limit on its prepare step bounds its size |
 //!
-//! The commands after it are deferred too. The limit equals the batch size above which replicas of
-//! cluster version 2 stop, so every entry that they can apply has the same result here.
+//! All later commands of the entry are deferred too. Replicas of cluster version 2 stop with an
+//! error if a batch exceeds the same size, so every entry that they can apply has the same result
+//! in this release.
 
 use super::{CommandBatch, ShardHeader};
 use crate::command::{Change, Command, Outcome, TxnStep};
@@ -37,7 +39,8 @@ pub(crate) struct EntryEffect {
 /// An engine read that failed while an entry was applied.
 #[derive(Debug)]
 pub(crate) struct ReadFailure {
-    /// The position of the command; `None` if the read was for key expiry.
+    /// The position of the failed command in the entry; `None` if the read failed while expiring
+    /// keys.
     pub(crate) command: Option<usize>,
     pub(crate) error: Error,
 }
@@ -115,7 +118,8 @@ impl CommandBatch<'_> {
         self.batch.size_bytes() > ENTRY_WRITE_BYTES_MAX && !injected_bugs::is(Bug::UnboundedEntry)
     }
 
-    /// True if a row that was added after the first `bytes_before` bytes is too large for engines.
+    /// Returns true if a row that was added to the batch after its first `bytes_before` bytes
+    /// exceeds the engines' row size limit.
     fn has_oversized_row(&self, bytes_before: usize) -> bool {
         let is_oversized = |operation| match operation {
             Operation::Put { value, .. } => value.len() > VALUE_BYTES_MAX,

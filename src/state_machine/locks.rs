@@ -32,8 +32,8 @@ pub(super) const LOCK: [u8; 2] = [RESERVED_PREFIX, b'k'];
 pub(super) const HELD: [u8; 2] = [RESERVED_PREFIX, b'l'];
 pub(super) const HELD_END: [u8; 2] = [RESERVED_PREFIX, b'l' + 1];
 
-/// A transaction's wait-die age is the time of its first attempt in milliseconds, followed by this
-/// many random bits.
+/// Number of random low bits in a transaction's wait-die age. The high bits are the time of its
+/// first attempt in milliseconds.
 pub(crate) const AGE_RANDOM_BITS: u32 = 16;
 
 const ABORTED: u8 = 0;
@@ -91,7 +91,7 @@ pub(crate) struct Decision {
     pub(crate) since: Timestamp,
     pub(super) not_after: Timestamp,
     pub(crate) votes: PrepareNumbers,
-    /// The outcome, without the documents that gets returned.
+    /// The outcome, without the documents that its get operations read.
     pub(crate) outcome: TxnOutcome,
 }
 
@@ -106,7 +106,8 @@ impl UnresolvedCounts {
         let decisions = KeyRange::new(&DECISION, Some(&DECISIONS_END));
         let mut rows = engine.scan(decisions, Direction::Forward)?;
         while let Some(row) = rows.next()? {
-            // Decision rows with an expiry time are aborted or already forgotten, so skip them.
+            // Skip decision rows with an expiry time, because their transactions were aborted, or
+            // were released by a `Forget` step.
             decided += u64::from(row.expires_at.is_none());
         }
         Ok(Self { held, decided })
@@ -261,9 +262,12 @@ pub(crate) enum ResolvedIntent {
 }
 
 impl ResolvedIntent {
-    /// Resolves one row of [`locked_rows`] into `fates`. Rows must be passed in key order. If the
-    /// primary shard has committed the transaction with the given prepare number, `decide` returns
-    /// whether its conditions held; otherwise it returns `None`.
+    /// Decodes one row of [`locked_rows`], and adds the effective state of the affected keys to
+    /// `fates`. Rows must be passed in key order.
+    ///
+    /// `decide` is called with a transaction's primary shard, id and prepare number. It returns
+    /// `None` unless the transaction has committed with that prepare number, and otherwise whether
+    /// its conditions held.
     ///
     /// # Errors
     ///
@@ -361,8 +365,8 @@ pub(crate) fn prepared_before(
     Ok(found)
 }
 
-/// Returns up to `count` transactions that committed in this shard at or before `upto`, and are not
-/// yet forgotten.
+/// Returns up to `count` transactions that committed in this shard at or before `upto`, and whose
+/// commit record has not been released by a `Forget` step.
 ///
 /// # Errors
 ///

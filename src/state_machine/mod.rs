@@ -107,7 +107,8 @@ impl<'a> CommandBatch<'a> {
     }
 
     /// Begins an entry with the timestamp `stamp`, and advances the shard's clock to it. The clock
-    /// never moves backwards, and stops short if too many keys expire at once.
+    /// never moves backwards. If too many keys expire at once, the clock advances only as far as
+    /// expiry has progressed.
     ///
     /// # Errors
     ///

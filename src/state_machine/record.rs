@@ -18,7 +18,7 @@
 //! processed and keys deleted (4 each), newest version to delete (8).
 //!
 //! Numbers are little-endian, and tags are never renumbered. Older request rows lack the
-//! fingerprint or the key hash, and the request rows of batches have no key hash. The engine
+//! fingerprint or the key hash, and the request rows of batch puts have no key hash. The engine
 //! handles expiry ([`storage`](crate::storage)). Rows with the prefix `00` are not counted as keys.
 
 use bytes::Bytes;
@@ -172,16 +172,16 @@ impl<'a> StoredRow<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RecordedOutcome {
     pub(crate) outcome: Outcome,
-    /// The fingerprint of the write; `None` in rows written by older releases, and for a batch that
-    /// was copied by a split.
+    /// The fingerprint of the write. `None` in rows written by older releases, and in the row of a
+    /// batch put that a split has copied.
     pub(crate) fingerprint: Option<Fingerprint>,
-    /// The hash of the written key, by which a split routes the row. `None` for a batch, and in
-    /// older rows.
+    /// The hash of the written key, which a split uses to choose the child shard for this row.
+    /// `None` for a batch put, and in rows written by older releases.
     pub(crate) key_hash: Option<u64>,
 }
 
 impl RecordedOutcome {
-    /// Creates the record that `change` had `outcome`.
+    /// Creates a record stating that `change` resulted in `outcome`.
     pub(crate) fn new(outcome: Outcome, change: &Change) -> Self {
         let key_hash = match change {
             Change::Put { key, .. } | Change::Delete { key, .. } => Some(key_hash(key.as_bytes())),
@@ -202,7 +202,8 @@ impl RecordedOutcome {
     pub(crate) fn is_of(&self, change: &Change) -> bool {
         let Some(fingerprint) = self.fingerprint else { return same_kind(change, &self.outcome) };
         match (change, &self.outcome) {
-            // The batch spanned several shards, and a restore has since put its keys into one.
+            // The batch put first ran as a cross-shard transaction, and a restore has since put all
+            // of its keys into one shard.
             (Change::PutMany { entries, ttl }, Outcome::Txn(_)) => {
                 fingerprint == Fingerprint::of_txn(&Txn::of_batch(entries.clone(), *ttl))
             }
@@ -210,8 +211,8 @@ impl RecordedOutcome {
         }
     }
 
-    /// Returns true if the row belongs to a batch whose keys a split has distributed over several
-    /// shards.
+    /// Returns true if the row belongs to a batch put whose keys a split has distributed over
+    /// several shards.
     pub(crate) const fn is_of_split_batch(&self) -> bool {
         self.fingerprint.is_none() && matches!(self.outcome, Outcome::PutMany { .. })
     }

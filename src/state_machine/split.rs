@@ -114,8 +114,9 @@ impl SplitState {
         (cursor.is_empty() && (OPEN..=RECEIVING).contains(&mark.stage)).then_some(mark)
     }
 
-    /// Returns the state after `step`, which equals `known` if the step is a duplicate. Returns
-    /// `None` if the step must be rejected because a later attempt has begun.
+    /// Returns the split state that results from applying `step` to the current state `known`. A
+    /// duplicate step leaves the state unchanged. Returns `None` if the step must be rejected
+    /// because a later attempt has begun.
     pub(super) fn after(known: Option<Self>, step: &Split) -> Option<Self> {
         let is_newer = |attempt: u64| known.is_none_or(|known| attempt > known.attempt);
         let in_stage = |stage: u8, attempt: u64| {
@@ -144,7 +145,7 @@ impl SplitState {
     }
 }
 
-/// The child shards to which a row of the source is copied.
+/// The child shards to which a split copies a row of the source shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RowDestination {
     /// The shard that owns this key hash.
@@ -176,8 +177,8 @@ pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(RowDestination, Bytes)
             } else if matches!(answered.outcome, Outcome::Txn(_)) {
                 RowDestination::Everywhere
             } else {
-                // Drop the fingerprint, because a retried batch arrives in per-shard parts, which
-                // have different fingerprints.
+                // Drop the fingerprint, because after the split a retried batch put arrives in
+                // per-shard parts, whose fingerprints differ from that of the whole batch.
                 let plain = RecordedOutcome { fingerprint: None, ..answered };
                 value = Bytes::copy_from_slice(&plain.encode().ok_or_else(malformed)?);
                 RowDestination::Everywhere
@@ -188,7 +189,8 @@ pub(crate) fn copied(key: &[u8], value: &[u8]) -> Result<(RowDestination, Bytes)
     Ok((needed, value))
 }
 
-/// Returns the destination that follows from `key` alone, as needed to copy a deletion.
+/// Returns a row's destination based only on its `key`. This is needed to copy a deletion, which
+/// has no value.
 pub(crate) fn needed_by_key(key: &[u8]) -> RowDestination {
     match key.split_first() {
         Some((&DOCUMENT, name)) => RowDestination::At(key_hash(name)),

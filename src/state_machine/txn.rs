@@ -12,8 +12,8 @@ use crate::error::Result;
 use crate::types::{Key, Value, Version};
 use crate::util::time::Timestamp;
 
-/// Minimum size limit for the gets of a retried transaction. It exceeds the default page size, so
-/// that a retry does not fail just because a document has grown a little.
+/// When a transaction is retried, its gets may return at least this many bytes. The value exceeds
+/// the default page size, so that a retry does not fail just because a document has grown a little.
 const RETRY_FOUND_BYTES: u64 = 16 << 20;
 
 /// A live document, including the effects of earlier commands in the batch.
@@ -53,15 +53,17 @@ impl CommandBatch<'_> {
         Ok(TxnOutcome::Done { succeeded, failed, results })
     }
 
-    /// Returns the outcome of a retry whose first attempt had `outcome`, as [`Self::read_again`].
+    /// Returns the outcome for a retry of `txn` whose first attempt had `outcome`. The gets are
+    /// read again by [`Self::read_again`].
     pub(super) fn repeat(&self, txn: &Txn, outcome: TxnOutcome) -> Result<Option<TxnOutcome>> {
         let operations = if outcome.succeeded() { &txn.operations } else { &txn.otherwise };
         self.read_again(operations.iter().map(Some), txn.found_bytes_max, outcome)
     }
 
-    /// Fills in the gets of `outcome`, because request rows do not store documents. `operations`
-    /// yields `None` for operations of other shards. Returns `None` if the documents have grown far
-    /// beyond `found_bytes_max` since the first attempt.
+    /// Fills in the results of the gets in `outcome` by reading the documents again, because the
+    /// outcome that is recorded for a request id omits them. `operations` yields `None` for
+    /// operations of other shards. Returns `None` if the documents now exceed both
+    /// `found_bytes_max` and `RETRY_FOUND_BYTES`.
     pub(super) fn read_again<'t>(
         &self,
         operations: impl Iterator<Item = Option<&'t Operation>>,

@@ -1,14 +1,15 @@
-//! Applies the two-phase commit steps of a cross-shard transaction (`command/txn_step.rs`). The
-//! transaction's primary shard stores the commit decision.
+//! Applies the two-phase commit steps of a cross-shard transaction
+//! (`crates/core/src/command/txn_step.rs`). The transaction's primary shard stores the commit
+//! decision.
 //!
 //! * A locked document cannot be changed by other commands and does not expire. Everything that a
 //!   prepared transaction has read therefore stays valid until the decision, and its writes cannot
 //!   fail.
-//! * The first log entry about a transaction in its primary shard decides it. A decision is
-//!   retained for as long as a commit could still be accepted. A commit record is also retained
-//!   until a `Forget` step releases it.
-//! * Applying the decision releases the locks. If the decision does not list the locks' prepare
-//!   number, the prepared writes are discarded.
+//! * In the primary shard, the first log entry that commits or aborts a transaction decides it. A
+//!   decision is retained for as long as a commit could still be accepted. A commit record is also
+//!   retained until a `Forget` step releases it.
+//! * Applying the decision releases the locks. Each prepare gets a unique prepare number from its
+//!   shard, and the prepared writes are discarded unless the decision lists that number.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -191,8 +192,9 @@ impl CommandBatch<'_> {
         if let Some(id) = &command.request_id
             && let Some(earlier) = self.recorded_outcome(id)?
         {
-            // Return the batch's outcome, because only the coordinator can determine whether this
-            // transaction is a retry of that batch.
+            // The request id belongs to a batch put whose keys a split has since spread over
+            // several shards. Return the batch's recorded outcome, because only the coordinator can
+            // determine whether this transaction is a retry of that batch.
             if earlier.is_of_split_batch() && !injected_bugs::is(Bug::BatchRetryAfterSplit) {
                 return Ok(earlier.outcome);
             }
@@ -227,8 +229,8 @@ impl CommandBatch<'_> {
         Ok(answered(TxnStepResult::Answered { committed, outcome }))
     }
 
-    /// Chooses the branch, and executes the primary shard's operations if every operation of that
-    /// branch, in all shards, can succeed.
+    /// Evaluates the conditions to choose a branch (`operations` or `otherwise`). Executes the
+    /// primary shard's operations of that branch, but only if the branch can succeed in all shards.
     fn decide(&mut self, commit: &Commit) -> Result<TxnOutcome> {
         let Commit { part, rest, .. } = commit;
         let mut failed = rest.failed.clone();
@@ -266,8 +268,9 @@ impl CommandBatch<'_> {
         Ok(TxnOutcome::Done { succeeded, failed, results })
     }
 
-    /// Answers a repeated commit whose first attempt had `outcome`, with fresh results for the
-    /// primary shard's gets. `committed` is true if that attempt has the same transaction id.
+    /// Responds to a retried commit whose first attempt had `outcome`. The gets in the primary
+    /// shard are read again. `committed` is true if the first attempt had the same transaction id,
+    /// and false if it only shared the request id.
     fn repeat_commit(
         &self,
         commit: &Commit,

@@ -36,7 +36,7 @@ pub struct ClosedLog {
 
 /// One group's state, as replayed from the log.
 pub(in crate::raft) struct ClosedGroup {
-    /// The generation of the group's engine.
+    /// The generation of the group's engine (see `raft/state/mod.rs`).
     pub(in crate::raft) generation: u64,
     /// One past the last index that the replica knew to be committed.
     committed_end: u64,
@@ -158,11 +158,12 @@ impl ClosedGroup {
         self.index.last_log_id()
     }
 
-    /// Returns one past the last index that is known to be committed. The replica has applied the
-    /// entries before `applied_end`, and `members` is the membership at that point.
+    /// Returns the exclusive end of the entries that are known to be committed. The replica has
+    /// applied the entries before `applied_end`, and `members` is the membership at that point.
     ///
-    /// A sole voter has committed its entire log. Any other replica knows only the commit index
-    /// that it received from the leader, which may lag behind the group's.
+    /// If the replica is the only voter, its entire log is committed. Any other replica knows only
+    /// the commit index that it received from the leader, which may lag behind the group's actual
+    /// commit index.
     pub(in crate::raft) fn certain_end(
         &self,
         replica: Option<ReplicaId>,

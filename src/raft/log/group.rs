@@ -117,9 +117,9 @@ impl Shared {
         Ok(position)
     }
 
-    /// Releases the group's records before `needed`, once the state record at `position` is
-    /// durable. If they were released earlier, a crash could lose both the old records and the new
-    /// state record.
+    /// Once the state record at `position` is durable, allows the WAL to delete the group's records
+    /// before `needed`. If they were released earlier, a crash could lose both the old records and
+    /// the new state record.
     fn release_after(
         self: &Arc<Self>,
         group: &Group,
@@ -248,7 +248,7 @@ impl GroupLog {
         self.update_unsynced(|hard| hard.vote = Some(vote)).map(|_| ())
     }
 
-    /// Returns the last entry, or the last purged one when there is none.
+    /// Returns the id of the last entry, or of the last purged entry if the log is empty.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.state().last_log_id()
     }
@@ -343,8 +343,8 @@ impl GroupLog {
         outcome.map(|()| last)
     }
 
-    /// Checks that `first` can be the next entry. Only an empty log that was never purged may start
-    /// at an arbitrary index, which is then recorded.
+    /// Checks that the next entry may have the index `first`. Only an empty log that was never
+    /// purged may start at an arbitrary index, and that start index is then recorded.
     fn prepare_append_at(&self, state: &mut GroupState, first: u64) -> io::Result<()> {
         let end = state.index.end();
         if first == end {
@@ -434,8 +434,8 @@ impl Shared {
     pub(super) fn count_tail(&self, group: &Group, state: &GroupState) {
         let bytes = state.tail.bytes();
         let before = group.cached_bytes.swap(bytes, Ordering::Relaxed);
-        // Wrapping arithmetic lets this also subtract. The total is exact once all groups have
-        // updated it.
+        // The difference is negative if the tail shrank, which wrapping arithmetic handles. The
+        // total is exact once all concurrent updates have finished.
         self.cached_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 

@@ -18,11 +18,12 @@ use std::ops::Range;
 use crate::raft::types::{LeaderId, LogId};
 use crate::wal::Position;
 
-/// The location of one entries record.
+/// The location of one WAL record that holds log entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
-    /// Index of the record's first entry, even if that entry was purged or truncated. Only the
-    /// entries from the log's `first` up to the start of the next span are live.
+    /// Index of the record's first entry, even if that entry was purged or truncated. An entry of
+    /// the record is live only if it is at or after the start of the log, and before the start of
+    /// the next span.
     pub(super) first: u64,
     pub(super) position: Position,
     /// Size of the record's body in bytes.
@@ -58,7 +59,8 @@ impl Index {
         Self { first: range.start, end: range.end, ..Self::default() }
     }
 
-    /// Returns the index of the first entry, or of the next if there is none.
+    /// Returns the index of the first entry. For an empty log, returns the index of the next entry
+    /// to be appended.
     pub(super) const fn first(&self) -> u64 {
         self.first
     }
@@ -153,8 +155,8 @@ impl Index {
         self.log_id(self.end.checked_sub(1)?)
     }
 
-    /// Returns the id of the last entry of each leader in `range`. The last of these is the last
-    /// entry of the range.
+    /// Returns, for each leader with entries in `range`, the id of its last entry in that range.
+    /// The final id is therefore that of the range's last entry.
     pub(super) fn key_log_ids(&self, range: Range<u64>) -> Vec<LogId> {
         let ends = self.leaders.iter().skip(1).map(|run| run.first);
         let ends = ends.filter(|end| (range.start + 1..range.end).contains(end));
@@ -196,7 +198,8 @@ mod tests {
         Position::from_u64(number)
     }
 
-    /// Builds entries 3 to 11 in three records, which have the terms 1; 1 and 2; and 2 and 4.
+    /// Builds an index of entries 3 to 11 in three records. The first record has entries of term 1,
+    /// the second of terms 1 and 2, and the third of terms 2 and 4.
     fn index() -> Index {
         let mut index = Index::beginning_at(3);
         index.append(at(10), 1, (3..6).map(|index| id(1, index)));

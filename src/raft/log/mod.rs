@@ -54,8 +54,8 @@
 //!   takes 64 MiB of writes within one fdatasync. In both cases the disk is too slow, so
 //!   backpressure on the groups is appropriate.
 //! * `Wal::on_level` blocks while 65,536 callbacks are pending. A group has one callback per
-//!   unsynced append, and openraft merges queued appends, so this would take that many appends
-//!   within one sync. The wait ends when that sync completes.
+//!   unsynced append, and openraft merges queued appends, so reaching the limit would take that
+//!   many appends within one sync. The wait ends when that sync completes.
 //! * A read that misses the tail cache reads from disk, under [`blocking`](super::blocking).
 //!
 //! # Failures
@@ -191,7 +191,7 @@ pub struct LogStatus {
 pub struct GroupLogStatus {
     /// The group.
     pub group: GroupId,
-    /// Index of the first entry, or of the next if there is none.
+    /// Index of the first entry. For an empty log, the index of the next entry to be appended.
     pub first: u64,
     /// Index of the next entry.
     pub end: u64,
@@ -245,9 +245,10 @@ impl LogStore {
         GroupLog { shared: Arc::clone(&self.shared), group }
     }
 
-    /// True if the log of any shard contains a command that may have written data. A node proposes
-    /// clock ticks, change log maintenance and consistency checks by itself, so those do not count.
-    /// An entry that cannot be read counts as a write. Purged entries are in the engines.
+    /// Returns true if the log of any shard contains a command that may have written data. Clock
+    /// ticks, change log maintenance and consistency checks do not count, because a node proposes
+    /// them without any client request. An unreadable entry counts as a write. Purged entries are
+    /// not considered, because their effects are already in the engines.
     pub fn has_commands(&self) -> bool {
         let is_write = |entry: io::Result<Entry>| {
             let Ok(entry) = entry else { return true };
@@ -330,7 +331,7 @@ impl LogStore {
     }
 
     /// Performs any pending sync and runs its callbacks. Returns true if there were callbacks. With
-    /// [`Background::Caller`], the owner must call this.
+    /// [`Background::Caller`] there are no background threads, so the log's owner must call this.
     pub fn drive(&self) -> bool {
         self.shared.wal.drive()
     }

@@ -43,7 +43,8 @@ impl Limit {
 struct Plan {
     /// Index of the first planned entry.
     first: u64,
-    /// Records, each with the index of its first entry and the range of wanted entries.
+    /// The records to read, each as its WAL position, the index of its first entry, and the index
+    /// range to return from it.
     records: Vec<(Position, u64, Range<u64>)>,
     /// The cached entries that follow these records.
     cached: Vec<Entry>,
@@ -106,7 +107,8 @@ impl GroupLog {
             if bytes >= limit.bytes as u64 || entries >= limit.entries as u64 {
                 return plan;
             }
-            // Do not count a partly read record, because it may contribute only a few bytes.
+            // A record whose first entries are skipped does not count towards the byte limit,
+            // because it may contribute only a few bytes.
             bytes += if of.start == span.first { span.bytes } else { 0 };
             entries += of.end - of.start;
             plan.records.push((span.position, span.first, of));
@@ -140,8 +142,8 @@ impl GroupLog {
         Ok(taken.entries)
     }
 
-    /// Reads the record at `position`, and checks that it starts at index `first` and covers the
-    /// range `of`.
+    /// Reads the record at `position`. Checks that its first entry has the index `first`, and that
+    /// it contains all entries in the index range `of`.
     fn read_record(
         &self,
         position: Position,

@@ -50,7 +50,8 @@ pub(super) struct HardState {
     pub(super) committed: Option<LogId>,
     /// The last entry that was purged.
     pub(super) purged: Option<LogId>,
-    /// The generation of the group's engine.
+    /// The generation of the group's engine, which changes whenever a snapshot is installed (see
+    /// `raft/state/mod.rs`).
     pub(super) generation: u64,
 }
 

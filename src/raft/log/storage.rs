@@ -77,8 +77,8 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     {
         let log = self.clone();
         let steps = self.steps(indexes(&range));
-        // The log is not truncated while the leader stays the same, so entries that were read
-        // earlier are still valid.
+        // Entries that `steps` has buffered stay valid as long as this check passes, because the
+        // log is truncated only after a leader change.
         let leads = move || match log.state().hard.vote {
             Some(vote) if vote.committed && vote.leader_id == leader => Ok(()),
             vote => Err(LeaderChanged::new(leader, vote)),
@@ -86,16 +86,17 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         stream::iter(bounded(steps, leads))
     }
 
-    /// Returns the last entry of each leader. The trait's documentation differs, but this is what
-    /// openraft's callers and its default implementation expect.
+    /// Returns the id of each leader's last entry in `range`. The trait's documentation specifies
+    /// something else, but openraft's calling code and its default implementation expect this
+    /// result.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
         let (first, last) = (range.start().index, range.end().index);
         Ok(self.state().index.key_log_ids(first..last.saturating_add(1)))
     }
 }
 
-/// Yields the entries of `steps` as long as `leads` succeeds. Yields the first error of `leads` and
-/// then ends.
+/// Yields the entries from `steps` as long as the leadership check `leads` succeeds. If the check
+/// fails, yields its error and ends.
 fn bounded(
     mut steps: impl Iterator<Item = io::Result<Entry>>,
     leads: impl Fn() -> Result<(), LeaderChanged<TypeConfig>>,

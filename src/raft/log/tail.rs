@@ -49,8 +49,9 @@ impl Tail {
         self.entries.push_back(entry);
     }
 
-    /// Ages the cache, evicting each entry on the [`TICKS_MAX`]th call after it was added. A
-    /// follower that still needs the entry by then was down, and can be served from disk.
+    /// Ages the cache: an entry is evicted once this function has been called [`TICKS_MAX`] times
+    /// since the entry was added. A follower that still needs such an entry must have been down,
+    /// and can be served from disk.
     pub(super) fn tick(&mut self) {
         let end = self.entries.back().map_or(0, |last| last.log_id.index + 1);
         self.end_at_ticks.push_back(end);

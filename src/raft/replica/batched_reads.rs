@@ -5,8 +5,9 @@
 //! `reads.rs`). A group that is not confirmed promptly falls back to [`Replica::confirm`], which
 //! waits for a leader and reports errors.
 //!
-//! With five or more voters, the leader needs confirmations from further voters. Its node also
-//! batches those into one message per node.
+//! With five or more voters, the votes of the leader and the reading follower are not a quorum, so
+//! the leader must contact more voters. The leader's node also batches these requests into one
+//! message per node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

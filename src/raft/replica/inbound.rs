@@ -47,14 +47,15 @@ impl Replica {
                 let reply = raft.append_entries(request).await;
                 if !matches!(reply, Ok(AppendReply::HigherVote(_))) {
                     self.last_contact.note(Instant::now());
-                    // Wake only after the append, because openraft would otherwise find its
-                    // election timer expired.
+                    // Wake a quiesced replica only after the append, because openraft would
+                    // otherwise find its election timer expired and start an election.
                     self.wake();
                 }
                 reply.map_or_else(|error| self.refuse_failed(&error), Reply::Append)
             }
-            // Leadership transfers are exempt, because the leader gave up its lease by requesting
-            // the election.
+            // Reject votes during the boot quarantine, because this replica may have granted a
+            // leader lease before it restarted. Leadership transfers are exempt, because the leader
+            // gave up its lease by requesting the election.
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.quarantined.load(Ordering::Acquire) =>
             {
@@ -149,8 +150,9 @@ impl Replica {
         };
         match raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await {
             Ok(reply) => {
-                // openraft skips a snapshot of entries that it knows are committed, and responds
-                // before they are durable here. The leader would count them as replicated.
+                // Wait until the snapshot's entries are applied. openraft skips a snapshot whose
+                // entries it knows to be committed, and then responds before they are durable on
+                // this node. The leader would wrongly count them as replicated.
                 if reply.vote == vote && !injected_bugs::is(Bug::EarlySnapshotResponse) {
                     let mut applied = raft.watch_apply_progress();
                     if applied.wait_until_ge(&last).await.is_err() {

@@ -2,7 +2,7 @@
 //! no quorum.
 //!
 //! openraft keeps reporting the last leader that a replica followed, even if that leader has died.
-//! This module therefore records the last contact: a follower's with its leader, or a leader's with
+//! This module therefore records when a follower last had contact with its leader, or a leader with
 //! a quorum. An election should finish within [`Settings::patience`](super::Settings::patience),
 //! and requests wait that long for it. After that, a replica without a leader checks which nodes
 //! are reachable. If they are not a quorum, no leader can be elected, and requests fail
@@ -97,8 +97,8 @@ impl Replica {
         self.with_server(|metrics| {
             let leader = metrics.current_leader?;
             if leader == self.id {
-                // After a restart, openraft reports a former leader as the current one until it
-                // learns otherwise.
+                // After a restart, openraft still names this replica as the leader if it led
+                // before, so check the server state too.
                 return (metrics.state == ServerState::Leader).then_some(Leader::Here);
             }
             let node = metrics.membership_config.membership().get_node(&leader)?.clone();
@@ -144,8 +144,8 @@ impl Replica {
             .transfer_leader(target)
             .await
             .map_err(|fatal| self.failed(&fatal))?;
-        // Wait until another replica is the leader, because the election may need this replica's
-        // vote, so it must not stop yet.
+        // Wait until another replica is the leader. The caller may stop this replica next, but the
+        // election may still need its vote.
         let moved = async {
             while !matches!(self.leader(), Some(Leader::There(..))) {
                 sleep(RETRY_PAUSE).await;

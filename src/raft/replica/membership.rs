@@ -5,16 +5,16 @@
 //! [`Replica::step_towards`] reads openraft's current membership, performs at most one action, and
 //! reports the progress. It keeps no state between calls, so a new leader resumes where the
 //! previous one stopped, even in a joint configuration. During a change, the number of voters never
-//! drops below both the old and the new count. The steps are:
+//! drops below the smaller of the old and the new count. The steps are:
 //!
 //! 1. Leave any joint configuration.
 //! 2. Add each new voter as a learner first. It receives a snapshot if the log is large
 //!    ([`Replica::compact_for_new_replica`]).
 //! 3. Remove unwanted learners.
-//! 4. Wait until new voters have nearly caught up. For a removal without a new voter, wait until a
+//! 4. Wait until new voters have nearly caught up. If voters are only being removed, wait until a
 //!    majority of the remaining voters responds.
 //! 5. If the leader is being removed, transfer leadership to a remaining voter, which continues the
-//!    change. If no voter remains, promote the new replicas first.
+//!    change. If all current voters are being removed, promote the new replicas first.
 //! 6. Replace all voters at once, through a joint configuration.
 //!
 //! Each change is conditional on the membership being unchanged since it was read, so two replicas

@@ -36,7 +36,7 @@
 //! | the group's openraft task stops, for example after a disk error | [`Status::failed`] has the reason, every request is rejected, and the node is unhealthy |
 //! | a task of openraft or of this module panics | the process aborts, because the group would otherwise accept requests and never respond |
 //! | the leader is dead or partitioned | commands and reads wait up to [`Settings::patience`] for a new leader, then fail with NO_LEADER |
-//! | this node is partitioned, or a majority is down | the same, because local data could be stale; later requests fail immediately with NO_QUORUM (`leadership`) |
+//! | this node is partitioned, or a majority is down | commands and reads wait and fail in the same way, because local data could be stale; later requests fail immediately with NO_QUORUM (`leadership`) |
 //!
 //! # Standalone mode
 //!
@@ -215,7 +215,8 @@ impl Replica {
                 return Ok(replica);
             }
         }
-        // A new or previously standalone replica has granted no lease, so it needs no quarantine.
+        // Skip the boot quarantine (no voting for an election timeout) for a new or previously
+        // standalone replica, because it has granted no leader lease.
         let pristine = log.is_pristine() || mode == StartMode::LeadsOthers;
         let silent = Arc::<AtomicBool>::default();
         let commit_wanted = Arc::<Notify>::default();

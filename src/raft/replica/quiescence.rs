@@ -3,14 +3,14 @@
 //! Instead, the leader's node lists all of its idle groups in one **coalesced heartbeat**
 //! (`Request::Pulse`) to each other node (`node/coalesced_heartbeats`). A follower stays quiesced
 //! as long as those heartbeats list it, and the leader stays quiesced as long as all followers
-//! agree. Reads do not wake a group, because they are confirmed from the votes in the log
-//! (`quorum.rs`).
+//! reply that they are quiesced. Reads do not wake a group, because they are confirmed from the
+//! votes in the log (`quorum.rs`).
 //!
 //! | event | result |
 //! |---|---|
 //! | a write, leadership transfer or membership change | the leader wakes, and its next heartbeat wakes the followers |
 //! | the leader dies, restarts or is partitioned | no coalesced heartbeat lists the group, so the followers wake after an election timeout and hold an election |
-//! | a follower is down, is missing an entry, or runs an older release | it does not agree, so the leader stays awake |
+//! | a follower is down, is missing an entry, or runs an older release | it does not report that it is quiesced, so the leader stays awake |
 //!
 //! Each group is listed explicitly, because a live node may still have lost the leader of one
 //! group. Safety does not depend on this module: a coalesced heartbeat neither extends a lease nor
@@ -53,12 +53,13 @@ impl Replica {
         self.is_asleep() && self.sleep.idle.lock().is_none()
     }
 
-    /// Returns the last entry and the membership if this replica leads an idle group. Also wakes
-    /// the replica if the coalesced heartbeats have stopped.
+    /// Returns the last entry and the membership if this replica leads an idle group. Also wakes a
+    /// quiesced replica if the coalesced heartbeats have stopped.
     pub(crate) fn check_idle(&self, now: Instant) -> Option<(LogId, Arc<StoredMembership>)> {
         let timeout = self.settings.election_timeout;
-        // The meta group's heartbeats are used to detect which nodes are up. A short staleness
-        // limit for reads also needs regular heartbeats.
+        // Two cases need regular heartbeats and never quiesce: the meta group, whose heartbeats
+        // detect which nodes are up, and groups whose staleness limit for reads is shorter than the
+        // election timeout.
         let needs_heartbeats = self.group == GroupId::META
             || self.settings.stale_max.is_some_and(|most| most < timeout);
         if self.is_alone() || needs_heartbeats {
@@ -118,7 +119,8 @@ impl Replica {
     /// Wakes the leader and renews its lease, because openraft accepts no entries without one.
     pub(super) async fn wake_leader(&self) {
         if self.wake() {
-            // If there is no quorum, openraft rejects the caller's next operation.
+            // The error can be ignored, because without a quorum openraft rejects the caller's next
+            // operation.
             let _ = Box::pin(self.confirm_by_lease()).await;
         }
     }

@@ -17,9 +17,9 @@
 //!   replica, or one to which this leader has sent the commit index (`AnnouncedCommit` in
 //!   `raft/network.rs`).
 //!
-//! A voter that serves a follower read includes its own vote in the ReadIndex request. Its reads
-//! started before that, so the vote counts towards their quorum. With three voters, the leader then
-//! needs no further round trip.
+//! A voter that serves a follower read includes its own vote in the ReadIndex request. The reads
+//! started before the request was sent, so that vote counts towards the quorum that confirms them.
+//! With three voters, the leader then needs no further round trip.
 //!
 //! The check relies on a voter saving its vote in the log before it responds to the candidate
 //! (`raft/log/storage.rs`).
@@ -77,8 +77,8 @@ impl Replica {
         self.claim_from(self.state.applied()?)
     }
 
-    /// Returns a claim whose reads wait at least for `own`, if this replica is still the leader
-    /// that proposed that entry.
+    /// Returns a claim whose read index is at least `own`, an entry that this replica proposed as
+    /// leader. Returns `None` if this replica is no longer the leader of that term.
     fn claim_from(&self, own: LogId) -> Option<LeadershipClaim> {
         let announced = self.announced.last().filter(|_| !injected_bugs::is(Bug::ForgottenCommit));
         let committed = announced.map_or(own, |announced| announced.max(own));
@@ -123,7 +123,8 @@ impl Replica {
             || injected_bugs::is(Bug::StaleAcknowledgement)
     }
 
-    /// True if a majority of `voters`, which are members, responds now and follows this leader.
+    /// Returns true if a majority of `voters` responds now and confirms this leader. All of
+    /// `voters` must be current members.
     pub(super) async fn has_responding_majority(&self, voters: &BTreeSet<ReplicaId>) -> bool {
         let Some(claim) = self.claim() else { return false };
         let others = self.other_voters(claim.members()).into_iter();

@@ -166,8 +166,9 @@ impl Replica {
                     let reply = tokio::select! {
                         biased;
                         reply = transport.call(&node, Lane::Control, message, timeout) => reply,
-                        // Retry on a leader change, because this replica may be the new leader, and
-                        // the old one may be waiting for it.
+                        // Retry on a leader change without waiting for the reply, because this
+                        // replica may be the new leader, and the old leader may in turn be waiting
+                        // for this replica.
                         () = self.is_not_led_by(replica) => continue,
                     };
                     match reply.map(|bytes| Reply::decode(&bytes)) {
@@ -175,7 +176,7 @@ impl Replica {
                         Ok(Some(Reply::Refused(Rejection::NoQuorum(why)))) => {
                             Error::new(Reason::NoQuorum, why)
                         }
-                        // One of the two replicas has left the group, so the client should try
+                        // This replica or the leader has left the group, so the client should try
                         // another node.
                         Ok(Some(Reply::Refused(Rejection::NotHere(why)))) => {
                             return Err(Error::new(Reason::NotServing, why));

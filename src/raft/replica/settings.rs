@@ -84,9 +84,9 @@ impl Settings {
         self.election_timeout + self.election_timeout / 20
     }
 
-    /// Returns the length of the periods in which a leader without a quorum alternates between
-    /// being silent and sending again. This is the shortest time that lets the other replicas elect
-    /// a new leader.
+    /// A leader without a quorum alternates between suppressing its AppendEntries requests and
+    /// sending them again. Returns the length of each phase, which is the shortest time that lets
+    /// the other replicas elect a new leader.
     pub(super) fn silence(&self) -> Duration {
         self.election_timeout * 2
     }
@@ -97,8 +97,8 @@ impl Settings {
             // Disabled because openraft would mistake quiescence for a lost quorum.
             // `Replica::send_heartbeats` silences the leader instead.
             quorum_loss_probe_interval: None,
-            // The node decides when to purge. A limit in openraft could conflict with a pending
-            // purge.
+            // Disable openraft's automatic purging, because it could conflict with a pending purge.
+            // The node decides when to purge.
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_elect: pristine,
             ..config(self.election_timeout, self.heartbeat_interval)
@@ -109,7 +109,8 @@ impl Settings {
     }
 }
 
-/// Builds the part of the openraft configuration that depends on the two intervals.
+/// Builds the part of the openraft configuration that depends on the election timeout and the
+/// heartbeat interval.
 fn config(election_timeout: Duration, heartbeat_interval: Duration) -> Config {
     Config {
         cluster_name: "kvstore".to_owned(),
@@ -117,7 +118,8 @@ fn config(election_timeout: Duration, heartbeat_interval: Duration) -> Config {
         election_timeout_max: millis(election_timeout),
         // `Replica::send_heartbeats` sends the heartbeats. openraft still derives two things from
         // `heartbeat_interval`: the heartbeat response timeout, and the tick interval of an idle
-        // group. The tick interval is 13/64 of it, or 67 ms for an election timeout of one second.
+        // group. The tick interval is 13/64 of that setting, or 67 ms for an election timeout of
+        // one second.
         enable_heartbeat: false,
         heartbeat_interval: millis(election_timeout) / 3,
         heartbeat_min_interval: Some(millis(heartbeat_interval) * 2 / 3),

@@ -72,7 +72,8 @@ pub(crate) struct StandaloneState {
     pub(super) applied: Notify,
     /// The error that stopped the replica from committing, if any.
     failure: OnceLock<String>,
-    /// Set by the committer between two rounds. The log may belong to another replica afterwards.
+    /// Set by the committer between two rounds. Once it is set, a restarted replica of the group
+    /// may own the log.
     stopped: AtomicBool,
 }
 
@@ -212,9 +213,9 @@ pub(super) fn is_only_member(membership: &Membership, replica: ReplicaId) -> boo
     voters.len() == 1 && voters.contains(&replica) && membership.nodes().count() == 1
 }
 
-/// Applies the entries that the engine is missing, stopping at the first membership with other
-/// replicas. Returns false if there is such an entry, or if the engine's membership has other
-/// replicas.
+/// Applies the log entries that the engine is missing, stopping at the first membership entry that
+/// includes other replicas. Returns true if `replica` is the only member, both in the engine's
+/// stored membership and in all of these entries.
 fn replay(replica: ReplicaId, log: &GroupLog, state: &ReplicaState) -> Result<bool> {
     let membership = state.membership();
     let knows_none = membership.log_id().is_none();
@@ -253,15 +254,16 @@ impl Replica {
     }
 }
 
-/// The standalone commit path of one replica. It is the only interface through which the command
-/// queue and the committers reach that path, and exists only for a standalone replica.
+/// A handle through which the shard's command queue and the committers write to a standalone
+/// replica. It is their only access to the standalone commit path, and cannot be created for a
+/// replica that runs openraft.
 pub(crate) struct StandaloneWriter {
     replica: Arc<Replica>,
     mode: Arc<StandaloneState>,
 }
 
 impl StandaloneWriter {
-    /// Returns the commit path of `replica`, or `None` if the replica runs openraft.
+    /// Returns a writer for `replica`, or `None` if the replica runs openraft.
     pub(crate) fn of(replica: &Arc<Replica>) -> Option<Arc<Self>> {
         let Consensus::Alone(mode) = &replica.consensus else { return None };
         Some(Arc::new(Self { replica: Arc::clone(replica), mode: Arc::clone(mode) }))

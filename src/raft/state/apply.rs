@@ -161,9 +161,9 @@ impl ReplicaState {
         Ok(outcomes)
     }
 
-    /// Executes the commands of `groups` without writing to the engine. A group is a list of
-    /// commands that is accepted or rejected as a unit. Groups that cannot be applied are removed,
-    /// passed to `refuse`, and have no effect.
+    /// Executes the commands of `groups` without writing to the engine. Here a group is not a Raft
+    /// group, but a list of commands that is accepted or rejected as a unit. A group that cannot be
+    /// applied has no effect: it is removed from `groups` and passed to `refuse`.
     pub(crate) fn stage_commands<T>(
         &self,
         stamp: Timestamp,

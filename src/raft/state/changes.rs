@@ -1,7 +1,8 @@
 //! Tracks which rows change while a split copies them to the child shards.
 //!
-//! A key is recorded after its write reaches the engine. A reader that takes the key and then reads
-//! the engine therefore sees that write or a later one, and a later write records the key again.
+//! A key is added to the set of changed keys only after its write has reached the engine. When the
+//! split removes a key from the set and then reads its row, it therefore sees that write or a later
+//! one. Any write that the split misses adds the key to the set again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -18,7 +18,7 @@ use crate::state_machine::{ShardHeader, apply_entry};
 use crate::storage::lsm::ClosedEngine;
 use crate::storage::{Reader, WriteBatch};
 
-/// What [`catch_up`] found out about the engines, by engine name.
+/// The findings of [`catch_up`], by engine name.
 #[derive(Debug, Default)]
 pub struct CatchUpReport {
     /// Engines that hold no documents of this node's shards: the meta group's engine, and obsolete
@@ -48,8 +48,8 @@ pub fn catch_up(
     let nothing = BTreeMap::new();
     let groups = log.map_or(&nothing, ClosedLog::groups);
     let is_other = |name: &&str| match held {
-        // Without the log the current generation is unknown, so any generation may be the current
-        // one.
+        // Only the log records which generation is current, so without the log the engines of all
+        // generations are treated as current.
         Some(held) if log.is_none() => {
             is_engine_of(GroupId::META, name) || !held.keys().any(|id| is_engine_of(*id, name))
         }

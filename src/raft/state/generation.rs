@@ -17,8 +17,8 @@ pub(super) struct Generation {
     /// The engine's name.
     pub(super) name: String,
     pub(super) engine: Arc<dyn StorageEngine>,
-    /// The state machine updates this after its batch is in the engine, and a flush updates
-    /// `flushed`.
+    /// The state machine advances `applied` after it has written a batch to the engine. A flush
+    /// advances `flushed`.
     pub(super) progress: Mutex<Progress>,
 }
 

@@ -7,11 +7,11 @@
 //! * Raft's own rows. The applied index is compared separately, and the membership row is not a
 //!   result of commands.
 //! * The fingerprint and key hash in request id rows. Release 0.1.0 did not write them, so a
-//!   replica that replays an entry after an upgrade has them, while one that had flushed it does
-//!   not. The stored outcome is hashed.
+//!   replica that replays an entry after an upgrade has these fields, while a replica that had
+//!   already flushed the entry does not. The stored outcome is hashed.
 //!
-//! Replicas with different hash functions would replace each other, so any change to the input of
-//! [`StateHasher`] needs a new cluster version.
+//! Replicas with different hash functions would appear to have diverged and would be replaced, so
+//! any change to the input of [`StateHasher`] needs a new cluster version.
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -24,7 +24,7 @@ use crate::state_machine::record::{DOCUMENT, REQUEST, RecordedOutcome};
 use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, StorageEngine};
 use crate::util::time::Timestamp;
 
-/// Bytes of rows after which a step of a [`StateHasher`] ends.
+/// One step of a [`StateHasher`] ends after hashing this many bytes of rows.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// Bytes that a row adds to the hash input besides its key and value.
@@ -122,7 +122,8 @@ impl StateHasher {
 
 type HasherSender = oneshot::Sender<storage::Result<StateHasher>>;
 
-/// The checks that wait for their log entry, by id. The node limits their number.
+/// The consistency checks whose log entry has not been applied yet, by check id. The node limits
+/// their number.
 #[derive(Default)]
 pub(super) struct PendingChecks(Mutex<Vec<(u64, HasherSender)>>);
 

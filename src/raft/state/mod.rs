@@ -109,7 +109,7 @@ pub struct ReplicaState {
     log: Arc<dyn StateLog>,
     // Internally synchronized.
     current: ArcSwap<Generation>,
-    /// The lowest generation number that has not been used for staging yet.
+    /// The generation number for the next received snapshot.
     next_generation: AtomicU64,
     writes: AtomicU64,
     /// True if a split has closed the shard to writes and linearizable reads.
@@ -304,8 +304,8 @@ impl ReplicaState {
         self.head().history
     }
 
-    /// Subscribes to the next change log sequence number, which is 0 unless the change log is
-    /// complete.
+    /// Subscribes to the sequence number of the next change in the change log. The value is 0 until
+    /// the change log has started and its expiry index has been backfilled.
     pub fn next_change(&self) -> watch::Receiver<u64> {
         self.next_change.subscribe()
     }
@@ -324,7 +324,8 @@ impl ReplicaState {
         self.head().closed_by()
     }
 
-    /// Returns the progress of the latest row copy from or to this shard, if any.
+    /// Returns the progress of the latest attempt to copy rows from or to this shard, as a split
+    /// does, if there was one.
     pub(crate) fn copying(&self) -> Option<CopyProgress> {
         self.head().copying()
     }
@@ -395,8 +396,9 @@ impl ReplicaState {
     }
 }
 
-/// Returns the next change log sequence number for watchers. It is 0 until the change log is
-/// complete, because until then keys may expire without an event.
+/// Returns the next change log sequence number for watchers. It is 0 until the change log's expiry
+/// index has been backfilled with all existing keys, because until then keys may expire without an
+/// event.
 fn next_change(head: ShardHeader) -> u64 {
     head.history.filter(|marks| marks.is_whole).map_or(0, |marks| marks.next)
 }

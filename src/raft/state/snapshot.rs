@@ -33,7 +33,7 @@ pub(super) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 pub enum SnapshotData {
     /// This replica's current state.
     Current(Arc<ReplicaState>),
-    /// The state of another replica, staged here.
+    /// A snapshot from another replica, which has been opened locally but not installed yet.
     Received(ReceivedSnapshot),
 }
 
@@ -192,14 +192,14 @@ impl ReplicaState {
         if covers != meta.last_log_id {
             return Err(self.unfit("not the one that was staged"));
         }
-        // From here on, only the log determines which generation is current. After an error that is
-        // unknown, so neither generation may be removed.
+        // From here on, only the log determines which generation is current. If `set_generation`
+        // fails, the log may hold either generation number, so neither engine may be removed.
         let Some(generation) = received.generation.take() else { return Ok(()) };
         self.log.set_generation(generation.number).await?;
         let head = generation.progress.lock().head;
         let is_open = head.is_open();
-        // Set the flags before the swap, so that a reader that sees the new state also sees that it
-        // is closed or locked.
+        // Set the `closed` and `locked` flags before swapping the engine, so that a reader never
+        // sees the new engine without its flags.
         self.closed.fetch_or(!is_open, Ordering::AcqRel);
         let is_locked = head.unfinished.held > 0;
         self.locked.fetch_or(is_locked, Ordering::AcqRel);

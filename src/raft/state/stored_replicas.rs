@@ -137,8 +137,9 @@ impl StoredReplicas {
             }
             Ok(())
         })?;
-        // Clients may still use the versions of lost writes in conditions. The first start raises
-        // the floor again, unless it runs an earlier release.
+        // Raise the version floor, because clients may still hold versions of lost writes and use
+        // them in conditional writes. The node raises the floor again on its first start, but older
+        // releases do not.
         raise(&*engine, version_floor(last_version(&*engine)?, SystemClock.now()))?;
         Ok(engine.flush()?)
     }

@@ -1,9 +1,9 @@
 //! Chooses the version from which a shard continues after a restore or recovery.
 //!
 //! Restored data does not record which versions were assigned later, by the original cluster or by
-//! an earlier restore of the same backup. A fixed gap is therefore not enough. The **version
-//! floor** is the time of the restore in microseconds since 1970, which exceeds every earlier
-//! version under two assumptions:
+//! an earlier restore of the same backup. Skipping a fixed number of versions could therefore reuse
+//! a version. The **version floor** is the time of the restore in microseconds since 1970, which
+//! exceeds every earlier version under two assumptions:
 //!
 //! * The wall clock is not behind the clock of an earlier restore.
 //! * Since that restore, a shard has assigned fewer than a million versions per second on average.
@@ -33,7 +33,7 @@ const PLAUSIBLE_MICROS: Range<u64> = 100_000_000_000..8_000_000_000_000_000;
 /// Minimum distance above the restored versions when the clock is not trusted.
 const GAP_MIN: u64 = 1 << 40;
 
-/// Size of the range from which the rest of that distance is drawn.
+/// The distance above the restored versions is `GAP_MIN` plus a random number below this value.
 const GAP_SPREAD: u64 = 1 << 44;
 
 /// Returns the version after which writes continue, for restored data whose newest version is
@@ -67,7 +67,8 @@ pub(super) fn raise(engine: &dyn StorageEngine, floor: Version) -> Result<()> {
 }
 
 impl ReplicaState {
-    /// Raises the first engines of `groups` to one common version floor, durably. Blocks.
+    /// Durably raises the last version in the generation 0 engine of each of `groups` to one common
+    /// version floor. Blocks.
     ///
     /// Empty engines are included, because their shards may have had writes that were lost.
     pub(crate) fn raise_versions(
@@ -105,7 +106,8 @@ mod tests {
 
     #[test]
     fn later_restore_starts_above_the_writes_of_an_earlier_one() {
-        // Each backup is restored twice, a second apart, and the next backup is of the result.
+        // Each backup is restored twice, one second apart. The next backup is taken from the
+        // restored data.
         let (mut backup, mut now_ms) = (7, NOW_MS);
         for _ in 0..1_000 {
             let first = floor(backup, now_ms);

@@ -42,7 +42,7 @@ fn if_version_decides_whether_a_write_happens() {
         expected: Version(expected),
         actual: Version(actual),
     };
-    // Zero is "only if absent".
+    // An expected version of 0 means that the key must be absent.
     assert_eq!(bench.run(put_if("k", "1", Version(7))), mismatch(7, 0));
     assert_eq!(bench.run(put_if("k", "1", Version::ABSENT)), stored(1));
     assert_eq!(bench.run(put_if("k", "2", Version::ABSENT)), mismatch(0, 1));

@@ -264,7 +264,8 @@ fn play(rounds: &[Round]) {
             {
                 command.change = earlier.change.clone();
             }
-            // The model runs ahead of the shard here, so it supplies the versions for conditions.
+            // The model is applied before the shard here, so the versions in conditions come from
+            // the model.
             let request = request.filter(|_| command.request_id.is_some());
             let wanted = model.apply(&command, request);
             let ticket = bench.propose(command.clone());

@@ -55,7 +55,7 @@ where
     runtime.block_on(Suite::test_all(builder)).expect("the suite passes");
 }
 
-/// Syncs and maintains in virtual time until it is dropped.
+/// A task that runs the log's syncs and segment maintenance in virtual time, until it is dropped.
 struct Driver(JoinHandle<()>);
 
 impl Driver {

@@ -67,8 +67,8 @@ fn log_survives_a_second_crash_while_it_opens() {
             run(&fs, World::new(), workload, None).expect("opened");
             fs.steps()
         };
-        // Every seventh step is enough for the first crash, because each one leads to a few hundred
-        // second crashes.
+        // Place the first crash only at every seventh step, because each first crash is combined
+        // with a few hundred second crashes.
         for first in (0..=steps).step_by(7) {
             let fs = SimFileSystem::new(workload);
             let Some(before) = run(&fs, World::new(), workload, Some(first)) else { continue };

@@ -13,7 +13,8 @@ fn segments(fs: &SimFileSystem) -> usize {
     names.iter().filter(|name| name.as_str() != "LOCK").count()
 }
 
-/// Appends to a group and purges all but the last entries, repeatedly, and maintains the log.
+/// Simulates a busy group: repeatedly appends entries, purges all but the latest entries, and runs
+/// segment maintenance.
 fn busy(store: &LogStore, from: u64) -> u64 {
     let mut index = from;
     for _ in 0..20 {

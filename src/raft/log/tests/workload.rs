@@ -161,7 +161,8 @@ pub(super) struct Run {
     pub(super) worlds: Vec<World>,
     /// Index of the latest world that was acknowledged as durable.
     pub(super) sure: usize,
-    /// Pending calls, each with its group and the world that is durable once it completes.
+    /// Pending calls, each with its group and an index into `worlds`. That world is durable once
+    /// the call completes.
     waiting: Vec<(GroupId, usize, Waiting)>,
     /// For each entry, the world in which it was last appended.
     appended: HashMap<(GroupId, u64), usize>,
@@ -319,7 +320,8 @@ impl Run {
     }
 
     fn forget(&mut self, group: GroupId) -> io::Result<()> {
-        // Poll immediately, because a new world is needed only if a record was written.
+        // Poll immediately to find out whether the call wrote a record, because only then does it
+        // produce a new world.
         let store = LogStore { shared: Arc::clone(&self.store.shared) };
         let mut forgotten: Waiting = Box::pin(async move { store.forget(group).await });
         match poll(&mut forgotten) {

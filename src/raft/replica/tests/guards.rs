@@ -66,8 +66,9 @@ async fn leader_with_delayed_responses() -> Fixture {
     fixture
 }
 
-/// The first response commits the write, so the leader prepares a request with the new commit
-/// index. openraft then takes the second response for an acknowledgement of that request.
+/// Delivers both delayed responses. The first commits the write, so the leader prepares a request
+/// with the new commit index. openraft then mistakes the second response for an acknowledgement of
+/// that new request.
 async fn deliver_responses(fixture: &Fixture) {
     for follower in [2, 3] {
         fixture.peers.deliver(follower);

@@ -32,7 +32,7 @@ const GROUP: GroupId = GroupId(0);
 
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Virtual time in which a replica does everything that needs no peer and no timeout.
+/// Enough virtual time for a replica to finish all work that does not wait for a peer or a timeout.
 const QUIESCE: Duration = Duration::from_millis(50);
 
 /// Runs `scenario` on one thread with a paused clock.

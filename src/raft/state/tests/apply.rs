@@ -191,7 +191,8 @@ async fn only_stamps_of_entries_move_the_clock_forwards() {
     }
 }
 
-/// The rows of a split arrive 1.5 s late, and the source's clock then is 2.5 s past the origin.
+/// The copied rows of a split arrive 1.5 s after the origin, the time from which their TTLs count.
+/// The source shard then reports that its clock is already 2.5 s past the origin.
 #[tokio::test]
 async fn copied_keys_expire_by_the_clock_of_the_source() {
     let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());

@@ -79,7 +79,7 @@ async fn engine_gets_the_entries_that_only_the_log_has() {
             let uncertain = found.uncertain.get("shard-3").copied().unwrap_or_default();
             assert_eq!(uncertain, (ENTRIES - committed) as u64, "{what}");
             assert!(found.others.is_empty(), "{what}: {found:?}");
-            // Nothing was changed, so the result is the same again.
+            // `catch_up` modifies no files, so a second run gives the same result.
             let (engine, _) = caught_up(&fs, Some(&held(FOLLOWER))).expect("fits");
             assert_eq!(view_hash(&engine).expect("reads"), history.hashes[committed], "{what}");
         }

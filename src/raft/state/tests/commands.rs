@@ -71,7 +71,8 @@ pub(super) struct Workload {
     pub(super) ttl_max: u32,
 }
 
-/// A seeded source of commands. It sees their outcomes, so that later commands fit earlier ones.
+/// A seeded command generator. It observes the outcomes of its commands, so that later commands can
+/// refer to earlier ones.
 pub(super) struct Generator {
     pub(super) random: StdRng,
     pub(super) now: Timestamp,
@@ -114,7 +115,7 @@ impl Generator {
         puts.map(|change| Command { change, request_id: None }).collect()
     }
 
-    /// Learns from an entry that `state` has applied.
+    /// Updates the generator with the results of an entry that `state` has applied.
     pub(super) fn observe(
         &mut self,
         commands: &[Command],
@@ -155,7 +156,7 @@ impl Generator {
 
     fn kind(&mut self) -> CommandKind {
         use CommandKind::{AlignClock, Begin, Rows, Serve};
-        // A closed shard rejects most commands, so it soon opens again.
+        // Reopen a closed shard soon, because it rejects most commands.
         if self.is_closed && self.random.random_ratio(3, 4) {
             let is_receiving = self.copying.is_some_and(|copying| copying.parts.is_some());
             let kinds = if is_receiving { &[AlignClock, Rows, Rows, Serve][..] } else { &[Begin] };
@@ -223,7 +224,8 @@ impl Generator {
     }
 
     fn txn(&mut self) -> Txn {
-        // Conditions cost the sender little, and make a cross-shard transaction rewrite values.
+        // Sometimes use a condition on every key. Conditions add few bytes to the command, but a
+        // cross-shard transaction locks their keys, which rewrites the values that have a TTL.
         let count = if self.random.random_ratio(1, 3) { usize::MAX } else { 2 };
         let keys = (0..self.workload.keys).map(key).take(count);
         let condition = |key| {
@@ -287,7 +289,7 @@ impl Generator {
         TxnId(self.last_txn)
     }
 
-    /// One of the latest transactions, or the next one.
+    /// Returns the id of a recent transaction, or the next unused id.
     fn old_txn(&mut self) -> TxnId {
         TxnId((self.last_txn + 1).saturating_sub(self.random.random_range(0..5)))
     }

@@ -24,7 +24,7 @@ const SMALL: Workload = Workload { keys: 8, large_values: 0.0, ttl_max: 4 };
 /// Values up to the size limit, so that range deletes stop early.
 const LARGE: Workload = Workload { keys: 16, large_values: 0.5, ttl_max: 600 };
 
-/// More bytes with a ttl than one entry may write.
+/// The values with a TTL add up to more bytes than one entry may write.
 const HUGE: Workload = Workload { keys: 160, large_values: 0.5, ttl_max: 600 };
 
 type Verdict = std::result::Result<(), String>;
@@ -139,7 +139,8 @@ impl Log {
         Ok(())
     }
 
-    /// Applies the log as a standalone node does before it logs an entry, and as offline tools do.
+    /// Applies the log through two other code paths: that of a standalone node, which executes an
+    /// entry before logging it, and that of the offline tools.
     fn check_other_paths(&self) -> Verdict {
         let environment: Arc<dyn Environment> = Arc::new(MemoryEnvironment::new());
         let standalone = open(&environment, &LogStub::new());
@@ -165,7 +166,7 @@ impl Log {
     }
 }
 
-/// Applies entries that the log has durably, which needs no waiting.
+/// Applies entries synchronously. They are already durable in the log, so nothing has to wait.
 pub(super) fn apply_now(
     state: &ReplicaState,
     entries: &[Entry],
@@ -174,7 +175,8 @@ pub(super) fn apply_now(
     applied.map_err(|error| format!("the replica stops: {error}"))
 }
 
-/// Runs `check` with `usual` seeds, unless the environment names others.
+/// Runs `check` with `usual` seeds, unless `KVSTORE_SIM_SEED` or `KVSTORE_SIM_SEEDS` overrides
+/// that.
 fn for_seeds(usual: u64, check: impl Fn(u64) -> Verdict) {
     let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let count = number("KVSTORE_SIM_SEEDS").unwrap_or(usual);

@@ -1,4 +1,4 @@
-//! Tests entries that read or write far more bytes than they carry.
+//! Tests entries that read or write far more bytes than their own size.
 
 use super::determinism::apply_now;
 use super::*;
@@ -25,7 +25,8 @@ impl Shard {
         Self::on(Arc::new(MemoryEnvironment::new()))
     }
 
-    /// Applies one chunk with an entry for each list of commands. Returns the last one's outcomes.
+    /// Applies one chunk with an entry for each list of commands. Returns the outcomes of the last
+    /// entry.
     fn apply(&self, lists: &[&[Command]]) -> Vec<Outcome> {
         let stamp = Timestamp::from_millis(NOON);
         let entries = lists.iter().zip(next(&self.state)..).map(|(commands, index)| {
@@ -81,7 +82,8 @@ fn range_delete_stops_at_the_same_key_in_every_grouping() {
     apart.apply(&[&overwrite]);
     assert_eq!(apart.apply(&[&delete]), deleted(7));
     assert_eq!(hash(&together.state), hash(&apart.state));
-    // Standalone nodes have acknowledged this result, so their logs must replay to it.
+    // With both commands in one entry, the delete gets one key further. Standalone nodes have
+    // already acknowledged such results, so replaying their logs must reproduce them.
     assert_eq!(one_entry.apply(&[&[overwrite, delete].concat()])[1..], deleted(8));
 }
 
@@ -100,7 +102,8 @@ fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
     assert_eq!(outcomes, [Outcome::TooLarge, Outcome::Deferred]);
     assert_eq!((shard.state.has_locks(), shard.state.last_version()), (false, Version(140)));
 
-    // The first transaction just fits. Its last step writes its values twice, and does not fit.
+    // The prepare step of the first transaction just fits within the write limit of an entry. Its
+    // finish step exceeds the limit, because with a change log it writes the new values twice.
     shard.apply(&[&[Command {
         change: Change::History(crate::command::ChangeLogUpdate::default()),
         request_id: None,

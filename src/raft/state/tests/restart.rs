@@ -5,8 +5,8 @@ use super::*;
 
 const ENTRIES: usize = 70;
 
-/// Snapshots of other replicas that arrive while this one applies entries: the number of entries
-/// applied by then, and the first entry that the snapshot does not cover.
+/// The snapshots that the replica under test receives. Each pair is the number of entries applied
+/// when the snapshot arrives, and the first entry that the snapshot does not cover.
 const RECEIVED: [(usize, usize); 2] = [(12, 25), (40, 52)];
 
 /// A disk with the snapshots received from other replicas, and their history.
